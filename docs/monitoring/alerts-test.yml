@@ -497,6 +497,27 @@ tests:
               summary: Server 2 has read the order from its disk, and waits for the others.
               description: Do not run `ordain new-instance`. Start the servers that `ordain status` names.
 
+  - name: hosts refuse sends, one to all and one only to clients
+    interval: 5s
+    input_series:
+      - {series: 'ordain_peer_send_errno{job="ordain",server="1"}', values: "0x6 1 0x16 1x36"}
+      - {series: 'ordain_client_send_errno{job="ordain",server="1"}', values: "0x24 1x36"}
+      - {series: 'ordain_peer_send_errno{job="ordain",server="2"}', values: "0x60"}
+      - {series: 'ordain_client_send_errno{job="ordain",server="2"}', values: "0x24 101x36"}
+    alert_rule_test:
+      - {eval_time: 35s, alertname: OrdainHostRefusesSends}
+      - eval_time: 4m
+        alertname: OrdainHostRefusesSends
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, server: "1"}
+            exp_annotations:
+              summary: The host of server 1 refuses to send its datagrams.
+              description: The server's log names the cause and the fix, such as a firewall rule or a route.
+          - exp_labels: {severity: warning, job: ordain, server: "2"}
+            exp_annotations:
+              summary: The host of server 2 refuses to send its datagrams.
+              description: The server's log names the cause and the fix, such as a firewall rule or a route.
+
   - name: one disk is steadily slow
     interval: 5s
     input_series:

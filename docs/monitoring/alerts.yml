@@ -113,6 +113,14 @@ groups:
         annotations:
           summary: The kernel drops datagrams for server {{ $labels.server }}.
           description: Raise net.core.rmem_max and engine.socket_buffer, or give the server more CPU time.
+      - alert: OrdainHostRefusesSends
+        expr: ordain_peer_send_errno{job="ordain"} > 0 or ordain_client_send_errno{job="ordain"} > 0
+        for: 30s
+        labels:
+          severity: warning
+        annotations:
+          summary: The host of server {{ $labels.server }} refuses to send its datagrams.
+          description: The server's log names the cause and the fix, such as a firewall rule or a route.
       - alert: OrdainChangesOften
         expr: increase(ordain_epochs_total{job="ordain"}[10m]) > 10
         labels:

@@ -269,6 +269,9 @@ fn is_own(server: &Report, own: Option<Instance>) -> bool {
 
 /// Why a server gets no stop request.
 fn passed_over(id: u8, server: &Report, address: &SocketAddr) -> String {
+    if let Some(send) = server.refused_here {
+        return format!("server {id} is not reached, because this host {send}");
+    }
     match server.stranger.as_ref().or(server.instance.as_ref()) {
         Some(other) => format!("server {id} ({address}) is of instance {other}, and was left running"),
         None if server.running == Some(true) => format!("server {id} ({address}) is of no instance"),
@@ -282,11 +285,12 @@ fn obstacle(seen: &[Report], own: Option<Instance>, addresses: &[SocketAddr]) ->
         let servers = (1..).zip(seen.iter().zip(addresses));
         servers.map(|(id, (server, address))| passed_over(id, server, address)).collect::<Vec<_>>().join("; ")
     };
-    for (id, server) in (1..).zip(seen) {
+    for (id, (server, address)) in (1..).zip(seen.iter().zip(addresses)) {
         match (Absence::of(server), heard_by(server, seen)) {
             (Absence::Older, _) => {
                 return Some(format!("server {id} runs an older version: stop each server on its own host (SIGTERM)"));
             }
+            (_, Some(_)) if server.refused_here.is_some() => return Some(passed_over(id, server, address)),
             (absence, Some(by)) => {
                 let said = if absence == Absence::Foreign { absence.words() } else { "says nothing" };
                 return Some(format!(

@@ -19,7 +19,10 @@ use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Opened, PAYLOAD_MAX,
 use crate::channel::Channel;
 use crate::cluster::Cluster;
 use crate::instance_quorum::InstanceVotes;
+use crate::names::Names;
 use crate::query::reader::Reader;
+use crate::refused_sends::RefusedSends;
+use crate::warnings::Warnings;
 
 /// How long to wait for a server's first reply.
 pub const REPLY_TIMEOUT: Span = Span::secs(2);
@@ -95,6 +98,7 @@ pub fn stop_only(cluster: &Cluster, is_own: impl Fn(ServerId) -> bool) -> io::Re
     // Servers echo the session, so a recorded STOP_WORD of another run is not accepted.
     let session = SessionId { nonce: crate::random::seed(), ..SessionId::default() };
     let envelope = ClientEnvelope { instance: Instance::NONE, principal, session };
+    let mut refused_sends = RefusedSends::new(Warnings::default());
     loop {
         let now = clock::monotonic();
         let waited = now.since(begun);
@@ -116,8 +120,9 @@ pub fn stop_only(cluster: &Cluster, is_own: impl Fn(ServerId) -> bool) -> io::Re
                 let word = if may_stop && !server.is_stopping { server.word.unwrap_or(0) } else { 0 };
                 let mut datagram = [0; PAYLOAD_MIN];
                 let len = write_stop(&mut datagram, word, &envelope, cluster);
-                // A failed send makes the server appear silent.
-                drop(socket.send_to(&datagram[..len], address));
+                // A failed send makes the server appear silent, so a warning names the cause.
+                let sent = socket.send_to(&datagram[..len], address).map(drop);
+                refused_sends.note(&Names::default(), cluster, *address, &sent);
             }
         }
         let Ok((len, from)) = socket.recv_from(&mut buffer) else { continue };

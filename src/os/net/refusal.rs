@@ -45,7 +45,12 @@ impl fmt::Display for RefusedSend {
         write!(f, "refuses to send datagrams to {} ({why}): ", self.to)?;
         let host = self.to.ip();
         match self.errno {
-            libc::EPERM => f.write_str("allow outgoing UDP in its firewall, which `nft list ruleset` shows"),
+            // The BSDs and macOS report a full device queue. Linux drops such a datagram without an error.
+            libc::ENOBUFS if !cfg!(target_os = "linux") => f.write_str("its link is overloaded, so send less"),
+            libc::EPERM => f.write_str(
+                "allow outgoing UDP in its firewall, which `nft list ruleset` shows, or raise nf_conntrack_max if \
+                 `dmesg` says that its table is full",
+            ),
             libc::EACCES => write!(f, "a route or a security policy forbids that, see `ip route get {host}`"),
             libc::EADDRNOTAVAIL => f.write_str("it lacks the address to send from, so restore that, see `ip addr`"),
             // A blackhole route gives EINVAL.
@@ -53,8 +58,8 @@ impl fmt::Display for RefusedSend {
                 write!(f, "it has no route, so bring its link up or add one, see `ip route get {host}`")
             }
             libc::EAGAIN => f.write_str(
-                "a send buffer is full and no spare socket can be opened, so raise the limit of open files, or \
-                 net.core.wmem_max",
+                "its send buffers are full, so relieve its link if that is overloaded, or else raise \
+                 net.core.wmem_max and the limit of open files",
             ),
             libc::ENOBUFS | libc::ENOMEM => f.write_str("its kernel lacks memory or neighbour entries, see `dmesg`"),
             _ => write!(f, "check its routes and its firewall, see `ip route get {host}`"),
@@ -108,6 +113,7 @@ mod tests {
         let to = "[::ffff:127.0.0.2]:7100".parse().unwrap();
         for (errno, fix) in [
             (libc::EPERM, "to 127.0.0.2:7100 (Operation not permitted): allow outgoing UDP in its firewall"),
+            (libc::EPERM, "nf_conntrack_max"),
             (libc::ENETUNREACH, "add one, see `ip route get 127.0.0.2`"),
             (libc::EADDRNOTAVAIL, "`ip addr`"),
             (libc::EIO, "check its routes"),

@@ -139,6 +139,29 @@ fn clients_name_the_firewall_of_their_own_host() {
 
 #[ignore = "long"]
 #[test]
+fn stop_names_the_firewall_of_its_own_host() {
+    in_own_network(|_| {
+        let lan = Lan::start(3, Addressing::Ipv4, &[]);
+        // The last rule passes the questions for the status, which are long, and refuses only the requests to stop.
+        for (matching, id) in [("udp dport > 0", 1), ("ip daddr 10.8.3.2", 3), ("udp length < 300", 1)] {
+            router(&firewall(matching));
+            let address = lan.cluster.client_address(id);
+            let refusal =
+                format!("server {id} is not reached, because this host refuses to send datagrams to {address}");
+            // If a server is late with its status, that is named first.
+            wait_until(&refusal, || {
+                let printed = printed_elsewhere(&lan, "stop --all");
+                assert!(!printed.contains("has stopped"), "{matching}: {printed}");
+                printed.contains(&refusal)
+            });
+            router(OPEN_FIREWALL);
+        }
+        lan.wait_well();
+    });
+}
+
+#[ignore = "long"]
+#[test]
 fn load_names_the_missing_route_of_its_own_host() {
     in_own_network(|_| {
         let lan = Lan::start(3, Addressing::Ipv4, &[]);
