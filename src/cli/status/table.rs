@@ -266,7 +266,9 @@ fn bound(report: &Report, page: &mut Page) {
     });
     let [over, all] = [report.over_d, report.completions].map(or_dash);
     page.line(format_args!("  D          {} us{parts}", or_dash(report.d_ns.map(micros))));
-    page.line(format_args!("             {over} of {all} entries took longer than D and the clocks' error, disks included"));
+    page.line(format_args!(
+        "             {over} of {all} entries took longer than D and the clocks' error, disks included"
+    ));
 }
 
 fn faults(report: &Report, page: &mut Page) {
