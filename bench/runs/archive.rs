@@ -14,7 +14,7 @@ use serde_json::{Map, json};
 
 use crate::support::cluster::{Cluster, WAIT_MAX};
 use crate::support::load::{self, PLAIN, Shape};
-use crate::support::metrics::{Metrics, Spread, count, spreads};
+use crate::support::metrics::{Metrics, Spread, count, slowdown, spreads};
 use crate::support::targets::{Target, Targets};
 use crate::support::{Args, Failure, Found, process};
 
@@ -39,11 +39,12 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     }
     let large = [large(total)?];
     let ratio = |runs: &[Metrics], one: &str, other: &str| Spread::of(runs.iter().map(|run| run[one] / run[other]));
+    let beside_reader = Spread::of(runs.iter().map(|run| slowdown(run["p99_beside_reader_us"], run["p99_us"])));
     let mut targets = Targets::default();
     for (what, spread, target) in [
         ("rate, of that without", ratio(&runs, "with_archive_per_s", "without_archive_per_s"), Target::Least(0.85)),
         ("catching up, of the peak rate", ratio(&runs, "read_per_s", "with_archive_per_s"), Target::Least(2.0)),
-        ("p99 beside a reader, of that alone", ratio(&runs, "p99_beside_reader_us", "p99_us"), Target::Most(2.0)),
+        ("p99 beside a reader, of that alone", beside_reader, Target::Most(2.0)),
         ("seconds for one participant", Spread::of(large.iter().map(|it| it["participant_s"])), Target::Most(2.0)),
         ("memory at ten times the size", ratio(&large, "large_mb", "small_mb"), Target::Most(1.2)),
         ("start at ten times the size", ratio(&large, "large_start_ms", "small_start_ms"), Target::Most(1.2)),

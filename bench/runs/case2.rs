@@ -194,6 +194,7 @@ struct Point {
 
 impl Point {
     fn json(&self) -> Value {
+        let latencies = load::latencies(&self.report);
         let mut value = self.counted.json();
         if let Some(object) = value.as_object_mut() {
             object.extend([
@@ -202,8 +203,8 @@ impl Point {
                 ("ordered".to_owned(), json!(self.report.ordered)),
                 ("ordered_per_s".to_owned(), json!(round(self.report.ordered_per_s))),
                 ("refused".to_owned(), json!(self.report.refused.values().sum::<u64>())),
-                ("latency_p50_us".to_owned(), json!(self.report.latency_us.p50)),
-                ("latency_p99_us".to_owned(), json!(self.report.latency_us.p99)),
+                ("latency_p50_us".to_owned(), json!(latencies["latency_p50_us"])),
+                ("latency_p99_us".to_owned(), json!(latencies["latency_p99_us"])),
             ]);
         }
         value

@@ -80,9 +80,12 @@ pub(super) fn sustained(rate: f64, is_controlled: bool, duration: Span) -> Resul
     let cluster = Cluster::start(SERVERS, &slowed(&[("flow.enabled", &is_controlled.to_string())]))?;
     let mut generator = load::generator(&cluster, Shape { sessions: 512, timeout: sweep::TIMEOUT, ..PLAIN })?;
     let report = load::run(&mut generator, Phase { rate, warmup: Span::new(duration.get() / 10), duration })?;
-    let mut metrics = load::latencies(&report);
-    metrics.extend([("ordered_per_s", report.ordered_per_s), ("unanswered", count(report.unanswered))]);
-    Ok(metrics)
+    // Most requests are meant to be refused, so the question is how long the others take.
+    Ok(Metrics::from([
+        ("ordered_per_s", report.ordered_per_s),
+        ("ordered_p99_us", report.latency_us.p99),
+        ("unanswered", count(report.unanswered)),
+    ]))
 }
 
 /// Runs one round of all parts.
@@ -105,7 +108,7 @@ fn round(args: &Args, samples: &mut Samples) -> Result<(), Failure> {
 /// The lines of a table for people.
 fn table(kinds: &[Kind], samples: &Samples) -> Value {
     let head = [
-        "| sessions | flow control | offered, of capacity | ordered a second | of the peak | p50, ms | p99, ms | unanswered \
+        "| sessions | flow control | offered, of capacity | ordered a second | of the peak | their p50, ms | their p99, ms | unanswered \
          | changes of configuration |",
         "|---|---|---|---|---|---|---|---|---|",
     ];

@@ -16,7 +16,7 @@ use super::journal::restart::fill;
 use super::journal::{file_system, scratch, still_writes};
 use crate::support::cluster::{Cluster, WAIT_MAX};
 use crate::support::load::{self, PLAIN, Shape};
-use crate::support::metrics::{Metrics, Spread, count, spread, spreads};
+use crate::support::metrics::{Metrics, Spread, count, slowdown, spread, spreads};
 use crate::support::targets::{Target, Targets};
 use crate::support::{Args, Failure, Found, ordain, process};
 
@@ -130,7 +130,7 @@ fn beside_clients(cluster: &Cluster, duration: Span) -> Result<Metrics, Failure>
         ("backup_s", took),
         ("p99_before_us", before),
         ("p99_during_us", during),
-        ("p99_ratio", during / before),
+        ("p99_ratio", slowdown(during, before)),
     ]))
 }
 

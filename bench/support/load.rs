@@ -14,13 +14,14 @@ use ordain::types::{Instance, Span};
 use ordain_client::sans_io::{Choice, Machine};
 use ordain_engine::net::Coalesce;
 use ordain_engine::path::Path as NetworkPath;
-use ordain_workload::load::report::Report;
+use ordain_hist::percentiles::Percentiles;
+use ordain_workload::load::report::{Report, micros};
 use ordain_workload::load::{Arrival, Files, Generator, HELD_BACK, Phase, Plan, Skew};
 use ordain_workload::output_file::Output;
 
 use super::Failure;
 use super::cluster::{Cluster, WAIT_MAX};
-use super::metrics::{Metrics, count};
+use super::metrics::{LOST_US, Metrics, count};
 use super::process::{self, Meter, resident_mb};
 
 /// Requests of the first phase when servers may be slow.
@@ -221,11 +222,12 @@ fn metered(cluster: &Cluster, run: impl FnOnce() -> Result<Report, Failure>) -> 
     if refused - report.refused.get("overloaded").copied().unwrap_or(0) > report.ordered / 10 {
         return Err(format!("{refused} requests were refused, {} ordered: {:?}", report.ordered, report.refused).into());
     }
+    let [service_p50, _, service_p99, ..] = in_micros(report.offered_service_us);
     let mut metrics = latencies(&report);
     metrics.extend([
         ("ordered_per_s", report.ordered_per_s),
-        ("service_p50_us", report.service_us.p50),
-        ("service_p99_us", report.service_us.p99),
+        ("service_p50_us", service_p50),
+        ("service_p99_us", service_p99),
         ("generator_cpu_us", own / ordered),
         ("server_cpu_us", servers / ordered),
         ("cpu_us", (own + servers) / ordered),
@@ -239,13 +241,37 @@ fn metered(cluster: &Cluster, run: impl FnOnce() -> Result<Report, Failure>) -> 
     Ok(metrics)
 }
 
-/// Latency from the intended start, and the longest gap.
+/// The latency of all offered requests from their intended start, and the longest gap.
 pub(crate) fn latencies(report: &Report) -> Metrics {
+    let [p50, p90, p99, _, _, max] = in_micros(report.offered_latency_us);
     BTreeMap::from([
-        ("latency_p50_us", report.latency_us.p50),
-        ("latency_p90_us", report.latency_us.p90),
-        ("latency_p99_us", report.latency_us.p99),
-        ("latency_max_us", report.latency_us.max),
+        ("latency_p50_us", p50),
+        ("latency_p90_us", p90),
+        ("latency_p99_us", p99),
+        ("latency_max_us", max),
         ("longest_gap_ms", report.longest_gap_ms.overall),
     ])
+}
+
+/// A percentile with too few requests is the maximum, and one among the lost requests is [`LOST_US`].
+fn in_micros(percentiles: Percentiles) -> [f64; 6] {
+    percentiles.or_max().all().map(|percentile| percentile.ns().map_or(LOST_US, micros))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::metrics::{Spread, slowdown};
+    use super::*;
+
+    #[test]
+    fn lost_requests_improve_no_percentile_no_median_of_rounds_and_no_ratio() {
+        let mut answered = ordain_hist::histogram();
+        answered.record_n(1_000, 980).expect("it is in range");
+        let [good, bad] = [0, 20].map(|lost| {
+            let report = Report { offered_latency_us: Percentiles::of(&answered, lost), ..Report::default() };
+            latencies(&report)["latency_p99_us"]
+        });
+        assert!(good < 2.0 && Spread::of([good, bad, bad]).median >= LOST_US);
+        assert!(slowdown(bad, good) > 1e6 && slowdown(good, bad).is_nan());
+    }
 }

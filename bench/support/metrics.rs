@@ -12,6 +12,15 @@ use serde_json::{Value, json};
 /// Metrics of one run, by name.
 pub(crate) type Metrics = BTreeMap<&'static str, f64>;
 
+/// Stands for a percentile that falls among lost requests: an hour, which is slower than any answer. It is finite, since
+/// a [`Spread`] would leave out an infinite one, and so improve.
+pub(crate) const LOST_US: f64 = 3.6e9;
+
+/// A latency as a multiple of its baseline. If that is lost, nothing was measured: any latency would compare well.
+pub(crate) fn slowdown(latency_us: f64, baseline_us: f64) -> f64 {
+    if baseline_us < LOST_US { latency_us / baseline_us } else { f64::NAN }
+}
+
 /// The median and range of several runs.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(crate) struct Spread {

@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use super::Failure;
 use super::cluster::{Cluster, WAIT_MAX};
+use super::metrics::LOST_US;
 use super::process::{self, Process};
 use super::wan::Wan;
 
@@ -129,10 +130,21 @@ impl Report {
     }
 
     pub(crate) fn median_ms(&self) -> f64 {
-        self.of("/latency_us/p50") / 1e3
+        self.percentile_ms("p50")
     }
 
-    /// The share of the requests that were ordered. The median is only theirs.
+    /// A percentile of all offered requests.
+    pub(crate) fn percentile_ms(&self, name: &str) -> f64 {
+        let us = match &self.0["offered_latency_us"][name] {
+            Value::String(why) if why == "lost" => LOST_US,
+            // An older release, which is only a baseline, or so few requests that this is their maximum.
+            Value::Null | Value::String(_) => self.of(&format!("/latency_us/{name}")),
+            _ => self.of(&format!("/offered_latency_us/{name}")),
+        };
+        us / 1e3
+    }
+
+    /// The share of the requests that were ordered.
     pub(crate) fn served(&self) -> f64 {
         self.of("/ordered") / self.of("/offered")
     }

@@ -91,7 +91,7 @@ fn once_set_aside(rig: &Rig<'_>, rounds: u32, table: &mut Table) -> Result<(), F
     let healthy = Rig::of(support::ordain(), rig.wan, Cluster::start(3, &settings(&[]))?)?;
     let _steady = rig.load("steady", "--rate 500 --warmup 0s --duration 120s --timeout 30s")?;
     within(SET_ASIDE_MAX, "server 3 to be set aside", || rig.cluster.said(1).contains("server 3 is set aside"))?;
-    let p90_ms = |report: &Report| report.of("/latency_us/p90") / 1e3;
+    let p90_ms = |report: &Report| report.percentile_ms("p90");
     for _ in 0..rounds {
         let baseline = brief_load(&healthy, "--rate 1000")?;
         // In its warm-up, a new client finds out which server is slow.

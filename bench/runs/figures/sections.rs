@@ -254,7 +254,7 @@ fn overload(run: &Run<'_>) -> Text {
     })?;
     let rows = all.map(|((times, control), runs)| {
         let has_latency = runs.iter().all(|run| run["ordered_per_s"] > 0.0);
-        let p99 = if has_latency { cell(&runs, "latency_p99_us", 1e3)? } else { "none".to_owned() };
+        let p99 = if has_latency { cell(&runs, "ordered_p99_us", 1e3)? } else { "none".to_owned() };
         let ordered = cell(&runs, "ordered_per_s", 1.0)?;
         let unanswered = cell(&runs, "unanswered", 1.0)?;
         Ok(format!("{times} | {control} | {ordered} | {p99} | {unanswered}"))

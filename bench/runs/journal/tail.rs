@@ -89,7 +89,7 @@ fn second(generator: &mut Generator, gauges: &Gauges, probe: &File) -> Result<Me
     let mut metrics = watched.map_err(|_| "the disk's probe panicked")??;
     metrics.extend([
         ("wait_ms", report.latency_us.max / 1e3),
-        ("wait_p99_ms", report.latency_us.p99 / 1e3),
+        ("wait_p99_ms", load::latencies(&report)["latency_p99_us"] / 1e3),
         ("gap_ms", report.longest_gap_ms.overall),
         ("control_cpu_ms", ms(stall)),
         ("refused", count(report.refused.values().sum())),
