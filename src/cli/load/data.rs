@@ -23,12 +23,17 @@ pub(super) fn read(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
     Ok(all)
 }
 
-/// The lines without their ends, and without the empty ones.
+/// The lines without their ends, and without the empty ones and a byte order mark.
 fn lines(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
     let text = read_up_to(path, BYTES_MAX + 1)?;
     if text.len() > BYTES_MAX {
         return Err(too_much(path));
     }
+    // Split at its line feeds, such text would give calls that nobody has written.
+    if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
+        return Err(invalid(path, "text in UTF-16; save it as UTF-8, or name a directory for binary data"));
+    }
+    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text);
     let mut all = Vec::new();
     for (number, line) in (1_u64..).zip(text.split(|byte| *byte == b'\n')) {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
@@ -46,11 +51,12 @@ fn lines(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
     Ok(all)
 }
 
-/// The contents of a directory's files, in the order of their names.
+/// The contents of a directory's files, in the order of their names. Hidden files are those of editors and the like.
 fn files(dir: &Path) -> Result<Vec<Vec<u8>>, Error> {
     let entries = fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let entries = entries.map_err(|cause| unreadable(dir, &cause))?;
-    let mut paths: Vec<_> = entries.iter().map(fs::DirEntry::path).filter(|path| path.is_file()).collect();
+    let visible = entries.iter().filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."));
+    let mut paths: Vec<_> = visible.map(fs::DirEntry::path).filter(|path| path.is_file()).collect();
     paths.sort();
     let mut all = Vec::new();
     let mut bytes = 0;

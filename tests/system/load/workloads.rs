@@ -230,6 +230,7 @@ fn service_gets_the_users_data_and_its_failures_miss_the_targets() {
     let mut service = Service::open(&cluster);
     write(&cluster, "calls/a", b"two\nlines\xff");
     write(&cluster, "calls/b", b"fail");
+    write(&cluster, "calls/.b.swp", b"not a call");
     let flags = format!("{BRIEF} {PATIENT} --service 7 --data-from calls --target-p99 60s");
     let Run { status, report, said } = service.serve(&cluster, &flags);
     assert_eq!((status, &report["targets_met"]), (Some(1), &json!(false)), "{said}");
@@ -244,7 +245,7 @@ fn service_gets_the_users_data_and_its_failures_miss_the_targets() {
 fn calls_without_a_result_are_in_the_report_the_log_and_the_targets() {
     let cluster = Cluster::start_with(1, &SETTINGS);
     let mut service = Service::open(&cluster);
-    write(&cluster, "calls.txt", "pay\r\n\nignore\npay");
+    write(&cluster, "calls.txt", "\u{feff}ignore\r\n\npay\npay");
     let flags = format!("{BRIEF} --timeout 5s --service 7 --data-from calls.txt --target-p99 60s --hist run.hlog");
     let Run { status, report, said } = service.serve(&cluster, &flags);
     assert_eq!((status, count(&report["ordered"]), count(&report["unanswered"])), (Some(1), 100, 50), "{said}");
@@ -313,7 +314,8 @@ fn search_judges_its_steps_by_subscribers_and_results() {
 #[test]
 fn flags_and_data_are_checked_before_anything_is_sent() {
     let cluster = Cluster::prepare(1, &[]);
-    write(&cluster, "empty", "\n");
+    write(&cluster, "empty", "\u{feff}\n");
+    write(&cluster, "wide", b"\xff\xfea\0\n\0");
     write(&cluster, "long", format!("a\n{}\n", "b".repeat(1_025)));
     for (flags, why) in [
         ("--workload reads", "allowed: subscribers, calls, sends"),
@@ -324,6 +326,7 @@ fn flags_and_data_are_checked_before_anything_is_sent() {
         ("--service 7 --data-bytes 1 --test-ids", "cannot be used with"),
         ("--service 7 --data-from missing", "--data-from missing: no such file"),
         ("--service 7 --data-from empty", "it is empty"),
+        ("--service 7 --data-from wide", "save it as UTF-8"),
         ("--service 7 --data-from long", "line 2 has 1025 bytes"),
     ] {
         let output = load(&cluster).args(["--rate", "1"]).args(flags.split(' ')).output().unwrap();
