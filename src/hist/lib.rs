@@ -6,14 +6,17 @@
 //! #[BaseTime: 1700000000.000 (seconds since epoch)]
 //! #[MaxValueDivisor: 1000000.000]
 //! "StartTimestamp","Interval_Length","Interval_Max","Interval_Compressed_Histogram"
+//! #[Run: began]
 //! #[Lost: refused=0 unanswered=12]
 //! Tag=answer,0.000,1.000,4.567,HISTFAAA...
 //! #[Event: 0.612 epoch 2: server 3 fell silent]
+//! #[Run: ended]
 //! ```
 //!
 //! Values are nanoseconds, the third number of a row milliseconds; histograms are V2, deflated, in base64. Times count
-//! from `BaseTime`. `Tag=` is there in logs that hold several histograms for one time. `#[Lost: ..]`
-//! ([`losses`]) and `#[Event: SECONDS TEXT]` ([`events`]) are this project's own; other readers take them for comments.
+//! from `BaseTime`. `Tag=` is there in logs that hold several histograms for one time. `#[Lost: ..]` ([`losses`]),
+//! `#[Run: ..]` (`runs`) and `#[Event: SECONDS TEXT]` ([`events`]) are this project's own; other readers take them for
+//! comments.
 //!
 //! **Files.** [`mod@write`] writes a log, [`read`] reads it row by row (`decode`: a row's histogram), [`series`] keeps
 //! the data for summaries and plots, `select` chooses a part by `time` and tag (`tee`: from a pipe),
@@ -31,6 +34,7 @@ pub mod merge;
 pub mod percentiles;
 pub mod plot;
 pub mod read;
+mod runs;
 pub mod select;
 pub mod series;
 pub mod tee;

@@ -12,6 +12,12 @@ use std::fmt;
 pub(super) const COMMENT: &str = "[Lost:";
 /// The word in the comment that stands for `is_complete: false`.
 const INCOMPLETE: &str = "incomplete";
+/// The word that stands for `is_unfinished: true`.
+const UNFINISHED: &str = "unfinished";
+
+/// What is said of a log with [`Losses::is_unfinished`].
+pub const UNFINISHED_NOTE: &str =
+    "unfinished (the load was killed or still runs, or its log is cut), so more requests may be lost";
 
 /// What a row, or several, lost. A request counts in the row in which it ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,8 +29,10 @@ pub struct Losses {
     pub unanswered: u64,
     /// At least so many have waited through the whole row. They count in a later row, if there is one.
     pub waiting: u64,
-    /// False if more may have been lost, because some writer did not count.
+    /// False if more may have been lost, because some writer did not count, or did not finish.
     pub is_complete: bool,
+    /// Whether a load's log breaks off here, and so lacks the requests that were in flight.
+    pub is_unfinished: bool,
 }
 
 impl Default for Losses {
@@ -35,7 +43,7 @@ impl Default for Losses {
 
 impl Losses {
     /// Nothing was lost.
-    pub const NONE: Self = Self { refused: 0, unanswered: 0, waiting: 0, is_complete: true };
+    pub const NONE: Self = Self { refused: 0, unanswered: 0, waiting: 0, is_complete: true, is_unfinished: false };
     /// Nobody has counted.
     pub const UNKNOWN: Self = Self { is_complete: false, ..Self::NONE };
 
@@ -53,6 +61,7 @@ impl Losses {
             unanswered: self.unanswered.saturating_add(other.unanswered),
             waiting: self.waiting.saturating_add(other.waiting),
             is_complete: self.is_complete && other.is_complete,
+            is_unfinished: self.is_unfinished || other.is_unfinished,
         }
     }
 
@@ -68,6 +77,11 @@ impl Losses {
         Self { unanswered: self.unanswered.saturating_add(self.waiting), waiting: 0, ..self }
     }
 
+    /// The losses of the last row of a load that has not ended its log.
+    pub(super) const fn unfinished(self) -> Self {
+        Self { is_complete: false, is_unfinished: true, ..self.at_end() }
+    }
+
     /// The line before a row; empty if there is nothing to tell.
     pub(super) fn comment(self) -> String {
         if self == Self::UNKNOWN {
@@ -79,6 +93,9 @@ impl Losses {
         }
         if !self.is_complete {
             line += &format!(" {INCOMPLETE}");
+        }
+        if self.is_unfinished {
+            line += &format!(" {UNFINISHED}");
         }
         line + "]\n"
     }
@@ -92,6 +109,7 @@ impl Losses {
             unanswered: value("unanswered=")?.parse().ok()?,
             waiting: value("waiting=").unwrap_or("0").parse().ok()?,
             is_complete: value(INCOMPLETE).is_none(),
+            is_unfinished: value(UNFINISHED).is_some(),
         })
     }
 }
@@ -116,8 +134,8 @@ mod tests {
 
     #[test]
     fn comment_reads_back_and_damage_is_noticed() {
-        let some = Losses { refused: 3, unanswered: 4, waiting: 5, is_complete: true };
-        for losses in [Losses::NONE, some, some.plus(Losses::UNKNOWN)] {
+        let some = Losses { refused: 3, unanswered: 4, waiting: 5, ..Losses::NONE };
+        for losses in [Losses::NONE, some, some.plus(Losses::UNKNOWN), some.unfinished()] {
             assert_eq!(Losses::parse(&losses.comment()[1 + COMMENT.len()..]), Some(losses));
         }
         assert_eq!(Losses::parse(" refused=0 later=7 unanswered=0]\",,,"), Some(Losses::NONE));

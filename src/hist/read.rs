@@ -19,6 +19,7 @@ use ordain_types::{Span, Timestamp};
 
 use super::decode::{self, SHORT};
 use super::losses::{self, Losses};
+use super::runs::{self, Runs};
 
 /// Maximum line length. Even a five-digit histogram with a value in every bucket is shorter.
 const LINE_MAX: usize = 64 << 20;
@@ -136,6 +137,7 @@ pub struct Reader {
     skips_rows: bool,
     /// The losses of the row that comes next.
     losses: Option<Losses>,
+    runs: Runs,
     /// Zero bytes skipped.
     zeros: u64,
     is_gzip: bool,
@@ -188,6 +190,7 @@ impl Reader {
             filter: Filter::default(),
             skips_rows: false,
             losses: None,
+            runs: Runs::default(),
             zeros: 0,
             is_gzip: false,
             is_cut: false,
@@ -227,10 +230,32 @@ impl Reader {
     /// # Errors
     /// [`ReadError`].
     pub fn next_item(&mut self) -> Result<Option<Item>, ReadError> {
+        while let Some(item) = self.next_unfiltered()? {
+            if self.filter.has(&item) {
+                return Ok(Some(item));
+            }
+        }
+        Ok(None)
+    }
+
+    fn next_unfiltered(&mut self) -> Result<Option<Item>, ReadError> {
+        loop {
+            if let Some(item) = self.runs.pop() {
+                return Ok(Some(item));
+            }
+            let Some(item) = self.next_parsed()? else {
+                self.runs.on_end_of_log();
+                return Ok(self.runs.pop());
+            };
+            self.runs.push(item);
+        }
+    }
+
+    fn next_parsed(&mut self) -> Result<Option<Item>, ReadError> {
         while self.next_line()? {
             match self.parse() {
-                Ok(Some(item)) if self.filter.has(&item) => return Ok(Some(item)),
-                Ok(_) => {}
+                Ok(Some(item)) => return Ok(Some(item)),
+                Ok(None) => {}
                 Err(what) => {
                     let line = self.number;
                     if self.may_be_cut(what) {
@@ -354,6 +379,10 @@ impl Reader {
                     comment.trim_start_matches("[Event:").trim_start().split_once(' ').map_or("", |(_, text)| text);
                 let at = timestamp(seconds + self.base_s.or(self.implied_base_s).or(self.start_s).unwrap_or(0.0));
                 return Ok(Some(Item::Event(at, words.trim_end_matches(']').to_owned())));
+            } else if comment.starts_with(runs::BEGAN) {
+                self.runs.on_began();
+            } else if comment.starts_with(runs::ENDED) {
+                self.runs.on_ended();
             } else if let Some(counts) = comment.strip_prefix(losses::COMMENT) {
                 // If somebody has deleted a damaged row, its losses count in the next.
                 let losses = Losses::parse(counts).ok_or(LOSSES)?;

@@ -121,6 +121,13 @@ impl Log {
     pub fn has_requests(&self) -> bool {
         self.series.iter().any(|series| series.requests() > 0)
     }
+
+    /// What all tags lost together.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn losses(&self) -> Losses {
+        self.series.iter().map(Series::losses).sum()
+    }
 }
 
 impl Series {

@@ -20,6 +20,7 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use ordain_types::{Span, Timestamp};
 
 use super::losses::Losses;
+use super::runs;
 
 /// The first word of a compressed histogram in HdrHistogram's encoding V2.
 const COMPRESSED: u32 = 0x1c84_9314;
@@ -114,6 +115,20 @@ impl Writer {
     pub fn event(&mut self, at: Span, text: &str) -> io::Result<()> {
         let text: String = text.chars().map(|c| if c.is_control() || c == ']' { ' ' } else { c }).collect();
         self.line = format!("#[Event: {} {text}]\n", decimal(at.get() / 1_000_000));
+        self.write_line()
+    }
+
+    /// Says that the rows of a load follow. Without [`Self::end_run`] after them, readers call the log unfinished.
+    #[doc(hidden)]
+    pub fn begin_run(&mut self) -> io::Result<()> {
+        self.line = format!("#{}\n", runs::BEGAN);
+        self.write_line()
+    }
+
+    /// Says that each request of the load has been counted.
+    #[doc(hidden)]
+    pub fn end_run(&mut self) -> io::Result<()> {
+        self.line = format!("#{}\n", runs::ENDED);
         self.write_line()
     }
 

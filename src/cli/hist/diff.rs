@@ -2,7 +2,8 @@
 //! runs? For people, and for CI.
 //!
 //! **Why any later loss fails**, also if the earlier runs lost more: a change is not shown to be good by runs that
-//! overloaded the cluster or met a fault. Losses of the earlier runs alone are what a change may have cured.
+//! overloaded the cluster or met a fault. An unfinished log may hide any loss. Losses of the earlier runs
+//! alone are what a change may have cured.
 //! **Not here**: how latencies are judged ([`compare`]).
 
 use std::path::PathBuf;
@@ -11,7 +12,7 @@ use std::process::ExitCode;
 use ordain_hist::compare::{self, LeftOut, Measure, RUNS_MIN, Verdict};
 use ordain_hist::losses::Losses;
 use ordain_hist::percentiles::{LOST_NOTE, Percentile, requests_needed};
-use ordain_hist::series::{Log, Series};
+use ordain_hist::series::Log;
 use ordain_workload::load::report::float;
 use serde::Serialize;
 
@@ -27,7 +28,7 @@ const EXAMPLES: &str = "Examples:
 Two single logs show a difference, but not whether it is more than noise: that takes at least 5 runs a side. Alternate \
 them (old, new, old, new, ..), so that whatever else changes on the machine affects both sides alike. If nothing has \
 changed, a slowdown is falsely reported at most once in 200 times. Exit status 1: the later runs are slower, \
-or any of them has a refused or unanswered request.";
+or any of them has a refused or unanswered request, or an unfinished log.";
 
 /// Written by hand, because the generated usage would allow more than two logs without a flag.
 const USAGE: &str = "ordain hist diff [OPTIONS] <BEFORE> <AFTER>
@@ -73,7 +74,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     let logs = chosen(sources)?;
     let (logs_before, logs_after) = logs.split_at(before.len());
     let comparison = Comparison::of(logs_before, logs_after);
-    if comparison.measures.is_empty() && !comparison.has_later_losses() {
+    if comparison.measures.is_empty() && !comparison.may_have_later_losses() {
         let needed = requests_needed("p50");
         return Err(Error::usage(format!(
             "nothing to compare: no kind of latency is in all of these logs at least {needed} times"
@@ -82,8 +83,8 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     if args.json {
         out::line(comparison.json())?;
     } else {
-        let uncounted = before.iter().chain(after).zip(&logs).filter(|(_, log)| !losses(log).is_complete);
-        let uncounted = lost::uncounted_note(uncounted.map(|(path, _)| path.display().to_string()).collect());
+        let names = before.iter().chain(after).map(|path| path.display().to_string());
+        let uncounted = lost::notes(names.zip(logs.iter().map(Log::losses)));
         let mut lines = comparison.table();
         lines.extend(comparison.notes());
         lines.extend(uncounted);
@@ -91,10 +92,6 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
         out::text(lines.join("\n") + "\n")?;
     }
     Ok(if comparison.passes() { Status::Done } else { Status::No }.into())
-}
-
-fn losses(log: &Log) -> Losses {
-    log.series.iter().map(Series::losses).sum()
 }
 
 /// The runs of one side together.
@@ -110,7 +107,7 @@ impl Side {
         Self {
             runs: logs.len(),
             answered: answered.fold(0, u64::saturating_add),
-            losses: logs.iter().map(losses).sum(),
+            losses: logs.iter().map(Log::losses).sum(),
         }
     }
 
@@ -126,6 +123,7 @@ impl Side {
     fn lost_text(&self) -> String {
         match self.losses.total() {
             0 if self.losses.is_complete => "lost none".to_owned(),
+            0 if self.losses.is_unfinished => "may have lost some".to_owned(),
             0 => "did not count their losses".to_owned(),
             lost => format!("lost {lost} of {} requests ({})", self.requests(), self.losses),
         }
@@ -196,8 +194,12 @@ impl Comparison {
         self.after.losses.total() > 0
     }
 
+    const fn may_have_later_losses(&self) -> bool {
+        self.has_later_losses() || self.after.losses.is_unfinished
+    }
+
     const fn passes(&self) -> bool {
-        !self.has_later_losses() && !matches!(self.verdict, Verdict::Slower { .. })
+        !self.may_have_later_losses() && !matches!(self.verdict, Verdict::Slower { .. })
     }
 
     fn json(&self) -> String {
@@ -205,7 +207,7 @@ impl Comparison {
             Verdict::Slower { chance, .. } => ("slower", Some(chance)),
             // A lost request is slower than any answer, and programs know only these four words.
             _ if self.after.lost_share() > self.before.lost_share() => ("slower", None),
-            _ if self.has_later_losses() => ("cannot_tell", None),
+            _ if self.may_have_later_losses() => ("cannot_tell", None),
             Verdict::Faster { chance, .. } => ("faster", Some(chance)),
             Verdict::Same => ("same", None),
             Verdict::CannotTell => ("cannot_tell", None),
@@ -289,6 +291,9 @@ impl Comparison {
                 self.after.lost_text(),
                 self.before.lost_text()
             );
+        }
+        if self.after.losses.is_unfinished {
+            return "failed: a later run is unfinished; run it again, or choose a part of it with --to".to_owned();
         }
         let difference = |word: &str, measure: &Measure, chance: f64| {
             let by = change(measure).map(|change| format!(" by {change}")).unwrap_or_default();

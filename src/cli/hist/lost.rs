@@ -1,6 +1,6 @@
 //! How `show` and `diff` tell of lost requests.
 
-use ordain_hist::losses::Losses;
+use ordain_hist::losses::{Losses, UNFINISHED_NOTE};
 use serde::Serialize;
 
 /// Losses in JSON.
@@ -27,13 +27,26 @@ pub(super) fn cell(count: u64, losses: Losses) -> String {
     }
 }
 
-/// The line that says which logs have not counted their losses, if any.
-pub(super) fn uncounted_note(mut files: Vec<String>) -> Option<String> {
+/// The lines that say which of these files may have lost more than they count, and why.
+pub(super) fn notes(files: impl IntoIterator<Item = (String, Losses)>) -> Vec<String> {
+    let mut unfinished = Vec::new();
+    let mut uncounted = Vec::new();
+    for (file, losses) in files {
+        if losses.is_unfinished {
+            unfinished.push(file);
+        } else if !losses.is_complete {
+            uncounted.push(file);
+        }
+    }
+    let not_counted = "requests without an answer are not counted; only `ordain load` counts them, since 0.1.4";
+    note(unfinished, UNFINISHED_NOTE).into_iter().chain(note(uncounted, not_counted)).collect()
+}
+
+fn note(mut files: Vec<String>, what: &str) -> Option<String> {
     files.dedup();
-    let which = match files.as_slice() {
-        [] => return None,
-        [only] => only.clone(),
-        [first, others @ ..] => format!("{first} and {} more", others.len()),
-    };
-    Some(format!("{which}: requests without an answer are not counted; only `ordain load` counts them, since 0.1.4"))
+    match files.as_slice() {
+        [] => None,
+        [only] => Some(format!("{only}: {what}")),
+        [first, others @ ..] => Some(format!("{first} and {} more: {what}", others.len())),
+    }
 }

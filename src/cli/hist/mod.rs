@@ -11,6 +11,7 @@ mod show;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use ordain_hist::losses::UNFINISHED_NOTE;
 use ordain_hist::merge::{MergeError, merge_from};
 use ordain_hist::plot::{self, Servers, Subjects};
 use ordain_hist::select::Source;
@@ -119,6 +120,9 @@ fn merged(args: &Merge) -> Result<ExitCode, Error> {
     })?;
     let lost = if done.losses.total() > 0 { format!("; {}", done.losses) } else { String::new() };
     out::note(format_args!("{}: {} latencies of {} logs{lost}", args.output.display(), done.count, args.files.len()));
+    if done.losses.is_unfinished {
+        out::note(format_args!("ordain: one of these logs is {UNFINISHED_NOTE}"));
+    }
     Ok(Status::Done.into())
 }
 

@@ -23,7 +23,8 @@ const EXAMPLES: &str = "Examples:
 
 Seconds given to --from and --to count from the beginning of each log, as --rows shows them. Refused and \
 unanswered requests count as slower than any answer; a percentile that falls among them is shown as `lost`. Their \
-columns appear only if there are any.";
+columns appear only if there may be any. In JSON, `offered_latency_us` follows that rule. `latency_us` and `mean_us` \
+cover only the answered requests, so losses can improve them.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -145,9 +146,10 @@ impl Row {
     }
 }
 
-/// Fixed columns, and notes on them. Those for losses appear only if there are any.
+/// Fixed columns, and notes on them. Those for losses appear only if a load may have had any.
 fn table(summaries: &[Summary]) -> String {
-    let has_losses = summaries.iter().any(|summary| summary.requests.losses.total() > 0);
+    let may_have_lost = |losses: Losses| losses.total() > 0 || losses.is_unfinished;
+    let has_losses = summaries.iter().any(|summary| may_have_lost(summary.requests.losses));
     let columns = |count: &str, [refused, unanswered]: [&str; 2], seconds: &str, cells: [String; 6], name: &str| {
         let lost = if has_losses { format!(" {refused:>10} {unanswered:>10}") } else { String::new() };
         format!("{count:>10}{lost} {seconds:>9} {}  {name}\n", cells.map(|cell| format!("{cell:>8}")).join(" "))
@@ -173,8 +175,7 @@ fn table(summaries: &[Summary]) -> String {
             shown.push(row.requests.offered_latency_us);
         }
     }
-    let uncounted = summaries.iter().filter(|summary| !summary.requests.losses.is_complete);
-    let uncounted = lost::uncounted_note(uncounted.map(|summary| summary.file.clone()).collect());
+    let uncounted = lost::notes(summaries.iter().map(|summary| (summary.file.clone(), summary.requests.losses)));
     for note in percentiles::notes(shown).into_iter().chain(uncounted) {
         text += &format!("{note}\n");
     }

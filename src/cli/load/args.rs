@@ -28,7 +28,11 @@ stays in the servers' table (ledger.participants), and each of --clients holds a
 
 Latency is measured from the time at which a request was due to be sent, so that stalls are included, until its first \
 answer, even a provisional one. With subscribers it ends when the last of them has read the transaction, and with calls \
-when the result has come. Exit status 1: an order number was assigned twice, all requests were refused, a target was \
+when the result has come. A refused or unanswered request counts as slower than any answer. In JSON, offered_latency_us \
+and offered_service_us follow that rule; latency_us, service_us and a step's p99_us cover only the answered requests, so \
+losses can improve them.
+
+Exit status 1: an order number was assigned twice, all requests were refused, a target was \
 missed, or the run was interrupted; 69: nothing was answered; 77: the key lacks a right that the workload needs.";
 
 /// What `ordain load` takes.
@@ -60,7 +64,7 @@ pub struct Args {
     #[arg(conflicts_with_all = ["participants", "participant_space", "skew", "test_ids"])]
     service: Option<Ids>,
     /// Take the data of the transactions from the lines of this file, one after the other, and begin again after the
-    /// last. For binary data, name a directory: each of its files is the data of one transaction
+    /// last. For binary data, name a directory: each of its files, unless hidden, is the data of one transaction
     #[arg(long, value_name = "FILE", conflicts_with = "data_bytes")]
     pub(super) data_from: Option<PathBuf>,
     /// The number of client sessions, each with up to 64 requests in flight. Sessions of earlier runs count against the

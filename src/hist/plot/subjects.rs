@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use ordain_types::Timestamp;
 
+use crate::losses::UNFINISHED_NOTE;
 use crate::merge::merged_log;
 use crate::read::ReadError;
 use crate::select::Source;
@@ -64,6 +65,9 @@ impl Subjects {
         }
         for (zero, cluster) in clusters {
             subjects.add_cluster(cluster, zero)?;
+        }
+        if let Some((name, _)) = subjects.logs.iter().find(|(_, log)| log.losses().is_unfinished) {
+            subjects.notes.push(super::plain(&format!("{name}: {UNFINISHED_NOTE}.")));
         }
         Ok(subjects)
     }

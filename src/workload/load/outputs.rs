@@ -167,6 +167,16 @@ impl Files {
         self.log_sink.open(&mut self.log, |file| Writer::begin(file, wall).map(interval_log::Writer))
     }
 
+    /// Marks in the log where a phase begins, so that readers notice if its end is missing.
+    pub(super) fn begin_run(&mut self) {
+        self.log_sink.write(&mut self.log, &mut self.lost, |writer| writer.0.begin_run());
+    }
+
+    /// Marks in the log that each request of the phase is in a row.
+    pub(super) fn end_run(&mut self) {
+        self.log_sink.write(&mut self.log, &mut self.lost, |writer| writer.0.end_run());
+    }
+
     pub(super) fn is_traced(&self) -> bool {
         self.trace.is_some()
     }

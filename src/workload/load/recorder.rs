@@ -84,7 +84,8 @@ pub(super) struct PhaseRecorder {
 }
 
 impl PhaseRecorder {
-    pub(super) fn new(phase: Phase, start: LocalTime, files: Files, data: Data) -> Self {
+    pub(super) fn new(phase: Phase, start: LocalTime, mut files: Files, data: Data) -> Self {
+        files.begin_run();
         let from = start.plus(phase.warmup);
         Self {
             phase,
@@ -340,6 +341,7 @@ impl PhaseRecorder {
         if !self.row.is_empty() {
             self.write_row(now.since(self.row_start));
         }
+        self.files.end_run();
         if let Some(timeline) = self.files.timeline_mut() {
             timeline.offered_until(end);
         }

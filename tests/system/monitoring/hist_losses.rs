@@ -12,6 +12,7 @@ use super::hist_inputs::{BASE_S, Folder};
 fn log(rows: &[[u64; 4]]) -> Vec<u8> {
     let file = tempfile::NamedTempFile::new().unwrap();
     let mut writer = Writer::begin(file.reopen().unwrap(), Timestamp::new(BASE_S * 1_000_000_000)).unwrap();
+    writer.begin_run().unwrap();
     for (second, [answered, refused, unanswered, waiting]) in (0..).zip(rows) {
         let mut recorded = ordain_hist::histogram();
         if *answered > 0 {
@@ -23,21 +24,30 @@ fn log(rows: &[[u64; 4]]) -> Vec<u8> {
         losses.waiting = *waiting;
         writer.row_with_losses(None, Span::secs(second), Span::secs(1), &recorded, losses).unwrap();
     }
+    writer.end_run().unwrap();
     fs::read(file.path()).unwrap()
+}
+
+/// The same of a load that was killed, just after an event.
+fn killed(rows: &[[u64; 4]]) -> Vec<u8> {
+    String::from_utf8(log(rows)).unwrap().replace("#[Run: ended]", "#[Event: 1.500 server 1 stopped serving]").into()
 }
 
 const GOOD: [u64; 4] = [500, 0, 0, 0];
 
 fn runs() -> Folder {
     let hung = log(&[GOOD, [0, 0, 0, 0], [0, 0, 0, 500], [0, 30, 970, 0]]);
-    let old: String =
-        str::from_utf8(&hung).unwrap().split_inclusive('\n').filter(|line| !line.contains("Lost")).collect();
+    let old: String = str::from_utf8(&hung)
+        .unwrap()
+        .split_inclusive('\n')
+        .filter(|line| !line.contains("[Lost") && !line.contains("[Run"))
+        .collect();
     Folder::with(&[
         ("good", &log(&[GOOD; 4])),
         ("hung", &hung),
         ("hung-too", &hung),
         ("old", old.as_bytes()),
-        ("killed", &log(&[GOOD, [0, 0, 0, 0], [0, 0, 0, 400]])),
+        ("killed", &killed(&[GOOD, [0, 0, 0, 0], [0, 0, 0, 400]])),
         ("one-lost", &log(&[GOOD, [499, 1, 0, 0]])),
         ("dead", &log(&[[0, 0, 500, 0]])),
         ("brief", &log(&[[50, 0, 0, 0]])),
@@ -71,8 +81,8 @@ fn merge_keeps_every_loss_and_what_is_not_known() {
     let folder = runs();
     for (logs, unanswered, is_counted) in [
         ("hung good", 970, true),
-        ("killed good", 400, true),
-        ("killed hung dead", 1_870, true),
+        ("killed good", 400, false),
+        ("killed hung dead", 1_870, false),
         ("hung old", 970, false),
     ] {
         folder.done(&format!("hist merge -o all {logs}"));
@@ -104,6 +114,29 @@ fn diff_fails_if_a_later_run_lost_a_request() {
     }
 }
 
+/// No request has waited through a whole row yet, so only the missing end tells of the hang.
+#[test]
+fn a_log_that_breaks_off_is_never_taken_for_one_without_losses() {
+    let good = log(&[GOOD; 2]);
+    let brief = killed(&[GOOD, [5, 0, 0, 0]]);
+    let joined = [&killed(&[GOOD, [0, 0, 0, 400]])[..], &good].concat();
+    let search = [&good[..], b"#[Run: began]\n"].concat();
+    let folder = Folder::with(&[("good", &good), ("brief", &brief), ("joined", &joined), ("search", &search)]);
+    folder.done("hist merge -o merged good brief");
+    assert_eq!(folder.shown("good brief merged joined", "/count"), [1_000, 505, 1_505, 1_500]);
+    assert_eq!(folder.shown("good brief merged joined", "/losses_counted"), [true, false, false, false]);
+    assert_eq!(folder.shown("joined", "/unanswered"), [400]);
+    for log in ["brief", "merged", "joined", "search"] {
+        for (command, status) in [("show", 0), ("plot", 0), ("diff good", 1)] {
+            let (found, text, _) = folder.piped(&format!("hist {command} {log}"), b"");
+            assert!(found == status && text.contains(&format!("{log}: unfinished")), "{command} {log}: {text}");
+        }
+    }
+    for logs in ["--to 1 good brief", "brief good"] {
+        assert_eq!(folder.piped(&format!("hist diff {logs}"), b"").0, 0, "{logs}");
+    }
+}
+
 #[test]
 fn runs_that_no_longer_lose_requests_are_faster() {
     let names = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"];
@@ -130,7 +163,7 @@ fn a_damaged_count_is_refused_and_a_cut_one_is_reported() {
     let last = text.rfind("#[Lost").unwrap();
     let damaged = text.replace("refused=2", "refused=x");
     let folder = Folder::with(&[("damaged", damaged.as_bytes()), ("cut", &text.as_bytes()[..last + 15])]);
-    folder.refused("hist show damaged", &["damaged:8: the count of lost requests is damaged"]);
+    folder.refused("hist show damaged", &["damaged:9: the count of lost requests is damaged"]);
     let (status, _, reported) = folder.piped("hist show cut", b"");
     assert!(status == 0 && reported.contains("the last row is cut short"), "{reported}");
 }

@@ -165,6 +165,10 @@ fn what_a_killed_load_had_measured_is_there() {
     child.wait().unwrap();
     let (intervals, count, _) = shown(&dir.join("k.hlog"))[""];
     assert!(intervals >= 2 && count >= 200, "{intervals} rows, {count} latencies");
+    let mut show = ordain();
+    show.current_dir(&dir).args(["hist", "show", "k.hlog"]);
+    let table = String::from_utf8(done(show).stdout).unwrap();
+    assert!(table.contains("k.hlog: unfinished"), "{table}");
     let trace = fs::read_to_string(dir.join("k.trace")).unwrap();
     let lines = trace.lines().count();
     assert!(lines >= 200 && trace.ends_with("}\n"), "{lines} lines, the last: {:?}", trace.lines().last());
