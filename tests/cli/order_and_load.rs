@@ -33,6 +33,9 @@ struct Manners {
     lost_percent: u8,
     /// Refuse every n-th request.
     refuse_every: u64,
+    /// Of a hundred transactions, refuse two and ignore the first attempts of ten. These counts hold on any host, while
+    /// a slow one puts more requests into each datagram, and so loses fewer datagrams.
+    is_unreliable: bool,
     /// The time that each request counts for. As a real server does, it refuses what would wait for long.
     cost: Span,
     /// How long to be silent, from the first request on.
@@ -75,6 +78,8 @@ struct Ledger {
     by_tx: BTreeMap<TxId, Record>,
     sequences: HashMap<NodeId, Vec<(OrderNo, TxId)>>,
     requests: u64,
+    /// How many other transactions an unreliable stand-in has seen before each.
+    arrivals: BTreeMap<TxId, usize>,
     busy_until: LocalTime,
 }
 
@@ -278,6 +283,16 @@ impl<'a> Serving<'a> {
         self.first_request.get_or_insert(clock::monotonic());
         while self.stalled() {
             std::thread::park_timeout(Duration::from_millis(1));
+        }
+        if self.stand_in.manners.is_unreliable {
+            let seen = self.ledger.arrivals.len();
+            let arrival = *self.ledger.arrivals.entry(view.tx).or_insert(seen);
+            let is_first_attempt = arrival == seen;
+            match arrival % 100 {
+                0..2 => return out.refuse(session, view.request, Refusal::Overloaded, 0),
+                2..12 if is_first_attempt => return,
+                _ => {}
+            }
         }
         self.ledger.requests += 1;
         let every = self.stand_in.manners.refuse_every;
@@ -672,7 +687,7 @@ fn load_through_loss_and_refusals_still_verifies() {
     let dir = tempfile::tempdir().unwrap();
     let trace = dir.path().join("run.trace");
     let hist = dir.path().join("run.hlog");
-    let manners = Manners { lost_percent: 5, refuse_every: 97, ..Manners::default() };
+    let manners = Manners { lost_percent: 5, is_unreliable: true, ..Manners::default() };
     let report = StandIn::new(manners).during(|stand_in| {
         let flags = ["load", "--rate", "2000", "--duration", "1s", "--warmup", "0s", "--json", "--timeout", "5s"];
         let more = ["--skew", "zipf:1.1", "--participants", "1..8", "--history", "16", "--clients", "40"];
