@@ -125,6 +125,7 @@ impl Udp {
     fn send_through_spare(&self, real: &UdpSocket, to: SocketAddr, data: &[u8], segment: usize) -> io::Result<()> {
         let unsent = Unsent { source: None, to, pieces: &[io::IoSlice::new(data)], segment };
         let mut spares = self.spares.lock().unwrap_or_else(PoisonError::into_inner);
+        // Pairs with the store after each send. The flag guards no other memory.
         let has_had_room = self.has_had_room.swap(false, Ordering::Relaxed);
         if has_had_room {
             spares.note_progress();
