@@ -20,8 +20,10 @@ use super::hosts::Host;
 use super::process;
 use super::wan::Wan;
 
-/// How long servers may take to get ready, and to end.
+/// How long a benchmark waits for a condition, such as the end of its servers.
 pub(crate) const WAIT_MAX: Span = Span::secs(10);
+/// How long servers may take to get ready. Seven of them first touch over 3 GiB, which is slow on a busy host.
+const START_MAX: Span = Span::secs(60);
 
 /// Strips comments and empty sections from a configuration, because an older build knows fewer sections.
 fn bare(text: &str) -> String {
@@ -174,7 +176,7 @@ impl Cluster {
 
     /// Waits until every server is ready.
     pub(crate) fn wait_ready(&mut self) -> Result<(), Failure> {
-        Ok(self.servers.wait_ready(WAIT_MAX, || false)?)
+        Ok(self.servers.wait_ready(START_MAX, || false)?)
     }
 
     /// The addresses for clients.
