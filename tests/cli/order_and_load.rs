@@ -33,8 +33,7 @@ struct Manners {
     lost_percent: u8,
     /// Refuse every n-th request.
     refuse_every: u64,
-    /// Of a hundred transactions, refuse two and ignore the first attempts of ten. These counts hold on any host, while
-    /// a slow one puts more requests into each datagram, and so loses fewer datagrams.
+    /// Of a hundred transactions, refuse two and ignore the first attempts of ten, however many share a datagram.
     is_unreliable: bool,
     /// The time that each request counts for. As a real server does, it refuses what would wait for long.
     cost: Span,
@@ -287,10 +286,9 @@ impl<'a> Serving<'a> {
         if self.stand_in.manners.is_unreliable {
             let seen = self.ledger.arrivals.len();
             let arrival = *self.ledger.arrivals.entry(view.tx).or_insert(seen);
-            let is_first_attempt = arrival == seen;
             match arrival % 100 {
                 0..2 => return out.refuse(session, view.request, Refusal::Overloaded, 0),
-                2..12 if is_first_attempt => return,
+                2..12 if arrival == seen => return,
                 _ => {}
             }
         }
