@@ -153,14 +153,17 @@ fn the_next_server_guesses_the_time_if_no_guess_comes_from_the_lowest() {
     assert!(world.servers[1].clock.rough().is_some() && world.servers[2].clock.rough().is_none());
 }
 
-/// All hosts boot with wall clocks that are behind the recovered order, with readings and without any.
+/// All hosts boot with unset wall clocks that are behind the recovered order, with readings and without any.
 #[test]
 fn neither_cluster_time_nor_a_guess_starts_below_a_recovered_order() {
     let reached = Timestamp::new(9_000_000_000_000_000_000);
     for (count, is_blocked) in [(1, false), (3, false), (3, true)] {
         let mut world = World::new(1, count, Fault::None, Mutation::NONE);
         world.is_blocked = is_blocked;
-        world.servers.iter_mut().for_each(|server| server.clock.not_before(reached));
+        for server in &mut world.servers {
+            server.wall_trust = WallTrust::Doubted;
+            server.clock.not_before(reached);
+        }
         world.run(500 * MS);
         let clock = &world.servers[0].clock;
         assert_eq!(clock.is_trusted(), !is_blocked);
