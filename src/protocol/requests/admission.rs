@@ -20,7 +20,7 @@ use super::in_flight::{AnswerState, RequestKey, Waiting};
 use super::submission::Submission;
 use crate::interface::io::{Now, Outbox, Refused, Request};
 use crate::interface::settings::Settings;
-use crate::ledger::{InSession, Ledger, Participants, Why};
+use crate::ledger::{Ledger, Participants, Why};
 use crate::log::Streams;
 use crate::mutations::RemovedRule;
 use crate::replica::Replica;
@@ -281,11 +281,6 @@ impl<W: Copy> Replica<W> {
             Err(why) => {
                 // A request that has left the window or retention may have been numbered, so that refusal is not final.
                 let retry_after = (why.refusal() == Refusal::WindowExceeded).then(Span::default);
-                // A session remembers only the code of a refusal. The token shows the rest.
-                let is_token_too_old = why == Why::Plain(Refusal::WindowExceeded)
-                    && has_forgotten_ids_after(&self.ledger, new.since)
-                    && self.ledger.in_session(key.principal, key.session, key.request) == InSession::Refused;
-                let why = if is_token_too_old { Why::TokenTooOld } else { why };
                 self.refuse(key, waiter, why, retry_after, out);
             }
         }

@@ -150,6 +150,11 @@ impl Transit {
         self.ends().into_iter().any(|end| matches!(end, Endpoint::User(index, _) if index == user))
     }
 
+    pub(super) fn is_from_user(&self, user: usize) -> bool {
+        let [from, _] = self.ends();
+        matches!(from, Endpoint::User(index, _) if index == user)
+    }
+
     fn body(&self) -> &[u8] {
         self.bytes.get(ENVELOPE_LEN..self.bytes.len() - TAG_LEN).unwrap_or_default()
     }

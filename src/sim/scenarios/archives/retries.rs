@@ -120,7 +120,7 @@ fn a_first_attempt_that_is_overtaken_in_flight_gets_a_place() {
         cluster.run(2 * MS);
         cluster.lose(move |datagram| datagram.is_of_server(A) || datagram.is_of_user(user));
         let last = cluster.send(PAST_IDS);
-        cluster.lose(move |datagram| datagram.is_of_user(user));
+        cluster.lose(move |datagram| datagram.is_from_user(user));
         cluster.run(1_000 * MS);
         assert_eq!(cluster.roles(A).ledger().last_order().get(), last);
 
