@@ -103,7 +103,7 @@ struct Event {
 }
 
 impl Event {
-    fn parse((at, text): (Timestamp, String)) -> Self {
+    fn parse(at: Timestamp, text: String) -> Self {
         let Some((epoch, rest)) = split_epoch(&text) else {
             return Self { at, epoch: None, subject: subject(&text), text };
         };
@@ -154,7 +154,7 @@ fn subject(text: &str) -> Option<(u8, Change)> {
 /// Each event once, in the order of time.
 #[must_use]
 pub fn once(reports: Vec<(Timestamp, String)>) -> Vec<(Timestamp, String)> {
-    let mut events: Vec<Event> = reports.into_iter().map(Event::parse).collect();
+    let mut events: Vec<Event> = reports.into_iter().map(|(at, text)| Event::parse(at, text)).collect();
     events.sort_by_key(|event| event.at);
     let mut kept = Vec::new();
     for (index, event) in events.iter().enumerate() {

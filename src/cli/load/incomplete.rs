@@ -36,10 +36,11 @@ pub(super) fn timed_out(report: &Report) -> u64 {
 pub(super) fn warnings(report: &Report) -> Vec<String> {
     let Some(summary) = &report.workload else { return Vec::new() };
     let offered = report.offered;
-    let warning = |(reason, count): (&&str, &u64)| {
-        format!("{count} of {offered} requests have a place in the order, but {}", explain(reason, summary))
-    };
-    let mut warnings: Vec<String> = summary.incomplete.iter().map(warning).collect();
+    let mut warnings = Vec::new();
+    for (reason, count) in &summary.incomplete {
+        let why = explain(reason, summary);
+        warnings.push(format!("{count} of {offered} requests have a place in the order, but {why}"));
+    }
     // A few may be the last of an earlier load.
     if 100 * summary.foreign > offered {
         warnings.push(format!(

@@ -111,7 +111,9 @@ fn with_slow_disks(slow: &[u8], test: impl FnOnce(&mut Cluster)) {
 #[ignore = "long"]
 #[test]
 fn slow_disks_are_named() {
-    with_slow_disks(&[1, 2, 3], |cluster| _ = assert_names(cluster, "disk_sync", &[]));
+    with_slow_disks(&[1, 2, 3], |cluster| {
+        assert_names(cluster, "disk_sync", &[]);
+    });
 }
 
 #[ignore = "long"]
