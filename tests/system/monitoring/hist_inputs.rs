@@ -78,6 +78,13 @@ fn log(base_s: u64, tags: &[Option<&str>], events: &[(u64, String)]) -> Vec<u8> 
     fs::read(file.path()).unwrap()
 }
 
+/// The horizontal position of the last such text in a picture.
+fn x_of(picture: &str, text: &str) -> u32 {
+    let (before, _) = picture.rsplit_once(&format!("\n{text}\n")).unwrap();
+    let (_, attributes) = before.rsplit_once("<text x=\"").unwrap();
+    attributes.split('"').next().unwrap().parse().unwrap()
+}
+
 fn load_and_server() -> Folder {
     let events = [(1_500, "early".to_owned()), (7_500, "late".to_owned())];
     let server = log(BASE_S, &[Some("ring"), Some("order")], &events);
@@ -110,6 +117,9 @@ fn time_and_tags_choose_the_rows_of_every_command() {
     assert!(medians.iter().all(|us| (700.0..701.0).contains(us)), "{diff}");
     let picture = folder.done("hist plot --from 6 --tag order load server");
     assert!(picture.contains("server: order") && picture.contains("\nlate\n"), "{picture}");
+    // The event is at 7.5 s, and its text stands a few pixels beside its mark.
+    let [seven, eight, late] = ["7", "8", "late"].map(|text| x_of(&picture, text));
+    assert!(late.abs_diff(seven.midpoint(eight)) <= 6, "{picture}");
     assert!(!["server: ring", "early", "\n2\n"].iter().any(|word| picture.contains(word)), "{picture}");
 }
 
