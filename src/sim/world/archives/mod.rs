@@ -34,7 +34,7 @@ use crate::clock::Resolution;
 
 const SALT: u64 = 0x6172_6368_6976;
 /// How long readers wait for an archive that is silent, in schedules whose servers may stay away.
-const SHORT_PATIENCE: Span = Span::secs(1);
+pub(super) const SHORT_PATIENCE: Span = Span::secs(1);
 /// The default, which is longer than any schedule.
 const LONG_PATIENCE: Span = Span::secs(600);
 /// The size of an archive that never has to delete.

@@ -3,18 +3,20 @@
 //! **Why.** A restart or a fixed link gets most things going again, and so hides that they were stuck.
 //! **How.** When the other faults end, up to f servers become or stay broken, each in its own ways. The open requests
 //! must end, and then [`PROBES`] new ones in a row. Each has the time of a recovery. Only then is the minority fixed.
-//! **One excuse** (R-GONE). A late retry must wait while a server is heard whose archive alone may have a number that
-//! it needs. Its time does not run meanwhile, nor does that of the calls behind it. All other requests keep theirs.
+//! **One excuse** (R-GONE). A late retry must wait for a server whose archive alone may have a number that it needs,
+//! until that is given up. Its time does not run meanwhile, nor does that of the calls behind it. All other requests
+//! keep theirs.
 //!
 //! The excuse lasts only until all sound servers have that server's report that its archive begins after the number.
-//! Once the usual time has passed, the server is stopped, and the retry's time runs. While a minority stays broken,
-//! readers wait only a second for a silent archive.
+//! Once the usual time has passed, the server is stopped. While a minority stays broken, a silent archive is given up
+//! after two seconds.
 use std::collections::{BTreeMap, BTreeSet};
 
 use ordain_types::{LocalTime, OrderNo};
 
 use crate::check::Broken;
 use crate::workload::Ask;
+use crate::world::archives::SHORT_PATIENCE;
 use crate::world::crashes::Exit;
 use crate::world::{Event, World};
 
@@ -23,14 +25,16 @@ const ONE_IN: u32 = 6;
 const PROBES: u32 = 8;
 /// A link that loses all, in ppm.
 const CUT: u32 = 1_000_000;
+/// An archive's last report counts for a second, and then readers wait for it.
+const GIVEN_UP_AFTER_NS: u64 = 1_000_000_000 + SHORT_PATIENCE.get();
 
 /// A way in which a server is broken.
 #[derive(Clone, Copy, Debug)]
 enum Defect {
     /// It hears no peer.
     Deaf,
-    /// No peer hears it.
-    Mute,
+    /// No peer hears it from this time on.
+    Mute(u64),
     /// Each direction of each of its links works, or loses this share in ppm.
     Links(u32),
     /// Its links fail for moments.
@@ -96,7 +100,7 @@ impl World {
         let has_waited = lasting.waited_at >= lasting.since;
         let patience = if has_waited { self.patience().unwrap_or_default().get() } else { 0 };
         let is_overdue = |since| self.now > self.deadline(since) + patience;
-        let holders = self.heard_archives(&lasting.defects);
+        let holders = self.awaited_archives(&lasting.defects);
         let excused = self.asks_waiting_for(&holders, &lasting.defects);
         lasting.excused_at.extend(excused.iter().map(|ask| (*ask, self.now)));
         if is_overdue(lasting.since) {
@@ -131,20 +135,19 @@ impl World {
         self.workload.asks.iter().enumerate().filter(|(_, ask)| !ask.is_done)
     }
 
-    /// The broken servers that have an archive, and that their peers may still hear.
-    fn heard_archives(&self, defects: &[(usize, Defect)]) -> BTreeSet<usize> {
-        let mut heard: BTreeSet<usize> = defects.iter().map(|(server, _)| *server).collect();
+    /// The broken servers that have an archive, and that their peers may not give up yet.
+    fn awaited_archives(&self, defects: &[(usize, Defect)]) -> BTreeSet<usize> {
+        let mut awaited: BTreeSet<usize> = defects.iter().map(|(server, _)| *server).collect();
         for (server, defect) in defects {
-            let is_silent = match *defect {
-                Defect::Mute => true,
-                Defect::Vanishes(at) => at <= self.now,
+            let is_given_up = match *defect {
+                Defect::Mute(since) | Defect::Vanishes(since) => since + GIVEN_UP_AFTER_NS <= self.now,
                 _ => false,
             };
-            if is_silent || !self.runs_archive(*server) {
-                heard.remove(server);
+            if is_given_up || !self.runs_archive(*server) {
+                awaited.remove(server);
             }
         }
-        heard
+        awaited
     }
 
     /// The late retries that need a number which only the archives of `holders` may have, and the calls behind them.
@@ -243,7 +246,7 @@ impl World {
             let delay = 1_000_000 << random.u32(0..9);
             let mut all = [
                 Defect::Deaf,
-                Defect::Mute,
+                Defect::Mute(self.now),
                 Defect::Links(CUT),
                 Defect::Links(loss),
                 Defect::Flaps,
@@ -264,7 +267,7 @@ impl World {
             for (from, to) in self.links_of(server) {
                 match defect {
                     Defect::Deaf if to == server => self.network.leak(from, to, CUT, u64::MAX),
-                    Defect::Mute if from == server => self.network.leak(from, to, CUT, u64::MAX),
+                    Defect::Mute(_) if from == server => self.network.leak(from, to, CUT, u64::MAX),
                     Defect::Links(loss) if random.bool() => self.network.leak(from, to, loss, u64::MAX),
                     Defect::Slow(delay) => self.network.slow_down(server, delay, u64::MAX),
                     Defect::DiskHangs => self.freeze_disk(server, u64::MAX),
