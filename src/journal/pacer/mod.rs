@@ -22,14 +22,16 @@ const STALL_MIN: Span = Span::millis(3);
 const STALL_FACTOR: u64 = 4;
 /// Lets the usual time rise from zero.
 const USUAL_STEP: Span = Span::micros(100);
-/// A quota need not run out in every period, so a stall may skip some beats.
-const BEATS_MAX: u64 = 4;
-/// So many periodic stalls are judged together before pacing begins.
-const STALLS_TO_BEGIN: u64 = 3;
+/// A stall hides those that are this many times shorter, for this many times its length. They are noise between beats.
+const HIDES: u64 = 4;
+/// So many periodic stalls in a row are judged together before pacing begins.
+const STALLS_TO_BEGIN: u64 = 4;
 /// The interval grows once stalls have taken this long, which is a hundredth of the shortest calm round.
 const STALLED_TO_GROW: Span = Span::millis(20);
 /// A shorter round says too little about the interval that it has had.
 const ROUND_MIN: Span = Span::millis(250);
+/// The longest interval is tried for longer. Other journals may share the quota, and begin to pace a little later.
+const LAST_ROUND_MIN: Span = Span::secs(1);
 /// The least and the most time without stalls, after which the interval shrinks.
 const CALM_MIN: Span = Span::secs(2);
 const CALM_MAX: Span = Span::secs(8);
@@ -73,11 +75,14 @@ struct Round {
     /// The periodic stalls, and the time in them.
     stalls: u64,
     stalled: Span,
+    /// The time in stalls off the beat.
+    irregular: Span,
 }
 
 impl Round {
+    /// The share of all stalls. Pacing has not helped if it has only made them irregular.
     fn stalled_permille(&self) -> u64 {
-        self.stalled.get() / (self.elapsed.get() / 1_000).max(1)
+        (self.stalled.get() + self.irregular.get()) / (self.elapsed.get() / 1_000).max(1)
     }
 
     /// A record waits half an interval for its sync, or half a stall if it comes during one. So the margin beyond
@@ -99,20 +104,31 @@ impl Round {
 /// Tells the stalls of a quota from others: a quota is renewed by a timer, which ends the stall.
 #[derive(Debug, Default)]
 struct Beat {
-    /// When the last stall ended, and how long after the one before.
+    /// The last stall that was not hidden: its length, its end, and how long after the one before that was.
+    took: Span,
     ended: LocalTime,
     gap: Span,
 }
 
+#[derive(Clone, Copy, Debug)]
+enum Stall {
+    /// The last two gaps between stalls are alike.
+    Periodic,
+    Irregular,
+    Hidden,
+}
+
 impl Beat {
-    /// Notes the end of a stall. Returns whether one of the last two gaps is a multiple of the other, within 2 %.
-    fn note(&mut self, ended: LocalTime) -> bool {
+    fn note(&mut self, took: Span, ended: LocalTime) -> Stall {
         let gap = ended.since(self.ended);
-        let short = gap.min(self.gap).get();
-        let long = gap.max(self.gap).get();
-        self.ended = ended;
-        self.gap = gap;
-        (1..=BEATS_MAX).any(|beats| long.abs_diff(short.saturating_mul(beats)) <= long / 50)
+        if HIDES * took.get() <= self.took.get() && gap.get() <= HIDES * self.took.get() {
+            return Stall::Hidden;
+        }
+        let deviation = gap.get().abs_diff(self.gap.get());
+        *self = Self { took, ended, gap };
+        // Timers are some milliseconds late. Short stalls get no such allowance, or many would match by chance.
+        let tolerance = (gap.get() / 50).max(took.get() / 6);
+        if deviation <= tolerance { Stall::Periodic } else { Stall::Irregular }
     }
 }
 
@@ -176,10 +192,13 @@ impl Pacer {
         round.syncs += 1;
         round.busy = Span::new(round.busy.get() + took.get());
         if took >= STALL_MIN && took.get() >= STALL_FACTOR * usual {
-            let is_periodic = self.beat.note(ended);
-            if is_periodic {
-                round.stalls += 1;
-                round.stalled = Span::new(round.stalled.get() + took.get());
+            match self.beat.note(took, ended) {
+                Stall::Periodic => {
+                    round.stalls += 1;
+                    round.stalled = Span::new(round.stalled.get() + took.get());
+                }
+                Stall::Irregular => round.irregular = Span::new(round.irregular.get() + took.get()),
+                Stall::Hidden => {}
             }
         }
         // A stall must hardly move the average, or it would hide the next.
@@ -190,6 +209,10 @@ impl Pacer {
     /// The state for the next round, if this one is over.
     fn judge_unpaced(&self) -> Option<State> {
         let round = self.round;
+        // Only an unbroken run of beats measures the quota. The time before it would dilute the stalls.
+        if round.irregular.get() > 0 {
+            return Some(State::Watching);
+        }
         if round.stalls < STALLS_TO_BEGIN {
             return None;
         }
@@ -211,9 +234,11 @@ impl Pacer {
     /// The state for the next round, if this one is over.
     fn judge_paced(&mut self, pace: Pace, now: LocalTime) -> Option<State> {
         let round = self.round;
-        if round.stalled >= STALLED_TO_GROW && round.elapsed >= ROUND_MIN {
+        let is_at_limit = pace.interval == pace.limit;
+        let round_min = if is_at_limit { LAST_ROUND_MIN } else { ROUND_MIN };
+        if round.stalled >= STALLED_TO_GROW && round.elapsed >= round_min {
             let has_halved_stalls = 2 * round.stalled_permille() <= pace.unpaced_permille;
-            if pace.interval == pace.limit && !has_halved_stalls {
+            if is_at_limit && !has_halved_stalls {
                 let until = now.plus(self.next_rest);
                 self.next_rest = Span::new(2 * self.next_rest.get()).min(REST_MAX);
                 return Some(State::Resting { until });

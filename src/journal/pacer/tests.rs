@@ -39,6 +39,35 @@ fn pausing(length: u64, period: u64) -> impl Disk {
     move |now: u64| if now % period >= period - length { now.next_multiple_of(period) + FAST } else { now + FAST }
 }
 
+/// A fast disk that stands still at random, whatever its load: at most `apart` after the last time, and for `longest`.
+fn busy(apart: u64, longest: u64) -> impl Disk {
+    let mut random = fastrand::Rng::with_seed(longest);
+    let mut stall = 0..0;
+    move |now: u64| {
+        while stall.end <= now {
+            let start = stall.end + random.u64(0..apart);
+            stall = start..start + random.u64(3 * MS..longest);
+        }
+        if stall.contains(&now) { stall.end + FAST } else { now + FAST }
+    }
+}
+
+/// A quota as the block layer of Linux enforces it on a shared host: a stall ends up to a timer's tick late, and some
+/// other syncs take a few milliseconds.
+fn noisy(seed: u64, mut quota: impl Disk) -> impl Disk {
+    let mut random = fastrand::Rng::with_seed(seed);
+    move |now: u64| {
+        let ended = quota(now);
+        if ended - now > FAST {
+            ended + random.u64(0..5 * MS)
+        } else if random.u32(..50) == 0 {
+            ended + random.u64(3 * MS..6 * MS)
+        } else {
+            ended
+        }
+    }
+}
+
 #[derive(Clone, Copy)]
 struct Sync {
     /// When its first record came.
@@ -59,6 +88,12 @@ impl History {
     fn stalled_permille(&self, seconds: Range<u64>) -> u64 {
         let times = self.within(seconds.clone()).map(|sync| sync.ended - sync.began);
         times.filter(|took| *took > 3 * MS).sum::<u64>() / (seconds.end - seconds.start) / MS
+    }
+
+    /// The thousandths of the time that syncs of over 20 ms have taken.
+    fn long_stalled_permille(&self, seconds: Range<u64>) -> u64 {
+        let times = self.within(seconds.clone()).map(|sync| sync.ended - sync.began);
+        times.filter(|took| *took > 20 * MS).sum::<u64>() / (seconds.end - seconds.start) / MS
     }
 
     /// The thousandths of the time for which the pacer has held records back.
@@ -138,6 +173,27 @@ fn three_journals_share_a_quota_with_their_archives() {
         assert!(history.stalled_permille(0..1) > 300);
         assert!(history.stalled_permille(2..60) < 10, "{}", history.stalled_permille(2..60));
         assert!(history.longest_delay(0..60) < 3 * MS, "{}", history.longest_delay(0..60));
+    }
+}
+
+#[test]
+fn three_journals_pace_together_under_a_noisy_quota_that_begins_late() {
+    for seed in 0..20 {
+        let mut quota = noisy(seed, bucket(75, 100 * MS));
+        let disk = |now: u64| if now < 10 * SECOND { now + FAST } else { quota(now) };
+        for history in play_all(3, MS, 40, disk) {
+            let at_first = history.long_stalled_permille(10..11);
+            let later = history.long_stalled_permille(12..40);
+            assert!(at_first > 200 && later < 60, "{seed}: {at_first}, then {later}");
+        }
+    }
+}
+
+#[test]
+fn the_irregular_stalls_of_a_busy_host_are_hardly_paced() {
+    for (apart, longest) in [(10, 8), (50, 15), (50, 60), (200, 15), (200, 60), (1_000, 200)] {
+        let delayed = play(600, busy(apart * MS, longest * MS)).delayed_permille(0..600);
+        assert!(delayed < 20, "{apart} and {longest} ms: {delayed}");
     }
 }
 
