@@ -93,7 +93,8 @@ impl World {
             for &shard in &transfer.shards {
                 let seq = last_seqs.entry(shard).or_insert(0);
                 *seq += 1;
-                let may_go_either_way = transfer.kind_at(shard) == Kind::Sound && self.may_be_forced(shard, call);
+                let may_fail = self.may_be_forced(shard, call) || self.is_vetoed_in_name_of(restore, shard, call);
+                let may_go_either_way = transfer.kind_at(shard) == Kind::Sound && may_fail;
                 if may_go_either_way && !decided.contains(&(shard, *seq)) {
                     affected.insert(shard);
                 }
@@ -107,6 +108,13 @@ impl World {
             }
         }
         unknown
+    }
+
+    /// The operator's veto at one shard is repeated for another that has never run. That may happen in either history.
+    fn is_vetoed_in_name_of(&self, restore: &Restore, shard: NodeId, call: CallId) -> bool {
+        let is_wanted = self.log.borrow().vetoed.iter().any(|(_, vetoed)| *vetoed == call);
+        let mut messages = restore.old_order.iter().chain(&self.cluster.order).filter_map(Message::of);
+        is_wanted && messages.any(|it| it.kind == 'V' && it.service == shard && it.call == Some(call.0))
     }
 
     /// Whether a fault was allowed to fail a call at a shard.

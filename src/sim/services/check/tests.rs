@@ -10,7 +10,7 @@ use crate::services::plan::{Coupling, Plan, Trouble};
 use crate::services::process::Step;
 use crate::services::replicas::WRONG;
 use crate::services::scripts::{
-    SHARD, calm_plan, lose_a_race, order_a_call, order_a_transfer, settle_a_call, veto_last_call, world_of,
+    FOR_EVER, SHARD, calm_plan, lose_a_race, order_a_call, order_a_transfer, settle_a_call, veto_last_call, world_of,
 };
 use crate::services::world::World;
 
@@ -81,6 +81,26 @@ fn a_lost_veto_excuses_only_its_shard_from_that_call_on() {
 fn a_lost_veto_excuses_another_shard_only_after_a_call_that_they_commit_together() {
     let noticed = noticed_answers(&after_a_lost_veto(Coupling::Together));
     assert_eq!(noticed, [true, true, false, true, false, false, false, true, true]);
+}
+
+#[test]
+fn a_lost_veto_in_the_name_of_a_shard_that_never_ran_excuses_only_from_that_call_on() {
+    let mut world = world_of(0, 1, Plan { shards: 2, coupling: Coupling::Together, ..calm_plan(1) });
+    world.replicas[1].process.pause(FOR_EVER);
+    let has_voted = |calls| move |world: &World| world.said('Y').len() == calls;
+    world.run_until("the servers", |world| world.cluster.is_durable()).unwrap();
+    world.replicas[0].process.wake_at = world.cluster.now;
+    order_a_call(&mut world).unwrap();
+    world.run_until("the first yes", has_voted(1)).unwrap();
+    order_a_transfer(&mut world, &[SHARD, OTHER]).unwrap();
+    world.run_until("the second yes", has_voted(2)).unwrap();
+    let backup = world.cluster.backup();
+    veto_last_call(&mut world).unwrap();
+    world.run_until("both answers", |world| world.log.borrow().heard.len() == 2).unwrap();
+    world.restore_from(backup).unwrap();
+    world.replicas[1].process.resume(world.cluster.now);
+    world.finish().unwrap();
+    assert_eq!(noticed_answers(&world)[..2], [true, false]);
 }
 
 #[test]
