@@ -285,6 +285,7 @@ impl<F: Fn()> Worker<F> {
                 thread::park_timeout(Duration::from_nanos(IDLE.get()));
             } else {
                 writer.seal()?;
+                store(&self.shared.sync_interval_ns, 0);
                 thread::park_timeout(Duration::from_nanos(CHECK_EVERY.get()));
             }
         }
