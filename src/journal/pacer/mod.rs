@@ -181,6 +181,7 @@ impl Pacer {
         };
         if let Some(next) = next {
             self.state = next;
+            assert!(self.interval() <= INTERVAL_MAX, "the interval stays within its limit");
             self.round = Round { began: ended, ..Round::default() };
         }
     }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use ordain_types::LocalTime;
 
-use super::{INTERVAL_MAX, PAYLOAD_MAX, Pacer};
+use super::{PAYLOAD_MAX, Pacer};
 
 const MS: u64 = 1_000;
 const SECOND: u64 = 1_000_000;
@@ -125,7 +125,6 @@ fn play_all(journals: u64, think: u64, seconds: u64, mut disk: impl Disk) -> Vec
         }
         let ended = disk(began);
         pacer.on_sync(time(began), time(ended));
-        assert!(pacer.interval() <= INTERVAL_MAX);
         history.0.push(Sync { wanted: *wanted, began, ended });
         *wanted = ended + think;
     }

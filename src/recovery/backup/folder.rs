@@ -102,6 +102,7 @@ impl Pruning {
                 Kind::Own | Kind::Abandoned | Kind::Useless => plan.deleted.push(old),
             }
         }
+        assert!(!plan.deleted.iter().any(|path| plan.kept.contains(path)), "a backup that is kept is not deleted");
         if foreign > 0 {
             notices.note(format_args!("backups that are unreadable or of other clusters are left alone: {foreign}"));
         }
