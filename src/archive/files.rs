@@ -41,7 +41,7 @@ pub trait Files {
 pub enum Reason {
     /// It is a marker, or this process has written it and has never used it.
     Scrap,
-    /// Other synced files have all that it has of this history.
+    /// Other synced files have all that it has of this history. Of oversized junk, they have all that is sound.
     Duplicate,
     OtherHistory,
     /// It is the oldest, no cursor needs it, and `archive.size`, `archive.age` or the disk asks for it.

@@ -187,18 +187,23 @@ impl<F: Files> Store<F> {
         }
     }
 
+    /// Saves what a piece adds to this history, if its file cannot be used as it is. Then gives the spare its standing.
     fn admit_in_part(&mut self, piece: &Piece, fit: Fit) -> Result<(), Trouble> {
-        let (through, standing) = match fit {
-            Fit::Forked(fork) => (fork.shared.min(piece.last.order), Standing::Rival(fork)),
-            Fit::Proven | Fit::Unproven => (piece.last.order, Standing::Redundant),
+        let through = match fit {
+            Fit::Forked(fork) => fork.shared.min(piece.last.order),
+            Fit::Proven | Fit::Unproven => piece.last.order,
         };
         let standing = if self.has_failed() {
             self.borrow(piece, through)?;
             Standing::Unsaved
         } else {
             self.save(piece, through)?;
-            standing
+            match fit {
+                Fit::Forked(fork) => Standing::Rival(fork),
+                Fit::Proven | Fit::Unproven => Standing::Redundant,
+            }
         };
+        // What could not be read may be sound, so there is no verdict yet.
         if let Some(errno) = piece.read_error {
             self.put_off(piece.name, Failed::Medium, &io::Error::from_raw_os_error(errno));
             return Ok(());

@@ -5,8 +5,11 @@
 //! **Invariant**: [`Files::remove`](crate::Files::remove) takes a [`Deletion`], and only [`decide`] makes one.
 //! **Not here**: measuring, and deleting (`room`).
 //!
-//! A file goes out of turn only if other synced files have all the numbers that its name allows, or a read without an
-//! error has shown that it is a duplicate or of another branch of the order.
+//! A file goes out of turn only if
+//! - other synced files have all the numbers that its name allows;
+//! - a read without an error has shown that it is a duplicate, junk, or of another branch of the order;
+//! - its name alone rules out this history, so that nothing would be taken from it even if it could be read; or
+//! - it is scrap.
 
 use ordain_os::simulated::Fix;
 use ordain_types::{Span, Timestamp};
@@ -162,18 +165,23 @@ impl Evidence<'_> {
         spares.iter().filter_map(deletion).collect()
     }
 
+    /// Why this history loses nothing with a spare. `None` if it may, so that the spare must wait for its turn.
     fn why_surplus(self, spare: &Spare) -> Option<Reason> {
         let name = spare.name;
         let History { in_use, feed, unconfirmed, .. } = self.history;
         let extent = possible_extent(spare, self.view, self.history);
-        let is_replaced = || extent.last < extent.first || in_use.has_closed(&(extent.first..=extent.last));
+        let has_no_numbers = extent.last < extent.first;
+        let is_replaced = || has_no_numbers || in_use.has_closed(&(extent.first..=extent.last));
+        // A file is named lost only after its part of this history was saved. The ledger tells where another instance
+        // has parted from ours. Neither rests on a read that may have failed, and no later read could change it.
         let is_named_foreign = name.kind == Kind::Lost || self.view.shared_with(name.instance) < name.first;
         match spare.standing {
             Standing::Scrap => Some(Reason::Scrap),
             Standing::Foreign | Standing::Unreadable if is_named_foreign => Some(Reason::OtherHistory),
-            // These were read without an error. If no other file has one of its numbers, it is damaged there, and its
-            // bytes may be all that is left of that transaction. But no server has written a file that large.
+            // These were read without an error, and what is sound in them is saved.
             Standing::Redundant | Standing::Foreign => {
+                // If no other file has one of its numbers, it is damaged there, and its bytes may be all that is left
+                // of that transaction. But no server has written a file that large, so junk is not kept for that.
                 let is_junk = spare.size > FILE_MAX.into();
                 (is_replaced() || is_junk).then_some(Reason::Duplicate)
             }
@@ -183,7 +191,14 @@ impl Evidence<'_> {
                 let is_confirmed = unconfirmed.is_none() && extent.last <= feed.through;
                 (is_confirmed && is_replaced()).then_some(Reason::Duplicate)
             }
-            _ => None,
+            // These are yet to be judged, or may have transactions that are yet to be saved.
+            Standing::Unjudged
+            | Standing::Arriving
+            | Standing::Unproven
+            | Standing::Rival(_)
+            | Standing::Lost(_)
+            | Standing::Damaged
+            | Standing::Unsaved => None,
         }
     }
 
