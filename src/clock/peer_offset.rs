@@ -31,6 +31,17 @@ pub(super) const ENOUGH: usize = 4;
 const STRETCH: Span = Span::millis(25);
 /// Samples older than this are left out.
 const OLD: Span = Span::secs(10);
+/// So are those whose offset differs from the newest by more ns than this, about 17 s. The sums could overflow.
+const DEVIATION_MAX: i128 = 1 << 34;
+/// A sample's weight is this, divided by the square of its uncertainty in ns. That keeps weights whole numbers.
+const WEIGHT_SCALE: u64 = 1 << 40;
+/// Added to each uncertainty, so that a very short round trip cannot outweigh all others.
+const UNCERTAINTY_MIN: u64 = 500;
+/// From this half width on, about 1 ms, all samples have the least weight. A larger square could overflow.
+const HALF_WIDTH_MAX: u64 = 1 << 20;
+const NS_PER_US: i64 = 1_000;
+/// Slopes are fitted in parts per trillion, and reported in parts per billion.
+const PPT_PER_PPB: i128 = 1_000;
 
 /// How fast two oscillators drift apart at most.
 #[derive(Clone, Copy, Debug)]
@@ -156,6 +167,21 @@ struct Sample {
     at: Reading,
     offset: i64,
     half: u64,
+}
+
+impl Sample {
+    /// The shorter its round trip was, the more it counts.
+    fn weight(&self) -> u64 {
+        let uncertainty = self.half.min(HALF_WIDTH_MAX) + UNCERTAINTY_MIN;
+        (WEIGHT_SCALE / uncertainty.pow(2)).max(1)
+    }
+}
+
+/// A line through the samples.
+struct Fit {
+    /// Its value now, in ns.
+    offset: i64,
+    slope_ppb: i64,
 }
 
 /// Whether an exchange was seen before.
@@ -300,33 +326,36 @@ impl PeerOffset {
     /// in 1e-9.
     pub(super) fn estimate(&self, now: Reading) -> Option<(i64, i64)> {
         let (low, high) = self.bounds(now)?;
-        let (offset, slope) = self.fit(now).unwrap_or((low / 2 + high / 2, 0));
-        Some((offset.clamp(low.min(high), high.max(low)), slope))
+        let fit = self.fit(now).unwrap_or(Fit { offset: low / 2 + high / 2, slope_ppb: 0 });
+        Some((fit.offset.clamp(low.min(high), high.max(low)), fit.slope_ppb))
     }
 
     /// Weighted least squares, in whole numbers: time in us, offsets in ns, both from the newest sample.
-    fn fit(&self, now: Reading) -> Option<(i64, i64)> {
-        let newest = self.samples[(self.next + SAMPLES - 1) % SAMPLES];
-        let mut sums = Sums::default();
-        let mut oldest = newest.at;
-        for sample in &self.samples[..self.len] {
-            let off = i128::from(sample.offset) - i128::from(newest.offset);
-            if newest.at.since(sample.at) > OLD || off.abs() > 1 << 34 {
-                continue;
-            }
-            oldest = oldest.min(sample.at);
-            let weight = (1_u64 << 40) / (sample.half.min(1 << 20) + 500).pow(2);
-            sums.add(i128::from(weight.max(1)), i128::from(sample.at.less(newest.at) / 1_000), off);
-        }
+    fn fit(&self, now: Reading) -> Option<Fit> {
         if self.len == 0 {
             return None;
         }
-        let most = i128::from(self.drift.pair_ppb) * 1_000;
-        let straight = if newest.at.since(oldest) < STRETCH { 0 } else { sums.slope_ppt() };
-        let slope = straight.clamp(-most, most);
-        let from_mean = i128::from(now.less(newest.at) / 1_000) - sums.x / sums.weight;
-        let offset = i128::from(newest.offset) + sums.y / sums.weight + slope * from_mean / BILLION;
-        Some((i64::try_from(offset).ok()?, i64::try_from(slope / 1_000).ok()?))
+        let newest = self.samples[(self.next + SAMPLES - 1) % SAMPLES];
+        let time_us = |at: Reading| i128::from(at.less(newest.at) / NS_PER_US);
+        let mut sums = Sums::default();
+        let mut oldest = newest.at;
+        for sample in &self.samples[..self.len] {
+            let deviation = i128::from(sample.offset) - i128::from(newest.offset);
+            if newest.at.since(sample.at) > OLD || deviation.abs() > DEVIATION_MAX {
+                continue;
+            }
+            oldest = oldest.min(sample.at);
+            sums.add(i128::from(sample.weight()), time_us(sample.at), deviation);
+        }
+        let drift_max_ppt = i128::from(self.drift.pair_ppb) * PPT_PER_PPB;
+        let fitted_ppt = if newest.at.since(oldest) < STRETCH { 0 } else { sums.slope_ppt() };
+        let slope_ppt = fitted_ppt.clamp(-drift_max_ppt, drift_max_ppt);
+
+        // The line goes through the weighted mean of the samples. A slope of 1 ppt adds a billionth of a ns in each us.
+        let mean_offset = i128::from(newest.offset) + sums.y / sums.weight;
+        let since_mean_us = time_us(now) - sums.x / sums.weight;
+        let offset = mean_offset + slope_ppt * since_mean_us / BILLION;
+        Some(Fit { offset: i64::try_from(offset).ok()?, slope_ppb: i64::try_from(slope_ppt / PPT_PER_PPB).ok()? })
     }
 }
 

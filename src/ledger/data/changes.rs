@@ -425,15 +425,18 @@ impl Ledger {
         let slowest_seq = covered_by.map(|slowest| slowest.acked.seq);
         let seq = add.after.or(slowest_seq).unwrap_or(backlog_start.seq);
         let oldest = if seq < backlog_start.seq {
-            // It starts in the archives. Unless a cursor covers it, `added_at` carries the timestamp of its start.
-            covered_by.map_or(Timestamp::new(command.added_at), |slowest| slowest.oldest)
+            // It starts in the archives. Unless a cursor covers it, the command carries the timestamp of its start, in
+            // the field that otherwise has a position.
+            let start_ts = Timestamp::new(command.added_at);
+            covered_by.map_or(start_ts, |slowest| slowest.oldest)
         } else {
             Timestamp::default()
         };
         let now = self.data.service_time(self.time);
+        let position = self.delivered();
         CursorRow {
             id: command.id,
-            added_at: self.delivered(),
+            added_at: position,
             acked: updated!(backlog_start, seq),
             drop_after: add.drop_after,
             since: now,

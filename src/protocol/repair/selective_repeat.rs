@@ -211,8 +211,11 @@ impl SelectiveRepeat {
             // New frames are out of reach and are dropped, so also ask for those that will be written meanwhile.
             2 * behind
         } else {
-            // Frames after the last buffered one may still be in flight.
-            (2..=behind).rev().find(|ahead| received.early.get(FrameNo::new(len + ahead)).is_some()).unwrap_or(behind)
+            // Frames after the last buffered one may still be in flight. The very next frame, 1 ahead, shows no gap if
+            // it is buffered: it waits for room in the ring.
+            let is_buffered = |ahead: &u64| received.early.get(FrameNo::new(len + ahead)).is_some();
+            let last_buffered = (2..=behind).rev().find(is_buffered);
+            last_buffered.unwrap_or(behind)
         };
         let last = (len + wanted.min(window)).min(received.fin.map_or(u64::MAX, FrameNo::get));
         self.sweep = Sweep { window, next: len + 1, last, target, due: None, earliest_reply: now.plus(round_trip) };

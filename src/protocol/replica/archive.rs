@@ -141,8 +141,12 @@ impl<W: Copy> Replica<W> {
 
     /// R-DROP: keeps service time running while the order is idle. Returns whether it has appended an entry.
     pub fn tick(&mut self, now: Now) -> bool {
-        let idle = Span::new(TICK_AFTER.get() + u64::from(self.settings.me.byte()) * TICK_STAGGER.get());
-        if !self.ledger.needs_tick(self.half_speed.at_least(now.clock, now.local), idle) {
+        // Servers wait longer the higher their index is, so that the first one's tick usually spares the others theirs.
+        let rank = u64::from(self.settings.me.byte());
+        let idle = Span::new(TICK_AFTER.get() + rank * TICK_STAGGER.get());
+        // R-PACE: while timestamps are ahead of the clock, only the paced time shows how long ago the last one was.
+        let paced_time = self.half_speed.at_least(now.clock, now.local);
+        if !self.ledger.needs_tick(paced_time, idle) {
             return false;
         }
         self.append_barrier(now)

@@ -310,6 +310,7 @@ impl<W: Copy> Replica<W> {
                 waiting.depth = request.depth;
                 self.flow.recharge(&mut waiting.share, new.cost());
             }
+            // Nothing is told yet. This marks a retry, which may get only a certain answer and no provisional one.
             waiting.told = AnswerState::Certainty;
             self.counters.retries_joined += 1;
             if !has_quorum {

@@ -95,6 +95,8 @@ impl<W: Copy> Replica<W> {
         if keep == Keep::OwnLedger && source_epoch <= self.epoch() {
             // The source is no further than this server, so the next attempt goes to another.
             self.state.lagging.on_source_failed(now.local, source);
+            // R-ROOM: this server may have asked because a frame of the source did not fit here. If the source holds it
+            // without having delivered more, its ring must be larger. No snapshot cures that, but a larger ring does.
             let position = self.position();
             let enlarged =
                 self.state.lagging.match_rings_of(source, position, &mut self.streams, |bytes| out.has_memory(bytes));

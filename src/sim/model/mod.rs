@@ -410,14 +410,14 @@ impl Model {
         Ok(())
     }
 
+    /// Judges a request that its session does not know: by its id, by R-ONCE, by the backlogs, and by the quota of ids.
     fn number(&mut self, ts: u64, principal: u64, body: &Body, leaves: u8) -> Expected {
-        let known = self.by_tx.get(&body.tx.bytes()).copied();
-        if let Some(order) = known.filter(|order| *order >= self.retained_from()) {
+        let earlier_place = self.by_tx.get(&body.tx.bytes()).copied();
+        if let Some(order) = earlier_place.filter(|order| *order >= self.retained_from()) {
             let same = self.record(order).is_some_and(|record| record.body == *body);
             return if same { Expected::Repeated(order) } else { Expected::Refused(Refusal::TxDiffers) };
         }
-        // R-ONCE: the first attempt may have a place that is forgotten, or it has one of which only the id is left.
-        if self.since.is_some_and(|since| since < self.forgotten || known.is_some_and(|order| order > self.forgotten)) {
+        if self.is_too_late(earlier_place) {
             return Expected::Refused(Refusal::WindowExceeded);
         }
         if let Some(refusal) = self.first_full(body) {
@@ -425,13 +425,30 @@ impl Model {
             self.tally.backlogs_waited += u64::from(refusal == Expected::Refused(Refusal::Overloaded));
             return refusal;
         }
-        let new = body.participants.iter().filter(|id| !self.known.contains_key(id)).count();
-        let own = self.introduced.values().filter(|by| **by == principal).count();
-        let not_of_others = (self.limits.participants + own).saturating_sub(self.known.len());
-        if new > 0 && own + new > (not_of_others * usize::from(100 - leaves)).div_ceil(100) {
+        if self.exceeds_participant_quota(principal, body, leaves) {
             return Expected::Refused(Refusal::ParticipantsFull);
         }
         Expected::Numbered(self.append(ts, principal, body))
+    }
+
+    /// R-ONCE: whether a request may have a place whose record is gone. `earlier_place` is its id's last one.
+    fn is_too_late(&self, earlier_place: Option<u64>) -> bool {
+        // The entry names a number from before its first attempt, so any place of that attempt comes after `since`.
+        let Some(since) = self.since else { return false };
+        let place_may_be_forgotten = since < self.forgotten;
+        let only_id_is_left = earlier_place.is_some_and(|order| order > self.forgotten);
+        place_may_be_forgotten || only_id_is_left
+    }
+
+    /// Whether a request would introduce more participants than its principal may have. Of the ids that others
+    /// have not taken, it must leave `leaves` percent.
+    fn exceeds_participant_quota(&self, principal: u64, body: &Body, leaves: u8) -> bool {
+        let new = body.participants.iter().filter(|id| !self.known.contains_key(id)).count();
+        let own = self.introduced.values().filter(|by| **by == principal).count();
+        let not_of_others = (self.limits.participants + own).saturating_sub(self.known.len());
+        let quota = (not_of_others * usize::from(100 - leaves)).div_ceil(100);
+        // A principal that is over its quota may still name the participants that exist.
+        new > 0 && own + new > quota
     }
 
     /// Adds the record of a new transaction, and returns its number.

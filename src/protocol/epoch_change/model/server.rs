@@ -269,9 +269,10 @@ impl Server {
             Input::Frame => self.has_frame = true,
             Input::Refused(ballot) => self.change.note_ballot(ballot),
             Input::Turn => {}
-            // A whole journal needs no skip, so there the heir gets the worst one.
             Input::Lead(refused) => {
                 self.change.note_ballot(refused);
+                // An heir's first ballot skips a random number, to miss those that a journal which was set back has
+                // forgotten. With a whole journal, safety must not rest on that luck, so the model skips none there.
                 let skip = if bounds.restart == Restart::SetBack { SKIP } else { 0 };
                 self.change.lead(NOW, voter, Reason::Suspected, || skip);
             }

@@ -125,8 +125,8 @@ struct KnownIncarnation {
     has_packet_numbers: bool,
     window: Window,
     heard: LocalTime,
-    /// The largest count of proofs that it has reported.
-    proofs: u64,
+    /// The largest count of proofs that it has reported: how many of this server's answers it has accepted.
+    reported_proofs: u64,
 }
 
 impl KnownIncarnation {
@@ -139,8 +139,9 @@ impl KnownIncarnation {
 #[derive(Clone, Debug, Default)]
 struct Peer {
     incarnations: [KnownIncarnation; INCARNATIONS_MAX],
-    /// Answers accepted. It never falls, not even when this process becomes another incarnation.
-    proofs: u64,
+    /// This process's count of proofs: how many of that server's answers it has accepted. It never falls, not even when
+    /// this process becomes another incarnation.
+    own_proofs: u64,
     /// When an incarnation was last evicted. A replay of its answer must not bring it back with an empty window.
     evicted_at: LocalTime,
     /// Whether the most recently added incarnation numbers its datagrams.
@@ -176,7 +177,7 @@ impl Peer {
         known.inc = Some(from.incarnation);
         known.has_packet_numbers = self.is_upgraded;
         known.heard = now;
-        known.proofs = 0;
+        known.reported_proofs = 0;
     }
 
     #[inline]
@@ -208,14 +209,15 @@ impl Peer {
 
     fn check(&self, inc: Incarnation, challenge: u64, answer: u64) -> Check {
         let known = self.incarnations.iter().find(|known| known.inc == Some(inc));
-        let (heard, heard_proofs) = known.map(|known| (known.window.newest(), known.proofs)).unwrap_or_default();
+        let (heard, heard_proofs) =
+            known.map(|known| (known.window.newest(), known.reported_proofs)).unwrap_or_default();
         Check {
             inc,
             question: challenge,
             answer,
             heard_era: heard.era,
             heard_sent: heard.sent,
-            proofs: self.proofs,
+            proofs: self.own_proofs,
             heard_proofs,
         }
     }
@@ -341,7 +343,7 @@ impl<A: Copy + Eq> AntiReplay<A> {
         }
         let peer = &mut self.peers[arrival.from.server.index()];
         let heard = Mark { era: check.heard_era, sent: check.heard_sent };
-        if heard > self.marker.last() || check.heard_proofs > peer.proofs {
+        if heard > self.marker.last() || check.heard_proofs > peer.own_proofs {
             // R-RESTORED: the peer has received more from this incarnation than it remembers sending.
             return (Verdict::Restored, None);
         }
@@ -357,8 +359,9 @@ impl<A: Copy + Eq> AntiReplay<A> {
         if verdict != Verdict::Stale
             && let Some(known) = peer.known(arrival.from.incarnation)
         {
-            known.proofs = known.proofs.max(check.proofs);
-            peer.proofs += u64::from(is_answer);
+            // Each side echoes the other's count, so that either learns it if it is restored.
+            known.reported_proofs = known.reported_proofs.max(check.proofs);
+            peer.own_proofs += u64::from(is_answer);
             if let Some(validation) = &mut self.validations[arrival.from.server.index()]
                 && validation.challenge == check.answer
                 && validation.to.incarnation == arrival.from.incarnation
