@@ -459,13 +459,18 @@ fn fill_new_file(file: &File, len: u32, header: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
+/// Reserves the space of a file. Where the host refuses that call, the file only gets its length.
 fn allocate(file: &File, len: u32) -> io::Result<()> {
     loop {
         match posix_fallocate(file, 0, len.into()) {
             Err(Errno::EINTR) => {}
             allocated => {
                 let what = "fallocate, so a full disk shows only when the journal is written";
-                return sandbox::call(what, allocated)?.map_or_else(|| file.set_len(len.into()), Ok);
+                let is_refused = sandbox::call(what, allocated)?.is_none();
+                if is_refused {
+                    file.set_len(len.into())?;
+                }
+                return Ok(());
             }
         }
     }

@@ -21,6 +21,9 @@ impl<S: Storage> Journal<S> {
     }
 
     /// Follows every unbroken chain of blocks, and keeps the one that has delivered the most.
+    ///
+    /// The reader describes a chain in `self.tail` and `self.found`, so each chain overwrites those. The best so far
+    /// waits in `best_tail` and `best`, and takes their place at the end.
     fn search(&mut self, first_damage: Damage) -> Result<(), Stop> {
         let last_unsound = self.list_all()?;
         let Found { server, files, allocated_bytes, .. } = self.found;
@@ -48,8 +51,9 @@ impl<S: Storage> Journal<S> {
             if last_unsound.is_some_and(|file| file >= checkpoint.block.file) {
                 self.found.damage.get_or_insert(first_damage);
             }
-            let is_past_damage = self.found.damage.is_none() || block.at != start;
-            self.found.old_damage = is_past_damage.then_some(first_damage);
+            // The journal is damaged somewhere. If this chain begins later or ends soundly, it has got past that.
+            let runs_from_start_to_damage = block.at == start && self.found.damage.is_some();
+            self.found.old_damage = if runs_from_start_to_damage { None } else { Some(first_damage) };
             best_tail = std::mem::take(&mut self.tail);
             best = self.found;
         }

@@ -38,12 +38,13 @@ pub struct Directories {
     pub is_whole: bool,
 }
 
-/// Reads all sources, and brings the parent to the cut. Journals and backups of any instance but `only` are passed over.
+/// Reads all sources, and brings the parent to the cut. Journals and backups of any instance but `only` are passed
+/// over. If `--to` takes the history of `only` back to an ancestor's backup, that ancestor takes its place.
 pub(super) fn parent(
     paths: &[PathBuf],
     request: Request<'_>,
     site: &Site,
-    mut only: Option<Instance>,
+    only: Option<Instance>,
 ) -> Result<(Parent, Directories), Error> {
     let notices = site.notices;
     let (mut archives, mut states) = Archives::among(paths, Depth::Ends, notices)?;
@@ -56,20 +57,22 @@ pub(super) fn parent(
             add_copies_under(dir, &mut archives, notices)?;
         }
     }
+    let mut instance_to_read = only;
     // Until a successor has a backup of its own, its file takes the place of its parent's.
     let mut choice = None;
     if !backups.is_empty() && !has_successor(&states)? {
         let chosen = choose_among(backups, request, site, &mut archives)?;
         states.push(chosen.base.path.clone());
         if only == Some(chosen.newest.header.instance) {
-            only = Some(chosen.base.header.instance);
+            // The base may be an ancestor's backup, and must not be passed over for that.
+            instance_to_read = Some(chosen.base.header.instance);
         }
         choice = Some(chosen);
     }
     if states.is_empty() {
         return Err(misused("an archive has no cursors and not all sequences; give a backup too, however old"));
     }
-    let (sources, directories) = journals_and_backups(&states, Some(&site.config), only, notices)?;
+    let (sources, directories) = journals_and_backups(&states, Some(&site.config), instance_to_read, notices)?;
     Ok((Parent::at_cut(sources, archives, choice.as_ref(), request, notices)?, directories))
 }
 

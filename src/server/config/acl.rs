@@ -193,10 +193,11 @@ impl Allowed {
         let has = |id| contains(own, id) || self.is_voter(principal, id);
         match lookup {
             Lookup::Participant(id, _) => has(id),
-            Lookup::Tx(tx) => {
-                let record = ledger.by_tx(tx).and_then(|order| ledger.record(order));
-                record.map_or(!own.is_empty(), |record| record.parts().any(|part| has(part.id)))
-            }
+            Lookup::Tx(tx) => match ledger.by_tx(tx).and_then(|order| ledger.record(order)) {
+                Some(record) => record.parts().any(|part| has(part.id)),
+                // There are no participants to judge by, so any principal that has a range may ask.
+                None => !own.is_empty(),
+            },
             Lookup::Order(_) => own.iter().any(|(_, ids)| *ids == EVERYTHING),
         }
     }

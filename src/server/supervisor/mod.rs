@@ -157,6 +157,27 @@ fn warn_of_shortfalls(server: &mut Assembly) {
     }
 }
 
+/// Whether the order needs a server that was asked to stop.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Needed {
+    No,
+    /// Too few others are known to hold the order.
+    Yes,
+    /// All servers stop, so the order pauses anyway.
+    AllStop,
+}
+
+impl Needed {
+    /// Decodes the gauge `needed`.
+    const fn of_gauge(value: u64) -> Self {
+        match value {
+            0 => Self::No,
+            ENDS_ORDER => Self::AllStop,
+            _ => Self::Yes,
+        }
+    }
+}
+
 /// Joins the workers, saves the state, and says how the server has ended.
 fn end(server: Assembly, stop_asked_at: Option<LocalTime>) -> End {
     let metrics = server.counts;
@@ -177,16 +198,16 @@ fn end(server: Assembly, stop_asked_at: Option<LocalTime>) -> End {
         return End::Died;
     }
     let left = metrics.order.under_way.get();
-    let needed = metrics.order.needed.get();
+    let needed = Needed::of_gauge(metrics.order.needed.get());
     let on_disk = server.journal.finish(server.memory.read().unwrap_or_default().instance, &mut stats_file);
     let is_saved = on_disk == OnDisk::State;
     stats_file.block().state_saved.set(is_saved.into());
     match (needed, is_saved) {
-        (0, _) => {}
-        (ENDS_ORDER, true) => info!("{ORDER_PAUSES}"),
-        (ENDS_ORDER, false) => warn!("{ALL_STOP_UNSAVED}"),
-        (_, true) => stats_file.error("left_while_needed", LEFT_WHILE_NEEDED),
-        (_, false) => stats_file.error("left_while_needed", AT_STAKE),
+        (Needed::No, _) => {}
+        (Needed::AllStop, true) => info!("{ORDER_PAUSES}"),
+        (Needed::AllStop, false) => warn!("{ALL_STOP_UNSAVED}"),
+        (Needed::Yes, true) => stats_file.error("left_while_needed", LEFT_WHILE_NEEDED),
+        (Needed::Yes, false) => stats_file.error("left_while_needed", AT_STAKE),
     }
     // The requests of a lost instance cannot be answered by waiting.
     if left > 0 && metrics.order.state.get() != State::Lost.number() {
@@ -198,7 +219,7 @@ fn end(server: Assembly, stop_asked_at: Option<LocalTime>) -> End {
         stats_file.ended(Ended::Cut, &metrics);
         return End::Unsaved;
     }
-    if needed == 0 || needed == ENDS_ORDER {
+    if needed != Needed::Yes {
         info!("stopped gracefully");
     }
     stats_file.ended(Ended::Drained, &metrics);
@@ -285,7 +306,7 @@ impl Progress {
 
     /// Logs once if a server that was asked to stop stays only because its peers need it.
     fn log_stay(&mut self, server: &Assembly, stayed: Span) {
-        let is_needed = server.counts.order.needed.get() == 1;
+        let is_needed = Needed::of_gauge(server.counts.order.needed.get()) == Needed::Yes;
         if is_needed && stayed >= STAY_USUAL && !self.logged_needed {
             self.logged_needed = true;
             warn!("{}", needed_message(server.id, server.stay));

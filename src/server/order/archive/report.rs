@@ -134,6 +134,8 @@ impl Order {
     /// Reports to the peers, and returns when that is due next. A server without an archive does so only while somebody
     /// cares.
     pub(super) fn tell_peers(&mut self, own: Heard, slack: Span) -> Due {
+        // The report was made in this poll.
+        let now = own.at;
         let archive = &mut self.archive;
         let ledger = self.replica.ledger();
         if !archive.peers.is_any_on() && !ledger.is_archiving() && ledger.left_to_archives().is_none() {
@@ -147,22 +149,23 @@ impl Order {
             } else {
                 Due::with_slack(told.at.plus(REPORT_EVERY), slack)
             };
-            if own.at < due.from {
+            if now < due.from {
                 return due;
             }
         }
         archive.told = Some(own);
         let report = ArchiveMessage::Report(own.report);
-        let report_alone = ArchiveMessage::Report(without_holding(own.report, archive.status.may_hold_through));
-        for peer in self.out.others.filter(|peer| self.is_reported_to(peer, own.at)) {
+        // A release that reads no HOLDING could misread the report without it, and gets one that stands alone.
+        let report_for_older = ArchiveMessage::Report(without_holding(own.report, archive.status.may_hold_through));
+        for peer in self.out.others.filter(|peer| self.is_reported_to(peer, now)) {
             match own.holding {
                 Some(holding) if self.replica.speaks_of_holdings(peer) => {
                     self.send_to_archive(peer, &[report, ArchiveMessage::Holding(holding)]);
                 }
-                _ => self.send_to_archive(peer, &[report_alone]),
+                _ => self.send_to_archive(peer, &[report_for_older]),
             }
         }
-        Due::with_slack(own.at.plus(REPORT_EVERY), slack)
+        Due::with_slack(now.plus(REPORT_EVERY), slack)
     }
 
     /// R-GONE: a peer waits without a limit for an archive that reports. So one that cannot hear its fetches is silent.

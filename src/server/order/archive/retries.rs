@@ -87,6 +87,18 @@ pub(in crate::order) fn late_retry_after(replica: &mut Replica<Waiter>, new: &Su
     search_after(token, InLedger::of(replica.ledger(), key, request.tx, replica.mutation()))
 }
 
+/// A copy of `run` that has only this one of its requests.
+fn slot_with_only(submission: &Submission<'_>, run: &RequestSlot) -> RequestSlot {
+    let request = &submission.request;
+    let mut slot = run.clone();
+    slot.number = request.request.get();
+    slot.tx = request.tx;
+    slot.set_payload(request.participants.bytes());
+    let no_tail = |_: &mut [u8]| (0, 0);
+    slot.set_run(submission.data, no_tail);
+    slot
+}
+
 impl Out {
     #[inline]
     pub(super) fn has_late_retries(&self) -> bool {
@@ -115,22 +127,22 @@ impl Out {
         replica: &mut Replica<Waiter>,
         now: Now,
         slot: &RequestSlot,
-        &Submission { request, data, .. }: &Submission<'_>,
+        submission: &Submission<'_>,
         after: OrderNo,
         waiter: Waiter,
     ) {
+        let Submission { request, data, .. } = *submission;
         if self.feed.is_none() {
+            // Only other servers have an archive. This refusal makes the client try one of them.
             let key = RequestKey { principal: request.principal, session: request.session, request: request.request };
             replica.turn_away(key, waiter, self);
             return;
         }
+        // The queue is away only while `answer_late_retries` submits from it, and callers hold no request then.
         let Some(LateRetries { waiting }) = &mut self.late else { return };
         let until = self.now.plus(WAIT_MAX);
-        let mut new = Waiting { slot: slot.clone(), waiter, after, is_id_taken: false, until, entries: 0 };
-        new.slot.number = request.request.get();
-        new.slot.tx = request.tx;
-        new.slot.set_payload(request.participants.bytes());
-        new.slot.set_run(data, |_| (0, 0));
+        let slot = slot_with_only(submission, slot);
+        let mut new = Waiting { slot, waiter, after, is_id_taken: false, until, entries: 0 };
         if let Some(known) = waiting.iter_mut().find(|retry| retry.key() == new.key()) {
             if known.is(request.tx, request.participants.iter(), data) {
                 // The search need not begin again.
