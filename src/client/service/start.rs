@@ -57,6 +57,12 @@ pub(super) enum Started {
     WithoutVotes(NoVotes),
 }
 
+/// Whether the servers let a replica vote.
+enum Admission {
+    Granted(Box<Membership>),
+    Denied(NoVotes),
+}
+
 enum Next {
     Now(Step),
     Later(Step),
@@ -179,26 +185,18 @@ votes.bookmark().landmark.order));
         !settings.together.shards.is_empty() || self.progress.votes.is_some()
     }
 
+    /// Tries once to add the cursors. Then the replica goes on with or without votes, fails, or tries again later.
     fn join(&mut self, settings: &Settings) -> Result<Next, ServeError> {
         let commits_together = !settings.together.shards.is_empty();
         let needs_votes = self.needs_votes(settings);
         let obstacle = match self.add_cursors(settings) {
-            Ok(Ok(membership)) => {
-                let applied = self.progress.bookmark.into();
-                let cursor = &membership.cursor;
-                let after = match (self.recheck, self.progress.votes) {
-                    _ if Fix::CompareCopiedStore.is_undone() => cursor.acked,
-                    (Recheck::SinceLastCommit, Some(position)) => position.compared.min(cursor.acked),
-                    _ => cursor.acked,
-                };
-                let search = Search::open(settings.connector_to(self.instance), cursor, after, applied)?;
-                return Ok(Next::Now(Step::Search(Box::new(membership), Box::new(search))));
-            }
-            Ok(Err(why)) if !needs_votes => return Ok(Next::Done(Started::WithoutVotes(why))),
-            Ok(Err(why)) if commits_together && why != NoVotes::OldServers => {
+            Ok(Admission::Granted(membership)) => return self.begin_search(settings, membership),
+            Ok(Admission::Denied(why)) if !needs_votes => return Ok(Next::Done(Started::WithoutVotes(why))),
+            // Old servers are worth waiting for, since an upgrade replaces them.
+            Ok(Admission::Denied(why)) if commits_together && why != NoVotes::OldServers => {
                 return Err(ServeError::Together(format!("this service cannot commit together with others: {why}")));
             }
-            Ok(Err(why)) => why.to_string(),
+            Ok(Admission::Denied(why)) => why.to_string(),
             Err(error) if may_pass(&error) => error.to_string(),
             Err(error) => return Err(ServeError::of_registry(error)),
         };
@@ -209,7 +207,20 @@ votes.bookmark().landmark.order));
         Ok(Next::Later(Step::Join(now.plus(JOIN_EVERY))))
     }
 
-    fn add_cursors(&mut self, settings: &Settings) -> Result<Result<Membership, NoVotes>, RegistryError> {
+    fn begin_search(&self, settings: &Settings, membership: Box<Membership>) -> Result<Next, ServeError> {
+        let applied = self.progress.bookmark.into();
+        let cursor = &membership.cursor;
+        let after = match (self.recheck, self.progress.votes) {
+            _ if Fix::CompareCopiedStore.is_undone() => cursor.acked,
+            // A copy of a peer's store may not have been compared with all votes that this cursor has passed.
+            (Recheck::SinceLastCommit, Some(position)) => position.compared.min(cursor.acked),
+            _ => cursor.acked,
+        };
+        let search = Search::open(settings.connector_to(self.instance), cursor, after, applied)?;
+        Ok(Next::Now(Step::Search(membership, Box::new(search))))
+    }
+
+    fn add_cursors(&mut self, settings: &Settings) -> Result<Admission, RegistryError> {
         let applied = CallNo::from(self.progress.bookmark);
         let mut registry = Registry::from(settings.connector_to(self.instance).reader(REGISTRY_WAIT)?);
         registry.add_cursor(settings.cursor, CursorOptions::default().with_after(applied.seq))?;
@@ -223,7 +234,7 @@ votes.bookmark().landmark.order));
             {
                 registry.add_cursor(cursor, CursorOptions::default())?
             }
-            Joined::No(why) => return Ok(Err(why)),
+            Joined::No(why) => return Ok(Admission::Denied(why)),
         };
         let peers = Peers::open(registry, settings)?;
         let position = self.progress.votes.get_or_insert(VotePosition {
@@ -232,7 +243,9 @@ votes.bookmark().landmark.order));
             compared: cursor.acked,
             basis: Bookmark::START,
         });
-        Ok(Ok(Membership { instance: self.instance, cursor, joined_at, peers, ids_after: position.ids_after }))
+        let membership =
+            Membership { instance: self.instance, cursor, joined_at, peers, ids_after: position.ids_after };
+        Ok(Admission::Granted(Box::new(membership)))
     }
 
     fn search(

@@ -248,6 +248,8 @@ impl Asker {
             Some(ToClient::Backlogs(reply)) if reply.head.id == self.id => {
                 return self.on_cursors(question, reply, instance, now);
             }
+            // A reply with another id is for an earlier question, and its end may be outdated. Only a test that undoes
+            // this fix takes it.
             Some(ToClient::Backlogs(reply)) if Fix::MatchFreshReply.is_undone() => {
                 return self.on_cursors(question, reply, instance, now);
             }

@@ -207,7 +207,9 @@ impl Keys {
         );
         let mut queries: Vec<_> = may_have_moved.chunks(KEYS_MAX).map(|keys| query_in(&by_key, keys)).collect();
         queries.extend(waiting_orders.chunks(KEYS_MAX).map(|orders| query_in(&by_order, orders)));
-        // That process has begun with the calls that have these keys, and may have gone on for days.
+        // If another process has written to this store, its keys are in no filter here, so the queries above may miss
+        // them. `Originals::find` must see such a row, to stop this replica before it votes on a call as a repeat of
+        // itself. That process has begun with the calls in hand and may have gone on for days, hence the limit.
         queries.push(Statement {
             text: format!("{by_order} > ? ORDER BY order_no LIMIT ?"),
             values: [self.newest, keys.len() as u64].map(Value::Number).into(),

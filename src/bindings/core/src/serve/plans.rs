@@ -154,11 +154,14 @@ impl Plans {
             return Ok(raised.is_stale_plan());
         }
         let keeps_types = self.has_copied_types || self.has_prepared;
+        // Plans are refreshed before each run, so only this run's own migration can have outdated them. A run that has
+        // only changed rows is no migration.
         if effects == Effects::Rows || !keeps_types {
             return Ok(false);
         }
         match self.is_outdated(host) {
-            // The function has caught an error of the database. The next step fails for the same reason.
+            // A local error is this replica's own fault, such as a full disk, and stops it. Any other means that the
+            // function has caught an error of the database. The next step fails for the same reason.
             Err(error) if !error.is_local() => Ok(false),
             is_outdated => is_outdated,
         }

@@ -285,7 +285,9 @@ impl Dialect for Postgres {
         }
         let update = self.store_sequences();
         if let Some(update) = update {
-            // Another connection has made or moved a sequence. A crash amid the next call must come back to here.
+            // Another connection has made or moved a sequence. A crash amid the next call must come back to here, so
+            // the positions are committed now. The lock has marked the bookmark as open, which no commit may store.
+            // So it is rolled back first, and taken again afterwards. A rollback moves no sequence.
             let statements = vec!["ROLLBACK AND CHAIN".into(), update, "COMMIT AND CHAIN".into()];
             self.lock_after(host, statements, lock)?;
         }
