@@ -35,7 +35,7 @@ impl Time {
     }
 
     /// The moment that it means in a log which counts from `zero`. `dated` is what the logs cover by the wall clock.
-    /// A time of day that is an end comes within a day `after` its beginning.
+    /// For the end of a range, `after` is its beginning: a time of day then means the first such time from there on.
     pub(crate) fn at(
         self,
         zero: Timestamp,
@@ -50,7 +50,10 @@ impl Time {
         };
         let start = after.map_or(dated.start, |after| after.max(dated.start)).get();
         let end = dated.end.get();
-        let next = start + (time + DAY - start % DAY) % DAY;
+        // The first time from `start` on that the clock shows `time`: on the same day, or else on the next.
+        let start_midnight = start - start % DAY;
+        let on_same_day = start_midnight + time % DAY;
+        let next = if on_same_day >= start { on_same_day } else { on_same_day + DAY };
         if after.is_none() && next + DAY < end {
             return Err("is in these logs on several days; give the date too, such as 2026-12-26T14:03");
         }

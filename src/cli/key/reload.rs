@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 
 use ordain_keys::keyring::Keyring;
 use ordain_server::config::Config;
-use ordain_server::config::server_list::addresses;
+use ordain_server::config::server_list::{Server, addresses};
 use ordain_server::key_rotation::socket::hand_over;
 use ordain_server::startup::listen_addresses::is_here;
 use ordain_stats::read::Snapshot;
@@ -30,12 +30,12 @@ pub(super) fn of_this_host(config: &Config, servers: &[Report]) -> Result<Vec<Lo
     let running = config.servers().iter().zip(servers).filter(|(_, report)| report.running == Some(true));
     let mut found = Vec::new();
     for (server, report) in running {
-        // A server whose disk takes no writes was asked. Its stats file may still name its process.
+        // A report from a stats file has a pid. If that file is outdated, as on a disk that takes no writes, the report
+        // has come over the network and has none. The file may still name the same process.
         let file = || Snapshot::read(&config.stats_path(server.id)).ok();
         let is_same = |file: &Snapshot| Some(file.started_ns / 1_000_000) == report.started_unix_ms;
         let pid = report.pid.or_else(|| Some(file().filter(is_same)?.process.pid));
-        let is_local =
-            pid.is_some() || addresses(std::slice::from_ref(server), |_| 0).into_iter().flatten().any(is_here);
+        let is_local = pid.is_some() || has_address_here(server);
         if is_local {
             let pid = pid.and_then(|pid| u32::try_from(pid).ok());
             found.push(LocalServer { name: format!("server {}", server.id), pid });
@@ -47,6 +47,12 @@ pub(super) fn of_this_host(config: &Config, servers: &[Report]) -> Result<Vec<Lo
         ));
     }
     Ok(found)
+}
+
+fn has_address_here(server: &Server) -> bool {
+    // Only the host matters.
+    const ANY_PORT: u16 = 0;
+    addresses(std::slice::from_ref(server), |_| ANY_PORT).into_iter().flatten().any(is_here)
 }
 
 /// Reloads all of these servers, and fails if any has not taken the keys.

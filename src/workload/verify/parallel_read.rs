@@ -19,6 +19,10 @@ use ordain_client::trace::{Extra, Line, ReadError, Reader};
 /// Where chunks begin: at the first object after each multiple of this.
 const CHUNK_BYTES: u64 = 512 << 10;
 
+/// What stands between two requests, with either kind of line end. The last byte is the first of the second request.
+const BOUNDARIES: [&[u8]; 2] = [b"}\n{", b"}\r\n{"];
+const BOUNDARY_LEN_MAX: u64 = BOUNDARIES[1].len() as u64;
+
 /// Lines handed over at once.
 const BATCH_LINES: usize = 1_024;
 
@@ -70,16 +74,15 @@ impl Source<'_> {
         let mut text = [0; 4096];
         while from < until {
             let read = self.read_at(&mut text, from)?;
-            let begins = |at: usize| [&b"}\n{"[..], b"}\r\n{"].into_iter().find(|end| text[at..read].starts_with(end));
-            let found = (0..read).filter(|at| text[*at] == b'}').find_map(|at| Some(at + begins(at)?.len() - 1));
-            if let Some(begin) = found {
-                return Ok(Some(from + begin as u64).filter(|begin| *begin <= until));
+            if let Some(index) = first_after_boundary(&text[..read]) {
+                let begin = from + index as u64;
+                return Ok((begin <= until).then_some(begin));
             }
             if read < text.len() {
                 break;
             }
             // Overlap the next read, because a boundary may span both.
-            from += read as u64 - 3;
+            from += read as u64 - (BOUNDARY_LEN_MAX - 1);
         }
         Ok(None)
     }
@@ -149,6 +152,19 @@ impl Source<'_> {
             Ok(is_cut)
         })
     }
+}
+
+/// The index of the opening brace that ends the first of the [`BOUNDARIES`] in a text.
+fn first_after_boundary(text: &[u8]) -> Option<usize> {
+    for closing_brace in (0..text.len()).filter(|index| text[*index] == b'}') {
+        for boundary in BOUNDARIES {
+            if text[closing_brace..].starts_with(boundary) {
+                let opening_brace = closing_brace + boundary.len() - 1;
+                return Some(opening_brace);
+            }
+        }
+    }
+    None
 }
 
 /// Whether the histories of the lines are wanted.
