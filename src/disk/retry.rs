@@ -9,7 +9,8 @@ use std::time::Duration;
 use nix::libc::{EBADMSG, EIO, ENODATA, EUCLEAN};
 
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
-const PAUSES_MAX: Duration = Duration::from_secs(5);
+/// A server with a bad sector stays out of the cluster for this long before it gives its journal up.
+const PAUSES_MAX: Duration = Duration::from_millis(2_500);
 
 /// Whether the device or its file system could not give the bytes. Other parts of the file may still be readable.
 #[must_use]
@@ -61,11 +62,11 @@ mod tests {
 
     #[test]
     fn a_read_outlasts_a_short_outage_and_bad_sectors_are_waited_for_only_once() {
-        assert!(read_during(&mut ReadRetries::default(), EIO, Duration::from_secs(4)).0);
+        assert!(read_during(&mut ReadRetries::default(), EIO, Duration::from_millis(2_500)).0);
 
         let mut retries = ReadRetries::default();
         assert_eq!(read_during(&mut retries, nix::libc::EACCES, Duration::MAX), (false, Duration::ZERO));
-        assert_eq!(read_during(&mut retries, EIO, Duration::MAX), (false, Duration::from_millis(5_110)));
+        assert_eq!(read_during(&mut retries, EIO, Duration::MAX), (false, Duration::from_millis(2_550)));
         assert_eq!(read_during(&mut retries, EIO, Duration::MAX), (false, Duration::ZERO));
     }
 }
