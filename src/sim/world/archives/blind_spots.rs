@@ -6,6 +6,7 @@
 //! | cause | exempts | until |
 //! |---|---|---|
 //! | a number has left retention before an archive could report it | that number | all running servers have a later report |
+//! | an archive has fetched a number, which only its report can tell | that number in that archive | all running servers have a later report |
 //! | an archive with files is turned off | that archive | all running servers have a later report |
 //! | a server has not heard an archive for as long as readers wait | that archive | the server hears it |
 //! | a release without archives runs | the numbers that it has dropped | it ends |
@@ -33,6 +34,8 @@ struct OfArchive {
     off_at: Option<u64>,
     /// When a running server last had no report of it for as long as its readers wait.
     silent_at: Option<u64>,
+    /// When it last got each number that was older than its newest.
+    filled_at: BTreeMap<u64, u64>,
     /// By receiver, the oldest first.
     receipts: [Vec<Receipt>; SERVERS_MAX],
 }
@@ -73,6 +76,10 @@ impl BlindSpots {
         self.by_archive[archive].silent_at = Some(now);
     }
 
+    pub(super) fn note_fill(&mut self, archive: usize, order: u64, now: u64) {
+        self.by_archive[archive].filled_at.insert(order, now);
+    }
+
     pub(super) fn note_transit(&mut self, order: u64, now: u64) {
         self.in_transit.insert(order, now);
     }
@@ -96,10 +103,12 @@ impl BlindSpots {
         let told_from = started_at.max(self.left_retention_at(order));
         let OfArchive { off_at, silent_at, .. } = self.by_archive[archive];
         let arrived_at = self.in_transit.get(&order).map(|at| held_at.max(*at));
+        let filled_at = self.by_archive[archive].filled_at.get(&order).copied();
+        let changed_at = off_at.max(arrived_at).max(filled_at);
 
         let is_dropped_by_older = order < self.older_retained_from && self.older_ran_at >= told_from;
         let is_given_up = silent_at.is_some_and(|at| self.acted_on_at(at) > told_from);
-        let is_unreported = off_at.max(arrived_at).is_some_and(|at| !self.is_known(archive, at, told_from));
+        let is_unreported = changed_at.is_some_and(|at| !self.is_known(archive, at, told_from));
         is_dropped_by_older || is_given_up || is_unreported
     }
 
@@ -149,11 +158,12 @@ mod tests {
 
     #[test]
     fn an_exemption_covers_only_its_numbers_and_its_time() {
-        let causes: [fn(&mut BlindSpots); 4] = [
+        let causes: [fn(&mut BlindSpots); 5] = [
             |spots| spots.note_off(0, SECOND),
             |spots| spots.note_silent(0, SECOND),
             |spots| spots.note_transit(5, SECOND),
             |spots| spots.note_older_release(10, SECOND),
+            |spots| spots.note_fill(0, 5, SECOND),
         ];
         assert!(!with_one_report().hide(0, 5, 0, 0));
         for (cause, note) in causes.into_iter().enumerate() {
@@ -163,6 +173,15 @@ mod tests {
             assert!(!spots.hide(0, 5, 0, 3 * SECOND), "cause {cause} excuses a later reader");
             assert!(!spots.hide(0, 15, 0, SECOND), "cause {cause} excuses a number that was still retained");
         }
+    }
+
+    #[test]
+    fn a_fetched_number_is_exempt_only_in_the_archive_that_has_not_reported_it() {
+        let mut spots = with_one_report();
+        spots.note_fill(0, 5, 3 * SECOND);
+        assert!(spots.hide(0, 5, 0, 4 * SECOND));
+        assert!(!spots.hide(0, 6, 0, 4 * SECOND), "another number is exempt too");
+        assert!(!spots.hide(1, 5, 0, 4 * SECOND), "the archive that it came from is exempt too");
     }
 
     #[test]

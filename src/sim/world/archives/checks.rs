@@ -81,6 +81,9 @@ impl World {
             };
             archive.held = held.iter().map(|order| (*order, known_from(order))).collect();
             archive.last_read = Some(archive.listing());
+            for filled in held.range(..newest.unwrap_or(0)).filter(|order| !before.contains_key(order)) {
+                archives.blind_spots.note_fill(server, *filled, self.now);
+            }
             for lost in before.keys().filter(|order| !held.contains(order)) {
                 let is_reported = |archive: &Archive| archive.reported_from(*lost).is_some_and(|from| from <= self.now);
                 if !archives.by_server.iter().any(is_reported) {
