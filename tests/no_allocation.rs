@@ -109,6 +109,13 @@ fn canary_is_counted() -> bool {
 
 #[test]
 fn workers_allocate_nothing_over_a_hundred_thousand_requests() {
+    // A server starts on a main thread. In an incremental build, that takes more stack than a test's thread has.
+    const MAIN_STACK: usize = 8 << 20;
+    let test = std::thread::Builder::new().stack_size(MAIN_STACK).spawn(count_allocations_under_load);
+    test.unwrap().join().unwrap();
+}
+
+fn count_allocations_under_load() {
     let files = Files::create("test", &[Ipv4Addr::LOCALHOST; 3], None, &[]).unwrap();
     let path = files.config();
     let set = [
