@@ -86,14 +86,12 @@ impl History {
 
     /// The thousandths of the time that syncs of over 3 ms have taken.
     fn stalled_permille(&self, seconds: Range<u64>) -> u64 {
-        let times = self.within(seconds.clone()).map(|sync| sync.ended - sync.began);
-        times.filter(|took| *took > 3 * MS).sum::<u64>() / (seconds.end - seconds.start) / MS
+        self.permille_in_syncs_over(3 * MS, seconds)
     }
 
-    /// The thousandths of the time that syncs of over 20 ms have taken.
-    fn long_stalled_permille(&self, seconds: Range<u64>) -> u64 {
+    fn permille_in_syncs_over(&self, length: u64, seconds: Range<u64>) -> u64 {
         let times = self.within(seconds.clone()).map(|sync| sync.ended - sync.began);
-        times.filter(|took| *took > 20 * MS).sum::<u64>() / (seconds.end - seconds.start) / MS
+        times.filter(|took| *took > length).sum::<u64>() / (seconds.end - seconds.start) / MS
     }
 
     /// The thousandths of the time for which the pacer has held records back.
@@ -181,8 +179,8 @@ fn three_journals_pace_together_under_a_noisy_quota_that_begins_late() {
         let mut quota = noisy(seed, bucket(75, 100 * MS));
         let disk = |now: u64| if now < 10 * SECOND { now + FAST } else { quota(now) };
         for history in play_all(3, MS, 40, disk) {
-            let at_first = history.long_stalled_permille(10..11);
-            let later = history.long_stalled_permille(12..40);
+            let at_first = history.permille_in_syncs_over(20 * MS, 10..11);
+            let later = history.permille_in_syncs_over(20 * MS, 12..40);
             assert!(at_first > 200 && later < 60, "{seed}: {at_first}, then {later}");
         }
     }
