@@ -227,7 +227,7 @@
 //! | S270 | a server restarts from its journal while a slow one makes D long | R-SUSPECT | `scenarios` |
 //! | S271 | the source of a snapshot is heard, but deaf | R-JUMP | `scenarios` |
 //! | S272 | the coordinator forms an instance, and is cut off for seconds | R-BOOTSTRAP | `scenarios` |
-//! | S273 | a far server turns deaf, so no verdict can set it aside | R-SUSPECT | `timed` |
+//! | S273 | a far server turns deaf, or hears too few verdicts for a majority | R-SUSPECT, R-ASIDE | `timed` |
 //! | S274 | a learner's disk writes less than the clients send, and stays that slow | R-JOIN | `scenarios` |
 //! | S275 | the last server without data is far away, and is upgraded late | R-FEATURES | `timed` |
 //! | S276 | a backlog stays full, and its sender retries as it is advised | R-DROP | `scenarios` |

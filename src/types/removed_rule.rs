@@ -18,6 +18,8 @@ pub enum RemovedRule {
     DeliverUndecided,
     /// R-ASIDE, although no majority is left without the slow server (S81).
     AsideThoughNeeded,
+    /// R-ASIDE only on the verdicts of a majority, although the slow server hears fewer peers (S273).
+    AwaitUnheardVerdicts,
     /// R-STAMP by the clock alone, not above the promise (S14).
     StampBelowPromise,
     /// R-STAMP by the own clock, however far ahead of the others' (S36).

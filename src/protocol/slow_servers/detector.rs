@@ -53,6 +53,8 @@ impl Default for Policy {
 pub(crate) struct Observed {
     /// The peers that have recently shown that they hear this server.
     pub(super) in_touch: ServerSet,
+    /// Those, and the peers that have been out of touch only briefly.
+    pub(super) linked: ServerSet,
     /// The peers with a long queue of entries.
     pub(super) queued: ServerSet,
     /// The peers that stay far behind, although no entry waits for them.

@@ -1,11 +1,12 @@
-//! Detection of slow servers (R-ASIDE), also known as gray failures or stragglers: a server that a majority finds slow
+//! Detection of slow servers (R-ASIDE), also known as gray failures or stragglers: a server that its peers find slow
 //! gives up its stream, and stays a voter.
 //!
 //! **Why.** An entry needs the promise of every open stream, but the acknowledgements of only a majority. So the order
 //! is as slow as its slowest writer, and a member without a stream delays nobody.
-//! **How.** Every PING and PONG carries the sender's verdict on the receiver. A server that a majority finds slow
-//! refuses new requests, finishes those in flight, and says so ([`StateFlags::ASIDE`]). An epoch change then closes its
-//! stream, as for a server that stops. It asks for a new one when the majority is gone.
+//! **How.** Every PING and PONG carries the sender's verdict on the receiver. A server that a majority finds slow, or
+//! every peer that it has a link to, refuses new requests, finishes those in flight, and says so
+//! ([`StateFlags::ASIDE`]). An epoch change then closes its stream, as for a server that stops. It asks for a new one
+//! when those verdicts end.
 //! **Why the slow server decides.** It must send its clients away and finish their requests in any case. And a verdict
 //! that is lost or stale can then only cost time: closing and opening streams is safe at any moment.
 //! **Invariants**: a server sends a verdict only while a majority of other streams is open, heard and staying. So at
@@ -31,12 +32,15 @@ use super::configuration::Configuration;
 use super::failure_detector::FailureDetector;
 use super::interface::io::{Now, Sender};
 use super::interface::settings::Settings;
-use super::mutations::RemovedRule;
+use super::mutations::{Mutation, RemovedRule};
 use super::peer::Peer;
 use super::quorum::Quorum;
 
 /// A server that is set aside does not keep up if its lag stays above this.
 const LAG_ALLOWED: Span = Span::millis(500);
+/// No verdict is awaited from a peer that has been out of touch for this long. That outlasts a short outage of a link,
+/// and the second for which a deaf peer still counts as a quick writer.
+const UNLINKED_AFTER: Span = Span::secs(2);
 
 /// What is given up for a server that cannot keep up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,8 +88,10 @@ pub(crate) struct SlowServers {
     is_enabled: bool,
     /// By peer: its verdict on this server.
     verdicts: [Option<Slow>; SERVERS_MAX],
-    /// Why a majority finds this server slow, if one does.
-    majority_verdict: Option<Slow>,
+    /// [`Observed::linked`] at the last poll.
+    linked: ServerSet,
+    /// Why the peers find this server slow, if enough of them do.
+    joint_verdict: Option<Slow>,
     peers_aside: ServerSet,
     /// The servers that the log has reported as set aside.
     logged: ServerSet,
@@ -107,7 +113,8 @@ impl SlowServers {
             detector: Detector::new(quorum, settings.seed.rotate_left(32)),
             is_enabled: false,
             verdicts: Default::default(),
-            majority_verdict: None,
+            linked: ServerSet::EMPTY,
+            joint_verdict: None,
             peers_aside: ServerSet::EMPTY,
             logged: ServerSet::EMPTY,
             longest: Span::default(),
@@ -127,10 +134,10 @@ impl SlowServers {
         self.detector.policy.keeps_vote
     }
 
-    /// Whether a majority finds this server slow.
+    /// Whether enough peers find this server slow.
     #[inline]
     pub(crate) fn steps_aside(&self) -> bool {
-        self.majority_verdict.is_some()
+        self.joint_verdict.is_some()
     }
 
     /// The peers whose newest header said that they are set aside, or ready for that.
@@ -155,7 +162,7 @@ impl SlowServers {
         if !(view.set_aside - view.failure_detector.silent()).contains(server) {
             return None;
         }
-        if server == self.quorum.me() { self.majority_verdict } else { Some(self.detector.cause(server)) }
+        if server == self.quorum.me() { self.joint_verdict } else { Some(self.detector.cause(server)) }
     }
 
     /// What is given up because this peer cannot keep up, if it cannot.
@@ -195,7 +202,7 @@ impl SlowServers {
     /// This process resets, and so forgets the members of the configuration that it has `left`.
     pub(crate) fn on_reset(&mut self, left: &Configuration) {
         self.forget(self.quorum.all() - left.vacant());
-        self.majority_verdict = None;
+        self.joint_verdict = None;
     }
 
     /// Records how long a delivered entry took.
@@ -233,14 +240,27 @@ impl SlowServers {
         self.detector.on_pong(now, from, pong);
     }
 
-    /// Steps aside if a majority finds this server slow, and steps back if not. `is_possible`: this server is a member
+    /// Steps aside if enough peers find this server slow, and steps back if not. `is_possible`: this server is a member
     /// of a cluster that closes streams, and in which all support R-ASIDE.
     #[inline]
-    pub(crate) fn tally(&mut self, is_possible: bool) {
+    pub(crate) fn tally(&mut self, is_possible: bool, mutation: Mutation) {
         self.is_enabled = is_possible && self.detector.policy.margin.is_some();
         // The verdict that completes a majority stands for all.
-        let verdict = self.verdicts.iter().flatten().nth(self.quorum.majority() - 1).copied();
-        self.majority_verdict = if self.is_enabled { verdict } else { None };
+        let of_majority = self.verdicts.iter().flatten().nth(self.quorum.majority() - 1).copied();
+        let mut verdict = of_majority.or_else(|| self.verdict_of_all_linked());
+        if mutation.is(RemovedRule::AwaitUnheardVerdicts) {
+            verdict = of_majority;
+        }
+        self.joint_verdict = if self.is_enabled { verdict } else { None };
+    }
+
+    /// The verdict of the peers to which the links work, if each has one. They may be too few for a majority.
+    fn verdict_of_all_linked(&self) -> Option<Slow> {
+        let mut verdict = None;
+        for peer in self.linked {
+            verdict = Some(self.verdicts[peer.index()]?);
+        }
+        verdict
     }
 
     /// Those of `set_aside` that were not at the last call. That need not be when an epoch begins: a slow server may
@@ -261,6 +281,7 @@ impl SlowServers {
         let peers = self.quorum.peers();
         Observed {
             in_touch: peers.filter(|peer| silence(peer) < recent),
+            linked: peers.filter(|peer| silence(peer) < UNLINKED_AFTER.max(recent)),
             queued: peers.filter(|peer| lag(peer) >= target.get() / 2),
             far_behind: (peers & view.set_aside).filter(|peer| lag(peer) > LAG_ALLOWED.get()),
         }
@@ -279,6 +300,7 @@ impl SlowServers {
     /// Judges the open round, after a [`tally`](Self::tally). If a new one begins, returns its PING, which every peer
     /// must get with the [verdict on it](Self::verdict_on).
     pub(crate) fn poll(&mut self, now: Now, observed: Observed) -> Option<Ping> {
+        self.linked = observed.linked;
         self.detector.update_load(now.local);
         self.due = self.detector.judge(now.heard, observed);
         let doubts = self.detector.doubts(observed.in_touch);

@@ -143,6 +143,56 @@ fn s273_a_far_server_that_hears_no_verdict_loses_its_stream_until_it_hears_again
     timed.until_writers(&[A], 0b111);
 }
 
+/// C is far away, and cut off from so many peers that it hears too few verdicts for a majority.
+fn with_c_far_and_partly_cut_off(servers: usize, removed: Option<RemovedRule>) -> Timed {
+    let mut timed = Timed::warm(servers, removed, Features::ALL);
+    timed.move_to(C, FAR);
+    timed.load(&[A], MS, 500 * MS);
+    // With five servers, it keeps two peers.
+    for peer in [B, D].into_iter().filter(|peer| *peer < servers) {
+        timed.delay[peer][C] = None;
+        timed.delay[C][peer] = None;
+    }
+    timed
+}
+
+#[test]
+fn s273_a_far_server_that_hears_only_some_peers_steps_aside_on_their_word() {
+    for servers in [3, 5] {
+        let usual = Timed::warm(servers, None, Features::ALL).median_at(&[A]);
+        let mut timed = with_c_far_and_partly_cut_off(servers, None);
+        assert!(timed.until_aside(&[A], C) < 3 * SECOND);
+        timed.load(&[A], MS, SECOND);
+        let epoch = timed.sim.epoch(A);
+        for _ in 0..5 {
+            assert!(timed.median_at(&[A]) <= usual);
+        }
+        assert_eq!(timed.sim.epoch(A), epoch, "it does not flap");
+        timed.move_to(C, WAY);
+        timed.until_writers(&[A], (1 << servers) - 1);
+
+        let mut mutated = with_c_far_and_partly_cut_off(servers, Some(RemovedRule::AwaitUnheardVerdicts));
+        mutated.load(&[A], MS, 3 * SECOND);
+        assert_eq!(mutated.writers(A), (1 << servers) - 1);
+        assert!(mutated.median_at(&[A]) >= FAR, "every entry waits for it");
+    }
+}
+
+/// A and C each find the other slow. For a moment, that is also all that they hear.
+#[test]
+fn s273_the_ends_of_one_slow_link_keep_their_clients_when_the_third_server_turns_deaf() {
+    let mut timed = Timed::warm(3, None, Features::ALL);
+    timed.delay[A][C] = Some(FAR);
+    timed.delay[C][A] = Some(FAR);
+    timed.load(&[A, C], MS, 4 * SECOND);
+    timed.delay[A][B] = None;
+    timed.delay[C][B] = None;
+    for _ in 0..400 {
+        timed.load(&[A, C], MS, 10 * MS);
+        assert!(!timed.sim.replicas[A].steps_aside() && !timed.sim.replicas[C].steps_aside());
+    }
+}
+
 #[test]
 fn s273_a_deaf_writer_that_is_not_suspected_delays_every_entry() {
     let mut timed = Timed::with_c_far_and_deaf(Some(RemovedRule::TolerateDeafWriters));

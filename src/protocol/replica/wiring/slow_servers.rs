@@ -21,7 +21,7 @@ impl<W: Copy> Replica<W> {
         self.slow_servers.on_work(busy, count, self.counters.answered);
     }
 
-    /// Whether a majority finds this server slow, so that it takes no new requests.
+    /// Whether enough peers find this server slow, so that it takes no new requests.
     #[inline]
     #[must_use]
     pub fn steps_aside(&self) -> bool {
@@ -117,7 +117,7 @@ impl<W: Copy> Replica<W> {
         let all_know =
             || self.negotiation().members_support(Features::SLOW, now, |_, heard| heard.features.has(Features::SLOW));
         let is_possible = self.bound().is_some() && self.is_member() && all_know();
-        self.slow_servers.tally(is_possible);
+        self.slow_servers.tally(is_possible, self.settings.mutation());
     }
 
     fn verdict_on(&self, peer: ServerId) -> Option<Slow> {
