@@ -66,10 +66,8 @@ pub struct Found {
     pub next: u64,
     /// For an id after a number: the search has come up to this one.
     pub through: OrderNo,
-    /// All peers whose word counts had seen so many entries.
+    /// A "gone" holds for what had left the ledger after so many entries. The peers may yet store the rest.
     pub peers_seen: u64,
-    /// [`View::resumptions`].
-    pub resumptions: u64,
 }
 
 /// One read.
@@ -157,8 +155,6 @@ pub struct View {
     pub wall: Timestamp,
     /// By index; `None` for this server, and for those that do not exist.
     pub peers: [Option<PeerArchive>; SERVERS_MAX],
-    /// How often a full peer has begun to store again, or has left. A "gone" from before that does not count.
-    pub resumptions: u64,
     /// All that was appended is to be synced now.
     pub syncs: bool,
     /// The fetch that has ended last.

@@ -245,12 +245,10 @@ pub enum Fix {
     HideBacklogFromPeers,
     /// A number is gone only if the other archives lack it too.
     AskPeersBeforeGone,
-    /// A "gone" does not count if a full archive may have stored again since the thread last heard of it.
-    RecheckGone,
-    /// A full archive may have later numbers once its server has left.
-    DoubtFullLeaver,
-    /// A full archive may have later numbers if it reports while its server is no writer.
-    DoubtFullNonWriter,
+    /// A full archive's word counts only for the numbers that had left its server's ledger when it reported.
+    BoundWordOfFull,
+    /// A reader that has followed a growing hole for a second skips to the ledger.
+    EndChase,
     /// An older peer is not told "full" of an archive whose files may reach further.
     HideFullFromOlder,
     /// A server that cannot hear a peer's fetches does not report its archive to that peer.

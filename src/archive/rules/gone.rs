@@ -1,9 +1,9 @@
 //! R-GONE: a number is gone only if every peer has said that it lacks it, or has been given up.
 //!
-//! A full archive is taken to lack everything after its newest number, until it reports a later one, or its server
-//! leaves or is set aside. A server without an archive defers to those that have one, and a subscriber counts it
-//! towards the majority for "gone". A participant's sequence is read across a hole only if it cannot have restarted
-//! there.
+//! A full archive is taken to lack everything after its newest number. It may store again at any moment, so a reader waits
+//! for a report from after its number has left the ledger (`miss::Suspicions`). A server without an archive defers
+//! to those that have one, and a subscriber counts it towards the majority for "gone". A participant's sequence is read
+//! across a hole only if it cannot have restarted there.
 
 use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, OrderNo, Span, majority_of};
@@ -118,6 +118,20 @@ pub(crate) fn gone(peers: &[&Witness], asker: Asker, expired_through: u64, patie
 /// The fewest entries that a readable peer had seen.
 pub(crate) fn seen(peers: &[&Witness]) -> u64 {
     peers.iter().filter_map(|peer| peer.claim()).map(|claim| claim.seen).min().unwrap_or(u64::MAX)
+}
+
+/// The fewest entries seen by a peer that may yet store some of the numbers up to `last`, which it is taken to lack.
+pub(crate) fn seen_by_doubted(peers: &[&Witness], asker: Asker, last: u64) -> u64 {
+    match asker {
+        Asker::Peer => u64::MAX,
+        Asker::Reader if Fix::BoundWordOfFull.is_undone() => u64::MAX,
+        Asker::Reader => {
+            let full = peers.iter().filter_map(|peer| peer.claim()).filter(|claim| claim.holding.newest.get() < last);
+            full.map(|claim| claim.seen).min().unwrap_or(u64::MAX)
+        }
+        // Any archive may store them from a backlog.
+        Asker::Cursor => seen(peers),
+    }
 }
 
 pub(crate) fn is_any_silent(peers: &[&Witness]) -> bool {

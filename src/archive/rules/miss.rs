@@ -2,12 +2,19 @@
 //!
 //! Clients treat the numbers that a page skips as deleted. So a page skips only what is known to be gone.
 
-use ordain_types::NodeId;
+use ordain_os::simulated::Fix;
+use ordain_types::{LocalTime, NodeId, Span, TxId};
 
 use crate::holdings::Presence;
+use crate::jobs::Asker;
 
-/// So many sequences can wait at once for the peers to confirm a loss.
-const SUSPICIONS: usize = 16;
+/// So many searches can wait at once for the peers to confirm a loss. Others begin to wait when there is room.
+const SUSPICIONS: usize = 64;
+/// A confirmed suspicion is forgotten at this age, since its id or its numbers may come again.
+const FORGOTTEN_AFTER: Span = Span::secs(10);
+/// For so long, a reader follows the confirmed end of a hole that keeps growing. It would never reach the ledger that
+/// way. So it then skips the whole hole, whose latest numbers a full archive may just have stored.
+const CHASE_MAX: Span = Span::secs(1);
 
 /// What is known of a number that is neither in the ledger nor in this archive. All numbers are of the reader's sequence.
 #[derive(Clone, Copy, Debug)]
@@ -54,31 +61,67 @@ pub fn judge_miss(lack: Lack) -> Miss {
     }
 }
 
-/// The numbers of a sequence before `before` had left the ledger after so many entries.
-#[derive(Clone, Copy, Debug)]
-pub struct Suspicion {
-    pub participant: Option<NodeId>,
-    pub before: u64,
-    pub delivered: u64,
+/// What a read has looked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sought {
+    /// A number in a participant's sequence, or in the whole order.
+    Sequence(Option<NodeId>),
+    /// The order number at which the search for some id has stopped.
+    AnyId,
+    /// The last place of this id, which could be any number.
+    Id(TxId),
 }
 
-/// Transactions that a cursor needs, and that seem to be gone.
+/// The numbers before `before` had left the ledger after so many entries.
+#[derive(Clone, Copy, Debug)]
+pub struct Suspicion {
+    pub sought: Sought,
+    pub before: u64,
+    pub delivered: u64,
+    pub at: LocalTime,
+}
+
+/// Transactions that seem to be gone, the latest first.
 ///
-/// A peer that has lacked them may have stored them from its backlog since, which then let the backlog go. So its word
-/// counts only once it has reported again, from after the entry that freed them.
-#[derive(Debug, Default)]
+/// A peer may have stored them since it has reported: from a backlog, or because its full archive has got room. So its
+/// word counts only once it has reported from after the entry with which they left the ledger. Under load, no report is
+/// ever as new as the ledger. A repeated read therefore waits for the same entry as the first.
+#[derive(Debug)]
 pub struct Suspicions([Option<Suspicion>; SUSPICIONS]);
 
+impl Default for Suspicions {
+    fn default() -> Self {
+        Self([None; SUSPICIONS])
+    }
+}
+
 impl Suspicions {
-    /// Notes a suspicion, unless an earlier one covers it. Returns how many entries the peers must have seen.
-    pub fn note(&mut self, new: Suspicion) -> u64 {
-        let covers = |known: &&Suspicion| known.participant == new.participant && known.before >= new.before;
-        if let Some(known) = self.0.iter().flatten().rfind(covers) {
-            return known.delivered;
+    /// Before which number a "gone" for `asked` holds, if the peers have seen so many entries. If it does not hold yet,
+    /// this notes the `new` suspicion, unless an earlier one covers that number.
+    pub fn confirm(&mut self, new: Suspicion, asked: u64, asker: Asker, peers_seen: u64) -> Option<u64> {
+        let is_confirmed = |suspicion: &Suspicion| suspicion.delivered <= peers_seen;
+        if is_confirmed(&new) {
+            return Some(new.before);
         }
-        self.0.rotate_right(1);
-        self.0[0] = Some(new);
-        new.delivered
+        for slot in &mut self.0 {
+            slot.take_if(|known| is_confirmed(known) && new.at.since(known.at) >= FORGOTTEN_AFTER);
+        }
+        let earlier = self.0.iter().flatten().filter(|known| known.sought == new.sought);
+        let covering = earlier.clone().filter(|known| asked < known.before);
+        let is_covered = covering.clone().next().is_some();
+        let gone_before = covering.filter(|known| is_confirmed(known)).map(|known| known.before).max();
+        let mut has_chased = earlier.clone().any(|known| new.at.since(known.at) >= CHASE_MAX);
+        if Fix::EndChase.is_undone() {
+            has_chased = false;
+        }
+
+        // If waiting suspicions displaced each other, none might last until it is confirmed.
+        let has_room = self.0[SUSPICIONS - 1].as_ref().is_none_or(is_confirmed);
+        if !is_covered && has_room {
+            self.0.rotate_right(1);
+            self.0[0] = Some(new);
+        }
+        if gone_before.is_some() && has_chased && asker == Asker::Reader { Some(new.before) } else { gone_before }
     }
 }
 
@@ -116,10 +159,52 @@ mod tests {
     #[test]
     fn a_repeated_suspicion_waits_for_the_same_entry() {
         let mut suspicions = Suspicions::default();
-        let first = Suspicion { participant: None, before: 30, delivered: 100 };
-        assert_eq!(suspicions.note(first), 100);
-        assert_eq!(suspicions.note(Suspicion { before: 31, delivered: 200, ..first }), 200);
-        assert_eq!(suspicions.note(Suspicion { participant: Some(NodeId::new(7)), delivered: 300, ..first }), 300);
-        assert_eq!(suspicions.note(Suspicion { delivered: 400, ..first }), 100);
+        let order = Sought::Sequence(None);
+        for (case, sought, asked, delivered, peers_seen, confirmed) in [
+            ("the peers lag", order, 5, 100, 90, None),
+            ("they have not reached the first suspicion", order, 5, 110, 99, None),
+            ("they have, but the ledger has moved on", order, 5, 120, 100, Some(10)),
+            ("that covers no other search", Sought::AnyId, 5, 120, 100, None),
+            ("nor a later number", order, 10, 120, 110, None),
+            ("which has its own suspicion now", order, 10, 130, 120, Some(12)),
+            ("the peers have seen all", order, 12, 130, 130, Some(13)),
+        ] {
+            let new = Suspicion { sought, before: delivered / 10, delivered, at: LocalTime::default() };
+            assert_eq!(suspicions.confirm(new, asked, Asker::Reader, peers_seen), confirmed, "{case}");
+        }
+    }
+
+    #[test]
+    fn only_a_reader_without_a_cursor_skips_what_is_not_confirmed_and_only_after_a_confirmed_number() {
+        for (asker, after_chase) in [(Asker::Reader, 40), (Asker::Cursor, 30)] {
+            let mut suspicions = Suspicions::default();
+            for (ms, asked, peers_seen, before, expected) in [
+                (0, 5, 0, 10, None),
+                (900, 5, 10, 20, Some(10)),
+                (1_000, 10, 20, 30, None),
+                (1_100, 10, 30, 40, Some(after_chase)),
+                (11_000, 10, 40, 50, None),
+            ] {
+                let at = LocalTime::default().plus(Span::millis(ms));
+                let new = Suspicion { sought: Sought::Sequence(None), before, delivered: before, at };
+                assert_eq!(suspicions.confirm(new, asked, asker, peers_seen), expected, "{asker:?} at {ms} ms");
+            }
+        }
+    }
+
+    #[test]
+    fn a_suspicion_is_not_displaced_before_it_is_confirmed() {
+        let mut suspicions = Suspicions::default();
+        let mut confirm = |id, delivered, peers_seen| {
+            let sought = Sought::Sequence(Some(NodeId::new(id)));
+            let new = Suspicion { sought, before: 10, delivered, at: LocalTime::default() };
+            suspicions.confirm(new, 5, Asker::Reader, peers_seen)
+        };
+        for id in 0..200 {
+            assert_eq!(confirm(id, 100, 90), None);
+        }
+        assert_eq!(confirm(0, 110, 100), Some(10));
+        assert_eq!(confirm(199, 110, 100), None, "it had found no room");
+        assert_eq!(confirm(199, 120, 110), Some(10));
     }
 }

@@ -46,18 +46,12 @@ pub struct Heard {
     pub holding: Option<Holding>,
     pub incarnation: Incarnation,
     pub at: LocalTime,
-    /// It may have any later number by now, whatever it has said.
-    is_end_doubted: bool,
 }
 
 impl Heard {
     #[must_use]
     pub const fn new(report: Report, holding: Option<Holding>, incarnation: Incarnation, at: LocalTime) -> Self {
-        Self { report, holding, incarnation, at, is_end_doubted: false }
-    }
-
-    const fn without_end(self) -> Self {
-        Self { is_end_doubted: true, ..self }
+        Self { report, holding, incarnation, at }
     }
 }
 
@@ -97,8 +91,6 @@ pub struct Reports {
     needed_from: OrderNo,
     /// This server's archive has had no room to fill a hole.
     is_short: bool,
-    /// How often a peer's word that it stores nothing more has ceased to hold.
-    resumptions: u64,
 }
 
 impl Reports {
@@ -115,7 +107,6 @@ impl Reports {
             now: LocalTime::default(),
             needed_from: OrderNo::default(),
             is_short: false,
-            resumptions: 0,
         }
     }
 
@@ -135,30 +126,8 @@ impl Reports {
         self.joined_at = Some(now);
     }
 
-    pub fn note(&mut self, server: ServerId, heard: Heard) {
-        // A full archive marks the end when it stops. Unless its server is a writer, no epoch change tells of that.
-        let mut may_store_unnoticed = server != self.me && !self.writers.contains(server);
-        if Fix::DoubtFullNonWriter.is_undone() {
-            may_store_unnoticed = false;
-        }
-        if may_store_unnoticed {
-            self.replace(server, Some(heard.without_end()));
-        } else {
-            self.replace(server, Some(heard));
-        }
-    }
-
-    fn replace(&mut self, server: ServerId, heard: Option<Heard>) {
-        let before = std::mem::replace(&mut self.heard[server.index()], heard);
-        let newest = |heard: Option<Heard>| heard.map_or(OrderNo::new(u64::MAX), |heard| self.holding(heard).newest);
-        if server != self.me && newest(before) < newest(heard) {
-            self.resumptions += 1;
-        }
-    }
-
-    #[must_use]
-    pub const fn resumptions(&self) -> u64 {
-        self.resumptions
+    pub const fn note(&mut self, server: ServerId, heard: Heard) {
+        self.heard[server.index()] = Some(heard);
     }
 
     /// Forgets what earlier processes of a server have said. This one may be on another host, or have no archive.
@@ -169,22 +138,15 @@ impl Reports {
         }
         let heard = self.heard[server.index()];
         if member.get() != 0 && heard.is_some_and(|heard| heard.incarnation != member) {
-            self.replace(server, None);
+            self.heard[server.index()] = None;
         }
     }
 
-    /// Doubts the newest number in the last report of each peer that is no longer a writer.
-    pub fn note_writers(&mut self, writers: ServerSet) {
-        let before = std::mem::replace(&mut self.writers, writers);
-        if Fix::DoubtFullLeaver.is_undone() {
-            return;
-        }
-        for peer in before.without(self.me).filter(|peer| !writers.contains(peer)) {
-            self.replace(peer, self.heard[peer.index()].map(Heard::without_end));
-        }
+    pub const fn note_writers(&mut self, writers: ServerSet) {
+        self.writers = writers;
     }
 
-    pub fn note_own(&mut self, own: Heard, status: &Status) {
+    pub const fn note_own(&mut self, own: Heard, status: &Status) {
         self.now = own.at;
         self.needed_from = status.needed_from;
         self.is_short = status.is_short;
@@ -394,15 +356,14 @@ impl Reports {
     /// What a server has sent, or else what its report suggests.
     fn holding(&self, heard: Heard) -> Holding {
         let report = heard.report;
-        let said = heard.holding.unwrap_or_else(|| Holding {
+        heard.holding.unwrap_or_else(|| Holding {
             keeping: self.keeping_of_older(report),
             // One of the two moves whenever it has filled its newest hole, or has got older transactions.
             revision: report.from.get().rotate_left(32) ^ report.oldest.get(),
             newest: if report.health == Health::Full { report.synced } else { OrderNo::new(u64::MAX) },
             members: 0,
             settled: 0,
-        });
-        if heard.is_end_doubted { Holding { newest: OrderNo::new(u64::MAX), ..said } } else { said }
+        })
     }
 }
 
@@ -433,7 +394,6 @@ mod tests {
             holding: Some(Holding { keeping: Keeping::Whole, revision: 0, newest: zero, members, settled }),
             incarnation: Incarnation::default(),
             at: LocalTime::default().plus(Span::secs(second)),
-            is_end_doubted: false,
         }
     }
 
@@ -454,28 +414,6 @@ mod tests {
             peers.note_joined(LocalTime::default());
             assert_eq!(peers.access(false, word), access, "{word:?} after {second} s");
         }
-    }
-
-    #[test]
-    fn the_word_of_a_full_archive_ends_when_it_stores_again_or_leaves() {
-        let reaching = |newest| {
-            let mut heard = report(Health::Full, 0, 0, (0, 0));
-            heard.holding = heard.holding.map(|holding| Holding { newest: OrderNo::new(newest), ..holding });
-            heard
-        };
-        let mut peers = Reports::new(server(0), 3);
-        for (newest, resumptions) in [(u64::MAX, 0), (56, 0), (56, 0), (80, 1), (u64::MAX, 2), (90, 2)] {
-            peers.note(server(1), reaching(newest));
-            assert_eq!(peers.resumptions(), resumptions, "{newest}");
-        }
-        peers.note_member(server(1), Incarnation::new(8));
-        assert_eq!(peers.resumptions(), 3);
-        peers.note(server(1), reaching(90));
-        peers.note_writers(ServerSet::all(3).without(server(1)));
-        assert_eq!(peers.resumptions(), 4);
-        peers.note(server(1), reaching(90));
-        let late = peers.current(server(1)).unwrap();
-        assert_eq!(peers.holding(late).newest.get(), u64::MAX, "a later report does not renew its word");
     }
 
     /// All three archives have the same newest hole. This one has an older hole too, which only the third can fill.

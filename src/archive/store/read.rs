@@ -337,8 +337,6 @@ impl<F: Files> Store<F> {
         }
         let asked = asked_by(chunk.ask.lookup);
         let found = &mut chunk.found;
-        found.peers_seen = gone::seen(&self.history.peers.witnesses());
-        found.resumptions = self.view.resumptions;
         if !chunk.bytes.is_empty() && found.from == asked {
             found.presence = Presence::Held;
             return;
@@ -352,6 +350,7 @@ impl<F: Files> Store<F> {
             found.from = later.seq;
             found.next = later.seq;
         }
+        found.peers_seen = gone::seen_by_doubted(&self.history.peers.witnesses(), chunk.ask.asker, last_skipped);
         let cleared = self.history.inquiries.cleared(lookup);
         let skipped = if chunk.ask.after.is_some() {
             // Only the number at which the search has stopped matters: if that is gone, no server can search further.

@@ -5,9 +5,9 @@
 //! **Not here**: what a reader is told of a transaction that is not found (`ordain_archive::rules::miss`).
 
 use ordain_archive::holdings::Presence;
-use ordain_archive::rules::miss::{Lack, Miss, Suspicion, Suspicions, judge_miss};
+use ordain_archive::rules::miss::{Lack, Miss, Sought, Suspicion, Suspicions, judge_miss};
 use ordain_archive::rules::reports::Access;
-use ordain_archive::{Ask, Asker, Chunk, Job};
+use ordain_archive::{Ask, Asker, Chunk, Found, Job};
 use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::replica::Replica;
@@ -62,8 +62,6 @@ pub(crate) struct Cache {
     kept_for_peer_until: LocalTime,
     pub(crate) now: LocalTime,
     access: Access,
-    /// [`ordain_archive::View::resumptions`], as it is by now.
-    resumptions: u64,
     suspicions: Suspicions,
     may_renumber: bool,
     ids_forgotten: u64,
@@ -76,9 +74,8 @@ impl Cache {
         Self { slots, chunk_bytes: buffers.bytes, access: Access::NotHere, ..Self::default() }
     }
 
-    pub(super) fn note(&mut self, access: Access, resumptions: u64, replica: &Replica<Waiter>) {
+    pub(super) fn note(&mut self, access: Access, replica: &Replica<Waiter>) {
         self.access = access;
-        self.resumptions = resumptions;
         self.may_renumber = replica.may_renumber();
         if self.ids_forgotten != replica.counters().ids_forgotten {
             // A participant that was forgotten gets its numbers again.
@@ -191,7 +188,7 @@ impl Cache {
             return self.read_archived(ledger, position, asker, most, each);
         }
         if let Lookup::Tx(tx) = lookup
-            && let Search::Found(transaction) = self.find(tx, None)?
+            && let Search::Found(transaction) = self.find(ledger, tx, None)?
         {
             let is_taken = each(transaction);
             return Ok(Some(Page { more: !is_taken, ..Page::default() }));
@@ -244,28 +241,24 @@ impl Cache {
         Ok(Some(Page { more: next < end, gone_below: from > asked, from, next }))
     }
 
-    /// What a read says of the numbers that it has not found. The thread hears of the peers later than this role does.
-    fn presence(&self, chunk: &Chunk) -> Presence {
-        if Fix::RecheckGone.is_undone() {
-            return chunk.found.presence;
-        }
-        let is_outdated = chunk.ask.asker != Asker::Peer && chunk.found.resumptions != self.resumptions;
-        if chunk.found.presence == Presence::Gone && is_outdated { Presence::Unknown } else { chunk.found.presence }
-    }
-
     /// Gathers what is known of a number that the read in a slot has not found.
     fn lack(&mut self, ledger: &Ledger, position: Position, index: usize) -> Lack {
         let Position { participant, number: asked } = position;
         let slot = &self.slots[index];
-        let chunk @ Chunk { found, ask, .. } = slot.loaded().expect("it has answered");
+        let Chunk { found, ask, .. } = slot.loaded().expect("it has answered");
         // The read says nothing of what has left the ledger since.
-        let resumes = if found.from > asked { found.from.min(slot.in_ledger) } else { slot.in_ledger };
-        let mut presence = self.presence(chunk);
-        if ask.asker == Asker::Cursor && presence == Presence::Gone {
-            let suspected_at =
-                self.suspicions.note(Suspicion { participant, before: resumes, delivered: ledger.delivered() });
-            if found.peers_seen < suspected_at {
-                presence = Presence::Unknown;
+        let mut resumes = if found.from > asked { found.from.min(slot.in_ledger) } else { slot.in_ledger };
+        let mut presence = found.presence;
+        if presence == Presence::Gone {
+            let suspicion = Suspicion {
+                sought: Sought::Sequence(participant),
+                before: slot.in_ledger,
+                delivered: ledger.delivered(),
+                at: self.now,
+            };
+            match self.suspicions.confirm(suspicion, asked, ask.asker, found.peers_seen) {
+                Some(gone_before) => resumes = resumes.min(gone_before),
+                None => presence = Presence::Unknown,
             }
         }
         Lack {
@@ -279,7 +272,7 @@ impl Cache {
     }
 
     /// Looks for the first place of an id after a number, or else for its last.
-    pub(super) fn find(&mut self, tx: TxId, after: Option<OrderNo>) -> Result<Search<'_>, Unread> {
+    pub(super) fn find(&mut self, ledger: &Ledger, tx: TxId, after: Option<OrderNo>) -> Result<Search<'_>, Unread> {
         match self.access {
             Access::Here => {}
             Access::NotHere | Access::Unheard => return Err(self.elsewhere()),
@@ -287,11 +280,17 @@ impl Cache {
         }
         let index = self.answer_to(Ask { after, ..Ask::new(Lookup::Tx(tx), Asker::Reader, 0) })?;
         let chunk = self.slots[index].loaded().expect("it has answered");
-        match self.presence(chunk) {
-            Presence::Held if chunk.bytes.is_empty() => Ok(Search::Absent { through: chunk.found.through }),
+        let Found { presence, through, peers_seen, .. } = chunk.found;
+        let (sought, asked) = if after.is_some() { (Sought::AnyId, through.get() + 1) } else { (Sought::Id(tx), 0) };
+        let suspicion =
+            Suspicion { sought, before: chunk.retained_from.get(), delivered: ledger.delivered(), at: self.now };
+        match presence {
+            Presence::Held if chunk.bytes.is_empty() => Ok(Search::Absent { through }),
             Presence::Held => Ok(Search::Found(&chunk.bytes)),
-            Presence::Gone => Ok(Search::Gone),
-            Presence::Unknown => {
+            Presence::Gone if self.suspicions.confirm(suspicion, asked, Asker::Reader, peers_seen).is_some() => {
+                Ok(Search::Gone)
+            }
+            Presence::Gone | Presence::Unknown => {
                 self.counters.refused_reads += 1;
                 Err(Unread::Elsewhere)
             }

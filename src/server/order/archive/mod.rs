@@ -320,7 +320,7 @@ impl Order {
             peers.note_joined(now);
         }
         let access = peers.access(self.replica.ledger().is_archiving(), word);
-        self.readers.cache().note(access, peers.resumptions(), &self.replica);
+        self.readers.cache().note(access, &self.replica);
         if self.out.feed.is_none() {
             self.out.late = (access == Access::NotHere).then(LateRetries::without_archive);
         }
@@ -378,9 +378,7 @@ impl Order {
         let has_fetched = archive.status.wanted.is_some_and(|wanted| archive.fetcher.has_ended(&wanted));
         let is_checking =
             archive.is_checking(ledger.sequences_in_archives()) && archive.peers.is_informed(ledger.delivered());
-        let resumptions = archive.peers.resumptions();
-        let is_outdated = archive.exchange.as_ref().is_some_and(|last| last.view.resumptions != resumptions);
-        let is_urgent = must_sync || is_checking || has_fetched || is_outdated || feed.is_new();
+        let is_urgent = must_sync || is_checking || has_fetched || feed.is_new();
         let due = if is_urgent {
             Due::at(archive.exchanged_at.plus(POLL_EVERY))
         } else {
@@ -425,7 +423,6 @@ impl Order {
             clock: if self.clock.is_known() { now.clock.max(ledger.time()) } else { ledger.time() },
             wall: self.clock.wall(oscillator),
             peers: archive.peers.archives(),
-            resumptions,
             syncs,
             fetched: archive.fetcher.ended(),
         };

@@ -230,7 +230,7 @@ impl Order {
         let can_serve = may_number && !replica.turns_requests_away() && retry.slot.instance == replica.instance();
         let tx = retry.slot.tx;
         let in_ledger = InLedger::of(replica.ledger(), retry.key(), tx, replica.mutation());
-        let search = match readers.cache().find(tx, Some(retry.after)) {
+        let search = match readers.cache().find(replica.ledger(), tx, Some(retry.after)) {
             Err(Unread::Pending) => return Progress::Waits,
             Ok(Search::Gone) | Err(_) if replica.mutation().is(RemovedRule::RetryAcrossHoles) && can_serve => {
                 Search::Absent { through: in_ledger.least_token }

@@ -1,8 +1,10 @@
 //! R-GONE: a reader is never told that a transaction is gone while an archive has it, and is told if none has.
 use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::DataLimits;
+use ordain_protocol::mutations::Mutation;
 use ordain_types::Span;
 use ordain_wire::Features;
+use ordain_wire::archive::{ArchiveMessage, Health};
 use ordain_wire::client::ToClient;
 
 use super::cluster::{AMPLE, Cluster, FULL, OFF, SECOND, SHORT, Setup, id};
@@ -33,6 +35,8 @@ fn is_left_to_c(cluster: &Cluster, number: u64, told: &Told) -> Result<(), Broke
 /// Orders transactions for which no archive has room. Returns the last number.
 fn overflow_all(cluster: &mut Cluster) -> u64 {
     let last = cluster.send(40);
+    // The reports must tell of all that.
+    cluster.run(300 * MS);
     assert_eq!(cluster.read(A, 1), Told::Gone, "A relies on the word of the full archives");
     last
 }
@@ -40,7 +44,7 @@ fn overflow_all(cluster: &mut Cluster) -> u64 {
 /// A's disk is slow, so its thread judges a read by what C had said before its restart.
 #[test]
 fn a_full_archive_that_stores_again_after_a_restart_is_not_held_to_its_word() {
-    needs_fix(Fix::RecheckGone, "told Gone", Setup::of(&[FULL; 3]), |cluster| {
+    needs_fix(Fix::BoundWordOfFull, "told Gone", Setup::of(&[FULL; 3]), |cluster| {
         let last = overflow_all(cluster);
         cluster.machines[A].is_disk_stalled = true;
         // The thread's next view waits in its queue from now on.
@@ -60,6 +64,62 @@ fn a_full_archive_that_stores_again_after_a_restart_is_not_held_to_its_word() {
     });
 }
 
+/// C's last report that arrives says that it is full.
+#[test]
+fn a_full_archive_that_stores_again_unheard_is_not_held_to_its_word() {
+    needs_fix(Fix::BoundWordOfFull, "told Gone", Setup::of(&[FULL, FULL, AMPLE]), |cluster| {
+        let disk = cluster.machines[C].disk.clone();
+        disk.condition.set(Condition::Full { capacity: 0 });
+        let last = overflow_all(cluster);
+        cluster.lose(|datagram| {
+            matches!(datagram.for_archive(), Some(ArchiveMessage::Report(report)) if report.health != Health::Full)
+        });
+        disk.repair();
+        cluster.run_until("C to store again", |it| !it.lost.is_empty());
+        cluster.send(PAST_RETENTION);
+        let told = cluster.read(A, last);
+        is_left_to_c(cluster, last, &told)
+    });
+}
+
+/// The backlog keeps the numbers in memory for as long as its cursor stands still, but finds them by no participant.
+#[test]
+fn a_subscriber_hears_what_full_archives_lack_beside_a_backlog_of_the_whole_order() {
+    let mut cluster = Cluster::formed(with_backlog(&[FULL; 3]), 0, Mutation::NONE);
+    cluster.add_cursor(None);
+    cluster.send(60);
+    assert_eq!(cluster.read(A, 2), Told::Transaction, "the backlog has it");
+    assert_eq!(cluster.follow(A, cluster.before(2), Span::secs(2)), End::GoneFrom(2));
+}
+
+/// The hole grows with each transaction, so no report is ever as new as its end.
+#[test]
+fn a_reader_that_skips_a_growing_hole_reaches_the_ledger() {
+    needs_fix(Fix::EndChase, "is still at", Setup::of(&[FULL; 3]), |cluster| {
+        overflow_all(cluster);
+        // No report tells of this one yet.
+        let sender = cluster.begin_send(1);
+        cluster.join(&sender);
+        let mut next = 1;
+        let mut reader = cluster.begin_skip(A, next);
+        for _ in 0..300 {
+            cluster.begin_send(1);
+            cluster.run(10 * MS);
+            if reader.is_done() {
+                next = cluster.join(&reader);
+                reader = cluster.begin_skip(A, next);
+            }
+            // It may be a turn or two behind. The confirmed end of the hole is a report behind, which is ten turns.
+            if next > 1 && next + 2 >= cluster.roles(A).ledger().retained_from().get() {
+                return Ok(());
+            }
+        }
+        let retained_from = cluster.roles(A).ledger().retained_from().get();
+        hold!(next >= retained_from, "R-GONE", "the reader is still at {next}, and the ledger at {retained_from}");
+        Ok(())
+    });
+}
+
 /// Stops C, whose full archive then stores the last number. A is asked for that while C's last report still counts.
 fn read_what_c_stores_at_its_stop(cluster: &mut Cluster, last: u64) -> Result<(), Broken> {
     assert!(cluster.archived(C).is_empty());
@@ -73,7 +133,7 @@ fn read_what_c_stores_at_its_stop(cluster: &mut Cluster, last: u64) -> Result<()
 
 #[test]
 fn what_a_full_archive_stores_at_its_stop_is_not_gone() {
-    needs_fix(Fix::DoubtFullLeaver, "told Gone", Setup::of(&[FULL; 3]), |cluster| {
+    needs_fix(Fix::BoundWordOfFull, "told Gone", Setup::of(&[FULL; 3]), |cluster| {
         let last = overflow_all(cluster);
         read_what_c_stores_at_its_stop(cluster, last)
     });
@@ -83,7 +143,7 @@ fn what_a_full_archive_stores_at_its_stop_is_not_gone() {
 #[test]
 fn what_an_older_full_archive_stores_at_its_stop_is_not_gone() {
     let setup = Setup { first_speaks: Features::OF_0F955E9, ..Setup::of(&[FULL; 3]) };
-    needs_fix(Fix::DoubtFullLeaver, "told Gone", setup, |cluster| {
+    needs_fix(Fix::BoundWordOfFull, "told Gone", setup, |cluster| {
         let last = overflow_all(cluster);
         assert_eq!(cluster.read(B, 1), Told::Gone, "B relies on the word of the full archives");
         let stopped_at = cluster.now;
@@ -113,7 +173,7 @@ fn set_c_aside(cluster: &mut Cluster) {
 /// C goes on reporting that it is full, and its stop then changes no epoch.
 #[test]
 fn what_a_full_archive_stores_at_its_stop_is_not_gone_if_its_server_was_set_aside() {
-    needs_fix(Fix::DoubtFullNonWriter, "told Gone", Setup::of(&[FULL; 3]), |cluster| {
+    needs_fix(Fix::BoundWordOfFull, "told Gone", Setup::of(&[FULL; 3]), |cluster| {
         overflow_all(cluster);
         set_c_aside(cluster);
         let last = cluster.send(1);
