@@ -1,9 +1,9 @@
 //! R-GONE: a number is gone only if every peer has said that it lacks it, or has been given up.
 //!
-//! A full archive is taken to lack everything after its newest number. It may store again at any moment, so a reader waits
-//! for a report from after its number has left the ledger (`miss::Suspicions`). A server without an archive defers
-//! to those that have one, and a subscriber counts it towards the majority for "gone". A participant's sequence is read
-//! across a hole only if it cannot have restarted there.
+//! A full archive is taken to lack everything after its newest number. It may store again at any moment, so a reader
+//! waits for a report from after its number has left the ledger (`miss::Suspicions`). A server without an archive
+//! defers to those that have one, and a subscriber counts it towards the majority for "gone". A participant's sequence
+//! is read across a hole only if it cannot have restarted there.
 
 use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, OrderNo, Span, majority_of};

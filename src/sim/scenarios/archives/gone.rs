@@ -102,20 +102,20 @@ fn a_reader_that_skips_a_growing_hole_reaches_the_ledger() {
         cluster.join(&sender);
         let mut next = 1;
         let mut reader = cluster.begin_skip(A, next);
-        for _ in 0..300 {
-            cluster.begin_send(1);
+        let ends_at = cluster.now + 3 * SECOND;
+        // It may be a turn or two behind. The confirmed end of the hole is a report behind, which is ten turns.
+        let is_behind = |cluster: &mut Cluster, next| next + 2 < cluster.roles(A).ledger().retained_from().get();
+        while is_behind(cluster, next) && cluster.now < ends_at {
+            let sender = cluster.begin_send(1);
+            cluster.join(&sender);
             cluster.run(10 * MS);
             if reader.is_done() {
                 next = cluster.join(&reader);
                 reader = cluster.begin_skip(A, next);
             }
-            // It may be a turn or two behind. The confirmed end of the hole is a report behind, which is ten turns.
-            if next > 1 && next + 2 >= cluster.roles(A).ledger().retained_from().get() {
-                return Ok(());
-            }
         }
-        let retained_from = cluster.roles(A).ledger().retained_from().get();
-        hold!(next >= retained_from, "R-GONE", "the reader is still at {next}, and the ledger at {retained_from}");
+        cluster.join(&reader);
+        hold!(!is_behind(cluster, next), "R-GONE", "the reader is still at {next}");
         Ok(())
     });
 }
