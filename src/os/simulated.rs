@@ -349,6 +349,8 @@ pub enum Fix {
     SkipLatePeers,
     /// It does wait for a peer that had doubted that call.
     AwaitDoubters,
+    /// Its peers' time does not run while they may be waiting for an earlier shard's verdict.
+    AwaitEarlierShards,
     /// A replica stores that all replicas store ids, and then takes no cursor for an older replica's.
     RecordStoredIds,
     /// A replica stops if its `together` lacks a shard with which its service has committed a call.

@@ -11,6 +11,7 @@ use super::bank::{Kind, Outcome, Transfer, failure_of, is_declined};
 use super::callers::deposit;
 use super::database::{Connection, Tables};
 use super::plan::{Coupling, Plan, Retention};
+use super::process::SPEED;
 use super::replicas::{Function, transfer_of};
 use super::scripts::{
     FOR_EVER, SHARD, assert_needed_in, assert_played_only_with, calm_plan, order_a_call, settle_a_call, veto_last_call,
@@ -400,6 +401,47 @@ fn sell<const PRICE: u8>(database: &mut Connection, call: &mut Call<'_>) -> Retu
 fn pay(database: &mut Connection, call: &mut Call<'_>) -> Returned {
     database.open.account.remember(call.verdict_of(SHARD)?);
     Ok(b"paid".to_vec())
+}
+
+#[test]
+fn a_peer_that_waits_for_a_verdict_is_not_late() {
+    let faulty: Function = |_, _| Err("no such table".into());
+    let functions = [sell::<10>, sell::<10>, faulty, pay];
+    assert_needed_among(two_shards(2), &functions, Fix::AwaitEarlierShards, "a sound call fails", |world| {
+        world.advance_to(world.cluster.now + 100 * MS)?;
+        for seller in [0, 1] {
+            world.replicas[seller].process.kill();
+        }
+        begin_call(world, Kind::Sound, &[SHARD, OTHER]);
+        world.run_until("the doubt", |world| world.said('D').len() == 1)?;
+        world.advance_to(world.cluster.now + Span::secs(5).get() / SPEED)?;
+
+        resume(world, 0);
+        world.run_until("the answer", |world| answers(world) > 0)?;
+        hold!(last_answer(world).is_ok(), "R-DOUBT", "a sound call fails");
+        await_stop_or_rows(world, 2, 1)?;
+        assert!(has_stopped(world, 2) && !has_stopped(world, 3), "only the faulty replica stops");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_doubt_does_not_wait_for_ever_for_a_shard_that_has_committed_alone() {
+    let faulty: Function = |_, _| Err("no such table".into());
+    let mut world = world_of(1, 1, two_shards(2));
+    for (replica, function) in world.replicas.iter_mut().zip([sound, sound, faulty, sound]) {
+        replica.function = Some(function);
+        replica.stays_stopped = true;
+        if replica.shard == SHARD {
+            replica.together.clear();
+        }
+    }
+    world.start_replicas().unwrap();
+    world.replicas[3].process.kill();
+    begin_call(&mut world, Kind::Sound, &[SHARD, OTHER]);
+    await_stop_or_rows(&mut world, 2, 1).unwrap();
+    let stop = world.replicas[2].last_stop.as_deref().expect("the call is split");
+    assert!(stop.contains("has finished it without this one"), "{stop}");
 }
 
 fn assert_one_price_needs(rule: Fix) {

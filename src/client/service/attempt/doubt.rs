@@ -1,6 +1,7 @@
 //! What a replica does when its function fails (R-DOUBT).
 //!
-//! **Limits**: it waits [`PEER_TIMEOUT`] while it is in touch with the servers. No peer can extend that.
+//! **Limits**: it waits [`PEER_TIMEOUT`] while it is in touch with the servers, once the earlier shards have voted. No
+//! peer can extend that.
 use ordain_os::clock;
 use ordain_os::simulated::Fix;
 
@@ -74,11 +75,18 @@ impl Turn<'_> {
         if !self.waits_for_peers()? {
             return Ok(self.adopt(LocalResult::No(Rejection::Failed { reason, verdict })));
         }
-        Ok(Next::AwaitVotes)
+        match self.silent_earlier_shard() {
+            Some(shard) => self.await_shard(shard),
+            None => Ok(Next::AwaitVotes),
+        }
     }
 
     /// Tells the peers of the doubt, and says whether one may yet answer.
     fn waits_for_peers(&mut self) -> Result<bool, ServeError> {
+        let mut may_lack_verdict = self.silent_earlier_shard().is_some();
+        if Fix::AwaitEarlierShards.is_undone() {
+            may_lack_verdict = false;
+        }
         let Some(voter) = self.voter.as_deref_mut() else { return Ok(false) };
         let call = self.attempt.number;
         let now = clock::monotonic();
@@ -92,6 +100,10 @@ impl Turn<'_> {
             *since = now;
             voter.send(Body::Doubt { call }, &[])?;
             return Ok(true);
+        }
+        // A healthy peer may need that verdict to answer. The call cannot be decided without its vote anyway.
+        if may_lack_verdict {
+            *since = now;
         }
         let mut has_time = now.since(*since) < PEER_TIMEOUT;
         if Fix::EndDoubt.is_undone() {

@@ -33,6 +33,14 @@ impl Turn<'_> {
         self.other_votes().iter().map(|vote| (vote.service, vote.verdict.clone().ok_or_else(missing))).collect()
     }
 
+    /// The first shard whose verdict the function may read, and that has yet to vote. It never waits for this one.
+    pub(super) fn silent_earlier_shard(&self) -> Option<NodeId> {
+        let named = self.call.parts().map(|(id, _)| id);
+        let mut earlier = named.take_while(|id| *id != self.settings.service);
+        let has_voted = |shard: &NodeId| self.other_votes().iter().any(|vote| vote.service == *shard);
+        earlier.find(|id| self.attempt.shards.contains(id) && !has_voted(id))
+    }
+
     /// Waits for the vote that has a shard's verdict, unless a no has made that needless.
     pub(super) fn await_vote(&mut self, shard: NodeId) -> Result<Next, ServeError> {
         let has_voted = self.other_votes().iter().any(|vote| vote.service == shard);
