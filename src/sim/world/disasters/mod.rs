@@ -5,7 +5,8 @@
 //! over the same faulty network, and checks I30.
 //! **Files**: the servers and their disks (`servers`); the operator (`restores`); the programs, and what they are told
 //! (`users`).
-//! **Limits**: clocks are within milliseconds and all records are retained, since R-LANDMARK promises less otherwise.
+//! **Limits**: clocks are within milliseconds and the servers' limits retain all records, since R-LANDMARK promises less
+//! otherwise.
 mod restores;
 #[cfg(test)]
 mod scripts;
@@ -44,6 +45,14 @@ type Order = Vec<(Landmark, Vec<NodeId>)>;
 /// A participant's transactions, or all.
 fn sequence(order: &Order, participant: Option<NodeId>) -> impl Iterator<Item = Landmark> {
     order.iter().filter(move |(_, ids)| participant.is_none_or(|id| ids.contains(&id))).map(|(landmark, _)| *landmark)
+}
+
+/// The disks of all servers at one moment, to which a rollback returns.
+struct Snapshot {
+    journals: Vec<Memory>,
+    archives: [ordain_archive::Memory; SERVERS_MAX],
+    /// How many transactions had been delivered. The journals may have more.
+    delivered: usize,
 }
 
 /// A cluster and its users.
@@ -131,10 +140,13 @@ impl Disasters {
         for _ in 0..self.rng.u32(1..=3) {
             self.run_until("every journal to be current", Self::are_all_durable)?;
             self.order_some()?;
-            let snapshot = self.servers.iter().map(|server| server.disk.copy()).collect();
-            let archives = self.archives.each_ref().map(ordain_archive::Memory::synced);
+            let snapshot = Snapshot {
+                journals: self.servers.iter().map(|server| server.disk.copy()).collect(),
+                archives: self.archives.each_ref().map(ordain_archive::Memory::synced),
+                delivered: self.order.len(),
+            };
             self.order_some()?;
-            self.strike(snapshot, archives)?;
+            self.strike(snapshot)?;
         }
         self.order_some()?;
         self.network.heal();
@@ -142,6 +154,12 @@ impl Disasters {
         self.run_until("all users to have the whole order", |world| {
             world.users.iter().all(|user| user.is_done(&world.order))
         })?;
+        self.await_whole_archives()?;
+        let Tally { restores, lossless_restores, rollbacks, losses_told, .. } = self.tally;
+        Ok(Tally { restores, lossless_restores, rollbacks, losses_told, ..Tally::default() })
+    }
+
+    fn await_whole_archives(&mut self) -> Result<(), Broken> {
         let until = self.now + LIVENESS_NS;
         while !self.are_archives_whole() {
             hold!(
@@ -152,8 +170,7 @@ impl Disasters {
             );
             self.pause(20 * MS..40 * MS)?;
         }
-        let Tally { restores, lossless_restores, rollbacks, losses_told, .. } = self.tally;
-        Ok(Tally { restores, lossless_restores, rollbacks, losses_told, ..Tally::default() })
+        Ok(())
     }
 
     /// Lets the senders make some calls, of which the last stay in flight. A link may be cut, so that a journal lags.
@@ -169,8 +186,8 @@ impl Disasters {
         self.pause(0..5 * MS)
     }
 
-    /// Cuts the power of all servers, and goes on by a restore, or by a rollback to these earlier disks and archives.
-    fn strike(&mut self, snapshot: Vec<Memory>, archives: [ordain_archive::Memory; SERVERS_MAX]) -> Result<(), Broken> {
+    /// Cuts the power of all servers, and goes on by a restore, or by a rollback to this snapshot.
+    fn strike(&mut self, snapshot: Snapshot) -> Result<(), Broken> {
         let hosts = state_dirs(&self.cut_power());
         self.ended.push(self.order.clone());
         self.pause(110 * MS..300 * MS)?;
@@ -186,20 +203,20 @@ impl Disasters {
             }
             (0..=2, _) => {
                 self.parents = Some((hosts.clone(), self.order.clone()));
-                let backup = snapshot[self.rng.usize(..snapshot.len())].clone();
+                let backup = snapshot.journals[self.rng.usize(..snapshot.journals.len())].clone();
                 let restore = self.draw_restore(&hosts, backup);
                 self.restore(&restore, &hosts)?
             }
             _ => {
                 // No datagram is in transit for as long as a rollback takes.
                 self.transit.clear();
-                self.order.clear();
+                self.order.truncate(snapshot.delivered);
                 self.backups.clear();
                 self.tally.rollbacks += 1;
                 if self.rng.bool() {
-                    self.archives = archives;
+                    self.archives = snapshot.archives;
                 }
-                snapshot
+                snapshot.journals
             }
         };
         self.start_all(disks)

@@ -149,6 +149,30 @@ fn s171_old_copies_on_a_host_with_a_later_archive() {
 }
 
 #[test]
+fn s171_a_successor_without_its_first_records_is_still_checked() -> Result<(), Broken> {
+    let mut world = Disasters::new(&Schedule::new(1, 3, Faults::All));
+    world.network.heal();
+    world.is_healed = true;
+    world.start_all((0..3).map(|_| Memory::default()).collect())?;
+    world.run_until("every journal to be current", Disasters::are_all_durable)?;
+    let without_data = world.copy_disks().swap_remove(0);
+    world.order_beyond(100)?;
+    world.await_whole_archives()?;
+    // An archive syncs once a second.
+    world.pause(2_000 * MS..2_001 * MS)?;
+    world.stop()?;
+
+    let archive = Some(world.archives[0].synced());
+    let file = world.must_restore(&Restore { backups: vec![without_data], archive, ..Restore::default() })?;
+    assert!(file.successor.ledger().retained_from().get() > 1);
+    let restored = world.order.len();
+    world.start_successor(&file)?;
+    world.order_more()?;
+    assert!(world.order.len() > restored, "the checks see the new transactions");
+    Ok(())
+}
+
+#[test]
 fn s171_the_newest_journal_lies_aside() {
     let broken = without(Fix::ReadJournalsAside, |world| {
         let old = world.copy_disks().swap_remove(0);

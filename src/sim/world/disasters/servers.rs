@@ -104,6 +104,10 @@ impl Disasters {
 
     fn check_server(&mut self, index: usize) -> Result<(), Broken> {
         let Server { roles, checked, .. } = &mut self.servers[index];
+        // A restore that replays the first data retains little of it, until the servers' limits come into force.
+        let dropped = usize::try_from(roles.ledger().retained_from().get() - 1).expect("the order is short");
+        hold!(dropped <= self.order.len(), "I7", "server {} has dropped number {dropped} unchecked", index + 1);
+        *checked = dropped.max(*checked);
         while let Some(record) = roles.ledger().record(OrderNo::new(*checked as u64 + 1)) {
             let landmark = Landmark::of(record.order(), record.ts(), record.tx());
             match self.order.get(*checked) {
