@@ -10,7 +10,7 @@
 
 use ordain_client::CursorOptions;
 use ordain_protocol::replica::Settings;
-use ordain_types::{NodeId, Span};
+use ordain_types::{NodeId, SERVERS_MAX, Span};
 use ordain_wire::data::cursor::CursorId;
 
 use super::archives::REPORT_NS;
@@ -110,7 +110,10 @@ impl World {
         let end_ns = self.workload.asks.iter().map(|ask| ask.start_ns).max().unwrap_or(0);
         let late_ns = end_ns..end_ns + self.span_ns();
         self.workload.add_retries(&mut random, LATE_RETRIES, late_ns.clone());
-        for of in [None, Some(NodeId::new(WATCHED)), Some(NodeId::new(WATCHED + 1))] {
+        // Among seven archives, I40 more often exempts one. So it takes more readers to check as many answers.
+        let readers_each = if self.servers.len() < SERVERS_MAX { 1 } else { 2 };
+        let sequences = [None, Some(NodeId::new(WATCHED)), Some(NodeId::new(WATCHED + 1))];
+        for of in sequences.repeat(readers_each) {
             // Most begin only when the archives have reported what they lack, so that I40 exempts little.
             let delay_ns = if random.u32(0..4) == 0 { 0 } else { 3 * REPORT_NS };
             self.add_subscriber_at(CursorId::unnamed(of), random.u64(late_ns.clone()) + delay_ns);
