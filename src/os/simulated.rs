@@ -351,6 +351,8 @@ pub enum Fix {
     AwaitDoubters,
     /// Its peers' time does not run while they may be waiting for an earlier shard's verdict.
     AwaitEarlierShards,
+    /// But it does in the end, if that shard stays silent.
+    GiveUpEarlierShards,
     /// A replica stores that all replicas store ids, and then takes no cursor for an older replica's.
     RecordStoredIds,
     /// A replica stops if its `together` lacks a shard with which its service has committed a call.

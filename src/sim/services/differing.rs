@@ -426,22 +426,16 @@ fn a_peer_that_waits_for_a_verdict_is_not_late() {
 }
 
 #[test]
-fn a_doubt_does_not_wait_for_ever_for_a_shard_that_has_committed_alone() {
-    let faulty: Function = |_, _| Err("no such table".into());
-    let mut world = world_of(1, 1, two_shards(2));
-    for (replica, function) in world.replicas.iter_mut().zip([sound, sound, faulty, sound]) {
-        replica.function = Some(function);
-        replica.stays_stopped = true;
-        if replica.shard == SHARD {
-            replica.together.clear();
+fn a_doubt_does_not_wait_for_ever_for_an_earlier_shard() {
+    assert_needed_among(two_shards(2), &[sound as Function; 4], Fix::GiveUpEarlierShards, "never votes", |world| {
+        for dead in [0, 1, 3] {
+            world.replicas[dead].process.kill();
         }
-    }
-    world.start_replicas().unwrap();
-    world.replicas[3].process.kill();
-    begin_call(&mut world, Kind::Sound, &[SHARD, OTHER]);
-    await_stop_or_rows(&mut world, 2, 1).unwrap();
-    let stop = world.replicas[2].last_stop.as_deref().expect("the call is split");
-    assert!(stop.contains("has finished it without this one"), "{stop}");
+        begin_call(world, Kind::Malformed, &[SHARD, OTHER]);
+        world.advance_to(world.cluster.now + Span::secs(35).get() / SPEED)?;
+        hold!(!world.said('N').is_empty(), "R-DOUBT", "the later shard never votes");
+        Ok(())
+    });
 }
 
 fn assert_one_price_needs(rule: Fix) {

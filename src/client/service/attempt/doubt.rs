@@ -1,15 +1,20 @@
 //! What a replica does when its function fails (R-DOUBT).
 //!
-//! **Limits**: it waits [`PEER_TIMEOUT`] while it is in touch with the servers, once the earlier shards have voted. No
-//! peer can extend that.
+//! **Limits**: it waits [`PEER_TIMEOUT`] while it is in touch with the servers, and before that up to
+//! [`VERDICT_TIMEOUT`] for earlier shards. No peer can extend that.
 use ordain_os::clock;
 use ordain_os::simulated::Fix;
+use ordain_types::Span;
 
 use super::{LocalResult, Next, PEER_TIMEOUT, Run, Turn};
 use crate::service::answers::{RESULT, VERDICT};
 use crate::service::error::{Difference, ServeError};
 use crate::service::store::Failure;
 use crate::service::vote::{Body, Rejection};
+
+/// The wait for earlier shards must end, since one may need this shard's no: the call may kill it, or its list may be
+/// wrong.
+const VERDICT_TIMEOUT: Span = Span::secs(30);
 
 impl Turn<'_> {
     /// Rules out what this replica can tell to be its own fault: chance, such as a signal, and a store that cannot write.
@@ -75,18 +80,24 @@ impl Turn<'_> {
         if !self.waits_for_peers()? {
             return Ok(self.adopt(LocalResult::No(Rejection::Failed { reason, verdict })));
         }
-        match self.silent_earlier_shard() {
-            Some(shard) => self.await_shard(shard),
-            None => Ok(Next::AwaitVotes),
+        Ok(Next::AwaitVotes)
+    }
+
+    /// Whether a healthy peer may be unable to answer yet. The call cannot be decided without that shard's vote anyway.
+    fn peers_may_lack_verdict(&self) -> bool {
+        if Fix::AwaitEarlierShards.is_undone() {
+            return false;
         }
+        let mut has_time = clock::monotonic().since(self.attempt.begun_at) < VERDICT_TIMEOUT;
+        if Fix::GiveUpEarlierShards.is_undone() {
+            has_time = true;
+        }
+        has_time && self.is_earlier_shard_silent()
     }
 
     /// Tells the peers of the doubt, and says whether one may yet answer.
     fn waits_for_peers(&mut self) -> Result<bool, ServeError> {
-        let mut may_lack_verdict = self.silent_earlier_shard().is_some();
-        if Fix::AwaitEarlierShards.is_undone() {
-            may_lack_verdict = false;
-        }
+        let may_lack_verdict = self.peers_may_lack_verdict();
         let Some(voter) = self.voter.as_deref_mut() else { return Ok(false) };
         let call = self.attempt.number;
         let now = clock::monotonic();
@@ -101,7 +112,6 @@ impl Turn<'_> {
             voter.send(Body::Doubt { call }, &[])?;
             return Ok(true);
         }
-        // A healthy peer may need that verdict to answer. The call cannot be decided without its vote anyway.
         if may_lack_verdict {
             *since = now;
         }

@@ -33,12 +33,12 @@ impl Turn<'_> {
         self.other_votes().iter().map(|vote| (vote.service, vote.verdict.clone().ok_or_else(missing))).collect()
     }
 
-    /// The first shard whose verdict the function may read, and that has yet to vote. It never waits for this one.
-    pub(super) fn silent_earlier_shard(&self) -> Option<NodeId> {
+    /// Whether a shard has yet to vote whose verdict the function may read.
+    pub(super) fn is_earlier_shard_silent(&self) -> bool {
         let named = self.call.parts().map(|(id, _)| id);
         let mut earlier = named.take_while(|id| *id != self.settings.service);
-        let has_voted = |shard: &NodeId| self.other_votes().iter().any(|vote| vote.service == *shard);
-        earlier.find(|id| self.attempt.shards.contains(id) && !has_voted(id))
+        let has_voted = |shard| self.other_votes().iter().any(|vote| vote.service == shard);
+        earlier.any(|id| self.attempt.shards.contains(&id) && !has_voted(id))
     }
 
     /// Waits for the vote that has a shard's verdict, unless a no has made that needless.
