@@ -60,6 +60,32 @@ fn a_file_that_cannot_be_read_waits_for_its_turn() {
 }
 
 #[test]
+fn what_has_expired_is_gone_although_a_damaged_file_still_has_it() {
+    let mut remnants_seen = 0;
+    for seed in 0..6 {
+        let setup = Setup::of(&[Some(64 << 10)]);
+        let cluster = &mut Cluster::formed(setup, 0, ordain_protocol::mutations::Mutation::NONE);
+        cluster.send(120);
+        let disk = cluster.machines[A].disk.clone();
+        disk.files.damage(&mut fastrand::Rng::with_seed(seed));
+        // The archive finds the damage only when it reads there.
+        for number in 1..=120 {
+            cluster.read(A, number);
+        }
+        for _ in 0..150 {
+            cluster.send(2);
+            let remnants = disk.deletions().remnants(&disk.files);
+            let Some(remnant) = remnants.last() else { continue };
+            remnants_seen += 1;
+            assert_eq!(cluster.read(A, remnant), Told::Gone);
+            let oldest_kept = cluster.archived(A).into_iter().find(|number| !remnants.contains(*number)).unwrap();
+            assert_eq!(cluster.read(A, oldest_kept), Told::Transaction);
+        }
+    }
+    assert!(remnants_seen > 0);
+}
+
+#[test]
 fn a_job_that_fills_all_disks_deletes_nothing() {
     needs_fix(Fix::DeleteQuarterAtMost, "more than a quarter", Setup::of(&[AMPLE; 3]), |cluster| {
         cluster.send(200);

@@ -58,7 +58,9 @@ impl World {
         for server in 0..self.servers.len() {
             let has_changed = |archive: &&Archive| Some(archive.listing()) != archive.last_read;
             let Some(archive) = self.each_archive().nth(server).filter(has_changed) else { continue };
-            let held = self.archived(archive.disk.files.clone())?;
+            let mut held = self.archived(archive.disk.files.clone())?;
+            let remnants = archive.disk.deletions().remnants(&archive.disk.files);
+            held.retain(|order| !remnants.contains(*order));
             let Some(archives) = &mut self.archives else { continue };
             // A number that fills a hole can leave retention before a report tells of it.
             let newest = archives.by_server[server].held.keys().next_back().copied();

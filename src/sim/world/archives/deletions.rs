@@ -45,8 +45,8 @@ pub(crate) struct Deletions {
     written_at: BTreeMap<(u64, u32), Timestamp>,
     /// The files that the archive has tried to delete, and that are still there.
     attempted: BTreeSet<Name>,
-    /// The last number that has gone with an oldest file.
-    deleted_through: u64,
+    /// The numbers that have gone with an oldest file.
+    expired: Numbers,
     /// This process has deleted for the disk, and has closed no file since.
     has_deleted_for_disk: bool,
     round: Round,
@@ -94,6 +94,16 @@ impl Deletions {
         self.has_deleted_for_disk |= deletion.reason() == Reason::Disk;
     }
 
+    /// The numbers that the archive has saved from a damaged file, and has deleted in their turn since. That file stays
+    /// for the operator until its own turn, but the archive no longer has them.
+    pub(crate) fn remnants(&self, files: &Memory) -> Numbers {
+        let remnants = numbers_of(files, |name| name.kind == Kind::Damaged).shared_with(&self.expired);
+        if remnants.is_empty() {
+            return remnants;
+        }
+        remnants.without(&numbers_of(files, |name| name.kind != Kind::Damaged))
+    }
+
     /// The first wrong deletion since the last call.
     pub(crate) fn check(&mut self) -> Result<(), Broken> {
         self.broken.take().map_or(Ok(()), Err)
@@ -112,7 +122,7 @@ impl Deletions {
             }
             Reason::Size | Reason::Age | Reason::Disk => {
                 self.round.for_disk += if reason == Reason::Disk { size } else { 0 };
-                self.deleted_through = self.deleted_through.max(numbers.last().unwrap_or(0));
+                self.expired = self.expired.with(&numbers);
                 self.judge_oldest(name, reason, files)
             }
         };
@@ -134,7 +144,8 @@ impl Deletions {
             _ => {
                 let elsewhere = numbers_of(&files.synced(), |other| *other != name);
                 // What it has in common with an oldest file has gone for that file's reason.
-                let only_here = numbers.within(self.deleted_through + 1..=u64::MAX).without(&elsewhere);
+                let unexpired = self.expired.last().unwrap_or(0) + 1..=u64::MAX;
+                let only_here = numbers.within(unexpired).without(&elsewhere);
                 hold!(only_here.is_empty() || self.is_spoilt, "I43", "{name} is no duplicate: only it has {only_here}");
             }
         }
