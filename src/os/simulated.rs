@@ -211,6 +211,8 @@ pub enum Fix {
     StopAtFailure,
     /// A client falls back to shorter datagrams.
     ShortenDatagrams,
+    /// A subscription keeps the shortest pages, if only those have got through.
+    KeepShortestPages,
     /// A reader tries every server with every size of page.
     VaryPageSizes,
     /// A server relays only outcomes of transactions that its order has.

@@ -28,7 +28,7 @@ use super::server_health::ServerHealth;
 /// Sizes tried below the configured one: the size that every IPv6 path carries, and the size that every message fits.
 const STEPS: [usize; 2] = [1_232, PAYLOAD_MIN];
 /// More steps down than there are.
-pub(super) const TO_SMALLEST: u32 = u32::MAX;
+pub(crate) const TO_SMALLEST: u32 = u32::MAX;
 /// Attempts without an answer after which the next smaller size is used.
 const MISSES: u32 = 16;
 /// The same when a smaller size had been used before.
@@ -100,7 +100,7 @@ impl SizeLimit {
         self.step_down(1, now);
     }
 
-    pub(super) fn step_down(&mut self, steps: u32, now: LocalTime) {
+    pub(crate) fn step_down(&mut self, steps: u32, now: LocalTime) {
         if self.level == 0 {
             self.backoff = Span::new(self.backoff.get() * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
         }

@@ -37,6 +37,7 @@ use super::search::{Obstacle, Search};
 use super::stream::{Invalid, Stream};
 use crate::channel::is_unreadable;
 use crate::instance_quorum::InstanceVotes;
+use crate::sans_io::path_mtu::TO_SMALLEST;
 
 /// The id of READs and acknowledgements. No subscription has it.
 const READ_ID: u32 = 0;
@@ -676,6 +677,11 @@ impl Machine {
 
     fn on_taken(&mut self, now: LocalTime, page: &Transactions<'_>, follows_gap: bool) {
         self.current.spent = page.spent;
+        // Longer pages would be lost again, and leave a gap that takes as many attempts to repair.
+        let needs_shortest = self.current.restarts >= FAILURES_FOR_SHORTEST && !page.bytes.is_empty();
+        if needs_shortest && !Fix::KeepShortestPages.is_undone() {
+            self.current.size.step_down(TO_SMALLEST, now);
+        }
         self.current.restarts = 0;
         self.current
             .size

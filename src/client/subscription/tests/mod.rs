@@ -3,7 +3,8 @@
 //! **Why not in the simulator.** These need a server in a chosen state, or bound the time and datagrams that it costs.
 mod world;
 
-use ordain_types::{Instance, ParticipantSeq, Refusal, ServerId, Span};
+use ordain_os::simulated::Fix;
+use ordain_types::{Instance, Mutated, ParticipantSeq, Refusal, ServerId, Span};
 use ordain_wire::client::{Fault, Refused};
 use ordain_wire::data::read::PAGE_CHARGE;
 
@@ -201,6 +202,21 @@ fn path_that_drops_long_datagrams_is_found_out() {
         world.path_max = path_max;
         assert!(world.catch_up() < 1_000 * MS);
     }
+}
+
+#[test]
+fn shortest_pages_are_kept_once_only_they_have_got_through() {
+    let dropped_after_first_pages = || {
+        let mut world = World::new(1, at(0), 5_000);
+        world.path_max = 600;
+        world.until(|world| world.last > 0).unwrap();
+        world.too_long = 0;
+        world.catch_up();
+        world.too_long
+    };
+    assert_eq!(dropped_after_first_pages(), 0);
+    Fix::undo(Mutated::new(Fix::KeepShortestPages));
+    assert!(dropped_after_first_pages() > 100);
 }
 
 #[test]

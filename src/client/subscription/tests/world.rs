@@ -82,6 +82,8 @@ pub(super) struct World {
     pub(super) loss: u32,
     /// Longer datagrams are dropped.
     pub(super) path_max: usize,
+    /// How many were dropped for that.
+    pub(super) too_long: u64,
     pub(super) states: [State; 3],
     /// The number that the sequence gives next, and the interval at which it grows; 0 if it does not.
     pub(super) end: u64,
@@ -114,6 +116,7 @@ impl World {
             round_trip: 200 * US,
             loss: 0,
             path_max: PAYLOAD_DEFAULT,
+            too_long: 0,
             states: Default::default(),
             end: count + 1,
             interval: 0,
@@ -249,6 +252,8 @@ impl World {
         let instance = if let State::Of(other) = self.states[at] { other } else { HERE };
         if body.len() + OVERHEAD <= self.path_max {
             self.send(&Datagram::ToClient(ServerId::from_index(at).unwrap(), instance, body.bytes().to_vec()));
+        } else {
+            self.too_long += 1;
         }
     }
 
