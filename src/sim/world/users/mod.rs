@@ -210,8 +210,12 @@ impl World {
 
     /// The faults end, so those who are away come back.
     pub(super) fn heal_users(&mut self) {
+        let is_marathon = self.is_marathon();
         for index in 0..self.users.all.len() {
             let Some(user) = &mut self.users.all[index] else { continue };
+            if is_marathon && let Program::Sender(sender) = &mut user.program {
+                sender.limit_uncalled(&mut self.workload);
+            }
             let was_away = user.process.away_until > self.now;
             user.process.away_until = 0;
             if was_away {

@@ -18,13 +18,16 @@ use crate::check::in_order::Turn;
 use crate::check::{Broken, hold};
 use crate::model::Key;
 use crate::net::OUTSIDE;
-use crate::workload::Attempt;
+use crate::workload::{Attempt, Workload};
 use crate::world::crashes::Exit;
 use crate::{Mode, STANDS};
 
 /// How long a sender waits after `SessionsFull`, as the servers advise. No session expires sooner, and each refusal is an
 /// entry of the order.
 const SESSIONS_FULL_NS: u64 = 1_000_000_000;
+/// How many requests a sender may have left to begin when a marathon's faults end. With 8 in flight and 10 ms for each
+/// round trip, it needs less than half of the time that it has from then on.
+const UNCALLED_MAX: usize = 1_024;
 
 /// A Tx host.
 #[derive(Default)]
@@ -39,8 +42,8 @@ pub(super) struct Sender {
     is_hasty: bool,
     /// The server that gets all its first attempts.
     preferred: Option<ServerId>,
-    /// It has given a transaction up, and with it those behind it. Each refusal costs a sender in order a round trip, and
-    /// a marathon can have thousands.
+    /// It has just given a transaction up, and gives up those that have failed behind it too. Each refusal costs a sender
+    /// in order a round trip, and a marathon can have thousands.
     leaves_rest: bool,
     /// Its next call, if it keeps its order.
     turn: Option<Turn>,
@@ -64,6 +67,17 @@ struct Call {
 impl Sender {
     pub(super) fn is_idle(&self) -> bool {
         self.due.is_empty() && self.calls.is_empty()
+    }
+
+    /// Leaves out the last requests that it has never submitted, down to [`UNCALLED_MAX`]. A long outage can leave it
+    /// more than a healthy cluster would answer in time.
+    pub(super) fn limit_uncalled(&mut self, workload: &mut Workload) {
+        let uncalled = self.due.iter().filter(|(_, ask)| workload.asks[*ask].tries == 0);
+        let excess: Vec<_> = uncalled.skip(UNCALLED_MAX).copied().collect();
+        for (at, ask) in excess {
+            self.due.remove(&(at, ask));
+            workload.finish(ask);
+        }
     }
 }
 
@@ -327,6 +341,8 @@ impl World {
         for sent in &results {
             self.on_result(sender, sent)?;
         }
+        // A failure ends all calls behind it at once.
+        sender.leaves_rest = false;
         hold!(in_flight == sender.calls.len(), "I19", "{in_flight} are in flight of {:?}", sender.calls);
         let is_late = |sent: &Sent| matches!(sent.result, Err(SendError::Order(OrderError::Deadline(_))));
         // A short timeout is a fault like the others, and ends with them.
@@ -415,14 +431,12 @@ impl World {
             let proof = if early == *place { Proof::Confirmed } else { Proof::Corrected };
             hold!(sent.early.is_some_and(|early| early.proof == proof), STANDS, "{early:?} ends as {sent:?}");
         }
-        let is_out_of_turn = matches!(sent.result, Err(SendError::OutOfTurn));
-        if !is_out_of_turn {
-            sender.leaves_rest = is_done && sent.result.is_err() && self.is_marathon();
-        }
-        if is_done && sent.result.is_err() && call.turn.is_some() && self.healed_at.is_some() {
+        let is_given_up_in_order = is_done && sent.result.is_err() && call.turn.is_some();
+        sender.leaves_rest |= is_given_up_in_order && self.is_marathon();
+        if is_given_up_in_order && self.healed_at.is_some() {
             self.distances.allow_for_resuming();
         }
-        if is_done || (is_out_of_turn && sender.leaves_rest) {
+        if is_done || sender.leaves_rest {
             self.workload.finish(call.ask);
             return Ok(());
         }
