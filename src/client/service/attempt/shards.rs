@@ -27,6 +27,10 @@ impl Turn<'_> {
         self.voter.as_ref().map_or(&[], |voter| voter.tally.other_votes(self.attempt.number))
     }
 
+    fn has_shard_voted(&self, shard: NodeId) -> bool {
+        self.other_votes().iter().any(|vote| vote.service == shard)
+    }
+
     /// The verdicts of the shards that have voted so far. All replicas read the same, so the call's id need not show them.
     pub(super) fn verdicts_in_votes(&self) -> Vec<Received> {
         let missing = || "it gives no verdict for this call; let its function call `give_verdict`".to_owned();
@@ -37,14 +41,12 @@ impl Turn<'_> {
     pub(super) fn is_earlier_shard_silent(&self) -> bool {
         let named = self.call.parts().map(|(id, _)| id);
         let mut earlier = named.take_while(|id| *id != self.settings.service);
-        let has_voted = |shard| self.other_votes().iter().any(|vote| vote.service == shard);
-        earlier.any(|id| self.attempt.shards.contains(&id) && !has_voted(id))
+        earlier.any(|id| self.attempt.shards.contains(&id) && !self.has_shard_voted(id))
     }
 
     /// Waits for the vote that has a shard's verdict, unless a no has made that needless.
     pub(super) fn await_vote(&mut self, shard: NodeId) -> Result<Next, ServeError> {
-        let has_voted = self.other_votes().iter().any(|vote| vote.service == shard);
-        if !has_voted && self.no_of_shard().is_none() && self.shards_in_force().contains(&shard) {
+        if !self.has_shard_voted(shard) && self.no_of_shard().is_none() && self.shards_in_force().contains(&shard) {
             return self.await_shard(shard);
         }
         if Fix::KeepVerdictsOutOfIds.is_undone() {

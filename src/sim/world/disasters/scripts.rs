@@ -16,14 +16,20 @@ use crate::{Faults, Schedule};
 
 const UNREADABLE: &str = "Input/output error";
 
+/// Three servers without faults, which have formed an instance and ordered nothing.
+fn new_cluster() -> Result<Disasters, Broken> {
+    let mut world = Disasters::new(&Schedule::new(1, 3, Faults::All));
+    world.network.heal();
+    world.is_healed = true;
+    world.start_all((0..3).map(|_| Memory::default()).collect())?;
+    world.run_until("every journal to be current", Disasters::are_all_durable)?;
+    Ok(world)
+}
+
 /// Plays a script on three servers that have ordered a little. Returns what it breaks without the fix.
 fn without(fix: Fix, script: impl Fn(&mut Disasters) -> Result<(), Broken>) -> Broken {
     let play = || {
-        let mut world = Disasters::new(&Schedule::new(1, 3, Faults::All));
-        world.network.heal();
-        world.is_healed = true;
-        world.start_all((0..3).map(|_| Memory::default()).collect())?;
-        world.run_until("every journal to be current", Disasters::are_all_durable)?;
+        let mut world = new_cluster()?;
         world.order_more()?;
         script(&mut world)
     };
@@ -150,11 +156,7 @@ fn s171_old_copies_on_a_host_with_a_later_archive() {
 
 #[test]
 fn s171_a_successor_without_its_first_records_is_still_checked() -> Result<(), Broken> {
-    let mut world = Disasters::new(&Schedule::new(1, 3, Faults::All));
-    world.network.heal();
-    world.is_healed = true;
-    world.start_all((0..3).map(|_| Memory::default()).collect())?;
-    world.run_until("every journal to be current", Disasters::are_all_durable)?;
+    let mut world = new_cluster()?;
     let without_data = world.copy_disks().swap_remove(0);
     world.order_beyond(100)?;
     world.await_whole_archives()?;
