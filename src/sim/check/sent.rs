@@ -133,6 +133,11 @@ impl Checks {
                 server + 1,
                 configured.stream
             );
+            if is_past {
+                // The cut has left no other trace of the frames past it. I3 has checked those before it.
+                let most_held = &mut self.most_held[server][at];
+                *most_held = (*most_held).max(acknowledged.get());
+            }
             if acks == Acks::Votes {
                 let voted = &mut self.voted[server];
                 if voted.acked_in != header.epoch {
