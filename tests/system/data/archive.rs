@@ -281,7 +281,10 @@ fn a_participant_is_away_for_100_times_memory_while_servers_are_killed_and_an_ar
     assert_eq!(cluster.ids().map(|id| metric(&cluster, id, "backlogged")).sum::<u64>(), 0);
     // Only the archive that was wiped is left whole.
     cluster.kill(1);
-    fs::remove_dir_all(dir(&cluster, 2)).unwrap();
+    // A running server would create new files while they are deleted one by one.
+    let wiped = dir(&cluster, 2).with_extension("wiped");
+    fs::rename(dir(&cluster, 2), &wiped).unwrap();
+    fs::remove_dir_all(wiped).unwrap();
     let mut feed = subscribe(&cluster);
     assert_brings(&mut feed, &places);
     feed.acknowledge(feed.bookmark()).unwrap();
