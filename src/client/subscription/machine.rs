@@ -677,9 +677,7 @@ impl Machine {
 
     fn on_taken(&mut self, now: LocalTime, page: &Transactions<'_>, follows_gap: bool) {
         self.current.spent = page.spent;
-        // Longer pages would be lost again, and leave a gap that takes as many attempts to repair.
-        let needs_shortest = self.current.restarts >= FAILURES_FOR_SHORTEST && !page.bytes.is_empty();
-        if needs_shortest && !Fix::KeepShortestPages.is_undone() {
+        if self.needs_shortest_pages(page) {
             self.current.size.step_down(TO_SMALLEST, now);
         }
         self.current.restarts = 0;
@@ -693,6 +691,15 @@ impl Machine {
             self.quiet = QUIET_MIN;
         }
         self.may_skip &= self.stream.waiting() == 0;
+    }
+
+    /// Whether this page has come only because it is of the shortest size. Longer ones would be lost again, and leave a
+    /// gap that takes as many attempts to repair.
+    fn needs_shortest_pages(&self, page: &Transactions<'_>) -> bool {
+        if Fix::KeepShortestPages.is_undone() {
+            return false;
+        }
+        self.current.restarts >= FAILURES_FOR_SHORTEST && !page.bytes.is_empty()
     }
 
     fn on_long_gap(&mut self, now: LocalTime) {
