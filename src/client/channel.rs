@@ -112,6 +112,7 @@ impl Channel {
             self.declined.insert(from);
         } else {
             self.declined.remove(from);
+            // Unless the user allows clear text, one server that asks makes encryption required towards all.
             self.asked = if self.allows_clear { self.asked.max(said) } else { Encryption::Required };
         }
     }

@@ -209,6 +209,7 @@ impl Names {
         server.unanswered = server.unanswered.saturating_add(1);
     }
 
+    /// Moves a silent server to its next address, and looks all names up again if that is due.
     fn on_silence(&mut self, address: &mut SocketAddr, index: usize, now: LocalTime) {
         self.try_next(address, index);
         if now >= self.look_up_at {

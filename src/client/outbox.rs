@@ -85,6 +85,7 @@ impl Outbox {
     pub(crate) fn fill(&mut self, now: LocalTime, path: &Path, channel: &mut Channel, datagram: &mut [u8]) -> usize {
         let is_bulk = self.is_bulk(now, path.offered);
         let is_extended = path.offered.is_after_8ceff1d();
+        // After a repeat no extension is used, so that a server of any release can open the datagram.
         let offered = if now < self.narrow_until { Extras::default() } else { path.offered };
         let reply_max = if is_bulk { path.payload_max.clamp(PAYLOAD_MIN, PAYLOAD_MAX) } else { PAYLOAD_MIN };
         let reply_max = u16::try_from(reply_max).unwrap_or(0);

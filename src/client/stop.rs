@@ -133,6 +133,7 @@ pub fn stop_only(cluster: &Cluster, is_own: impl Fn(ServerId) -> bool) -> io::Re
                 && addressee == session
             {
                 server.heard = clock::monotonic();
+                // A server that is stopping sends 0 in place of its token.
                 server.is_stopping |= reply.word == 0;
                 server.word = Some(reply.word).filter(|word| *word != 0);
             }

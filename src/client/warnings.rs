@@ -59,6 +59,7 @@ impl Warnings {
             None => 0,
         };
         let is_due = reports > self.reported;
+        // The count falls when a silence has ended, so the next one is reported again.
         self.reported = reports;
         is_due
     }

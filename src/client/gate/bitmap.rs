@@ -27,6 +27,8 @@ impl Known {
         let mut seq = from.get();
         while seq <= to.get() {
             let (word, bit) = self.locate(seq);
+            // If the rest of this word has no bit set, there are 64 zeros, so `found` is not below the next word's
+            // start.
             let found = seq + u64::from((self.words[word] >> bit).trailing_zeros());
             let next = seq + 64 - u64::from(bit);
             if found < next {
@@ -42,11 +44,13 @@ impl Known {
         let mut seq = to.get();
         while seq >= from.get() {
             let (word, bit) = self.locate(seq);
+            // The shift puts the bit of `seq` on top, so the leading zeros are the distance down to a known place.
             let below = u64::from((self.words[word] << (63 - bit)).leading_zeros());
             if below <= u64::from(bit) {
                 let found = seq - below;
                 return (found >= from.get()).then_some(ParticipantSeq::new(found));
             }
+            // Go on at the last place of the previous word.
             seq = seq.checked_sub(u64::from(bit) + 1)?;
         }
         None

@@ -198,6 +198,7 @@ impl Participant {
         if instance == Instance::NONE {
             return Err(malformed("it names no instance"));
         }
+        // A history has no sequence numbers: its entries count down from the response's own place.
         let mut reported = [Place::default(); HISTORY_MAX + 1];
         reported[0] = place;
         let mut count = 1;

@@ -174,6 +174,7 @@ impl Questions {
         has_data: bool,
         outbox: &mut Outbox,
     ) -> Result<u32, OutcomeError> {
+        // A call's result is outcome 0 of its first participant.
         let participant = ticket.participants.first().copied().unwrap_or_default();
         let order = ticket.order();
         let id = self.ask(ticket, participant, 0, deadline)?;
@@ -223,6 +224,7 @@ impl Questions {
         self.close(id);
     }
 
+    /// Forgets an open question, with its timer or its turn among the new ones. It leaves no result.
     fn close(&mut self, id: u32) {
         let Some(open) = self.open.remove(&id) else { return };
         if let Entry::Occupied(call) = self.calls.entry(open.subject.landmark.order)
@@ -352,6 +354,8 @@ impl Questions {
                 continue;
             }
             open.send(to, self.tags.translate(to, id), &mut participant_bytes, outbox);
+            // A watched question leaves for the first time here, since its result has not come unasked. It is no
+            // repeat.
             if open.is_watched {
                 open.is_watched = false;
                 self.watches.doubt(subject.participant);

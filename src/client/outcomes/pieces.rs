@@ -27,6 +27,7 @@ impl Pieces {
             *self = Self { is_whole: true, bytes: reply.bytes.to_vec(), ..Self::default() };
         } else if let Ok(Piece { is_failure, index, total, digest, bytes }) = Piece::read(reply.bytes) {
             let identity = Some((digest, total));
+            // A piece of another outcome begins anew only if the replica that sent the earlier pieces may have gone.
             if self.identity.is_none() || (self.identity != identity && self.is_stale) {
                 *self = Self { identity, is_failure, bytes: vec![0; total.into()], ..Self::default() };
             }

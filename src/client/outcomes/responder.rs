@@ -113,7 +113,7 @@ impl Responder {
         self.instance.is_none_or(|own| own == instance)
     }
 
-    /// An error is the text of a failure.
+    /// Keeps an outcome, and sends it to those who wait for it. An `Err` in `outcome` is the text of a failure.
     pub(super) fn give(
         &mut self,
         now: LocalTime,
@@ -184,6 +184,7 @@ impl Responder {
             Waiter { server, subject, readable: Participants::new(bytes).get(0), expires: now.plus(WAITER_TTL) };
         let key = Key::new(subject.landmark, subject.number);
         if let Some(given) = self.given.get_mut(key) {
+            // The earlier answer may have been lost with its batch, so batching pauses.
             if given.is_sent {
                 outbox.note_repeat(now);
             }
@@ -198,6 +199,7 @@ impl Responder {
         }
     }
 
+    /// If a renewal is due, tells all servers that this responder listens, and drops expired watchers and waiters.
     pub(super) fn poll(&mut self, now: LocalTime, servers: usize, outbox: &mut Outbox) {
         if now < self.renew_at {
             return;

@@ -88,6 +88,7 @@ impl Sides {
         self.older.remove(server);
         let responder = self.responder.as_mut().filter(|responder| responder.id == message.subject.participant);
         match (message.verb, responder) {
+            // With a question's id, the same verb is `EXPIRED`, which the next arm handles.
             (Verb::Watched, _) if message.asker.id == 0 => self.questions.watches.on_watched(message.subject),
             (Verb::Outcome | Verb::Piece | Verb::Forbidden | Verb::Lost | Verb::Unattended | EXPIRED, _) => {
                 self.questions.ask_again_if_outdated(server, message, &mut self.outbox);

@@ -67,6 +67,8 @@ impl Tags {
     }
 }
 
+/// XORs an id with a tag, so applying it twice gives the id back. The ids 0 and `tag`, which XOR would swap, stay as
+/// they are.
 const fn apply(tag: u32, id: u32) -> u32 {
     if id == 0 || id == tag { id } else { id ^ tag }
 }

@@ -93,6 +93,7 @@ impl Watchers {
     pub(super) fn on_watch(&mut self, now: LocalTime, server: ServerId, watch: &Relay<'_>, outbox: &mut Outbox) {
         let asker = Asker { id: 0, ..watch.asker };
         let expires = now.plus(KEEP_FOR);
+        // If another process with this key watches too, no watch is granted until that process's has expired.
         let shared_until = match self.0.get(&asker.principal) {
             Some(other) if other.asker != asker => other.expires,
             Some(same) => same.shared_until,

@@ -52,6 +52,7 @@ impl Fetch {
 
     fn on_rows(&mut self, chunk: &BackupRows<'_>) -> Result<(), Incomplete> {
         let is_other_snapshot = self.id != 0 && self.id != chunk.id;
+        // An end of 0 says that the server no longer has the snapshot.
         if chunk.end == 0 || is_other_snapshot {
             return Err(Incomplete::Overtaken);
         }

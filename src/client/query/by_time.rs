@@ -26,6 +26,7 @@ impl Reader {
         let mut late = self.page(lookup.at(u64::MAX), 1, &mut records)?.next.max(1);
         let mut early = Bookmark::new(participant, Position::new(self.instance, ParticipantSeq::default()));
         let mut gone_before = None;
+        // `unknown` counts the numbers after `early` up to `late - 1`, and each query at least halves it.
         while let Some(unknown @ 1..) = late.checked_sub(early.position().seq.get() + 1) {
             let middle = late - unknown.div_ceil(2);
             records.clear();

@@ -66,6 +66,8 @@ impl Reader {
         Ok(())
     }
 
+    /// Records the instance that a server names. If that is not the reader's, also notes whether it continues the
+    /// reader's without a loss.
     fn on_vote(&mut self, votes: &mut InstanceVotes, server: ServerId, datagram: &[u8]) -> Result<(), QueryError> {
         match self.link.read(server, datagram, &mut self.plain) {
             Heard::Messages(instance, mut messages) => {
@@ -76,6 +78,7 @@ impl Reader {
                         let own = self.instance;
                         Some(ancestry.has(own) && ancestry.first_loss(own, OrderNo::default()).is_none())
                     }
+                    // No HISTORY came before it, so nothing shows that this instance is a successor.
                     ToClient::Opened(_) => Some(false),
                     _ => None,
                 });
@@ -121,6 +124,7 @@ impl Reader {
             }
             self.instance = instance;
         }
+        // The reader makes up this refusal itself, so that `with_failover` tries again.
         let request = RequestNo::default();
         let reason = Refusal::NotMember;
         Ok(Received::Refused(Refused { request, retry_after_us: 0, reason, is_final: false, detail: 0 }))

@@ -40,6 +40,7 @@ impl Reader {
             let parts = record.parts.iter().copied();
             bytes.extend_from_slice(transaction::write(&mut buffer, head, parts, sender, data));
         }
+        // The bookmark gets the last record's number in the sequence read. For a lookup by id, that is the whole order.
         let last = match lookup {
             Lookup::Tx(_) => records.last().map_or(0, |record| record.order.get()),
             _ => page.from.saturating_sub(1).saturating_add(records.len() as u64),

@@ -370,13 +370,15 @@ impl Reader {
                 return Ok(page.whole);
             }
             match heard {
-                // If the stale one was lost, this one is of the new query, which is therefore sent again at once.
+                // This refusal may be for a copy of an earlier query. It may also be for the present query, which is
+                // therefore sent again at once.
                 Received::Refused(refused) if refused.is_final && self.stale_refusals > 0 => {
                     self.stale_refusals -= 1;
                     retry = Retry::default();
                 }
                 Received::Refused(refused) => {
                     if refused.is_final {
+                        // The other copies of this query may still be refused, during the next query.
                         self.stale_refusals = copies.saturating_sub(1).min(STALE_REFUSALS_MAX);
                     }
                     return Err(self.refusal(&refused));

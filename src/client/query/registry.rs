@@ -508,6 +508,7 @@ impl Registry {
     /// The first step of a change. It warns if a cursor's name seems to be left out.
     fn show(&mut self, id: CursorId, advice: &str) -> Result<Backlogs, RegistryError> {
         let shown = self.ask(id, Action::Show)?;
+        // With a default quota of 0, a server says that the participant has only named cursors.
         if shown.head.default_quota == 0 {
             self.reader.connector.warnings.say(format_args!("{id} has only named cursors: {advice}"));
         }
@@ -527,6 +528,7 @@ impl Registry {
 
         let seen = self.seen;
         let mut older = ServerSet::EMPTY;
+        // After a smaller step, a server might take this request for a retry of the previous one.
         self.reader.id = self.reader.id.wrapping_add(Backlog::IDS_APART);
         let reply = self.reader.with_failover(|reader, left| {
             message.id = reader.next_id();

@@ -94,6 +94,7 @@ impl Subscriber<'_> {
         }
     }
 
+    /// Appends the next page of records. Once it has caught up, it opens the subscription, if the server has those.
     fn read_page(&mut self, records: &mut Vec<Record>) -> Result<(), QueryError> {
         let mut new = Vec::new();
         let page = self.reader.page(Lookup::Order(self.next), u16::MAX, &mut new)?;

@@ -84,7 +84,7 @@ impl Registry {
         }
     }
 
-    /// Whether the id of a vote sequence is an ordinary participant.
+    /// Why the id `sequence` cannot hold votes: it is, or may have been, an ordinary participant. `None` if it can.
     fn other_use(&mut self, sequence: NodeId, own: CursorId) -> Result<Option<NoVotes>, RegistryError> {
         match self.ask(own, Action::Show) {
             // This key may act for the service, so the lists of rights have given the id to somebody else.

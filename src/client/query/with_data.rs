@@ -60,6 +60,7 @@ impl WithData {
 
     /// Whether the id that is looked up has been used again since its first bytes came. An older server does not tell.
     fn is_of_other_transaction(&self, page: &Transactions<'_>) -> bool {
+        // In a lookup by id, `page.end` is the transaction's order number, or 0 if the server does not tell.
         if !matches!(self.lookup, Lookup::Tx(_)) || page.end == 0 {
             return false;
         }

@@ -34,6 +34,7 @@ impl ServerConnection {
     /// Whether `forbidden` that names the packet `refused` answers the attempt that began in the packet `attempt`. An
     /// older server names none, and grants no right until a second after its last such refusal.
     pub(super) const fn answers(&self, refused: u32, attempt: u32) -> bool {
+        // These short numbers wrap, so the sign of their difference says whether `refused` is `attempt` or later.
         self.id == 0 || (refused != 0 && refused.wrapping_sub(attempt).cast_signed() >= 0)
     }
 }

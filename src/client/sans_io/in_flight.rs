@@ -266,6 +266,7 @@ impl InFlight {
 
     /// Forgets the attempts at a server that has read none of them.
     pub(super) fn forget_attempts_at(&mut self, server: ServerId) {
+        // If its only attempt went there, the next counts as its first, and so does not back off.
         if self.attempts == 1 && self.tried.contains(server) && self.tried.len() == 1 {
             self.attempts = 0;
             self.attempts_here = 0;
@@ -426,9 +427,11 @@ impl Pool {
     /// Each power of two has a region with that many bytes a slot, so short data fills its pages and cache sets.
     #[inline(always)]
     fn data_at(&self, slot: u32, len: usize) -> usize {
+        // With n slots, the region for a size s spans the bytes n * s..2 * n * s, so no two regions overlap.
         (self.flights.len() + index(slot)) * len.next_power_of_two()
     }
 
+    /// The free slot that will be taken `AHEAD` requests from now, for prefetching.
     #[inline(always)]
     fn free_ahead(&self) -> Option<u32> {
         self.free.get(self.free.len().wrapping_sub(AHEAD.into())).copied()

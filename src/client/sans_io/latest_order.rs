@@ -76,6 +76,7 @@ impl LatestOrder {
     /// Looks at an answer for which no server has checked the landmark. Returns a landmark that it proves lost.
     pub(super) fn on_unchecked_answer(&mut self, order: OrderNo, ts: Timestamp) -> Option<Landmark> {
         let is_long_before = |known: Landmark| known.is_before(Timestamp::new(ts.get().saturating_sub(FRESH.get())));
+        // A rollback stops all servers, so one may hide in the pause between the landmark and this answer.
         if self.landmark != Landmark::NONE && is_long_before(self.landmark) {
             self.unchecked = Some(self.landmark);
         }

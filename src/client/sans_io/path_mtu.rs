@@ -100,6 +100,7 @@ impl SizeLimit {
         self.step_down(1, now);
     }
 
+    /// Lowers the size by `steps` until the backoff is over. Each drop from the largest size doubles the backoff.
     pub(crate) fn step_down(&mut self, steps: u32, now: LocalTime) {
         if self.level == 0 {
             self.backoff = Span::new(self.backoff.get() * 2).clamp(BACKOFF_MIN, BACKOFF_MAX);
@@ -144,6 +145,8 @@ impl PathMtu {
                 self.rounds = 0;
             }
         } else if flight.was_cut && is_new_round && flight.resent >= self.round_ended {
+            // It got through only as a retry in pieces. After `ROUNDS` of those, the size drops to that of its last
+            // attempt.
             self.rounds = (self.rounds + 1) % ROUNDS;
             self.round_ended = now;
             self.round_len = flight.data_len;

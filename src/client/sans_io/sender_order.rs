@@ -42,6 +42,7 @@ impl SenderOrder {
             // this one.
             return temporary(Refusal::Overloaded, 0);
         }
+        // A release that keeps no sender's order takes the mark of such a request for an unknown flag.
         let is_unsupported = (refused.reason == Refusal::Malformed && refused.detail == Fault::BadFlags.code())
             || Cause::of(refused.reason, refused.detail) == Some(Cause::InOrderUnsupported);
         if !is_unsupported {

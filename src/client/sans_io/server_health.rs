@@ -142,6 +142,7 @@ impl ServerHealth {
         }
         let longest = self.longest.max(self.longest_before);
         let wanted = Span::new(longest.get().saturating_mul(2));
+        // The cap is `notice_max`, or a distant server's usual response time if that is longer.
         let timeout =
             if wanted <= config.notice_max { wanted } else { config.notice_max.max(self.usual_within()).min(wanted) };
         timeout.max(config.notice_min)

@@ -170,6 +170,7 @@ impl Sessions {
     /// A request's index in `slots` and `orders`.
     #[inline(always)]
     fn position(&self, session: u32, request: u64) -> usize {
+        // A mask wider than `WINDOW` cannot reach into another session: it is widened only if there is just one.
         (index(session) * WINDOW) | usize::try_from(request & self.mask).expect("within a window")
     }
 

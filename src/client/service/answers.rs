@@ -156,6 +156,7 @@ impl Answers {
         give_verdict(&mut self.outcomes, record)
     }
 
+    /// Gives the verdicts, up to `through`, of committed calls whose results may not be given yet.
     fn give_verdicts_ahead(&mut self, through: OrderNo) -> Result<(), OutcomeError> {
         let first = self.committed.partition_point(|record| record.order() <= self.verdicts_given);
         for record in self.committed.range(first..).take_while(|record| record.order() <= through) {
@@ -177,6 +178,7 @@ impl Answers {
         for _ in 0..LOOKUPS_MAX {
             let Some(question) = self.outcomes.next_question()? else { break };
             let last = if question.number == RESULT { through.results } else { through.verdicts };
+            // The current call has no record yet, so its verdict is repeated from memory.
             if let Some((ticket, verdict)) = &self.sent_verdict
                 && ticket.order() == question.order
             {

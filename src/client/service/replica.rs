@@ -247,6 +247,7 @@ impl Replica {
         of_votes || self.calls.position().instance != self.instance
     }
 
+    /// Whether a replica that runs without votes because of old servers has now joined them. It tries only when due.
     fn can_rejoin(&mut self) -> Result<bool, ServeError> {
         if self.rejoin_at == LocalTime::NEVER || clock::monotonic() < self.rejoin_at {
             return Ok(false);
@@ -325,6 +326,7 @@ impl Replica {
         if self.batch.progress.notes.all_store_ids {
             voter.peers.warn_of_older_replica(&self.settings);
         }
+        // A reported stop is over once the replica has settled a call since its start, or has none left to settle.
         let has_got_further = settled.seq > self.started_after || settled.seq >= voter.peers.last_call;
         if voter.peers.is_reported && has_got_further {
             voter.peers.withdraw_report()?;
@@ -334,6 +336,7 @@ impl Replica {
 
     /// R-AT-ONCE: sends the yes for the calls that were kept without one.
     fn vote_on_finished(&mut self) -> Result<(), ServeError> {
+        // The vote on an unfinished call waits for this yes (R-FIRST-VOTE), and so does each small batch after a start.
         let is_awaited = self.attempt.is_some() || self.batch_max < BATCH_MAX;
         let Some(voter) = self.voter.as_mut().filter(|voter| self.audit.owes_vote(&voter.tally)) else {
             self.yes_at = LocalTime::NEVER;
@@ -357,6 +360,7 @@ impl Replica {
         Ok(())
     }
 
+    /// Takes the next calls from the subscription, unless some are still in hand.
     fn fetch(&mut self, store: &mut dyn Store) -> Result<(), ServeError> {
         // The calls that came after the start have killed no earlier process.
         if self.voter.as_ref().is_some_and(|voter| self.audit.settled().seq >= voter.peers.last_call) {
@@ -382,6 +386,8 @@ impl Replica {
         if Fix::CheckHeldCalls.is_undone() {
             return Ok(true);
         }
+        // After a start, the next call may be one that kills the process. The cursor should first pass the earlier
+        // calls.
         if self.batch_max < BATCH_MAX && self.attempt.is_none() {
             if self.owes_vote() {
                 return Ok(false);

@@ -70,7 +70,9 @@ impl Search {
             }
             let is_own = |message: &Message| votes::sequence_of(message.service) == Some(self.sequence);
             let Some(Message { checkpoint, author, .. }) = Message::of(&transaction).filter(is_own) else { continue };
+            // The operator's messages have no replica's name, and do not show that the service has voted.
             self.has_seen_vote |= !author.replica.is_empty();
+            // All messages after the checkpoint must still be there, and its author can have read only earlier ones.
             let is_readable = (retained_after..transaction.seq).contains(&checkpoint.read);
             if is_readable && checkpoint.suffices_after(self.applied) {
                 return Ok(Some(checkpoint));

@@ -258,6 +258,7 @@ votes.bookmark().landmark.order));
             return Ok(Next::Later(Step::Search(membership, search)));
         };
         let applied = CallNo::from(self.progress.bookmark);
+        // A replica never has more than `UNSETTLED_MAX` unsettled calls, so earlier ones need not be read again.
         let surely_settled = ParticipantSeq::new(applied.seq.get().saturating_sub(UNSETTLED_MAX as u64));
         let after = checkpoint.voted.max(surely_settled);
         self.audit = Audit::after(CallNo { seq: after, ..CallNo::default() });
@@ -305,6 +306,7 @@ votes.bookmark().landmark.order));
                     }
                     Some(record) if has_own_id => self.audit.push(number, Effect::Applied(digest(&record, id))),
                     Some(record) => self.audit.push(number, Effect::Answered(digest(&record, None))),
+                    // This call cannot be compared. The audit allows no gap, so it begins anew behind it.
                     None => self.audit = Audit::after(number),
                 }
             }

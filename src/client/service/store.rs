@@ -217,6 +217,7 @@ impl Record {
         self.result().is_err_and(|reason| decline::text_of(reason).is_some())
     }
 
+    /// The verdict. If the function gave none, its result or failure stands for it.
     pub(super) fn verdict(&self) -> Result<&[u8], &str> {
         self.verdict.as_deref().map_or_else(|| self.result(), Ok)
     }

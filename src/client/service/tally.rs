@@ -136,6 +136,7 @@ impl Tally {
         self.remarks.entry(call.order).or_default()
     }
 
+    /// Counts a vote on the calls up to `last`, unless its service has voted on one of them before (R-FIRST-VOTE).
     fn count(&mut self, last: CallNo, vote: Vote) {
         if vote.service != self.service {
             let votes = &mut self.mention(last).votes;
@@ -153,6 +154,7 @@ impl Tally {
         if is_void {
             return;
         }
+        // A veto may come before the votes on earlier calls, so it must not make those void.
         if vote.source == Source::Replica {
             self.state.voted = self.state.voted.max(last.seq);
         }

@@ -112,6 +112,7 @@ impl Voter {
         let mut client = connector.client(options).map_err(|error| ServeError::Vote(OrderError::from(error).into()))?;
         // A vote names its call by number, which a restore may give to another call.
         client.tie_to_history();
+        // Others must hear at once of a declaration, or that this store has fewer ids than they assume.
         let has_news = !settings.together.shards.is_empty() || ids_after > start.ids_after;
         Ok(Self {
             tally: Tally::new(settings.service, start),
@@ -222,6 +223,7 @@ impl Voter {
         self.in_flight = None;
         self.refused_since = None;
         self.is_full = false;
+        // The replica has now read all that was ordered before this message was sent, so it has missed no doubt.
         if self.lost_touch_at.is_some_and(|lost_at| lost_at <= own.sent_at) {
             self.lost_touch_at = None;
         }
@@ -262,6 +264,7 @@ impl Voter {
         let unknown = ParticipantSeq::default();
         let own_first = self.author.first_message;
         let other_first = message.author.first_message;
+        // Until this process has read a message of its own, it cannot tell a live namesake from a predecessor.
         if own_first == unknown {
             return Ok(());
         }
@@ -359,7 +362,8 @@ impl Voter {
         if can_move && self.peers.is_stale(self.read_at) {
             self.peers.refresh()?;
         }
-        // Such a peer may never read the votes, so it must not stall the service. If it misses some, it does not start.
+        // A peer without a vote cursor may never read the votes, so they are kept for it only while there is room. If
+        // it misses some, it does not start.
         // If it is another shard's vote that finds no room, only the listing shows that.
         let lacks_room = self.is_full || self.peers.are_votes_stuck;
         let mut keeps_for_peers = !lacks_room;

@@ -78,6 +78,7 @@ impl Acks {
         self.has_backlog && self.in_force.max(self.wanted) < seq
     }
 
+    /// Notes that the caller waits for its last acknowledgement, which is then repeated at the urgent pace.
     pub(super) const fn hurry(&mut self) {
         self.awaited = self.wanted;
         // The right may have been granted, or the cursor added, since the last reply.
@@ -161,10 +162,12 @@ impl Acks {
 
     pub(super) fn on_reply(&mut self, reply: &BacklogsView<'_>) {
         let asked_at = self.asked_at.take();
+        // A refusal counts only if an acknowledgement is unconfirmed, and not if the subscription has merely asked.
         let is_ack_in_flight = self.sent > self.in_force;
         let is_absent = is_ack_in_flight && reply.head.declined == Some(Declined::NotRegistered);
         self.is_unregistered = is_absent && !self.cursor.is_named();
         self.is_missing = is_absent && self.cursor.is_named();
+        // With a default quota of 0, a server says that the participant has only named cursors.
         self.needs_name = self.is_unregistered && reply.head.default_quota == 0;
         self.is_forbidden = is_ack_in_flight && reply.head.declined == Some(Declined::Forbidden);
         if let Some(asked_at) = asked_at {
@@ -176,7 +179,8 @@ impl Acks {
             if Fix::ConfirmAck.is_undone() {
                 shown = self.sent;
             }
-            // Replies to acknowledgements overtake each other, so those never take it back.
+            // Replies to acknowledgements overtake each other, so they never lower `in_force`. The reply to a question
+            // may: the cursor may have been added again, further back.
             self.in_force = if asked_at.is_some() { shown } else { self.in_force.max(shown) };
             self.is_urgent = state.bytes >= state.quota / 8;
         }

@@ -111,7 +111,8 @@ impl Search {
         self.pending = among;
     }
 
-    /// Whether a majority has said that it is behind, in this round or a later one. A silent server may have caught up.
+    /// Whether a majority has said that it is behind since `rounds_behind` reached `round`. A server that has been
+    /// silent since then may have caught up.
     fn is_majority_behind_since(&self, round: u32) -> bool {
         let is_behind = |index: usize| {
             matches!(self.obstacles[index], Some(Obstacle::Behind(_))) && self.replied_in[index] >= round
@@ -126,6 +127,7 @@ impl Search {
         Some(self.last)
     }
 
+    /// The next server of `among` after the one probed last, or after the highest the lowest.
     fn after_last(&self, among: ServerSet) -> Option<ServerId> {
         among.into_iter().min_by_key(|server| (*server <= self.last, *server))
     }

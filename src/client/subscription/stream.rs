@@ -183,6 +183,8 @@ impl Stream {
         self.keep(page, page.next.min(gap.end))
     }
 
+    /// Appends a page's bytes before `until`, or sets them aside if a gap precedes them. Then appends the pages whose
+    /// turn has come.
     fn keep(&mut self, page: &Transactions<'_>, until: Cursor) -> Result<(), Invalid> {
         if page.from == self.next {
             self.append(page.bytes, until, Arrival::InOrder)?;

@@ -196,7 +196,7 @@ impl<'a> Reader<'a> {
                 return Ok(false);
             }
             match trimmed(&self.text) {
-                // The lines of an array around the requests.
+                // Blank lines are skipped, and so are the brackets of an array around the requests.
                 b"" | b"[" | b"]" if self.end - begin <= BLANK_MAX => continue,
                 b"" | b"[" | b"]" => return Err(self.error(Reason::Text("over 1 MiB of blank lines in a row"))),
                 b"{" => self.rest_of_object()?,

@@ -63,6 +63,7 @@ enum AfterResult {
 }
 
 impl Call {
+    /// Takes one participant's result. A call that waits for all results then asks the next participant, if any.
     fn on_result(&mut self, place: &Place, result: Vec<u8>, sides: &mut Sides) -> AfterResult {
         let Some(results) = &mut self.results else { return AfterResult::End(Ok(result)) };
         results.add(place, &result);

@@ -127,6 +127,7 @@ impl SendError {
             Self::OutOfTurn => OrderError::RequestDiffers,
             Self::Submit(error) => OrderError::Submit(error),
             Self::Order(error) => error,
+            // `Deadline` is the error that says both: the transaction may have a place, and a retry can tell.
             Self::StillUndecided(latest) if latest.may_mend() => OrderError::Deadline(None),
             Self::StillUndecided(latest) => latest.nearest(),
             Self::BeyondCut { running, .. } | Self::RolledBack { running, .. } => OrderError::InstanceChanged(running),

@@ -50,6 +50,7 @@ impl Machine {
     }
 
     pub(super) fn start_open(&mut self, session: u32) {
+        // The low half names the session for `session_of`. The random half tells this OPEN from its earlier ones.
         let nonce = (u64::from(self.random.u32(1..)) << 32) | u64::from(session);
         self.sessions.get_mut(session).nonce = nonce;
         self.queue_open(session);

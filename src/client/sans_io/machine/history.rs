@@ -53,6 +53,7 @@ impl Machine {
         if (is_current || is_earlier) && fit == Fit::Lost {
             self.on_rollback(asked);
         }
+        // The server's newest landmark is safe to take if that server has the client's, or the client has none to lose.
         if (is_current && fit == Fit::Held) || self.latest.landmark == Landmark::NONE {
             self.latest.confirm(newest);
         } else {

@@ -45,6 +45,8 @@ impl Machine {
         if !self.continues(token.instance()) && self.sessions.open() > 0 {
             return Err(SubmitError::InstanceChanged(self.instance));
         }
+        // With a token no recent number is needed, so a probe serves only to check a landmark or to learn of
+        // encryption.
         let must_check_landmark = self.latest.unchecked.is_some() && now >= self.latest.fresh_until;
         if self.latest.is_enabled && (must_check_landmark || self.may_have_missed_encryption(now)) {
             self.start_probe(now);

@@ -91,6 +91,7 @@ impl Machine {
     /// Handles a `wrong_instance` refusal, which does not name the server's own instance.
     pub(super) fn on_wrong_instance(&mut self, now: LocalTime, server: ServerId) {
         self.avoid_server(now, server);
+        // The server's new instance is not known yet. Its reply to a probe will name it.
         if self.votes.of(server).is_none_or(|named| named == self.instance) {
             self.start_probe(now);
         }

@@ -341,6 +341,7 @@ impl Machine {
                 ToClient::Refused(refused) if is_unreadable(&refused) && session != SessionId::default() => {
                     self.on_unreadable(now, server, session, sink);
                 }
+                // No request has the number 0, so this is taken for the refusal of an OPEN.
                 ToClient::Refused(refused) if refused.request.get() == 0 => {
                     self.on_session_refused(now, server, envelope.instance, &refused);
                 }
@@ -425,6 +426,7 @@ impl Machine {
     fn retry_all_due(&mut self, server_index: usize, now: LocalTime) {
         let lists = &self.wait[server_index];
         let used = &mut self.waits_used[server_index];
+        // Drop the empty levels at the top, so that later turns need not look at them.
         while lists[..*used].last().is_some_and(|list| list.first().is_none()) {
             *used -= 1;
         }

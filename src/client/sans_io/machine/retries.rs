@@ -306,6 +306,7 @@ impl Machine {
         {
             return Retry::Probe(probed);
         }
+        // Move to the first other server that responds steadily and has credit, or else wait for the soonest.
         let mut soonest = None;
         for other in self.round_robin(asked).skip(1) {
             let health = &self.health[other.index()];

@@ -51,6 +51,7 @@ impl Turn<'_> {
     /// Finds out whether the failure is the call's, or this replica's.
     pub(super) fn doubt(&mut self, reason: String) -> Result<Next, ServeError> {
         let mut verdict = self.answers.sent_verdict().cloned();
+        // Without votes, no peer can hear of the doubt. After another shard's no, the call fails whatever a peer says.
         let mut needs_no_peer = self.voter.is_none() || self.no_of_shard().is_some();
         if Fix::DoubtFirst.is_undone() {
             needs_no_peer = true;
@@ -112,6 +113,7 @@ impl Turn<'_> {
             voter.send(Body::Doubt { call }, &[])?;
             return Ok(true);
         }
+        // A healthy peer may still wait for an earlier shard, so its silence does not count yet.
         if may_lack_verdict {
             *since = now;
         }

@@ -223,6 +223,7 @@ impl Turn<'_> {
         let Verdicts { given, missing, .. } = call.verdicts;
         match (returned, missing) {
             (Err(Failure::Store(error)), _) => Err(error.into()),
+            // The function has asked for a verdict that has yet to come, so what it returned does not count.
             (_, Some(participant)) => {
                 self.program.store().undo()?;
                 Ok(Run::Lacks { participant, given })
@@ -313,6 +314,7 @@ impl Turn<'_> {
             may_be_doubted = false;
         }
         let may_pass_for_repeat = original.is_some() || self.batch.originals.is_shared(self.attempt.id.key);
+        // R-AT-ONCE: the yes may follow the commit if no other shard has a say, and no peer is likely to vote no.
         if self.attempt.shards.is_empty() && !may_pass_for_repeat && !may_be_doubted {
             return self.keep_at_once(record);
         }
@@ -354,6 +356,7 @@ impl Turn<'_> {
         Ok(Next::Finished)
     }
 
+    /// Compares what became of the call with the votes so far, and notes its partners and deciding vote for the commit.
     fn submit_to_audit(&mut self, effect: Effect) -> Result<(), ServeError> {
         let number = self.attempt.number;
         let Some(voter) = &self.voter else {
@@ -378,6 +381,7 @@ impl Turn<'_> {
         let Some(record) = self.produce_record()? else { return Ok(Next::Again) };
         // The comparison comes first, since a store may commit what it keeps.
         self.submit_to_audit(self.effect_of(&record))?;
+        // Only a yes for this call alone shows that this call differs. The audit reports those for several calls.
         let is_whole_yes = successes.first == successes.last;
         if self.is_trusted() && is_whole_yes && self.digest_of(&record).outputs != successes.digest.outputs {
             self.warn_of_repair("has another result or verdict here");
@@ -423,6 +427,7 @@ impl Turn<'_> {
             Rejection::Repeats(_) if self.batch.is_open => return Ok(Next::Commit),
             Rejection::Repeats(original) => Record { ticket, result: self.result_of(original)?, verdict: None },
         };
+        // Other participants may have acted on the verdict that has left, so the record must have the same.
         if self.answers.sent_verdict().is_some_and(|sent| record.verdict.as_ref() != Some(sent)) {
             return Err(self.differs(Difference::OtherResults));
         }

@@ -258,6 +258,7 @@ impl Asker {
         Ok(None)
     }
 
+    /// Records a server's instance. Fails if a majority runs one that neither is nor continues the expected one.
     fn on_opened(&mut self, server: ServerId, instance: Instance, messages: &[ToClient<'_>]) -> Result<(), QueryError> {
         self.instances.record(server, instance);
         if self.instances.majority() != Some(instance) || [Instance::NONE, instance].contains(&self.expected) {
@@ -274,6 +275,8 @@ impl Asker {
         Ok(())
     }
 
+    /// Notes a refusal, so that the next server is asked soon. Fails only once it is certain that the cluster does not
+    /// continue the bookmark's instance.
     fn on_refusal(
         &mut self,
         question: &mut Question,
@@ -281,7 +284,8 @@ impl Asker {
         reason: Refusal,
         now: LocalTime,
     ) -> Result<(), SubscriptionError> {
-        // A refusal has no id. One that was waiting in the socket is for an earlier question.
+        // A refusal has no id, so one that comes before the question has left is for an earlier question. But while no
+        // instance has a majority, only OPENs are sent, and their refusal is the reason why the question waits.
         if !question.is_sent && self.instances.majority().is_some() {
             return Ok(());
         }
@@ -291,9 +295,11 @@ impl Asker {
         }
         self.doubts_instance = true;
         question.strangers.insert(server);
+        // One server may belong to another cluster, so a majority must refuse the bookmark's instance.
         let is_agreed = question.strangers.len() >= majority_of(self.server_count());
         let expected = question.bookmark.position().instance;
         match self.instances.majority() {
+            // If the two are equal, `running` may be outdated. The next send asks the servers for their instance again.
             Some(running) if is_agreed && running != expected => {
                 Err(SubscriptionError::OtherInstance { expected, running })
             }
