@@ -260,6 +260,7 @@ impl Control {
     }
 
     /// The same for `count` requests.
+    /// What they cost beyond ordinary requests is kept for `took`, which measures the time per ordinary request.
     #[inline]
     pub fn all_leave(&mut self, share: Share, count: u32) {
         self.delivered_extra = self.delivered_extra.wrapping_add(share.cost().extra() as usize * count as usize);
@@ -343,7 +344,7 @@ impl Control {
         self.brakes_until = self.is_on.then(|| now.plus(BRAKE_HOLDS));
     }
 
-    /// Stops asking for that.
+    /// Stops asking for the brake.
     pub const fn release_brake(&mut self) {
         self.brakes_until = None;
     }
@@ -371,6 +372,7 @@ impl Control {
         }
         let capacity = self.capacity(share);
         let credit = self.shares.requests_with(share, capacity.left).max(capacity.credit_min);
+        // `FREELY` means credit without limit, so a count must stay below it.
         u16::try_from(credit).unwrap_or(u16::MAX).min(Notice::FREELY - 1)
     }
 

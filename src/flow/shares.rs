@@ -76,6 +76,7 @@ impl Row {
         if self.recent_extra == 0 {
             return cost;
         }
+        // Without the extra cost, each request counts as `ONE`. So `recent / requests` is the mean cost of a request.
         let requests = self.recent.saturating_sub(self.recent_extra).max(1);
         u32::try_from(u64::from(cost) * u64::from(requests) / u64::from(self.recent.max(1))).unwrap_or(cost)
     }
@@ -252,14 +253,16 @@ impl Shares {
     #[inline]
     pub(super) fn reserved(&self, share: Share, size: u32) -> u32 {
         let row = &self.rows[usize::from(share.row)];
+        // `ONE` stands for the request that would be admitted next.
         if row.recent + ONE > self.part(row, self.recent) / 2 {
             return 0;
         }
         let left = self.part(row, size).saturating_sub(row.in_flight + row.extra);
+        // A part may be as small as one request, but requests do not arrive evenly. So any rest allows a small burst.
         if left > 0 { left.max(AHEAD) } else { 0 }
     }
 
-    /// How many requests a principal has in flight, and how many more fit into `capacity`.
+    /// The requests that a principal has in flight, plus as many like its recent ones as fit into `capacity`.
     #[inline]
     pub(super) fn requests_with(&self, share: Share, capacity: u32) -> u32 {
         let row = &self.rows[usize::from(share.row)];

@@ -192,12 +192,14 @@ impl Window {
         self.lag
     }
 
+    /// Derives the pipe from the round trip that ordering takes.
     /// A round trip within an interval needs no allowance. An entry that a third server acknowledges may take one and a
     /// half. Under overload the pipe does not grow, or the queue would pass for distance.
     pub(super) fn set_round_trip(&mut self, now: LocalTime, round_trip: Span) {
         let pipe = if round_trip > INTERVAL { round_trip.get().min(AGE_MAX) * 3 / 2 } else { 0 };
         if pipe < self.pipe_ns || self.limited_at.is_none_or(|at| now.since(at) >= DRAINED) {
             self.pipe_ns = pipe;
+            // A window that has not limited admissions yet may cover a longer pipe at once.
             if self.limited_at.is_none() {
                 self.size = self.size.max(self.resting_size());
             }
@@ -214,6 +216,7 @@ impl Window {
     fn resting_size(&self) -> u32 {
         // Covering the part of D that is distance would let a surge queue up for many round trips.
         let silence = self.bound.get().min(AGE_MAX).saturating_sub(2 * self.pipe_ns);
+        // So many requests arrive at the usual rate in twice the wait for a silent server.
         let held_up = self.rate.saturating_mul(2 * silence / INTERVAL.get()) / PART;
         u32::try_from(held_up).unwrap_or(u32::MAX).max(self.size_max() / 2).clamp(1, self.limit)
     }
@@ -238,6 +241,7 @@ impl Window {
         self.retry_after
     }
 
+    /// Records the age of `count` delivered entries, unless they date from before the last `excuse`.
     #[inline]
     pub(super) fn delivered(&mut self, now: LocalTime, age: Span, count: u32) {
         if now.since(self.excused_until) > age {
@@ -255,6 +259,7 @@ impl Window {
         self.waits.add(wait, count);
     }
 
+    /// Updates the moving average of an entry's cost: `count` entries have kept this server busy for `busy`.
     pub(super) fn took(&mut self, busy: Span, count: u32) {
         let each = (busy.get() / u64::from(count.max(1))).min(AGE_MAX);
         // Cap the sample, since it may include a stall, and give larger batches more weight.
@@ -314,6 +319,7 @@ impl Window {
     fn shrink(&mut self, now: LocalTime, predicted_lag: u64) {
         let in_flight = self.size.min(self.peak_in_flight.max(self.size_min()));
         let fits = u64::from(in_flight) * (self.target.get() + self.pipe_ns) / (predicted_lag + self.pipe_ns);
+        // One step leaves at least an eighth of the window, however large the lag is.
         self.size = u32::try_from(fits).unwrap_or(u32::MAX).max(self.size / 8);
         // Hold until the existing queue is delivered, plus the two intervals by which the lag trails.
         self.holds_until = now.plus(Span::new(self.pipe_ns + predicted_lag + 2 * INTERVAL.get()));
@@ -373,6 +379,7 @@ impl Window {
     /// Sets the retry delay to about the time needed to order the refused requests. Averages over several intervals: in
     /// a stall every request is refused, and one interval alone would lock clients out long after it.
     fn set_retry(&mut self) {
+        // Only the ratio of the two sums matters. Both are scaled by `DECAY`, so that small counts decay too.
         let recent = |sum: u64, new: u32| sum - sum / DECAY + u64::from(new) * DECAY;
         self.recently_admitted = recent(self.recently_admitted, self.admitted);
         self.recently_refused = recent(self.recently_refused, self.refused);
@@ -397,5 +404,6 @@ fn predict_lag(earlier: Span, now: Span, intervals: u64) -> u64 {
     let passed = INTERVAL.get() * intervals.max(1);
     // Cap growth at half the elapsed time: during a stall the lag grows as fast as time, but then disappears.
     let grown = now.get().saturating_sub(earlier.get()).min(passed / 2);
+    // The lag keeps growing while the request waits, so this solves `lag = now + lag * grown / passed`.
     now.get() * passed / (passed - grown)
 }

@@ -77,6 +77,7 @@ impl<W: Copy> Replica<W> {
             let value = value_for(self.wishes_with_heirs(now))?;
             return if fits(&value) { Some(value) } else { without_new_streams(&value) };
         }
+        // Without wishes a value opens no stream, so it needs no room.
         let value = match value_for(self.wishes(now)) {
             Some(value) if fits(&value) => value,
             _ => value_for(Wishes::default())?,
@@ -127,6 +128,7 @@ impl<W: Copy> Replica<W> {
         if self.state.change.decided().is_some() {
             return;
         }
+        // A server that has promised no ballot has no vote of its own to sync.
         let is_synced = self.fence() == 0 || self.are_votes_synced();
         let Some((voters, digest)) = self.state.change.majority_vote(self.voter(), is_synced) else { return };
         let Some(holder) = voters.into_iter().next() else { return };

@@ -38,6 +38,7 @@ impl<W: Copy> Replica<W> {
 
     /// Handles CONFIG_REQ. A peer whose next configuration is no longer kept learns the installed one.
     pub(crate) fn on_config_request(&mut self, from: Sender, have: Option<Epoch>, out: &mut impl Outbox<W>) {
+        // A peer in this epoch asks only if it has seen a later one, so the next configuration is decided (S122).
         self.state.change.is_outcome_requested |= have == Some(self.epoch());
         match have {
             // This server does not know the next configuration either.

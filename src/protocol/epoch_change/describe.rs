@@ -29,6 +29,7 @@ pub(super) fn describe_step(
     let is_replaced = |row: &Row| old.incarnation(row.stream.server) != new.incarnation(row.stream.server);
     let closed = new.rows().iter().filter(|row| !row.open && !is_replaced(row));
     let closed: ServerSet = closed.map(|row| row.stream.server).collect();
+    // A server that loses its stream without stopping is either set aside as slow, or suspected.
     let staying = closed - excused.stopping;
     let reason = if !excused.aside.contains_all(staying) {
         Reason::Suspected

@@ -247,6 +247,7 @@ impl<W: Copy> Replica<W> {
             return false;
         }
         let history = &self.state.history;
+        // Between distant servers catching up takes longer, so each deadline is extended by four round trips.
         let is_long_past = |due: LocalTime| now >= due && now.since(due).get() >= 4 * self.majority_round_trip().get();
         if is_long_past(history.goal_due()) && !history.has_reached_goal(self.epoch(), self.ledger.last_order()) {
             return true;

@@ -475,6 +475,7 @@ impl Change {
         }
         self.check_fence(voter, ballot)?;
         self.note_ballot(ballot);
+        // An heir leads only ballots that it has begun: its predecessor may have proposed a value under this one.
         if ballot > self.promised && voter.may_lead_old_ballots() {
             self.promise(now, voter, ballot, Reason::Suspected);
         }

@@ -86,6 +86,7 @@ impl<W: Copy> Replica<W> {
     /// Sends up to [`FRAMES_MAX`] frames of `row` to a peer that holds `len` of them.
     pub(super) fn send_missing(&mut self, now: Now, to: ServerId, row: usize, len: FrameNo, out: &mut impl Outbox<W>) {
         let last = self.streams[row].len().min(FrameNo::new(len.get() + FRAMES_MAX));
+        // A stream's writer is not sent its own frames.
         if len < last && self.streams[row].id.server != to {
             self.counters.frames_pulled += self.send_frames(now, to, row, len.next(), last, out);
         }

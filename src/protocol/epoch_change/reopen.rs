@@ -30,6 +30,7 @@ struct Backoff {
 }
 
 impl Backoff {
+    /// Sets how long the server must wait for its next stream, after the one that opens now is closed.
     fn on_open(&mut self, now: LocalTime) {
         let passed = self.opened_at.map_or(0, |last| now.since(last).get());
         self.opened_at = Some(now);
@@ -89,6 +90,7 @@ impl Reopen {
     ) -> Option<Candidate> {
         let candidate = learners[server.index()]?;
         let Backoff { opened_at, closed_at, wait } = self.backoff[server.index()];
+        // The back-off holds only while the order goes on without this server.
         let mut can_wait = roster.has_enough_writers() && roster.quorum.is_majority(roster.healthy() & roster.writers);
         if mutation.is(RemovedRule::PromoteWithoutBackoff) {
             can_wait = false;

@@ -169,6 +169,7 @@ impl DeadlineMisses {
             self.latest = arrival;
         }
         let due = self.due(stamped);
+        // A miss: a smaller entry came after this one, and was still unknown when the rule would have ordered this one.
         let wrong = latest.at > arrival.at && latest.unknown_until() > due;
         wrong.then(|| Miss { cause: latest.cause, late: latest.at.since(due.max(arrival.at)) })
     }
@@ -178,7 +179,7 @@ impl DeadlineMisses {
         let mut until = LocalTime::NEVER;
         let mut due = until;
         for period in &self.periods[..self.held] {
-            // Use the earliest period in which the deadline was reached.
+            // A period lasts `until` the next newer one begins. The oldest in which the deadline was reached wins.
             let at = stamped.plus(period.deadline).max(period.from);
             if at < until {
                 due = at;

@@ -23,6 +23,8 @@ const BUCKETS: usize = (33 - PARTS_BITS as usize + 1) * PARTS;
 /// The bucket of a delay.
 fn bucket(delay: u64) -> usize {
     let delay = delay.min(DELAY_MAX.get());
+    // A delay keeps its highest bit and the `PARTS_BITS` below it. Each bit that is shifted out moves it up by `PARTS`
+    // buckets. The `| 1` gives zero a highest bit.
     let top = 63 - (delay | 1).leading_zeros();
     let shift = top.saturating_sub(PARTS_BITS);
     let index = (u64::from(shift) << PARTS_BITS) + (delay >> shift);
@@ -31,6 +33,7 @@ fn bucket(delay: u64) -> usize {
 
 /// The largest delay of a bucket.
 fn ceiling(bucket: usize) -> u64 {
+    // This inverts `bucket`. The first two groups of `PARTS` buckets are not shifted, and `lead` is the bits kept.
     let shift = (bucket >> PARTS_BITS).saturating_sub(1);
     let lead = bucket - (shift << PARTS_BITS);
     ((lead as u64 + 1) << shift) - 1

@@ -265,6 +265,7 @@ impl FailureDetector {
     /// Notices a stall of this process. Returns whether a [`check`](Self::check) is due.
     #[inline]
     pub(crate) fn poll(&mut self, now: Now, d: Span) -> bool {
+        // A poll that comes more than D / 2 after it was asked for shows that this process did not run.
         let has_stalled = self.expected.is_some_and(|at| now.local.since(at).get() * 2 > d.get());
         if has_stalled {
             self.restart(now.local);
@@ -286,6 +287,7 @@ impl FailureDetector {
         let View { timeouts, streams, .. } = *view;
         let writers = view.configuration.writers();
         let vacant = view.configuration.vacant();
+        // Writers are judged anew below. A suspect without a stream stays one until `on_heard`.
         let mut silent = (self.suspects - writers) | vacant;
         let mut late = ServerSet::EMPTY;
         let mut next = LocalTime::NEVER;
@@ -362,7 +364,7 @@ impl FailureDetector {
         let peer = &view.peers[server.index()];
         let heard_there = view.quorum.all().without(server) - peer.status.suspects;
         if !heard_there.is_empty() {
-            // Such a peer would give it a new stream, again and again.
+            // It still hears some server, which would give it a new stream after each one that is closed.
             return None;
         }
         // After a partition, it is heard a round trip before it can show that it hears.
@@ -417,6 +419,7 @@ impl FailureDetector {
     /// From when the silence of a peer counts.
     fn silent_since(&self, server: ServerId, view: &View<'_>) -> LocalTime {
         let heard = view.heard(server);
+        // Each stall of this process moves `watched_since`. A peer that was silent through the last few is not excused.
         if heard < self.oldest_stall() { self.oldest_stall() } else { heard.max(self.watched_since[server.index()]) }
     }
 

@@ -165,6 +165,8 @@ impl Tail {
 
     /// The delay at a point of the grid further out.
     fn at(&self, point: usize) -> u64 {
+        // The delay is start + mean * ln(share at `from` / share at `point`). Both factors are in 65,536ths, hence the
+        // shift by 32.
         let logs = LOGS[point - TAIL].saturating_sub(LOGS[self.from - TAIL]);
         self.start.saturating_add(u64::try_from((self.mean * u128::from(logs)) >> 32).unwrap_or(u64::MAX))
     }

@@ -194,6 +194,7 @@ impl DelaySampler {
         stream: &Stream,
     ) -> FrameArrival {
         let at_sender = stamps.sent.since(frame.last_ts());
+        // The cause counts only if the frame turns out to be late. A relay or a closed stream points to a crash.
         let cause = if from != stream.id.server || stream.fin().is_some() {
             Cause::Crash
         } else if stream.is_complete() && at_sender > stamps.received.since(stamps.sent) {
@@ -208,6 +209,7 @@ impl DelaySampler {
     /// Samples the delay of the datagram with a member's newest header, after [`check_clock`](Self::check_clock).
     /// Returns whether the header has a [hint](Self::take_hint).
     pub(crate) fn on_header(&mut self, now: Now, from: ServerId, stamps: Stamps, header: &Header) -> bool {
+        // Until this server has measured a link, D rests on the delays that peers state. Zero means unknown.
         let is_news = || self.terms.hops.is_none() || header.d_ns != self.bound.stated(from);
         let is_hint = self.own_delay() == 0 && header.d_ns > 0 && is_news();
         self.has_hint |= is_hint;
@@ -226,6 +228,7 @@ impl DelaySampler {
         is_hint
     }
 
+    /// Records the time from a datagram's sending until it was read, capped by the round trip that its echo shows.
     fn sample(&mut self, now: Now, from: ServerId, stamps: Stamps, header: &Header) {
         let mut unread = now.clock.since(stamps.received);
         if unread > self.bound.ceiling() {

@@ -309,6 +309,7 @@ impl Bound {
         let others = || counted.into_iter().map(ServerId::index);
         let mut hops: Option<Span> = None;
         for relay in others() {
+            // A sender is its own relay only if no third server counts.
             for sender in others().filter(|sender| counted.len() == 1 || *sender != relay) {
                 hops = hops.max(self.two_hops(sender, relay, now));
             }
@@ -336,7 +337,8 @@ impl Bound {
                 Hops::AnyDependence => sum_point_dependent(first, second, self.limits.missed),
             });
         }
-        // A hop that nobody has measured counts as long as the other.
+        // A sketch is missing, so the worst links here and at the relay stand in for the hops. A hop that nobody has
+        // measured counts as long as the other.
         let here = self.own_d();
         let there = self.stated[relay];
         let hop = |delay: u32| u64::from(if delay == 0 { here.max(there) } else { delay });

@@ -72,6 +72,7 @@ impl Checkpoint {
     /// Whether new records will soon push out those that are still to be written. Parts or data may fill the ledger
     /// long before `retain_entries` does, so only the records that it held count.
     pub(super) fn is_behind(&self, ledger: &Ledger) -> bool {
+        // `records_before(u64::MAX)` counts all records of the snapshot.
         has_too_many_records(ledger, &self.snapshot, self.snapshot.records_before(u64::MAX), self.next)
     }
 

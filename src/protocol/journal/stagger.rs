@@ -29,7 +29,8 @@ pub(crate) struct Claims<'a> {
 }
 
 impl Claims<'_> {
-    /// Whether a checkpoint may begin if these peers write none. Where they are no majority, all peers must be free.
+    /// Whether a checkpoint may begin if the `free` peers write none. If they are no majority, they must be all the
+    /// peers that vote, at least one, and no other peer may be busy with a checkpoint.
     fn suffice(&self, free: ServerSet) -> bool {
         self.quorum.is_majority(free) || (free == self.voters && !free.is_empty() && !self.is_other_busy)
     }

@@ -318,6 +318,7 @@ impl Journal {
         }
         let mut is_current = self.append_changes(&mut source, out);
         let is_due = if self.is_following {
+            // R-STAGGER: a checkpoint waits for its turn, but not beyond the full distance.
             let may_begin =
                 matches!(self.turn, Turn::Granted | Turn::Taken) || self.since_checkpoint >= self.distance();
             is_current && self.checkpoint.is_none() && may_begin
@@ -339,6 +340,7 @@ impl Journal {
             for (length, stream) in lengths.as_mut_slice().iter_mut().zip(source.streams.open()) {
                 *length = stream.journaled;
             }
+            // Until recovery can reach the server's state, a sync allows no acknowledgement.
             self.whole_at.map(|_| (source.configuration.epoch, lengths))
         });
         self.health = if self.marks.is_stalled(now) {
@@ -397,6 +399,7 @@ impl Journal {
                 self.on_gap();
                 return false;
             };
+            // Room must remain for a second record: the delivery position that follows the frames.
             if out.journal_room() < frame.len() + 2 * HEAD_LEN + DELIVERED_LEN {
                 // The position that is appended below must not cover a frame that is left out.
                 let written = first_unwritten(stream).unwrap_or_default().get().saturating_sub(1);
@@ -419,6 +422,7 @@ impl Journal {
         is_complete
     }
 
+    /// Appends a `Kind::Vote` record, which also carries any news of the profiles. Returns whether there was room.
     #[cold]
     fn append_votes<W>(&mut self, source: &Source<'_>, out: &mut impl Outbox<W>) -> bool {
         debug_assert!(
@@ -438,6 +442,7 @@ impl Journal {
         let is_appended = self.append_buffer(Kind::Vote, len, out);
         if is_appended {
             self.profiles = profiles.changes();
+            // A record that only brings profiles must not make votes wait for another sync.
             if self.ballots != ballots {
                 self.ballots = ballots;
                 self.ballots_end = self.appended;
@@ -513,6 +518,7 @@ impl Journal {
         wanted.clamp(configured, configured.saturating_add(unused_room))
     }
 
+    /// Whether the next checkpoint is near enough to claim a turn for it.
     /// The last quarter of the distance is for taking turns. So no peer can make this journal outgrow its space.
     /// Servers for which that was too short get half, to get out of step at once.
     #[inline]
@@ -531,6 +537,7 @@ impl Journal {
         }
     }
 
+    /// Whether this server's envelopes carry the claim (R-STAGGER).
     /// A journal with a gap will not wait for its turn, so it warns the others from the start.
     #[inline]
     pub(crate) fn claims_turn(&self) -> bool {
@@ -624,6 +631,7 @@ impl Journal {
                 return false;
             }
             match checkpoint.next_slice(ledger, &mut self.buffer[..size]) {
+                // The positions that this slice has scanned held no row.
                 Ok(0) => {}
                 Ok(len) => {
                     let is_appended = self.append_buffer(Kind::Rows, len, out);

@@ -130,6 +130,7 @@ impl FrameRing {
     #[inline]
     #[expect(clippy::cast_possible_truncation, reason = "the index has a place for each frame that is held")]
     fn slot(&self, number: FrameNo) -> usize {
+        // The frame lies `last - number` places before `last_slot`, around the ring.
         let (slot, wraps) = self.last_slot.overflowing_sub(self.last.get().wrapping_sub(number.get()) as usize);
         if wraps { slot.wrapping_add(self.frames.len()) } else { slot }
     }
@@ -251,6 +252,7 @@ impl FrameRing {
         // A frame from a datagram always fits a `u16`.
         let Ok(len) = u16::try_from(len) else { return false };
         write(&mut self.bytes, start);
+        // The next frame will probably lie right behind this one, and be about as long.
         prefetch_bytes(&self.bytes, start + usize::from(len), len.into());
         self.last = self.last.next();
         self.last_slot = if self.last_slot + 1 < self.frames.len() { self.last_slot + 1 } else { 0 };
@@ -302,7 +304,7 @@ impl FrameRing {
         self.last = FrameNo::new(number.get() - 1);
     }
 
-    /// Drops all frames after `number`, for good: the next one held will be `s + 1` again.
+    /// Drops all frames after `number`, for good: the next one held will be `number + 1` again.
     pub fn truncate(&mut self, number: FrameNo) {
         if number < self.last {
             self.last_slot = if number < self.first { 0 } else { self.slot(number) };

@@ -344,6 +344,7 @@ impl Streams {
     fn reserve_frame(&mut self, row: usize, entry: &EntryView<'_>, data: &[u8]) -> bool {
         let own = &mut self.all[row];
         let len = self.building.capacity().max(FRAME_HEAD_LEN + entry.len() + Since::LEN + data_len(data.len()));
+        // R-ROOM: undelivered frames must stay within `undelivered_max`. A single frame may exceed it.
         let leaves_reserve =
             own.store.used_from(own.head_frame()).is_none_or(|used| used + len <= self.undelivered_max);
         let is_control = entry.participants.is_empty();
@@ -569,6 +570,7 @@ impl Streams {
                 && row.open == position.fin.is_none()
                 && (is_known || Some(theirs.epoch) <= own_epoch)
         };
+        // A snapshot that has delivered more in all cannot have delivered less of any one stream.
         let moves_forward = |position: &StreamRow| {
             let Some(held) = self.row_of(position.stream).map(|row| self.all[row].snapshot_row()) else { return true };
             !is_further || (held.next, held.offset) <= (position.next, position.offset)

@@ -52,6 +52,7 @@ pub(super) fn is_possible(position: &StreamRow) -> bool {
     /// No stream gets so long, and counting on from here cannot overflow.
     const LEN_MAX: u64 = 1 << 63;
     let end = position.fin.map_or(LEN_MAX, FrameNo::get);
+    // Frames count from 1, and `next` is one past the end once all are delivered.
     end <= LEN_MAX && (1..=end + 1).contains(&position.next.get())
 }
 
@@ -192,6 +193,7 @@ impl Stream {
     /// The stream's position, for a snapshot.
     #[must_use]
     pub fn snapshot_row(&self) -> StreamRow {
+        // Here both 0 and `FRAME_HEAD_LEN` mean a frame's first entry. A snapshot always says 0.
         let offset = if self.offset <= FRAME_HEAD_LEN { 0 } else { self.offset as u64 };
         StreamRow { stream: self.id, ts0: self.ts0, fin: self.fin, next: self.next, offset, done_ts: self.done_ts }
     }
@@ -224,6 +226,7 @@ impl Stream {
     /// Whether no entry past `cut` is delivered.
     pub(crate) fn may_end_at(&self, cut: FrameNo) -> bool {
         let delivered = FrameNo::new(self.next.get() - 1);
+        // If all frames up to the cut are delivered, delivery must not have begun in the next one.
         delivered < cut || (delivered == cut && self.offset <= FRAME_HEAD_LEN)
     }
 

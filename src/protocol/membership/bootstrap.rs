@@ -96,6 +96,7 @@ impl Bootstrap {
     /// Forgets votes that were not repeated recently, and so may have been abandoned.
     pub(crate) fn expire_votes(&mut self, now: LocalTime) {
         for vote in &mut self.votes {
+            // A voter keeps to its vote for `PLEDGE_TTL`. Counting it for only half as long leaves a margin for delays.
             if vote.is_some_and(|vote| now.since(vote.renewed).get() * 2 > PLEDGE_TTL.get()) {
                 *vote = None;
             }

@@ -120,6 +120,7 @@ impl PeerFeatures {
         supports: impl Fn(Incarnation, Announcement) -> bool,
     ) -> bool {
         peers.into_iter().all(|server| {
+            // Incarnation 0 marks a vacant server, which has no member to judge.
             let is_fine = |member: Incarnation| member.get() == 0 || supports(member, self.of(server));
             configuration.incarnation(server).is_some_and(is_fine)
                 && !self.by_server[server.index()].has_lacked(feature, now)

@@ -24,6 +24,7 @@ const PREDECESSORS_MAX: usize = 250;
 /// Whether `voters`, of which `heirs` speak from a journal, may choose or decide a value without waiting for another.
 #[inline]
 pub(crate) fn suffice(quorum: Quorum, voters: ServerSet, heirs: ServerSet) -> bool {
+    // Either no journal is relied on, or there is one voter more than a majority, or nobody is left to wait for.
     quorum.is_majority(voters - heirs) || voters.len() > quorum.majority() || voters == quorum.all()
 }
 

@@ -72,6 +72,7 @@ impl Promotion {
     /// progress of about one D and a round trip ago.
     pub(super) fn is_sample_due(&self, now: LocalTime, d: Option<Span>, round_trip: impl FnOnce() -> Span) -> bool {
         let after_d = self.sampled_at.plus(d.unwrap_or(DEFAULT_LAG));
+        // The second test implies the first, which only spares most turns the computation of the round trip.
         now >= after_d && now >= after_d.plus(round_trip())
     }
 

@@ -260,6 +260,7 @@ impl SettingsExchange {
     ) -> Option<(SettingsMismatch, Apart)> {
         let is_bootstrap = !view.has_instance && from.instance == Instance::NONE;
         let both_exchange = from.features().and(view.settings.speaks).has(Features::SETTINGS);
+        // Older builds need equal values everywhere. So a member allows a difference only if no other peer is one.
         let may_differ = both_exchange && (view.member_of.is_none() || others == Support::All);
         let required = required_terms(terms, may_differ, is_bootstrap, view);
         let mismatch = match required.mismatch(terms) {

@@ -131,6 +131,7 @@ impl AskTimer {
         let writer = view.streams[row].id.server;
         let needs_promise = entry.unpromised & (1 << row) != 0;
         let is_unacked = || view.acks.is_some() && view.acked(writer, entry.row) < view.streams[entry.row].head_frame();
+        // A peer is asked only if the entry lacks its promise, or is undecided and lacks its acknowledgement.
         if Some(row) == view.streams.own_row() || !(needs_promise || (entry.undecided && is_unacked())) {
             return None;
         }

@@ -154,6 +154,7 @@ impl SelectiveRepeat {
         self.pulls_since_gone = 0;
         if let Phase::Pulling { due, tries, .. } = &mut self.phase {
             *due = now;
+            // `tries` counts unanswered PULLs, and this one was answered.
             *tries = tries.saturating_sub(1);
         }
     }
@@ -176,6 +177,7 @@ impl SelectiveRepeat {
         self.phase = if len >= self.known { Phase::Idle } else { Phase::Reordering { due } };
     }
 
+    /// Pulls at once if a PULL has been repeated in vain. A first PULL keeps its timeout: its reply may be in flight.
     pub(crate) fn reset_backoff(&mut self, now: LocalTime) {
         if self.tries() > 1 {
             self.pull_at(now);
@@ -206,6 +208,7 @@ impl SelectiveRepeat {
         let reach = received.early.reach();
         let behind = self.known.get().saturating_sub(len);
         let has_timed_out = matches!(self.phase, Phase::Pulling { .. });
+        // The window doubles unless the last sweep has timed out, but not beyond the most that may be wanted below.
         let window = if has_timed_out { reach } else { (2 * self.sweep.window).min(2 * behind).max(reach) };
         let wanted = if behind > reach {
             // New frames are out of reach and are dropped, so also ask for those that will be written meanwhile.
@@ -240,6 +243,7 @@ impl SelectiveRepeat {
 }
 
 impl Sweep {
+    /// The next ranges of missing frames to pull. Sets when the following burst is due, unless the sweep is complete.
     fn burst(&mut self, received: &Received<'_>, now: LocalTime) -> Burst {
         let frame_max = received.early.frame_max();
         let frame_len = received.ring.mean_len().unwrap_or(frame_max).max(1);

@@ -91,6 +91,7 @@ impl<W: Copy> Replica<W> {
     /// Whether the ledger has come past all that a predecessor of this process has delivered.
     #[must_use]
     pub fn is_past_predecessor(&self) -> bool {
+        // R-CHOOSE: a stream's `ts0` is at or above every entry that was decided before the stream opened.
         self.streams.own().is_some_and(|own| self.ledger.time() > own.snapshot_row().ts0)
     }
 
@@ -185,6 +186,7 @@ impl<W: Copy> Replica<W> {
         if !self.is_member() || request.instance != self.instance() || self.in_flight.contains(&request.key()) {
             return false;
         }
+        // An outcome that the session remembers settles it, but `window_exceeded` leaves open whether it had a place.
         match new.outcome_in(&self.ledger) {
             Some(Ok(_)) => false,
             Some(Err(why)) => why.refusal() == Refusal::WindowExceeded,
@@ -240,6 +242,7 @@ impl<W: Copy> Replica<W> {
         }
         let command = Command::Placed(principal, session, request, order);
         if !self.is_being_placed(key) {
+            // So many entries have left no trace in the session, so the ledger has no room to remember the place.
             if *entries == PLACED_MAX {
                 return Ok(false);
             }

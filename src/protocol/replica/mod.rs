@@ -207,6 +207,7 @@ impl<W: Copy> Replica<W> {
                 due = due.min(now.local);
             }
             self.poll_flow_control(now);
+            // A full turn always looks at the waiting frames; a fast turn only once one of them may be late.
             let mut repair_due = if is_full { now.local } else { self.repair_due() };
             if repair_due <= now.local {
                 repair_due = self.poll_waiting_frames(now, out);

@@ -108,7 +108,7 @@ impl DelayedAcks {
         self.is_on || accepted < self.ended
     }
 
-    /// How long such a frame has waited, excluding the deliberate delay.
+    /// How long a frame whose acknowledgements may have been withheld has waited, excluding that deliberate delay.
     pub(crate) fn waited(&self, now: LocalTime) -> Span {
         if self.is_on { Span::default() } else { now.since(self.waits_from) }
     }
@@ -147,7 +147,8 @@ impl DelayedAcks {
         self.unsynced = self.unsynced.and(waiting);
     }
 
-    /// The journal has synced frames, so this server has new acknowledgements: the first of an epoch, or of all frames.
+    /// The journal has synced frames, so those who wait for their acknowledgement need a header. `is_first`: it is the
+    /// first of this epoch, which all peers need. `is_all`: no frame is left unsynced.
     pub(crate) fn on_synced(&mut self, is_first: bool, is_all: bool) {
         self.audience = if is_first { Audience::All } else { self.audience.and(self.unsynced) };
         if is_all {

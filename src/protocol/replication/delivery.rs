@@ -146,6 +146,7 @@ impl<W: Copy> Replica<W> {
         let mut entries = Entries::from(frame, first_offset);
         let mut so_far = *delivered;
         let is_own = self.streams.is_awaited(id, oldest);
+        // Timestamps that run ahead of the clock do not show an entry's age, so the caller is told their lead.
         if is_own && (oldest > now.clock || self.is_paced()) {
             core::hint::cold_path();
             out.stamped_ahead(oldest.plus(timing.held).since(now.clock));
@@ -401,6 +402,7 @@ impl<W: Copy> Replica<W> {
 
 /// When a request that the ledger has refused may be sent again; `None` if the refusal is final.
 fn retry_after(ledger: &Ledger, settings: &Settings, why: Why, session: SessionId) -> Option<Span> {
+    // A session that was created after the ledger's time is only unknown so far, unless it has been ended.
     let is_early = || {
         let mut has_ended = ledger.has_ended(session);
         if settings.mutation().is(RemovedRule::RetryEndedSessions) {

@@ -192,6 +192,7 @@ impl<W: Copy> Replica<W> {
         }
         let held = self.streams.lens();
         let is_owed = occasion == Occasion::Repeat || self.state.heartbeat.owes_acks(to);
+        // It stays a vote if all is synced, if it has acknowledgements that are owed, or if a peer may not read HELD.
         if header.acks == held || (is_owed && !header.acks.is_empty()) || !self.negotiation().may_send_held(now) {
             return Header::KIND;
         }
@@ -271,6 +272,7 @@ impl<W: Copy> Replica<W> {
     /// Records that `header` went to all peers.
     pub(crate) fn note_broadcast(&mut self, now: Now, header: &Header) {
         let advertised = Advertised { leaves: header.flags.draining, ..self.advertised() };
+        // The record is later compared with the lengths held. With a journal, the acknowledged ones trail those.
         let lens = if self.journal.is_on() { &self.streams.lens() } else { &header.acks };
         self.state.heartbeat.note_header(now.local, advertised, self.hlc.last(), lens.as_slice());
         self.delayed_acks.note_broadcast();

@@ -85,6 +85,7 @@ impl Heartbeat {
         let acks_changed =
             self.has_acks_for_all || streams.open().iter().zip(&self.lens).any(|(stream, len)| stream.len() != *len);
         let unpromised = |stream: &Stream| stream.head().is_some() && stream.last_ts() > self.promise;
+        // R-FENCE: a fenced server acknowledges nothing more, so its new frames are no news.
         (acks_changed && !advertised.fenced) || advertised != self.advertised || streams.live().iter().any(unpromised)
     }
 

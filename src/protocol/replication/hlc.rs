@@ -69,10 +69,11 @@ pub(crate) struct HalfSpeed {
 }
 
 impl HalfSpeed {
-    /// Begins, goes on or ends. `reached` is the value of the hybrid logical clock.
+    /// Begins, continues or ends the pacing. `reached` is the value of the hybrid logical clock.
     pub(crate) fn update(&mut self, reached: Timestamp, clock: Timestamp, local: LocalTime) {
         let paced = self.at_least(clock, local);
         if paced == clock {
+            // Pacing is off, or the clock has caught up with it. Only a large lead begins it anew.
             self.origin = (reached.since(clock) > LEAD_MIN).then_some((reached, local));
         } else if reached > paced {
             // Another server began earlier. Keep up with it, so that its sessions do not seem to be from the future.
@@ -139,6 +140,7 @@ impl PeerClocks {
         *estimate = sent.map(|sent| {
             let sample = sent.get().wrapping_sub(received.get()).cast_signed();
             let before = estimate.and_then(|old| old.offset_if_valid(received)).unwrap_or(sample);
+            // Delay only makes a clock look earlier. So a higher sample counts in full, and a lower one only in part.
             let late = before.saturating_sub(sample).max(0);
             Estimate { offset: sample.max(before.saturating_sub(late / LATE_PART)), heard_at: received }
         });

@@ -188,6 +188,7 @@ impl<W: Copy> Replica<W> {
     /// Compares a landmark with the ledger, and orders a barrier if only that can tell.
     #[inline]
     fn judge_landmark(&mut self, now: Now, new: &Submission<'_>, landmark: Landmark) -> LandmarkCheck {
+        // A landmark of this form names only a cut: the request was first sent before a restore.
         if landmark == Landmark::only_through(landmark.order) {
             return judge_retry_across_cut(&self.ledger, new, landmark.order);
         }
@@ -225,6 +226,7 @@ impl<W: Copy> Replica<W> {
         if data.len() > DATA_MAX {
             return Err(Deferral::new(Cause::DataTooLong, Span::default()));
         }
+        // A retry of a request in flight is not stamped again, and its first copy has passed these checks.
         if self.ledger.data_limits().is_some() || self.in_flight.contains(&key) {
             return Ok(());
         }
@@ -251,6 +253,7 @@ impl<W: Copy> Replica<W> {
         match self.require(now, Features::IN_ORDER) {
             Ok(()) if is_next => Ok(()),
             Err(Declined::Unsupported) => Err(Cause::InOrderUnsupported),
+            // The predecessor is missing, or the rule is not in force yet. A retry may succeed in either case.
             _ => Err(Cause::OutOfTurn),
         }
     }

@@ -33,7 +33,7 @@ impl Barriers {
         self.last
     }
 
-    /// The incarnation is random, so no other process uses this key.
+    /// The key of the next barrier's entry. The incarnation is random, so no other process uses this key.
     pub(crate) fn next_key(&self, incarnation: Incarnation) -> RequestKey {
         let session = SessionId { created: Timestamp::default(), nonce: incarnation.get().wrapping_add(self.next()) };
         RequestKey { session, request: RequestNo::new(u64::MAX), ..RequestKey::default() }

@@ -327,6 +327,7 @@ impl<W: Copy> InFlight<W> {
         let Row { waiting: head, since } = self.rows[slot].expect("the head is in flight");
         let mut key = head.key;
         let mut bucket = self.bucket(&head.key);
+        // `tail.most()` counts the entries that are left, so in the loop it gives each request's followers.
         self.slots[slot].followers = tail.most() as u32;
         self.len += tail.most();
         while let Some(entry) = tail.next() {
@@ -338,6 +339,7 @@ impl<W: Copy> InFlight<W> {
             ticket = ticket.wrapping_add(1);
         }
         assert!(tail.most() == 0 && self.len <= self.slots.len(), "a run must fit into the in-flight table");
+        // A run's row lies with its last request.
         let Slot { tx, body, .. } = self.slots[slot];
         self.rows[slot] = Some(Row { waiting: Waiting { key, tx, body, ..head }, since });
     }

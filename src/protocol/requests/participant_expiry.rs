@@ -43,6 +43,7 @@ impl ParticipantExpiry {
     /// The entry that `poll` asked for is in the log.
     pub(crate) fn note_appended(&mut self) {
         self.is_short = false;
+        // `poll` returns nothing for zero, so no further entry is appended before the next step.
         self.samples[0] = OrderNo::default();
     }
 }

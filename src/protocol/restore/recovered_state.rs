@@ -166,6 +166,7 @@ impl RecoveredState {
         self.registrations_as_of = Some(roster.last);
     }
 
+    /// Drops what the journals hold beyond the ledger, since an archive continues it. Later calls do nothing.
     fn leave_journals(&mut self) {
         if self.registrations_as_of.is_none() {
             self.registrations_as_of = Some(self.ledger.last_order());

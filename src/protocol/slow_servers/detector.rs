@@ -173,6 +173,7 @@ impl Detector {
         let mean = self.policy.interval.get() * intervals;
         self.began = now;
         self.is_open = true;
+        // The gap is random, from half the mean to one and a half, so that rounds cannot keep in step with a stutter.
         self.next = now.plus(Span::new(mean / 2 + self.random.u64(0..=mean)));
         for peer in &mut self.peers {
             peer.took = None;
@@ -198,6 +199,7 @@ impl Detector {
         if !self.is_open || heard < self.next {
             return self.next;
         }
+        // The round is certain once each peer that is in touch has replied, or has used up the time that it is allowed.
         let reference = self.reference();
         let allowed = self.peers.each_ref().map(|peer| self.time_allowed(peer, reference, margin));
         let unanswered = observed.in_touch.filter(|server| self.peers[server.index()].took.is_none());
@@ -243,6 +245,7 @@ impl Detector {
             let peer = &mut self.peers[server.index()];
             let is_late = peer.took.is_none_or(|took| took > allowed[server.index()]);
             peer.late.add(heard, is_late, intervals, rounds);
+            // A long queue counts against a peer only if an entry costs it far more than it costs here.
             let is_weak = cost > 0 && u64::from(peer.load.cost_ns) > COST_RATIO * cost;
             let is_behind = observed.far_behind.contains(server) || (is_weak && observed.queued.contains(server));
             peer.overwhelmed.add(heard, is_behind, intervals, rounds);
@@ -266,6 +269,7 @@ impl Detector {
     /// Where this peer's time goes, given that it is slow.
     pub(super) fn cause(&self, server: ServerId) -> Slow {
         let peer = &self.peers[server.index()];
+        // The host is to blame if it is overloaded, or if PINGs lie unread there for most of the response time.
         let is_host =
             peer.overwhelmed.is_bad() || peer.load.busy >= SATURATED || 2 * peer.unread.get() > peer.response.get();
         if is_host { Slow::Host } else { Slow::Network }

@@ -34,7 +34,8 @@ impl Score {
 
     /// Adds a sample that took so many `intervals`. A verdict takes `needed` more bad samples than good ones.
     pub(super) fn add(&mut self, now: LocalTime, is_bad_sample: bool, intervals: u32, needed: u32) {
-        // No single sample ends a verdict.
+        // Before a verdict, `value` counts up to `needed`. During one, it is the good samples that must still come. It
+        // then starts at twice `needed` or more, so that no single sample ends a verdict.
         let weight = if self.is_bad { intervals.min(needed).max(1) } else { 1 };
         if !is_bad_sample {
             self.value = self.value.saturating_sub(weight);

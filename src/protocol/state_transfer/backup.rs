@@ -27,7 +27,7 @@ impl Transfer {
         ledger.tell(&self.snapshot, 0, 0, |_| false).is_err()
     }
 
-    /// A request names no backup until its first reply has come.
+    /// Whether a request is for this backup. Its id is 0 until the operator has had the first reply.
     fn is_meant_by(&self, from: SessionId, request: &Backup) -> bool {
         self.owner == from && (request.id == 0 || request.id == self.snapshot.number())
     }
@@ -38,6 +38,7 @@ impl Transfer {
             let has_fitted = writer.put(&Row::Limits(self.limits));
             return has_fitted.then_some(1);
         }
+        // The limits take position 0, so the backup's positions are one above the snapshot's.
         let from = request.from - 1;
         if from >= self.snapshot.end() {
             return None;

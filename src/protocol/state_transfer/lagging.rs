@@ -38,6 +38,7 @@ impl Lag {
             }
             SnapshotReason::NoRoom { .. } => self.position == position,
             SnapshotReason::NoMemory { .. } => lacks_memory,
+            // `Outrun`: the next configuration was not to be had. A new epoch shows that it has come after all.
             _ => self.position.epoch == position.epoch,
         }
     }

@@ -280,7 +280,7 @@ impl SnapshotReceiver {
         self.shortage = Shortage::new(now, bytes);
     }
 
-    /// Ends that delay once the host has the memory.
+    /// Ends the back-off that `on_no_memory` has begun, once the host has the memory.
     pub(crate) fn poll_memory(&mut self, now: LocalTime, has_memory: impl FnOnce(usize) -> bool) {
         if now < self.shortage.ask_at || now >= self.backoff_until {
             return;
@@ -303,6 +303,7 @@ impl SnapshotReceiver {
     /// Whether the source has been silent for too long. `initial_rto` stands in for the round trip until it answers.
     pub(crate) fn poll_timeout(&mut self, now: Now, initial_rto: Span) -> bool {
         let Some(transfer) = &mut self.transfer else { return false };
+        // The source is new or has sent a new nonce, so its round trip and its silence are measured from here.
         if transfer.heard_at.is_none() {
             *self.ranges.round_trip() = RttEstimator::new(initial_rto.max(RETRY_MIN));
         }

@@ -113,6 +113,7 @@ impl Transfer {
             0 => Some(Row::Configuration(self.configuration.body())),
             1 => Some(Row::Moment(self.moment)),
             position => {
+                // The streams follow the two rows above, and the limits follow the last stream.
                 let stream = self.streams.as_slice().get(position - 2).map(|row| Row::Stream(*row));
                 stream.or(self.limits.map(Row::Limits))
             }

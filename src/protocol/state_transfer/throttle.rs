@@ -12,12 +12,14 @@ use crate::ledger::{Ledger, Snapshot};
 use crate::log::Streams;
 use crate::log::frame_ring::FRAME_BYTES_MIN;
 
+/// Whether the order has outrun a snapshot that is sent up to position `sent`, and may soon push out its records.
 /// Records are kept for an eighth past retention, and each that is sent makes room for another. Allows half of both.
 pub(crate) fn has_too_many_records(ledger: &Ledger, snapshot: &Snapshot, retained: u64, sent: u64) -> bool {
     let capacity = retained / 8 + snapshot.records_before(sent);
     ledger.delivered().saturating_sub(snapshot.delivered()) > capacity / 2
 }
 
+/// Whether any stream has grown by more frames since the snapshot than its progress, `sent` of `end`, allows.
 /// An eighth of a store is allowed at the start, and five eighths at the `end`. The rest is for catching up.
 pub(super) fn has_too_many_frames(streams: &Streams, in_snapshot: &[StreamRow], sent: u64, end: u64) -> bool {
     in_snapshot.iter().any(|at_snapshot| {

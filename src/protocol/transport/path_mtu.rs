@@ -184,6 +184,7 @@ impl PathMtu {
         }
         if self.phase == Phase::Idle {
             if self.raise_at <= now {
+                // If the two sizes differ, this takes up a search that was aborted.
                 let is_raise = self.mtu == self.reported;
                 self.begin(Phase::Search(Search { below: self.configured + 1, is_retry: false, is_raise }));
             } else {
@@ -208,6 +209,7 @@ impl PathMtu {
     pub fn came(&mut self, nonce: u64, bytes: usize, now: LocalTime) -> bool {
         let offset = nonce.wrapping_sub(self.first_nonce);
         let sent = self.next_nonce.wrapping_sub(self.first_nonce);
+        // Only replies to the current check or search count. An earlier nonce wraps around to a huge offset.
         if self.phase == Phase::Idle || offset >= sent || bytes > self.configured {
             return false;
         }

@@ -47,6 +47,7 @@ impl<W: Copy> Replica<W> {
         Span::new((timeout.get() + self.settings.delays.omega.get()).min(half))
     }
 
+    /// When the first undelivered entry counts as late; never, if none waits.
     fn late_at(&self) -> LocalTime {
         let since = waiting_since(&self.streams, self.settings.beat);
         let late_at = since.map_or(LocalTime::NEVER, |since| since.plus(self.late_after(self.eta())));
@@ -60,6 +61,7 @@ impl<W: Copy> Replica<W> {
         if self.delayed_acks.is_on() { self.late_at() } else { LocalTime::NEVER }
     }
 
+    /// Turns the delay on or off for this turn, and resets the timers that depend on it.
     pub(crate) fn poll_delayed_acks(&mut self, now: Now) {
         self.delayed_acks.note_load(now.local, self.counters.completions);
         let is_allowed = self.delayed_acks.is_willing(now.local) && self.may_delay_acks();
@@ -70,6 +72,7 @@ impl<W: Copy> Replica<W> {
                 self.delayed_acks.note_late_entry(now.local);
             }
         }
+        // An entry is late, here or at a peer that has sent ASK. The wait that made it so counts towards the timeouts.
         let waited = self.delayed_acks.must_backdate().then(|| self.late_after(self.eta().max(self.bound_parts().eta)));
         let have_timeouts_changed = self.delayed_acks.poll(now.local, self.quorum.peers(), is_allowed, waited);
         if have_timeouts_changed {

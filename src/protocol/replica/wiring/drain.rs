@@ -83,6 +83,7 @@ impl<W: Copy> Replica<W> {
 
     fn all_stop(&self) -> bool {
         let vacant = self.configuration().map_or(ServerSet::EMPTY, Configuration::vacant);
+        // A vacant server cannot announce a stop. It is left out, unless a process has applied to run as it.
         let mut gone = vacant.filter(|server| !self.instance_loss.has_applicant(server));
         if self.settings.mutation().is(RemovedRule::SilenceMeansStop) {
             gone |= self.state.failure_detector.silent() - vacant;

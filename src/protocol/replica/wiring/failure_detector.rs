@@ -80,6 +80,7 @@ impl<W: Copy> Replica<W> {
             }
             self.state.failure_detector = detector;
         }
+        // R-QUIET: while acknowledgements are delayed, a missing promise raises no suspicion, so it needs no timer.
         let entries_wait = self.streams.has_undelivered() && !self.delayed_acks.is_on();
         self.state.failure_detector.poll_at(entries_wait)
     }

@@ -40,10 +40,12 @@ impl<W: Copy> Replica<W> {
             && !self.doubts(from)
     }
 
+    /// Whether the sender is a second process of a server whose member is still heard.
     fn is_copy(&self, now: Now, from: Sender) -> bool {
         self.instance_loss.is_duplicate(from, &self.state.peers) && self.members_heard(now).contains(from.server)
     }
 
+    /// R-WITNESS: whether an heir has yet to show that its journal holds all that its member acknowledged here.
     fn doubts(&self, heir: Sender) -> bool {
         if self.settings.mutation().is(RemovedRule::NoWitness) {
             return false;
@@ -67,6 +69,7 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn on_recovered(&mut self, now: Now, from: Sender, stated: &Recovered, out: &mut impl Outbox<W>) {
         self.state.witness.on_recovered(from, stated);
         let is_of_member = self.is_named(Sender { incarnation: stated.member, ..from });
+        // A copy's journal is behind merely because its member goes on running.
         if is_of_member && self.doubts(from) && !self.is_copy(now, from) {
             self.send_message(To::One(from.server), out, |body| SetBack { heir: from.incarnation }.put(body));
         }

@@ -17,6 +17,7 @@ impl<W: Copy> Replica<W> {
     pub fn remember(&mut self, instance: Instance) {
         if instance != Instance::NONE {
             self.instance_loss.remember(instance);
+            // The list of omitted servers is only for a bootstrap, in which this process now takes no part.
             self.settings.terms.vacant = 0;
         }
     }

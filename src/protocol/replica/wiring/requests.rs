@@ -18,6 +18,7 @@ impl<W: Copy> Replica<W> {
     /// `since` as this server's next entry names it; `None` while R-ONCE is not in force.
     #[inline]
     pub(crate) fn since_field(&self, now: Now, since: OrderNo) -> Option<Since> {
+        // The rule begins once all members support it, and from then on holds whoever is down.
         let applies = self.ledger.checks_retries() || self.negotiation().all_support_idempotency(now);
         // R-LATE relies on the rule, and the format of archives keeps out all builds for which it would be suspended.
         let is_in_force = (applies && !self.idempotency.is_suspended(now.local)) || self.ledger.has_archive_format();
@@ -150,6 +151,7 @@ impl<W: Copy> Replica<W> {
             return true;
         }
         let Some(limits) = self.data_offers().and_then(|offers| offers.agreed()) else { return false };
+        // An unknown offer has kept the limits low. Older builds make theirs only once data is in force.
         if limits != self.data_limits_or_offer() {
             self.commands.expect_offers(now.local);
         }
@@ -193,6 +195,7 @@ impl<W: Copy> Replica<W> {
         if !self.begin_data(now) {
             return Err(Declined::NotNow);
         }
+        // Small acks are spaced out to save entries. A new quota waits for offers that may still raise the limits.
         let ack = self.ledger.weigh_ack(command);
         let ack_waits =
             ack.is_some_and(|(cursor, is_large)| !is_large && self.commands.small_ack_waits(now.local, cursor));
@@ -213,6 +216,7 @@ impl<W: Copy> Replica<W> {
     fn are_data_limits_changing(&self, now: Now) -> bool {
         let Some(in_force) = self.ledger.data_limits() else { return false };
         let Some(offers) = self.data_offers() else { return false };
+        // Only `backlog` bounds the quotas. While nothing is agreed, an offer is missing that may still change it.
         let is_new = |limits: DataLimits| limits.backlog != in_force.backlog && !offers.outdated(limits).is_empty();
         self.commands.expects_offers(now.local) || offers.agreed().is_none_or(is_new)
     }

@@ -100,6 +100,7 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn poll_stalled_change(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let position = self.position();
         let timeout = self.reply_timeout();
+        // R-ROOM: a value whose new streams find no free slots stalls the change, as does a frame that finds no room.
         if self.state.change.wanted().any(|next| !self.streams.has_room_for(next)) {
             self.state.lagging.stall_at(now.local, position);
         }

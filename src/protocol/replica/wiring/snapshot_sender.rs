@@ -73,8 +73,10 @@ impl<W: Copy> Replica<W> {
                 }
             }
             NextStep::Nothing | NextStep::Progress => {}
+            // A request with a valid nonce does not get here, so the receiver needs a new one.
             NextStep::Begin => self.send_challenge(now, to, out),
             NextStep::Gone => {
+                // An end of zero says that the snapshot no longer exists.
                 self.send_message(To::One(to), out, |body| Snap { id, from: 0, to: 0, end: 0, rows: &[] }.put(body))
             }
             NextStep::Refused => self.counters.messages_refused += 1,

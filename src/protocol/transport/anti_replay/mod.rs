@@ -207,6 +207,7 @@ impl Peer {
         Verdict::Met
     }
 
+    /// The CHECK for incarnation `inc`, which echoes what was received from it. A `challenge` or `answer` of 0 is none.
     fn check(&self, inc: Incarnation, challenge: u64, answer: u64) -> Check {
         let known = self.incarnations.iter().find(|known| known.inc == Some(inc));
         let (heard, heard_proofs) =
@@ -396,6 +397,7 @@ impl<A: Copy + Eq> AntiReplay<A> {
             known.heard = arrival.came;
             return (Verdict::Fresh, None);
         }
+        // An older build that knows of an instance can answer a challenge, so it has to.
         if arrival.from.instance != Instance::NONE {
             return (Verdict::Stale, self.challenge_sender(now, me, arrival));
         }
@@ -439,7 +441,9 @@ impl<A: Copy + Eq> AntiReplay<A> {
             Some(validation) if validation.is_answered || now.since(validation.sent) < CHALLENGE_INTERVAL => {
                 return (validation.is_answered, None);
             }
+            // The same challenge is repeated, so that a slow answer still counts.
             Some(validation) => validation.challenge,
+            // An odd challenge goes to this address alone, so no answer to another one can match it.
             None => challenge(now) | 1,
         };
         self.validations[index] = Some(Validation { to, challenge, sent: now, is_answered: false });

@@ -88,7 +88,8 @@ impl Window {
         let newest = self.newest();
         let earlier = mark.min(newest).sent;
         let later = mark.max(newest).sent;
-        // A process that does not know the time counts from zero, and leaps when it learns it.
+        // A leap as long as `PROOF_TTL` needs a new proof. A leap from near zero does not: a process that does not know
+        // the time counts from zero, and leaps when it learns it.
         if earlier.get() > LEAD.get() && later.since(earlier) >= PROOF_TTL {
             return Seen::Unknown;
         }
