@@ -57,6 +57,7 @@ pub(crate) fn run(Args { request, json }: &Args) -> Result<ExitCode, Error> {
 }
 
 fn call(request: &Request, tx: TxId, ids: &[NodeId], data: &[u8]) -> Result<Vec<u8>, Error> {
+    // `interruptible` takes a plain function, which can reach the signals only through a static.
     static SIGNALS: OnceLock<Interrupt> = OnceLock::new();
     let options =
         Options { in_flight_max: 1, instance: request.instance(), timeout: request.timeout, ..Options::default() };

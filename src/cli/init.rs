@@ -83,6 +83,7 @@ enum InitError {
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let loopback = || vec!["127.0.0.1".to_owned(); usize::from(args.servers)];
     let hosts = args.hosts.as_deref().map_or_else(loopback, hosts);
+    // Without `--hosts`, all servers share the memory and the disk of this host.
     let mut set = match args.hosts {
         None => vec![("ledger.profile", "laptop"), ("archive.size", "256MiB")],
         Some(_) => vec![("load.test_ids", "true"), ("archive.size", "100GiB")],
@@ -111,6 +112,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let text = text(&hosts, args.base_port, &set)?;
     let config = args.dir.join("ordain.toml");
     let key = args.dir.join("cluster.key");
+    // The text is only checked here, so that an invalid configuration is never written.
     Config::parse(&config, &text, &[])?;
     if let Some(there) = [&config, &key].into_iter().find(|path| path.symlink_metadata().is_ok()) {
         return Err(Error::usage(InitError::Exists(there.clone())));
@@ -179,6 +181,7 @@ fn is_ipv6(hosts: &[String]) -> Result<bool, Error> {
     if let Some(text) = mixed_families(&names) {
         return Err(Error::usage(format!("--hosts: {text}")));
     }
+    // `Some(true)` stands for IPv6. A host with a colon is an IPv6 address, even if it did not resolve here.
     Ok(names.common_family() == Some(true) || hosts.iter().any(|host| host.contains(':')))
 }
 
@@ -209,6 +212,7 @@ fn text(hosts: &[String], base_port: u16, set: &[(&str, &str)]) -> Result<String
         return Err(Error::usage(InitError::Loopback { loopback, other }));
     }
     let entries = template::entries(hosts, base_port).ok_or_else(|| {
+        // The ports would go beyond 65535. The host with the most servers decides how high they may begin.
         let on_one = |host: &String| hosts.iter().filter(|other| *other == host).count();
         let servers_on_one =
             hosts.iter().map(on_one).max().and_then(|servers| u32::try_from(servers).ok()).unwrap_or(1);

@@ -169,6 +169,8 @@ fn check_backup(path: &Path, json: bool) -> Result<Status, Error> {
     Ok(Status::Done)
 }
 
+/// Reports on the journal in `dir`. It reads again after an error, or after damage in a journal that is in use, since a
+/// running server can cause both.
 fn read_journal(dir: &Path) -> Result<Report, JournalError> {
     let read = || Holding::at(dir).map(|holding| Report::new(&holding));
     for _ in 1..ATTEMPTS {
@@ -181,7 +183,8 @@ fn read_journal(dir: &Path) -> Result<Report, JournalError> {
     read()
 }
 
-/// While a server writes, later blocks appear behind what was the end a moment ago. They prove nothing.
+/// The damage to report, if any. A lost block does not count in a journal that is in use: while a server writes, later
+/// blocks appear behind what was the end a moment ago.
 fn damage(found: &Found, in_use: bool) -> Option<Damage> {
     found.old_damage.or(found.damage).filter(|damage| !(in_use && matches!(damage, Damage::LostBlock { .. })))
 }
@@ -212,6 +215,7 @@ impl Report {
             bytes: found.bytes,
             blocks: found.blocks,
             records: found.records,
+            // In a journal that is in use, such bytes may be a write in progress.
             torn_tail_bytes: if in_use { 0 } else { found.torn_tail_bytes },
             damage: damage.map(|damage| damage.to_string()),
         }

@@ -163,6 +163,7 @@ fn definition() -> clap::Command {
     let width = all.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
     let mut rows = all.get_subcommands().map(|command| {
         let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+        // Of 80 columns, the name takes `width`, with two spaces on each side.
         let lines = out::wrap(about.split(' '), 80 - (width + 4));
         format!("  {:width$}  {}\n", command.get_name(), lines.join(&format!("\n{:width$}    ", "")))
     });

@@ -138,6 +138,7 @@ fn confirm(server: &mut Stopped<'_>, yes: &[Instance]) -> Result<Vec<Instance>, 
     if server.unconfirmed(&named).is_empty() {
         Ok(all)
     } else if named.iter().all(|named| all.contains(named)) {
+        // No id was wrong, but at least one is missing.
         Err(Error::usage(Refused::Unconfirmed { id, held, on_disk }))
     } else {
         Err(Error::usage(Refused::Other { id, held, named: Confirmed::list(&named) }))
@@ -165,6 +166,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         ));
     }
     let marker = server.commit(&Remembered { instance: Instance::NONE, vacant })?;
+    // The commit should have replaced the marker. If it still objects, the server would not help to form an instance.
     if marker.objection().is_some() {
         return Err(Error::permission(format!("{}: cannot be replaced; use sudo", marker.path().display())));
     }

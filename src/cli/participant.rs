@@ -249,6 +249,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
             let after = after.map(ParticipantSeq::new);
             let mut registry = at.registry()?;
             let options = updated!(CursorOptions::default(), after, quota = *quota, drop_after = *drop_after);
+            // A change of the quota must not add an unnamed cursor by accident, which nobody would acknowledge.
             if quota.is_some() {
                 require_name(&mut registry, id)?;
             }
@@ -301,7 +302,7 @@ fn fail(service: NodeId, seq: ParticipantSeq, reason: &str, at: &At) -> Result<(
     Ok(out::line(format_args!("call {seq} of participant {service} has failed; restart the replicas that hang"))?)
 }
 
-/// Fails if no cursor is named, although the participant has only named ones.
+/// Fails if `--cursor` was not given, although the participant has cursors and all of them have names.
 fn require_name(registry: &mut Registry, id: CursorId) -> Result<(), Error> {
     let names = match sibling_names(registry, id) {
         Err(RegistryError::Query(error)) => return Err(error.into()),

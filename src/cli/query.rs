@@ -177,6 +177,8 @@ impl<'a> Listing<'a> {
         Self { participant, next, left: limit.limit.unwrap_or(u64::MAX), since: limit.since, follows: limit.follow, at }
     }
 
+    /// Prints what has been ordered. With `--follow` it goes on: by subscription if the servers can, or else by
+    /// polling.
     fn run(mut self) -> Result<(), Error> {
         if let Some(time) = self.since {
             self.next = Some(self.first_since(time)?);
@@ -187,15 +189,19 @@ impl<'a> Listing<'a> {
         }
         let stop = Interrupt::catch()?;
         let (mut reader, cluster) = self.at.reader()?;
-        // The first reply shows whether the server has subscriptions.
+        // The record is not printed. This read only lets `is_older` tell whether the server lacks subscriptions.
         reader.read(self.lookup(), 1)?;
         if !reader.is_older() {
-            let position = Position::new(reader.instance(), ParticipantSeq::new(self.next.map_or(0, |next| next - 1)));
-            let feed =
-                Subscription::open_with(&cluster, self.participant, position, self.at.server, self.next.is_none());
+            // A position names the last transaction that was seen, and the subscription begins after it.
+            let last_seen = self.next.map_or(0, |next| next - 1);
+            let position = Position::new(reader.instance(), ParticipantSeq::new(last_seen));
+            // Without a first number, it is no error that the oldest transactions are past retention.
+            let may_skip = self.next.is_none();
+            let feed = Subscription::open_with(&cluster, self.participant, position, self.at.server, may_skip);
             self.subscribe(feed?, &stop)?;
         }
-        // This returns at once if the subscription has reached the limit, or was interrupted.
+        // Servers without subscriptions are polled. If a subscription has reached the limit or was interrupted, polling
+        // ends at once.
         self.poll(&mut reader, &stop)
     }
 
@@ -290,6 +296,7 @@ impl<'a> Listing<'a> {
 
     fn print(&mut self, batch: &Batch) -> Result<(), Error> {
         let Some(first) = batch.iter().next() else { return Ok(()) };
+        // The first record shows where retention begins. Without `--follow`, `check_first_page` has told the user.
         if self.next.is_none() && self.follows {
             note_begin(first.seq.get(), self.what());
         }
@@ -370,6 +377,7 @@ impl From<QueryError> for Error {
     fn from(error: QueryError) -> Self {
         let status = match &error {
             QueryError::Unreachable | QueryError::NotMember(_) | QueryError::Overloaded(_) => Status::Unreachable,
+            // Servers refuse a read as `malformed` if the key lacks the right.
             QueryError::Refused(_, Refusal::Malformed) => Status::Permission,
             QueryError::Gone { .. } | QueryError::InstanceChanged(_) | QueryError::Refused(..) => Status::No,
             QueryError::Version { .. } | QueryError::Name(_) => Status::Usage,

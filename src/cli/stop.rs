@@ -177,6 +177,7 @@ impl Fate {
         let holders = || seen.iter().filter(|server| holds_order(server, own));
         let lacks_room = |server: &&Report| server.journal.as_ref().is_some_and(|journal| journal.save_lacks_bytes > 0);
         let saves = |server: &&Report| {
+            // With the journal off, the state is written at the stop. A learner counts only with a state from disk.
             let is_sound = server.journal.as_ref().is_some_and(|journal| matches!(journal.state, "off" | "synced"));
             is_sound && !lacks_room(server) && (server.state != Some("learner") || is_heir(server))
         };
@@ -286,6 +287,7 @@ fn obstacle(seen: &[Report], own: Option<Instance>, addresses: &[SocketAddr]) ->
         servers.map(|(id, (server, address))| passed_over(id, server, address)).collect::<Vec<_>>().join("; ")
     };
     for (id, (server, address)) in (1..).zip(seen.iter().zip(addresses)) {
+        // A server that a peer hears, but that does not answer here, runs and would miss the stop request.
         match (Absence::of(server), heard_by(server, seen)) {
             (Absence::Older, _) => {
                 return Some(format!("server {id} runs an older version: stop each server on its own host (SIGTERM)"));
@@ -303,6 +305,7 @@ fn obstacle(seen: &[Report], own: Option<Instance>, addresses: &[SocketAddr]) ->
     if own.is_none() && seen.iter().any(|server| server.stranger.is_some() || server.instance.is_some()) {
         return Some(format!("no majority names one instance; say which is the cluster's with --instance: {}", all()));
     }
+    // If no server of the cluster answers, there is none to stop.
     (!seen.iter().any(|server| is_own(server, own))).then(all)
 }
 

@@ -105,6 +105,7 @@ impl From<trace::ReadError> for Error {
 
 /// Whether the traces have no contradiction and at least one ordered request, and only expected holes.
 fn is_proved(report: &Report, others: Others) -> bool {
+    // With `--shared`, other clients explain what could not be checked, but only if these traces are whole.
     let is_expected = others == Others::Expected && report.lines_missing == 0 && report.cut.is_empty();
     report.verified() && report.ordered > 0 && report.records != Some(0) && (report.unchecked.is_empty() || is_expected)
 }
@@ -253,6 +254,7 @@ fn several_orders(report: &Report) -> String {
         traces.len(),
         named.join(", ")
     );
+    // A trace that has lines of several instances must be split first.
     let in_one = report
         .instances
         .iter()
@@ -265,6 +267,7 @@ fn several_orders(report: &Report) -> String {
 
 /// Whether a missing trace explains the contradictions of this kind, which are then not shown. Where findings were
 /// set aside as unchecked, none that is left has that cause.
+/// With `--strict`, the user has said that no trace is missing.
 fn is_due_to_missing_trace(report: &Report, others: Others, kind: Kind) -> bool {
     let is_hole = [Kind::NumberHole, Kind::SequenceHole, Kind::HistoryUnknown].contains(&kind);
     is_hole && report.seems_incomplete && report.unchecked.is_empty() && others != Others::None

@@ -61,6 +61,7 @@ impl Measure {
             return 0.0;
         }
         let variance = (squares(&self.before) + squares(&self.after)) / float(degrees_of_freedom);
+        // The variance is of logarithms, pooled over both sides. `exp` turns their deviation back into a factor.
         variance.sqrt().exp() - 1.0
     }
 }
@@ -229,6 +230,7 @@ fn scaled(measure: &Measure) -> Vec<f64> {
 
 /// Calls `take` with every way to choose `chosen` of `runs`, or with a random sample if there are too many.
 fn splits(runs: usize, chosen: usize, take: &mut dyn FnMut(&[bool])) {
+    // This is the binomial coefficient, in floating point since it may be huge.
     let ways = (0..chosen).fold(1.0, |ways, taken| ways * float(runs - taken) / float(taken + 1));
     let mut side: Vec<bool> = (0..runs).map(|run| run >= runs - chosen).collect();
     if ways > float(SPLITS_MAX) {

@@ -122,6 +122,7 @@ fn varints(words: &[u8], word_bytes: usize) -> Result<Vec<u8>, &'static str> {
         if count > COUNT_MAX {
             return Err(DAMAGED);
         }
+        // Zigzag doubles a positive number. LEB128 then takes 7 bits a byte, and sets the top bit if more follow.
         let mut left = count << 1;
         while left >= 0x80 {
             bytes.push(left.to_le_bytes()[0] | 0x80);

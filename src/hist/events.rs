@@ -133,8 +133,10 @@ impl Event {
                 let only_other_names_server = self.subject.is_none() && other.subject.is_some();
                 only_other_names_server || (is_same_subject && is_other_earlier)
             }
+            // A report of an epoch change yields only to another of the same epoch.
             (Some(_), _) => false,
-            // The servers know why a load has turned from one of them.
+            // A load's report yields to the servers', which has the reason. But if the change was undone between the
+            // two reports, they are of two events.
             (None, Some(_)) => self.subject.is_some() && is_same_subject && !between.iter().any(|it| it.undoes(self)),
             (None, None) => self.text == other.text && apart < SAME_TEXT && is_other_earlier,
         }
@@ -178,6 +180,7 @@ pub(super) fn join_servers(events: &[(Timestamp, String)]) -> Vec<(Timestamp, St
         let mut servers: Vec<u8> = alike.iter().filter_map(|(_, text)| Some(subject(text)?.0)).collect();
         servers.sort_unstable();
         let servers: Vec<String> = servers.iter().map(u8::to_string).collect();
+        // An event that stands alone keeps its text.
         let (Some(change), Some((last, others @ [_, ..]))) = (change(text), servers.split_last()) else {
             return (*at, text.clone());
         };

@@ -172,6 +172,7 @@ impl Merger {
         self.pending.entry((second, tag)).or_insert_with(empty)
     }
 
+    /// Adds a row of source `index` to the second in which its middle lies. A longer row counts as one second long.
     fn add(&mut self, index: usize, row: Row) {
         let middle = row.at.since(self.base).get().saturating_add(row.length.get().min(ROW.get()) / 2);
         let second = middle / ROW.get();
@@ -192,6 +193,7 @@ impl Merger {
         }
     }
 
+    /// Takes the earliest pending row if it is before `second`, and counts it in the totals.
     fn take_row_before(&mut self, second: u64) -> Option<Row> {
         let first = self.pending.first_entry().filter(|first| first.key().0 < second)?;
         let ((second, tag), PendingRow { histogram, losses }) = first.remove_entry();

@@ -87,6 +87,7 @@ impl Percentiles {
         let mut latency = 0;
         // The ranks rise, so one pass over the buckets finds them all.
         Self(std::array::from_fn(|index| {
+            // The maximum has no entry in `ONE_IN`: it is the last rank, and needs one request.
             let (rank, needed) = ONE_IN.get(index).map_or((count, 1), |one_in| (count - count / one_in, *one_in));
             if rank > answered.len() {
                 return Percentile::Lost;

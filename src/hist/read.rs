@@ -270,6 +270,7 @@ impl Reader {
                 }
             }
         }
+        // A count of losses is written with the row that follows it, so one that is left over shows a cut.
         let lacks_row = self.losses.take().is_some() && !self.skips_rows;
         self.is_cut |= lacks_row;
         Ok(None)
@@ -439,6 +440,7 @@ fn leading_zeros(bytes: &[u8]) -> usize {
 
 /// A row's field separator, taken from the character before its histogram; `None` if there is none.
 fn separator(text: &str) -> Option<char> {
+    // In base64, a compressed histogram begins with `HIST`, or with `DHIST` if it is of doubles.
     let before = text[..text.find("HIST")?].trim_end_matches([' ', '"', 'D']);
     before.chars().next_back().filter(|last| [',', ';', '\t'].contains(last))
 }

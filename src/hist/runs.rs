@@ -41,6 +41,7 @@ impl Runs {
         self.ready.extend(self.held.drain(..));
     }
 
+    /// Marks the held row as unfinished, if a run has begun and not ended.
     fn break_off(&mut self) {
         if self.is_running
             && let Some(Item::Row(last)) = self.held.first_mut()
@@ -52,10 +53,12 @@ impl Runs {
 
     pub(super) fn push(&mut self, item: Item) {
         let must_hold = match item {
+            // A new row shows that the held one was not the last.
             Item::Row(_) => {
                 self.ready.extend(self.held.drain(..));
                 self.is_running
             }
+            // An event must not overtake the held row.
             Item::Event(..) => !self.held.is_empty(),
         };
         if must_hold {

@@ -48,6 +48,8 @@ impl Source {
             Reader::unpacking(path, Tee { input, copy: file.try_clone().map_err(fail)? })?
         };
         let log = Log::of(&mut reader)?;
+        // Rows before the first header count from 0. They get the base at which they end where the dated rows begin,
+        // and the log is read again with that base.
         let undated = log.points().filter(|point| !is_dated(point.at)).map(Point::end).max();
         let dated = log.points().map(|point| point.at).filter(|at| is_dated(*at)).min();
         let assumed_base = dated.zip(undated).map(|(dated, undated)| Timestamp::new(dated.since(undated).get()));

@@ -132,6 +132,7 @@ impl Log {
 
 impl Series {
     /// The rows, without a last one that is too short and has too few values to compare with the one before it.
+    /// A last row that has losses always stays, so that they are shown.
     pub(super) fn without_stub(&self) -> &[Point] {
         match self.points.as_slice() {
             all @ [.., last] if last.losses.total() > 0 => all,

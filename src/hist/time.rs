@@ -27,6 +27,7 @@ impl Time {
         let text = text.trim().to_ascii_uppercase();
         let (date, clock) = text.split_once(['T', ' ']).unwrap_or((&text, "00:00"));
         if date.contains(':') {
+            // There is no date, only a time of day, which its offset may move across midnight.
             let time = since_midnight_utc(&text)?.rem_euclid(DAY.cast_signed());
             return Some(Self::OfDay(Span::new(time.cast_unsigned())));
         }
@@ -119,6 +120,7 @@ fn of_day(text: &str) -> Option<u64> {
         return None;
     }
     let within_minute = match digits(seconds)? {
+        // Padded or cut to nine digits, the fraction is in nanoseconds.
         seconds @ 0..60 => seconds * SECOND + digits(&format!("{fraction:0<9.9}"))?,
         // Timestamps do not count a leap second.
         60 if minutes == "59" => 60 * SECOND - 1,

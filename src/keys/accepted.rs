@@ -93,6 +93,7 @@ impl PeerKeys {
     /// The reason to drop it.
     #[inline]
     pub fn open<'a>(&self, datagram: &'a [u8]) -> Result<(PeerEnvelope, &'a [u8]), DropReason> {
+        // The fourth byte is the datagram's kind, which says which MAC it has.
         if datagram.get(3) == Some(&AesKey::KIND) { self.aes.open(datagram) } else { self.sip.open(datagram) }
     }
 }
@@ -115,6 +116,8 @@ type CachedAes = ((Principal, KeySlot), AesKey);
 type CachedCipher = ((Principal, KeySlot), Cipher);
 const AES_SLOTS: usize = 128;
 
+/// The index of a key in both caches. An id is a digest, so its low byte serves as a hash. Adding the slot keeps a
+/// principal's two keys from evicting each other.
 fn aes_slot(principal: Principal, slot: KeySlot) -> usize {
     (usize::from(principal.get().to_le_bytes()[0]) + slot as usize) % AES_SLOTS
 }
@@ -138,6 +141,7 @@ impl ClientKeys {
     pub fn replace(&mut self, new: &mut Option<Box<Self>>) {
         let Some(mut other) = new.take() else { return };
         std::mem::swap(self, &mut other);
+        // `other` now has the keys that were in force. They become `previous`, and the caller frees those before them.
         self.generation = other.generation.wrapping_add(1);
         *new = other.previous.take();
         self.previous = Some(other);
@@ -158,6 +162,7 @@ impl ClientKeys {
         if generation == self.generation { Some(slot) } else { self.moved(principal, slot, generation) }
     }
 
+    /// `slot_now` after a reload. Only the previous generation is kept, so any older one gives `None`.
     #[cold]
     fn moved(&self, principal: Principal, slot: KeySlot, generation: u8) -> Option<KeySlot> {
         let previous = self.previous.as_ref().filter(|keys| keys.generation == generation)?;

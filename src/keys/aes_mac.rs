@@ -60,6 +60,7 @@ impl AesKey {
     fn expand(key: [u8; 16]) -> Self {
         let mut blocks = [0_u128, 1, 2, 3].map(|counter| counter.to_le_bytes().into());
         Aes128Enc::new(&key.into()).encrypt_blocks(&mut blocks);
+        // Each of the two keys is made of the first eight bytes of two blocks.
         let halves = |first: usize| -> [u8; 16] { std::array::from_fn(|at| blocks[first + at / 8][at % 8]) };
         Self { hash: Polyval::new(&halves(0).into()), cipher: Aes128Enc::new(&halves(2).into()) }
     }
@@ -89,6 +90,7 @@ impl AesKey {
     fn compute(&self, bytes: &[u8]) -> [u8; TAG_LEN] {
         // The crate is quickest with four blocks at a time, so the odd blocks, the padding and the length go together.
         let (groups, rest) = bytes.split_at(bytes.len() / 64 * 64);
+        // There is room for up to four blocks of the rest, and for one with the length in bits.
         let mut end = [0; 80];
         let padded = rest.len().next_multiple_of(16);
         end[..rest.len()].copy_from_slice(rest);

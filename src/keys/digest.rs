@@ -28,6 +28,7 @@ fn product(a: &Terms, b: &Terms) -> Terms {
     std::array::from_fn(|index| a[index].wrapping_add(b[index]).wrapping_add(mixed(a, b, index)))
 }
 
+/// The reverse of `product`. Each term follows from the lower ones, which are found first.
 fn quotient(a: &Terms, by: &Terms) -> Terms {
     let mut found = [0; TERMS];
     for index in 0..TERMS {
@@ -132,6 +133,7 @@ impl RingDigest {
             let gains_no_old = later_old.is_none() || old == later_old;
             keeps_next && gains_no_old
         } else {
+            // The current keys differ, so the step must be the switch.
             next == Some(later.current.id) && later_old == Some(self.current.id)
         }
     }

@@ -336,6 +336,7 @@ impl Keyring {
     #[doc(hidden)]
     pub fn remove_key(&mut self, key: KeyId) -> bool {
         let is_current = KeyId::of(self.current()) == key;
+        // Either way the second slot becomes empty: its key is removed, or takes the place of the current one.
         let second = self.second.take_if(|(_, second)| is_current || KeyId::of(&second.key) == key);
         let Some((_, second)) = second else { return false };
         if is_current {

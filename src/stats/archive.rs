@@ -155,7 +155,8 @@ impl Archive {
         matches!(self.health, Health::Full | Health::Failed) || self.lacks_needed
     }
 
-    /// What follows "the archive of server 1", if an operator should act. `docs/monitoring/alerts.yml` has the same half.
+    /// What follows "the archive of server 1", if an operator should act. `docs/monitoring/alerts.yml` also alerts when
+    /// cursors need more than half of the limit.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         const FIX: &str = "let the cursor that `ordain participant list` shows as oldest catch up, or remove it, or raise \

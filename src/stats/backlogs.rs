@@ -77,6 +77,7 @@ fn words(state: &BacklogState, now: Timestamp) -> Words {
     ]
 }
 
+/// The share of its quota that a backlog uses, as a whole number that can be sorted: 2^20 is all of it.
 fn share(state: &BacklogState) -> u64 {
     (state.bytes << 20) / state.quota.max(1)
 }
@@ -103,6 +104,7 @@ enum Standing {
 }
 
 impl Ranking {
+    /// Inserts a cursor by its rank, the highest first. If all rows are taken, the lowest drops out.
     fn offer(&mut self, state: BacklogState, standing: Standing) {
         let is_slowest = standing == Standing::Slowest;
         let is_near = is_slowest && is_near(state.bytes, state.quota);
@@ -146,7 +148,7 @@ pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &
             Some(_) => ranking.offer(state, Standing::Ahead),
             None => slowest = Some(state),
         }
-        // Vote sequences have room of their own.
+        // A participant's cursors share one quota, so it counts once. Vote sequences have room of their own.
         if last_counted != Some(participant) && !votes::is_vote_cursor(state.cursor) {
             last_counted = Some(participant);
             participants += u64::from(participant.is_some());
@@ -167,6 +169,7 @@ pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &
     if oldest.is_some() && !fullest.contains(&oldest) {
         fullest[FULLEST - 1] = oldest;
     }
+    // The fullest comes first, equal shares go by cursor, and empty rows come last.
     fullest.sort_unstable_by_key(|row| {
         std::cmp::Reverse(row.map(|state| (share(&state), std::cmp::Reverse(state.cursor))))
     });
@@ -226,11 +229,13 @@ impl Lag {
             let words = GAUGES.map(|name| gauge(name, row));
             let name: [_; NAME_WORDS] =
                 std::array::from_fn(|word| gauge("backlog_cursor", row * NAME_WORDS + word).unwrap_or(0).to_le_bytes());
+            // `WHOLE_ORDER` does not fit 32 bits, and so becomes `None`.
             let participant = words[0].and_then(|id| u32::try_from(id).ok()).map(NodeId::new);
             let Some(cursor) = CursorId::from_padded(participant, name.as_flattened()) else { continue };
             let lag = Self::from_words(cursor, words.map(Option::unwrap_or_default));
             // The gauges are not read at one instant, so a participant that moves up may show twice.
             let is_new = found.iter().all(|other| other.cursor != cursor);
+            // A digest that was cut off lacks some gauges, and an unused row has no quota.
             if !words.contains(&None) && lag.quota_bytes > 0 && is_new {
                 found.push(Self { archived: gauge("backlog_archived", row) == Some(1), ..lag });
             }

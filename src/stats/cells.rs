@@ -198,6 +198,7 @@ impl<T: Copy + PartialEq> Run<T> {
 #[must_use]
 pub const fn bucket(value: u64) -> usize {
     let value = if value > VALUE_MAX { VALUE_MAX } else { value };
+    // With the added bit, a value below 32 gets the shift 0 too.
     let shift = (u64::BITS - (value | (1 << SUB_BITS)).leading_zeros()) - 1 - SUB_BITS;
     ((shift << SUB_BITS) as usize).wrapping_add(small(value >> shift))
 }
@@ -217,6 +218,7 @@ pub const fn bucket_end(bucket: usize) -> u64 {
     if bucket < 2 << SUB_BITS {
         return bucket;
     }
+    // This reverses `bucket`: the low five bits plus 32 are `value >> shift`. The end is one below the next such value.
     let shift = (bucket >> SUB_BITS) - 1;
     (((bucket & ((1 << SUB_BITS) - 1)) + (1 << SUB_BITS) + 1) << shift) - 1
 }
@@ -333,8 +335,9 @@ impl Distribution {
         let count = self.count();
         let rank = ((count as f64 * at.clamp(0.0, 1.0)).ceil() as u64).clamp(1, count.max(1));
         let bucket = bucket_of_rank(&self.buckets, rank)?;
-        // The greatest value is stored after its bucket, and may be seen before it or after.
+        // The last bucket also holds all larger values, so only the maximum bounds it.
         let end = if bucket == BUCKETS - 1 { self.max } else { bucket_end(bucket) };
+        // No quantile is above the maximum. But a maximum below this bucket was read before its update, and is ignored.
         Some(if self.max >= bucket_start(bucket) { end.min(self.max) } else { end })
     }
 

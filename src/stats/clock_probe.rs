@@ -47,6 +47,7 @@ impl ClockState {
             };
             // Acquire: nothing above is read after this; its partner is the writer's fence.
             fence(Ordering::Acquire);
+            // The version is odd during a write, and 0 before the first.
             if before.is_multiple_of(2) && live.value("version") == before && before > 0 {
                 return Some(state);
             }

@@ -119,7 +119,7 @@ impl Slot {
     }
 }
 
-/// The lengths come from another process and, like everything in the file, are not trusted.
+/// Decodes the words of a slot. The lengths come from another process and, like all of the file, are not trusted.
 fn noted(count: u64, first_ns: u64, last_ns: u64, lens: u64, text: &[u8]) -> Noted {
     let len = |bits: u64| usize::try_from(bits & 0xFFFF_FFFF).unwrap_or(0).min(TEXT_MAX);
     let key_len = len(lens);

@@ -168,6 +168,7 @@ fn add_metric(block: &ReadBlock, metric: &Read, help: String, page: &mut Page) {
         "ppm" => ("_ratio", 1e6),
         _ => ("", 1.0),
     };
+    // The base unit takes the place of the unit at the end of the name.
     let bare = name.strip_suffix(entry.unit.as_str()).map_or(name, |bare| bare.trim_end_matches('_'));
     let prefix = if matches!(block.name.as_str(), "core" | "io") { format!("{}_", block.name) } else { String::new() };
     let grows = entry.kind == Kind::Counter || GROWING.contains(&entry.name.as_str());

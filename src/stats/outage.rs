@@ -67,7 +67,7 @@ impl Outage {
         u16::from_le_bytes([cause, servers.bits()]).into()
     }
 
-    /// A cause that only a later release knows is still an outage.
+    /// Reads the gauge `outage`; `None` if there is no outage. A cause of a later release counts as `NoMajority`.
     #[must_use]
     pub fn from_number(number: u64) -> Option<Self> {
         let [cause, servers, ..] = number.to_le_bytes();

@@ -50,6 +50,7 @@ fn mean_min(found: u64) -> f64 {
 
 /// Finds by bisection the mean near `found` at which `is_below`, which is true for small means, becomes false.
 fn crossing(found: u64, is_below: impl Fn(f64) -> bool) -> f64 {
+    // Both bounds are within four standard deviations of the count. The 5 is a margin for small counts.
     let far = 5.0 + 4.0 * real(found).sqrt();
     let mut low = (real(found) - far).max(0.0);
     let mut high = real(found) + far;
@@ -69,6 +70,7 @@ fn at_most(count: u64, mean: f64) -> f64 {
     let mut number = real(count);
     let mut term = (number * mean.ln() - mean - ln_factorial(count)).exp();
     let mut sum = term;
+    // The terms grow until the mean is reached. Below it they shrink, and the sum ends once they no longer matter.
     while number > 0.0 && (number > mean || term > sum * 1e-12) {
         term *= number / mean;
         number -= 1.0;

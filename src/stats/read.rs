@@ -212,6 +212,7 @@ impl Snapshot {
                 return Err(ReadError::Front { path: path.to_owned(), what: FrontError::Foreign });
             }
             let read = Self::of_file(&file, held.len());
+            // The result counts only if no restarting server has replaced the file meanwhile.
             let now = fs::metadata(path).map_err(fail)?;
             if (now.dev(), now.ino()) == (held.dev(), held.ino()) {
                 return read.map_err(|unread| unread.at(path));
@@ -394,7 +395,7 @@ impl Unread {
     }
 }
 
-/// The front does not change once the file has its name.
+/// Reads the front of a file that `has` so many bytes. Plain reads do, since a published front never changes.
 fn read_front(file: &File, has: u64) -> Result<Front, Unread> {
     let head_len = usize::try_from(has).unwrap_or(usize::MAX).min(HEADER_LEN);
     let mut bytes = vec![0; head_len];

@@ -31,6 +31,7 @@ pub(crate) fn is_near(used: u64, limit: u64) -> bool {
 pub fn retention_settings(gauge: impl Fn(&str) -> Option<u64>) -> &'static str {
     let data = gauge("data_retained_bytes").zip(gauge("data_limit_bytes").filter(|limit| *limit > 0));
     match data {
+        // If records reach back less far than ids, they were dropped early, for lack of room for data or for parts.
         _ if gauge("retention_ns") == gauge("id_retention_ns") => "ledger.retain_entries and ledger.retain_parts",
         Some((used, limit)) if is_near(used, limit) => "ledger.retain_data",
         _ => "ledger.retain_parts",
@@ -111,6 +112,7 @@ fn clock_offset(ahead_ns: i64) -> Option<String> {
 #[must_use]
 pub fn wrong_cluster_time(majority_offset_ns: i64) -> Option<String> {
     let offset = clock_offset(majority_offset_ns.saturating_neg())?;
+    // A positive offset means that cluster time is behind the wall clocks.
     let remedy = if majority_offset_ns > 0 {
         "it catches up slowly, or at once if you stop and start all servers together".to_owned()
     } else {

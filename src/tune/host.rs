@@ -93,6 +93,7 @@ impl Host {
         let mut devices = self.list("/sys/class/net");
         devices.retain(|name| {
             let about = |what: &str| format!("/sys/class/net/{name}/{what}");
+            // The flags are in hexadecimal, after `0x`.
             let flags = self.read(&about("flags")).and_then(|flags| i32::from_str_radix(flags.get(2..)?, 16).ok());
             let has_link = self.read(&about("operstate")).is_some_and(|state| state == "up");
             self.has(&about("device")) && (has_link || flags.is_some_and(|flags| flags & libc::IFF_UP != 0))

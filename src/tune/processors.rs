@@ -31,13 +31,17 @@ impl Processors {
         };
         let mut named = profile.reserved(&online)?;
         if profile.processors.as_deref() == Some("auto") {
+            // The profile has counted each processor as a core. Take as many whole cores from the end, but at most
+            // half.
             let cores: BTreeSet<_> = online.iter().map(core_of).collect();
             named = cores.iter().rev().take(named.len().min(cores.len() / 2)).flatten().copied().collect();
         }
         let cores: BTreeSet<_> = named.iter().map(core_of).collect();
+        // Each core gets one worker, on the last of its threads that is named.
         let workers = cores.iter().filter_map(|core| core.intersection(&named).last().copied());
         let workers = workers.take(WORKERS_MAX).collect();
         let whole: BTreeSet<usize> = cores.into_iter().flatten().collect();
+        // If whole cores would leave no processor for other work, only the named threads are reserved.
         let shares_cores = !named.is_empty() && whole == online;
         Ok(Self { workers, reserved: if shares_cores { named } else { whole }, shares_cores })
     }

@@ -140,6 +140,7 @@ impl Transfer<'_> {
                 Err(Incomplete::Store(cause)) => return Err(Error::file("backup", self.path, &cause)),
                 Err(problem) => problem,
             };
+            // A later attempt may succeed, unless every server runs a release without backups.
             if !matches!(problem, Incomplete::Unsupported) {
                 status = Status::Unreachable;
             }
@@ -184,6 +185,7 @@ impl Transfer<'_> {
     fn try_server(&mut self, server: ServerId) -> Result<Written, Incomplete> {
         // R-BARRIER: once a server has listed the registrations, it has delivered all that was answered before.
         if let Err(ordain_client::RegistryError::Query(error)) = Registry::from(self.reader(server)?).list() {
+            // Only with `--server` does the operator accept a state that may be behind.
             if self.args.server.is_none() {
                 return Err(error.into());
             }
@@ -200,29 +202,32 @@ impl Transfer<'_> {
         self.fetch(server)
     }
 
+    /// Makes one attempt to write the backup from this server's snapshot.
     fn fetch(&mut self, server: ServerId) -> Result<Written, Incomplete> {
         let reader = self.reader(server)?;
         let mut draft = Draft::new(self.path, self.header)?;
         let mut written = Written::default();
         let mut unsynced = 0;
         let mut late_acks = LateAcks::default();
-        // They end the snapshot, and wait for what their cursors have acknowledged meanwhile.
+        // From the first cursor that `late_acks` concerns, chunks are kept here and written last, so that `record_acks`
+        // can add what was acknowledged during the transfer.
         let mut last_rows = Vec::new();
         reader.backup(|chunk| {
-            let mut waits = !last_rows.is_empty();
+            let mut is_deferred = !last_rows.is_empty();
             for row in rows(chunk).map_while(Result::ok) {
                 late_acks.note(&row);
                 match row {
                     Row::Head(head) => written.head = head,
                     Row::Ancestry(ancestry) => written.ancestry = ancestry,
-                    Row::LongCursor((cursor, _)) => waits |= late_acks.concerns(&cursor),
+                    Row::LongCursor((cursor, _)) => is_deferred |= late_acks.concerns(&cursor),
                     _ => {}
                 }
             }
-            if waits {
+            if is_deferred {
                 last_rows.push(chunk.to_vec());
                 return Ok(());
             }
+            // A file can be begun again, but what goes to standard output cannot be taken back.
             self.is_spent = file::is_standard(self.path);
             unsynced += chunk.len();
             if unsynced >= SYNC_EVERY {

@@ -95,6 +95,7 @@ impl Crash {
     /// Computes the cost of the crash from the load's trace.
     pub(super) fn cost(&self, lines: &[Line]) -> Cost {
         let Stalls { others, own } = of_loss(lines, VICTIM, self.killed);
+        // `micros` divides by 1,000, so it also turns microseconds into milliseconds.
         let ms = |span: Span| micros(span.get() / 1_000);
         Cost {
             killed: VICTIM,
@@ -158,6 +159,7 @@ fn is_back(config: &Config, pid: u32) -> bool {
     let victim = config.servers().iter().map(|server| server.id).find(|id| id.id() == VICTIM);
     let own = victim.and_then(|id| snapshot(config, id)).filter(|own| own.process.pid == u64::from(pid));
     let state = own.and_then(|own| own.block("order")?.value("state"));
+    // A server reports `safe_to_stop` only while all servers are members.
     let counted_on = || survivors(config).all(|id| order(config, id, "safe_to_stop") == Some(1));
     state == Some(State::Member.number()) && counted_on()
 }

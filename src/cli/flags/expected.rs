@@ -26,7 +26,8 @@ pub(crate) struct Expected {
     pub(crate) instance: Option<Instance>,
 }
 
-/// The error for `--instance` if that names the parent, and this key may read the servers' status.
+/// The error that says that `given` is the parent of the running instance. `None` if no server's status shows that, as
+/// when this key may not read it.
 fn restored(cluster: &Cluster, given: Instance, running: Instance) -> Option<Error> {
     let (seen, _) = ask_all(cluster, Some(running));
     let successor = seen.iter().find(|server| of_order(server, "parent") == Some(given.get()))?;
@@ -70,6 +71,7 @@ impl Expected {
         let time_left = Span::new(timeout.get() - first_wait.get());
         reader.ask_all(&mut votes, time_left, |votes| choose(votes, known).is_some())?;
         let Some(own) = choose(&votes, known) else {
+            // Either too few servers name the same instance, or those that answer have none, or nobody answers.
             let said = cluster.heard(&[None; SERVERS_MAX], &votes, Instance::NONE);
             return Err(match votes.heard().next() {
                 _ if said.lacks_majority() => Error::unreachable(said.to_string()),
@@ -85,6 +87,7 @@ impl Expected {
         let wait = if server.is_some() { first_wait } else { REST_WAIT };
         let is_enough = |votes: &InstanceVotes| server.map_or(votes.is_complete(), |server| votes.has_heard(server));
         reader.ask_all(&mut votes, wait, is_enough)?;
+        // A server of another instance is an error if `--server` names it, and otherwise only a warning.
         if let Some((server, named)) = votes.other_instances(own).find(|(other, _)| Some(*other) == server) {
             return Err(Error::unreachable(foreign(server, named)));
         }

@@ -146,7 +146,7 @@ impl Target {
     }
 }
 
-/// Whoever has exported the servers of one cluster does not expect to reach another.
+/// Warns if `ORDAIN_SERVERS` lists other hosts than the configuration in use. The user may expect to reach those.
 fn warn_if_others_are_exported(config: &Path, hosts: &[(String, u16)]) {
     let Some(list) = exported_servers() else { return };
     let is_same = listed_hosts(SERVERS_VARIABLE, &[list]).is_ok_and(|exported| exported == hosts);
@@ -208,6 +208,7 @@ fn host_and_port(text: &str) -> Result<(String, u16), String> {
 /// nobody.
 fn reachable(found: Vec<io::Result<SocketAddr>>, host: impl Fn(usize) -> String) -> Result<Vec<SocketAddr>, Error> {
     let known = found.iter().flatten().next().copied();
+    // The placeholder has the family of an address that was found. If none was, there is nobody to ask.
     let nobody = known.map(|known| unspecified(known.is_ipv4()));
     let message = |at: usize, cause: &io::Error| {
         format!("server {}: its name {} has no address here ({cause})", at + 1, host(at))
@@ -313,6 +314,7 @@ pub fn ids(text: &str, allowed: &RangeInclusive<u32>, most: usize) -> Result<Ids
     let one = |text: &str| number(text, allowed.clone());
     let mut found = Vec::new();
     for word in words(&[text.to_owned()]) {
+        // A dash at the beginning is a minus sign, and no range.
         let ends =
             word.split_once("..").or_else(|| word.split_once(['-', '\u{2013}']).filter(|(low, _)| !low.is_empty()));
         let (low, high) = match ends {
@@ -322,6 +324,7 @@ pub fn ids(text: &str, allowed: &RangeInclusive<u32>, most: usize) -> Result<Ids
         if low > high {
             return Err(format!("the range {word} ends before it begins: write {high}-{low}"));
         }
+        // The range adds `high - low + 1` ids. They are counted first, since there may be billions.
         if found.len() as u64 + u64::from(high - low) >= most as u64 {
             return Err(format!("more than {most} ids"));
         }
@@ -352,6 +355,7 @@ pub fn tx_id(text: &str) -> Result<TxId, String> {
 /// How a time is written.
 pub(crate) const DATE: &str = "a date and a time, such as 2026-12-26T14:03:20 in UTC or 2026-12-26T15:03:20+01:00";
 
+/// Reads a date with an optional time, or a timestamp in nanoseconds. A time of day alone gives `None`.
 pub(crate) fn date(text: &str) -> Option<Timestamp> {
     // A transaction's timestamp is printed in nanoseconds. No order number and no age has so many digits.
     let number = text.trim().trim_end_matches("ns").trim_end();

@@ -74,6 +74,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     let logs = chosen(sources)?;
     let (logs_before, logs_after) = logs.split_at(before.len());
     let comparison = Comparison::of(logs_before, logs_after);
+    // Losses in the later runs fail the comparison even if no latency can be compared.
     if comparison.measures.is_empty() && !comparison.may_have_later_losses() {
         let needed = requests_needed("p50");
         return Err(Error::usage(format!(
@@ -251,6 +252,7 @@ impl Comparison {
             lines.push(line("refused", sides.map(|side| lost::cell(side.losses.refused, side.losses)), "", ""));
             lines.push(line("unanswered", sides.map(|side| lost::cell(side.losses.unanswered, side.losses)), "", ""));
         }
+        // Noise is the spread within a side, so one of the sides needs a second run.
         let has_noise = self.before.runs + self.after.runs > 2;
         for measure in &self.measures {
             let is_known = has_noise && !has_lost(measure);
@@ -329,7 +331,7 @@ fn name(tag: Option<&str>, point: &str) -> String {
     tag.map_or(point.to_owned(), |tag| format!("{tag} {point}"))
 }
 
-/// `None` if the median of a side is lost.
+/// The change of the median run, such as `+3.5 %`; `None` if the median of a side is lost.
 fn change(measure: &Measure) -> Option<String> {
     let ratio = measure.ratio();
     ratio.is_normal().then(|| format!("{:+.1} %", 100.0 * (ratio - 1.0)))

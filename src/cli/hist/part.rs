@@ -67,6 +67,7 @@ fn time(text: &str) -> Result<Time, String> {
     let units = [("s", 1.0), ("m", 60.0), ("min", 60.0), ("h", 3_600.0), ("d", 86_400.0), ("", 1.0)];
     let seconds = units.iter().find_map(|(unit, long)| Some(text.strip_suffix(unit)?.parse::<f64>().ok()? * long));
     let seconds = seconds.and_then(|seconds| std::time::Duration::try_from_secs_f64(seconds).ok());
+    // `span` reads the units that the list above lacks, such as `ms`.
     let ns =
         seconds.and_then(|seconds| u64::try_from(seconds.as_nanos()).ok()).or_else(|| span(text).ok().map(Span::get));
     if let Some(ns) = ns {

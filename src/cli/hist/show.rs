@@ -106,7 +106,7 @@ fn as_counts<S: serde::Serializer>(losses: &Losses, serializer: S) -> Result<S::
 }
 
 impl Summary {
-    /// Has rows only with `rows_from`, the time that they count from.
+    /// One summary for each tag of the log. It lists the rows only if `rows_from` gives the time that they count from.
     fn of(file: &str, log: &Log, rows_from: Option<Timestamp>) -> Vec<Self> {
         log.series.iter().map(|series| Self::of_one(file, series, rows_from)).collect()
     }
@@ -117,6 +117,7 @@ impl Summary {
             tag: series.tag.clone(),
             intervals: series.points.len() as u64,
             seconds: seconds(series.length()),
+            // Nanoseconds become microseconds with two decimals.
             mean_us: (series.total.mean() / 10.0).round() / 100.0,
             requests: Requests {
                 count: series.total.len(),

@@ -52,10 +52,11 @@ fn ids(text: &str) -> Result<String, String> {
 pub(crate) fn doubts(config: &Config) -> Vec<String> {
     let known = principals::read(config);
     let rows = Right::rows(config).map(|(_, row)| row).collect::<Vec<_>>();
+    // Without a list of principals, no name can be checked.
     let is_unknown =
         |name: &&str| !known.is_empty() && !known.split_whitespace().chain([LOCAL]).any(|listed| listed == *name);
-    // A file that sets neither `act` nor `admin` may be of a release without them, and may leave out any list.
-    // One that only adds to `inherit` restricts nobody.
+    // A list that is left out is a doubt only if `act` or `admin`, the last two rows, restricts somebody. A file that
+    // sets neither may be of a release without them, and a list that only adds to `inherit` restricts nobody.
     let is_closed =
         rows[Right::Act as usize..].iter().any(|row| row.origin != Origin::Default && !inherits(&row.value));
     let mut doubts = Vec::new();
@@ -105,6 +106,7 @@ impl Grants {
         let mut after = before.clone();
         let mut warnings = Vec::new();
         let mut open_lists = Vec::new();
+        // `config` includes overrides, and only what the file itself says can be edited.
         let in_file = Config::parse(path, &before, &[])?;
         for (((right, row), (_, in_force)), ids) in Right::rows(&in_file).zip(Right::rows(config)).zip(given) {
             let key = row.key;
@@ -127,6 +129,7 @@ impl Grants {
                     return Err(refusal(&format!("is `{list}`; first set it to `none`, or to those who need it")));
                 }
             } else if ids.is_some() {
+                // The principal's entry is replaced, which needs a line for the list in the file.
                 if needs_entry && row.origin == Origin::Default {
                     after = with_act_list(&after);
                 }
@@ -165,7 +168,9 @@ impl Edit {
             .map_err(|cause| Error::io(format!("no key was made: {}", path.display()), &cause))?;
         let reload = || {
             let running = reload::of_this_host(config, &Source::quietly(path, &[])?.collect().servers);
-            reload::all(&running.unwrap_or_default(), &config.keyring()?, false)
+            // It is no error if no server runs on this host.
+            let force = false;
+            reload::all(&running.unwrap_or_default(), &config.keyring()?, force)
         };
         if let Err(error) = reload() {
             out::note(format_args!("ordain: warning: {error}"));

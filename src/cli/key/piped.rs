@@ -48,6 +48,7 @@ fn report(id: u8, servers: usize, object: &Value) -> Report {
     }
 }
 
+/// Reads the field `keys` of a report. Revocations are left empty, since `switch` and `end` do not compare them.
 fn keys(object: &Value) -> Option<Keys> {
     let key = |field: &str| {
         let id = KeyId(u64::from_str_radix(object[field].as_str()?, 16).ok()?);

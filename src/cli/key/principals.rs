@@ -40,6 +40,7 @@ pub(crate) fn record(config: &Config, name: &str) -> io::Result<()> {
     if text.split_whitespace().any(|known| known == name) {
         return Ok(());
     }
+    // Zero bytes are a sign of UTF-16, and a line in UTF-8 would spoil such a file.
     if bytes(config).contains(&0) {
         return Err(io::Error::other("its encoding is not UTF-8"));
     }

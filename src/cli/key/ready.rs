@@ -41,6 +41,7 @@ pub(super) fn to_end(witness: &Witness<'_>, new: KeyId, quiet: Span) -> Result<(
         )));
     }
     let watched = (1..).zip(&servers).map(|(id, server)| (watched_ms(server), id));
+    // The server that has watched for the shortest time decides. One that does not say (`None`) sorts first.
     match watched.min() {
         Some((None, id)) => Err(Error::unreachable(format!(
             "server {id} does not say for how long it has watched for old keys; run this on its host, or go on with --force"
@@ -81,7 +82,7 @@ fn all_servers(witness: &Witness<'_>, verb: &str, is_ready: impl Fn(&Keys) -> bo
             ))),
         });
         match checked {
-            // That server may be in the middle of a reload.
+            // A server that is not ready may be in the middle of a reload, so ask again. A pipe can be read only once.
             Err(error) if is_asked && error.status() == Status::No && clock::monotonic() < until => {
                 std::thread::park_timeout(Duration::from_millis(50));
             }

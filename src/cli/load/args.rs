@@ -193,6 +193,7 @@ impl Args {
         shape.participants = self.participants.map_or(shape.participants, |range| (range.least, range.most));
         shape.depth = self.history.unwrap_or(shape.depth);
         shape.data_bytes = self.data_bytes.unwrap_or(shape.data_bytes);
+        // A transaction's participants are distinct, so there must be enough ids for the largest transaction.
         let most = u32::try_from(shape.participants.1).unwrap_or(u32::MAX);
         let space = self.participant_space.unwrap_or(shape.participant_space.max(most));
         if space < most {

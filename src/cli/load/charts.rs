@@ -87,6 +87,7 @@ fn rates(area: &Area<'_>, timeline: &Timeline, title: &str, curves: &[Curve]) ->
     let most = |what: Count| parts.iter().map(|part| part.per_s[what as usize]).fold(0.0, f64::max);
     let is_drawn = |what| matches!(what, Count::Ordered) || most(what) > 0.0;
     let curves: Vec<&Curve> = curves.iter().filter(|curve| is_drawn(curve.count)).collect();
+    // The axis reaches at least 4 a second, and leaves a tenth free above the highest line.
     let top = curves.iter().map(|curve| most(curve.count)).fold(4.0, f64::max) * 1.1;
     let mut chart = builder(area, BELOW).build_cartesian_2d(0.0..end(timeline), 0.0..top)?;
     let mut mesh = chart.configure_mesh();

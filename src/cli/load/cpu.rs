@@ -51,6 +51,7 @@ impl Processes {
 fn seconds(pid: &str) -> Option<f64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The process name may contain anything, so parse from its closing parenthesis.
+    // Field 3 of proc_pid_stat(5) follows it, and the two times are fields 14 and 15.
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
     let user: f64 = fields.next()?.parse().ok()?;
     let system: f64 = fields.next()?.parse().ok()?;
@@ -61,6 +62,7 @@ fn seconds(pid: &str) -> Option<f64> {
 fn inode(address: &SocketAddr) -> Option<String> {
     let IpAddr::V4(ip) = address.ip() else { return None };
     let table = fs::read_to_string("/proc/net/udp").ok()?;
+    // The table prints an address as a hexadecimal number in the host's byte order.
     let exact = format!("{:08X}:{:04X}", u32::from_ne_bytes(ip.octets()), address.port());
     let any = format!("00000000:{:04X}", address.port());
     table.lines().skip(1).find_map(|line| {

@@ -72,6 +72,7 @@ pub(super) fn notes(
     let timeout = Options::default().timeout;
     // An archive answers the retries that memory cannot.
     let has_archive = config.settings().archive.size > 0;
+    // Without one, the load does harm if it fills the retention, and replaces a record before a client gives up.
     if !has_archive && requests > records && records / rate < seconds(timeout) {
         notes.push(format!(
             "at this rate the servers retain a record for {:.1} s, and clients retry for {}: a late retry is refused \

@@ -41,7 +41,7 @@ pub(super) fn warnings(report: &Report) -> Vec<String> {
         let why = explain(reason, summary);
         warnings.push(format!("{count} of {offered} requests have a place in the order, but {why}"));
     }
-    // A few may be the last of an earlier load.
+    // Up to 1 % of foreign transactions get no warning: they may be the last of an earlier load.
     if 100 * summary.foreign > offered {
         warnings.push(format!(
             "the participants also read {} transactions of another load with this key, which costs time; give each \

@@ -193,6 +193,7 @@ fn plan(args: &Args, shape: Shape) -> Result<(Plan, Connector, Option<Config>), 
     let confirm_wait = confirm_wait(config.as_ref());
     let per_key = config.as_ref().map(|config| config.settings().ledger.sessions_per_key);
     let clients = usize::try_from(args.clients).unwrap_or(usize::MAX);
+    // `--in-order` uses one session, however many clients there are.
     if let Some(per_key) = per_key.filter(|per_key| clients > *per_key && !args.in_order) {
         out::note(format_args!(
             "ordain: warning: --clients {clients} is more than ledger.sessions_per_key = {per_key}: some will be refused"
@@ -331,6 +332,7 @@ fn search(
         tried.push(Tried { rate: phase.rate, confirms, passed, ordered: report.ordered_per_s });
         result.steps.push(Step::of(phase.rate, confirms, &report, missed));
         result.best = search::confirmed(&tried);
+        // The report is that of the best confirmed step, or of the latest step while none is confirmed.
         if (passed && confirms) || result.best.is_none() {
             result.report = report;
         }

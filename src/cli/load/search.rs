@@ -61,6 +61,7 @@ pub(super) fn next(first: f64, tried: &[Tried], whole: Span, left: Span) -> Opti
     let [whole, left] = [whole, left].map(|span| Duration::from_nanos(span.get()).as_secs_f64());
     let short = (whole * SHORT).max(SHORT_MIN);
     let long = (whole * LONG).max(2.0 * short);
+    // Another short step must fit into the share of the time for the estimate, and none follows a long step.
     let has_time = left - short >= whole * (1.0 - ESTIMATE) && !tried.iter().any(|step| step.confirms);
     let passed = Bounds::of_short_steps(tried).passed;
     // Until a rate has passed, there is nothing to confirm, however late it is.
@@ -70,12 +71,15 @@ pub(super) fn next(first: f64, tried: &[Tried], whole: Span, left: Span) -> Opti
         let length = short.max(REQUESTS_MIN / rate);
         return (length <= left).then(|| (phase(rate, length, 0.2), false));
     }
-    let rate = confirmation(tried, passed?, left < 1.5 * long)?;
-    // The last step may be shorter than the others.
+    // A long step needs at least half of its usual length, so with less time than this no other can follow it.
+    let is_last = left < 1.5 * long;
+    let rate = confirmation(tried, passed?, is_last)?;
+    // The last step may be shorter than the others, if it still has enough requests.
     let length = long.max(REQUESTS_MIN / rate).min(left);
     (length >= (long / 2.0).max(REQUESTS_MIN / rate)).then(|| (phase(rate, length, 0.1), true))
 }
 
+/// A step of `length` seconds, of which the share `warmup` is not measured.
 fn phase(rate: f64, length: f64, warmup: f64) -> Phase {
     // Whole milliseconds, since messages name them.
     let span = |seconds| Span::millis(u64::try_from(Duration::from_secs_f64(seconds).as_millis()).unwrap_or(0));
@@ -117,7 +121,8 @@ fn estimate(first: f64, tried: &[Tried]) -> Option<f64> {
             let has_failed_rate = |step: &&Tried| step.rate.total_cmp(&failed).is_eq();
             let steps_since = tried.iter().rev().take_while(|step| !has_failed_rate(step)).count();
             let is_close = failed / passed < CLOSE_SHORT;
-            // Something else on the host may have spoilt that step, so its rate gets a second try.
+            // Something else on the host may have spoilt the step that failed. So its rate gets one more try, once two
+            // steps have followed it, or before the estimate would end.
             if tried.iter().filter(has_failed_rate).count() == 1 && (steps_since >= 2 || is_close) {
                 return Some(failed);
             }
@@ -131,6 +136,7 @@ fn confirmation(tried: &[Tried], estimate: f64, last: bool) -> Option<f64> {
     let steps = tried.iter().filter(|step| step.confirms).count();
     let bounds = Bounds::of_long_steps(tried);
     match (bounds.passed, bounds.failed) {
+        // Begin just under the estimate, or well under it if there is only this one try.
         (None, None) => Some(estimate * if last { 0.8 } else { 0.95 }),
         (None, Some(failed)) => {
             // A saturated cluster has shown what it carries. A stall can make that look like much less.
@@ -138,7 +144,7 @@ fn confirmation(tried: &[Tried], estimate: f64, last: bool) -> Option<f64> {
             // A cautious result is better than none.
             Some(carried * if last || steps > 2 { 0.7 } else { 0.85 })
         }
-        // If the second passes too, the estimate was spoilt.
+        // No long step has failed, so go up. If two have passed, the estimate was too low, so go up faster.
         (Some(passed), None) => Some(passed * if steps > 1 { 1.3 } else { 1.15 }),
         (Some(passed), Some(failed)) => (failed / passed >= CLOSE_LONG).then(|| (passed * failed).sqrt()),
     }

@@ -273,6 +273,7 @@ fn late_sends(report: &Report) -> Option<String> {
     let latency = report.latency_us.p99;
     let has_p99 = report.offered_latency_us.p99().ns().is_some();
     // A request is also sent late if it waits for a cluster that does not answer, which has a warning of its own.
+    // A lag of up to 200 us gets no warning, whatever its share is.
     if !has_p99 || report.unanswered > 0 || lag <= 200.0 || lag <= latency / 2.0 {
         return None;
     }

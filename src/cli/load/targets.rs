@@ -82,14 +82,15 @@ impl Targets {
     /// Whether so many requests wait that a step cannot keep the latency target. Going on would only lengthen the queue,
     /// which participants work off during the next step.
     pub(super) fn is_swamped(&self, progress: &Progress) -> bool {
-        // At least this much of the step has waited for longer than the target: twice the hundredth that may.
+        // Requests in flight, divided by the rate, are seconds of load that wait. All beyond the target are late.
+        // A p99 allows 1 % of the step to be late; this asks for twice that, and for at least a second.
         let late_s = (0.02 * seconds(progress.planned)).max(1.0);
         self.p99.is_some_and(|p99| float(progress.in_flight as u64) > progress.rate * (seconds(p99) + late_s))
     }
 
     /// Why a step of a search missed the targets, if it did.
     pub(super) fn step(&self, report: &Report, duration: Span) -> Option<String> {
-        // A short step must not fail for the distance to the servers.
+        // The last answer may be late by the median service time, or a short step would fail for mere distance.
         self.share(report).or_else(|| self.latency(report, duration, report.service_us.p50 / 1e6))
     }
 
@@ -97,7 +98,7 @@ impl Targets {
     pub(super) fn missed(&self, result: &LoadResult) -> Vec<String> {
         let Some(duration) = self.duration else { return self.unconfirmed(result).into_iter().collect() };
         let report = &result.report;
-        // A timeout is a fault, which only a target for the share can allow.
+        // Without `--target-ordered`, one unanswered request misses the p99 target, and so does ordering nothing.
         let implies_share = self.p99.is_some() && self.ordered.is_none();
         let has_too_few = report.ordered == 0 || report.unanswered > 0;
         let p99_miss =
@@ -129,11 +130,13 @@ impl Targets {
         Some(format!("no rate kept the targets ({targets}){long}{}", last.unwrap_or_default()))
     }
 
+    /// Why the target for the ordered share was missed; `None` if it was met, or there is none.
     fn share(&self, report: &Report) -> Option<String> {
         (is_missed(self.ordered?, report) || report.ordered == 0).then(|| shortfall(report))
     }
 
-    /// The latency must be within the target, and the answers must keep up: the last comes close to the planned end.
+    /// Why the latency target was missed; `None` if it was met, or there is none. The answers must also keep up:
+    /// the last may come 5 % of the duration, plus `slack_s`, after the planned end.
     fn latency(&self, report: &Report, duration: Span, slack_s: f64) -> Option<String> {
         let target = self.p99?;
         let latency = report.offered_latency_us;

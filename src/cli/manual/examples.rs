@@ -21,6 +21,7 @@ pub(super) fn for_shell(line: &str) -> (Vec<String>, Vec<String>) {
             _ => words.push(word.to_owned()),
         }
     }
+    // A command of several lines needs four columns for the indent, and two for the space and the backslash.
     let width = if command.len() <= WIDTH { WIDTH } else { WIDTH - 6 };
     let command = wrap(words.iter(), width).join(" \\\n    ");
     (comment.iter().map(|line| format!("# {line}")).collect(), command.lines().map(str::to_owned).collect())

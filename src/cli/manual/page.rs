@@ -20,7 +20,8 @@ pub(super) fn render(command: &Command) -> String {
     let source = concat!("Ordain ", env!("CARGO_PKG_VERSION"));
     let no_date = "\"\"";
     page.control("TH", [name(command).to_uppercase().as_str(), "1", no_date, source, "Ordain Manual"]);
-    // No hyphens within options and no padded lines. Newer versions of groff reset both at each paragraph to these two.
+    // `nh` turns hyphenation off, and `ad l` the padding of lines. Newer versions of groff reset both at each
+    // paragraph, from `HY` and `AD`.
     page.control("nr", ["HY", "0"]).control("nh", []).control("ds", ["AD", "l"]).control("ad", ["l"]);
     page.control("SH", ["NAME"]).text([roman(format!("{} - {}", name(command), about(command)))]);
     synopsis(&mut page, command);
@@ -80,6 +81,7 @@ fn typed(arg: &Arg) -> Vec<Inline> {
         return flag.into_iter().collect();
     }
     let value = arg.get_value_names().map_or_else(|| arg.get_id().as_str().to_uppercase(), |names| names.join(" "));
+    // An argument that takes more values than it has names gets dots, unless its name already ends with some.
     let repeats = arg.get_num_args().is_some_and(|count| count.max_values() > value.split(' ').count());
     let dots = if repeats && !value.ends_with("..") { "..." } else { "" };
     flag.into_iter().flat_map(|flag| [flag, roman(" ")]).chain([italic(value + dots)]).collect()

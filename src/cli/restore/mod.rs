@@ -119,6 +119,8 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     Ok(Status::Done.into())
 }
 
+/// Fails if the file of `--out` exists. A successor's file gets an error of its own, since the advice to choose another
+/// name would lead to a second successor.
 fn check_is_free(args: &Args, out: &Path) -> Result<(), Error> {
     let Err(taken) = file::check_is_free(out, out::NOTICES) else { return Ok(()) };
     let site = args.server.load().and_then(site::of).ok();

@@ -156,6 +156,7 @@ fn unread(error: Error) -> Error {
 
 /// Finds out which server this is, and starts it. `None` if it was asked to stop meanwhile.
 fn start(args: &Args, config: &Config, is_stopped: &dyn Fn() -> bool) -> Result<Option<Assembly>, Error> {
+    // Without `--id`, the server is found by its address, so the hosts' names must resolve first.
     let named = if args.server.id.is_some() { Ok(()) } else { retry::wait_for_names(config, is_stopped) };
     let started = match named {
         Ok(()) => start_unless(config, args.server.id(config)?, is_stopped),

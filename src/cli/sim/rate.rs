@@ -8,7 +8,7 @@ pub(super) fn groups_to_show(findings: &Findings, after: AfterViolation) -> impl
     findings.groups.iter().take(if after == AfterViolation::KeepGoing { usize::MAX } else { 1 })
 }
 
-/// For the same reason, such a run counts one at most.
+/// The number of violations to report. A run that stops at the first counts one at most.
 pub(super) fn violations(findings: &Findings, after: AfterViolation) -> u64 {
     if after == AfterViolation::KeepGoing { findings.violations() } else { findings.violations().min(1) }
 }

@@ -83,6 +83,7 @@ pub(super) fn warnings(servers: &[Report]) -> impl Iterator<Item = String> {
 /// One warning: for the archives that have stopped, or else for the others.
 fn warning(servers: &[Report]) -> Option<String> {
     let warned = archives(servers).filter_map(|(_, archive)| Some((archive, archive.warning()?)));
+    // An archive in trouble sorts first. Its warning names all servers whose archives are in the same condition.
     if let Some((worst, text)) = warned.min_by_key(|(archive, _)| !archive.is_trouble()) {
         let kind = |archive: &Archive| {
             (
@@ -97,6 +98,7 @@ fn warning(servers: &[Report]) -> Option<String> {
         return Some(format!("the archive of {} {text}", named(alike)));
     }
     let off = ids(servers, |archive| archive.health == Health::Off);
+    // Warn only if some server has an archive, and yet a majority has none.
     if off.len() < majority_of(servers.len()) || off.len() == archives(servers).count() {
         return None;
     }

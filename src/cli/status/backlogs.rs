@@ -20,6 +20,7 @@ fn latest(servers: &[Report]) -> Option<&Report> {
 /// The warning, if a server lacks memory or a backlog is near its quota.
 pub(super) fn warning(servers: &[Report]) -> Option<String> {
     let shortage = servers.iter().filter(|server| is_member(server)).find_map(shortage);
+    // A full backlog of the whole order, or of votes, is left out here: the verdict reports it as a trouble.
     shortage.or_else(|| {
         Lag::warning(&fullest(servers).filter(|lag| !stops_all(lag) && !stops_service(lag)).collect::<Vec<_>>())
     })

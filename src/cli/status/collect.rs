@@ -278,7 +278,8 @@ fn collect_cluster(config: &Config, cluster: &Result<Connector, Error>) -> Serve
     ServerReports { servers, is_cluster: true, unread }
 }
 
-/// The report of a server whose stats file does not show it live, and what came of asking it.
+/// The report of a server whose stats file does not show it live, from its `answer` and what was `found` in the file.
+/// A file that cannot be read is added to `unread`, unless it is only missing or denied.
 fn combine(answer: Report, found: Result<Report, ReadError>, file: &Path, unread: &mut Vec<Error>) -> Report {
     // A server that replies is running, so its file is held up by the disk, or is of an earlier incarnation.
     if answer.running.is_some() || answer.not_told == Some("older_version") {
@@ -291,10 +292,12 @@ fn combine(answer: Report, found: Result<Report, ReadError>, file: &Path, unread
     }
     match found {
         Ok(report) => {
+            // A denied key hides nothing if the file shows that the server has ended or is paused.
             let denied = answer.denied.filter(|_| report.running != Some(false) && !report.paused);
             Report { not_told: answer.not_told, denied, refused_here: answer.refused_here, ..report }
         }
         Err(ReadError::Io { cause, .. }) if cause.kind() == io::ErrorKind::PermissionDenied => {
+            // A closed port shows that the server is down, so the denied file is not needed for that.
             let denied = (answer.not_told != Some("port_closed")).then(|| file.display().to_string());
             Report { denied: answer.denied.clone().or(denied), ..answer }
         }

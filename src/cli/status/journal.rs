@@ -102,7 +102,7 @@ pub(super) fn heirs(servers: &[Report]) -> Option<String> {
     let awaited = if missing.is_empty() { "the others".to_owned() } else { named(missing) };
     let voters = servers.iter().filter(|server| is_heir(server) || is_member(server)).count();
     let needed = majority_of(servers.len());
-    // The first one whose wait ends goes on.
+    // A bare majority waits for one more server. The shortest wait that is left decides when it goes on.
     let waiting = servers.iter().filter_map(of_live).filter(|journal| journal.one_more_wait_ms.is_some());
     let left = |journal: &Journal| Some((journal.patience_ms? - journal.one_more_wait_ms?).max(0.0));
     let then = match waiting.map(|journal| left(journal).unwrap_or(f64::INFINITY)).min_by(f64::total_cmp) {
@@ -127,7 +127,8 @@ pub(super) fn heirs(servers: &[Report]) -> Option<String> {
     Some(format!("{start}, and waits for {awaited}; {then}"))
 }
 
-/// The least hopeful member, among those that have a journal.
+/// The member whose view of a power cut is shown: among those with a journal, one that does not expect the order to
+/// survive, if there is any.
 fn judge(servers: &[Report]) -> Option<&Report> {
     let members = servers.iter().filter(|server| is_member(server) && is_on(server));
     members.min_by_key(|server| of_live(server).and_then(|journal| journal.survives_power_cut))
@@ -159,6 +160,7 @@ fn power_cut(server: &Report, all: &[Report]) -> Option<String> {
 /// The warning, if journals are on and yet a power cut would end the order.
 pub(super) fn warning(servers: &[Report]) -> Option<String> {
     // After an epoch change, members count no journal until it has synced that, which takes a slow disk a while.
+    // So there is no warning while a majority's own journals are synced and on a disk.
     let is_current =
         |server: &&Report| of_live(server).is_some_and(|journal| journal.state == "synced" && !journal.in_memory);
     if servers.iter().filter(|server| is_member(server)).filter(is_current).count() >= majority_of(servers.len()) {
@@ -174,6 +176,7 @@ fn survives(server: &Report) -> bool {
 /// The lines below the table of servers.
 pub(super) fn lines(servers: &[Report]) -> String {
     if !servers.iter().any(is_on) {
+        // The journal is called off only if a member reports, and no server knows of a peer with a current journal.
         let is_off = servers.iter().filter_map(of_live).any(|journal| journal.survives_power_cut.is_some());
         let is_known = servers.iter().filter_map(of_live).all(|journal| journal.durable.is_empty());
         return if is_off && is_known { format!("journal {OFF}\n") } else { String::new() };
@@ -194,7 +197,7 @@ pub(super) fn lines(servers: &[Report]) -> String {
             cell(|journal| journal.sync("p99")),
         ]);
     }
-    // The first line says so if it would not be.
+    // If a power cut would not be survived, that is a matter for `warning`, in the verdict's line.
     if let Some(judge) = judge(servers)
         && survives(judge)
         && let Some(words) = power_cut(judge, servers)

@@ -29,10 +29,13 @@ pub(super) fn mark(servers: &mut [Report], known: Option<Instance>) -> Option<In
     let own = votes.majority().or(known);
     for (id, named) in votes.other_instances(own.unwrap_or(Instance::NONE)) {
         let server = &servers[id.index()];
-        // A member is in touch with a majority, which must then be elsewhere.
+        // A server is disputed if another names a different instance. So is a member whose instance most servers here
+        // do not name: it is in touch with a majority, which must then be elsewhere.
         let is_outvoted = 2 * votes.heard().filter(|(_, other)| *other != named).count() > servers.len();
         let is_disputed = votes.other_instances(named).next().is_some() || (is_outvoted && is_member(server));
         let state = server.state.filter(|state| *state == "lost");
+        // If the cluster's instance is known, every other is foreign. If not, only a disputed server is blanked, unless
+        // it is lost: a lost one may be of this cluster.
         if own.is_some() || (is_disputed && state.is_none()) {
             let empty = Report::unavailable(id.id(), servers.len(), "stranger");
             let mut blank = Report { stranger: Some(named.to_string()), state, ..empty };

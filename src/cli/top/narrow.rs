@@ -39,6 +39,7 @@ fn widest(rows: &[Vec<char>]) -> usize {
 /// Narrows the gaps between columns, from the right, until the rows fit. Returns where each gap then begins.
 fn remove_padding(rows: &mut [Vec<char>], width: usize) -> Vec<usize> {
     let is_blank = |rows: &[Vec<char>], at: usize| rows.iter().all(|row| row.get(at).is_none_or(|cell| *cell == ' '));
+    // A gap is two spaces in every row, since a single space may be within a label.
     let is_gap = |rows: &[Vec<char>], at: usize| is_blank(rows, at) && is_blank(rows, at + 1);
     let mut gaps: Vec<bool> = (0..widest(rows)).map(|at| is_gap(rows, at)).collect();
     for at in (1..gaps.len()).rev() {
@@ -58,6 +59,7 @@ fn shorten_labels(rows: &mut [Vec<char>], label_end: usize, width: usize) {
     // One long row is wrapped, rather than cost all others their labels.
     let mut lengths: Vec<usize> = rows.iter().map(Vec::len).collect();
     lengths.sort_unstable();
+    // So of three rows or more, the second longest decides.
     let excess = lengths[lengths.len() - 1 - usize::from(lengths.len() > 2)].saturating_sub(width);
     if excess > 0 && label_end >= LABEL_MIN + excess {
         let kept = label_end - excess;

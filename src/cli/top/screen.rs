@@ -72,6 +72,7 @@ impl Screen {
         let verdict = self.verdict(width, height);
         let count = |lines: usize| u16::try_from(lines).unwrap_or(u16::MAX);
         let mut left = height;
+        // A part gets up to `wanted` of the lines that are left, and none if fewer than `least` are.
         let mut take = |wanted: u16, least: u16| {
             let given = if left < least { 0 } else { wanted.min(left) };
             left -= given;
@@ -141,6 +142,7 @@ impl Screen {
         let cells = |cells: &[&str]| {
             Row::new(columns.iter().map(|(at, _)| {
                 let line = Line::from(cells[*at].to_owned());
+                // The server's id and state are aligned left, and the numbers right.
                 if *at < 2 { line } else { line.right_aligned() }
             }))
         };
@@ -175,6 +177,7 @@ impl Screen {
 fn columns(rows: &[[String; HEADINGS.len()]], width: u16) -> Vec<(usize, u16)> {
     let mut all: Vec<usize> = (0..HEADINGS.len()).collect();
     all.sort_by_key(|at| NEEDED.iter().position(|name| *name == HEADINGS[*at]).unwrap_or(NEEDED.len()));
+    // One more, since the last column needs no space after it.
     let mut free = width + 1;
     let mut columns = Vec::new();
     for column in all {

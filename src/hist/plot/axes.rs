@@ -84,6 +84,7 @@ impl Scale {
 
 /// The place of a time on the time axis.
 pub(super) fn seconds(at: Timestamp, zero: Timestamp) -> f64 {
+    // `since` stops at 0, so one of the terms is 0, and a time before `zero` is negative.
     (float(at.since(zero).get()) - float(zero.since(at).get())) / 1e9
 }
 
@@ -95,6 +96,7 @@ fn latencies(values: impl Iterator<Item = u64>) -> Range<f64> {
         least = least.min(value);
         most = most.max(value);
     }
+    // Without values, the axis goes from 1 us to 1 ms. Otherwise it spans at least half a decade.
     if least > most { 3.0..6.0 } else { least - 0.1..most.max(least + 0.5) + 0.1 }
 }
 
@@ -133,11 +135,13 @@ fn shares(end: f64) -> Vec<f64> {
     [0.0, 2_f64.log10()].into_iter().chain(nines).filter(|at| *at <= end).collect()
 }
 
+/// The label for `at` nines, such as `99.9 %` for 3. Each nine after the second takes a decimal.
 pub(super) fn share(at: f64) -> String {
     let decimals = (2..=7).take_while(|nines| f64::from(*nines) < at.round()).count();
     format!("{:.decimals$} %", 100.0 - 100.0 * 10_f64.powf(-at))
 }
 
+/// The label for 10^`at` nanoseconds. Units change just below 1,000, since the power may be a little too low.
 fn latency(at: f64) -> String {
     let ns = 10_f64.powf(at);
     let (value, unit) = match ns {

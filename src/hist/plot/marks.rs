@@ -86,6 +86,7 @@ fn draw_named(area: &Area<'_>, marks: &[Mark], xs: &[i32], ys: Range<i32>) -> Re
 
 fn draw_numbered(area: &Area<'_>, xs: &[i32], ys: Range<i32>) -> Result<(), PlotError> {
     let grey = GREY.stroke_width(1);
+    // Marks that are less than three pixels apart share one line.
     let mut apart = xs.to_vec();
     apart.dedup_by(|x, before| *x - *before < 3);
     for x in apart {

@@ -91,6 +91,7 @@ pub fn svg_of_part(
         }
         root.present()?;
     }
+    // The marker goes right after the opening `<svg>` tag.
     Ok(picture.replacen('>', &format!(">\n{MARK}"), 1))
 }
 
@@ -110,6 +111,7 @@ pub fn zeros<'a>(logs: impl Iterator<Item = &'a Log>) -> Vec<Timestamp> {
     let mut zero = Timestamp::default();
     let mut until = Timestamp::default();
     for (index, Range { start, end }) in all {
+        // A log that overlaps none of the earlier ones gets an origin of its own.
         if start >= until {
             zero = start;
         }

@@ -24,6 +24,7 @@ pub(super) fn labels(xs: &[i32], edge: i32) -> Vec<Label> {
         let text =
             if marks.len() == 1 { marks.end.to_string() } else { format!("{}–{}", marks.start + 1, marks.end) };
         let width = pixels(&text);
+        // The text is centred over its marks, as far as it stays within the picture.
         let left = ((xs[marks.start] + xs[marks.end - 1] - width) / 2).min(edge - width).max(0);
         Label { text, pixels: left..left + width, marks }
     };
@@ -36,6 +37,7 @@ pub(super) fn labels(xs: &[i32], edge: i32) -> Vec<Label> {
     let mut labels: Vec<Label> = Vec::new();
     for mark in 0..xs.len() {
         let mut new = label(mark..mark + 1);
+        // Labels that collide become one, which is wider, and may then collide with the one before.
         while let Some(last) = labels.pop_if(|last| collide(last, &new)) {
             new = label(last.marks.start..new.marks.end);
         }

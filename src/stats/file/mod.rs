@@ -405,6 +405,7 @@ impl Stats {
     #[must_use]
     #[expect(clippy::needless_pass_by_value, reason = "the slot is consumed: there is one owner")]
     pub fn owner<B: Block>(&mut self, slot: BlockSlot<B>) -> Owner<B> {
+        // Each histogram gets a range of its own, so that the copy can skip its empty buckets.
         let mut done = slot.at;
         for metric in B::METRICS.iter().filter(|metric| metric.kind == Kind::Histogram) {
             for element in 0..metric.elements.len().max(1) {

@@ -324,6 +324,7 @@ impl Checker<'_> {
         }
     }
 
+    /// Adds a finding for a setting of a network device. `read` has its current value, and then the wanted one.
     fn check_device(
         &mut self,
         stage: &'static str,
@@ -438,6 +439,7 @@ impl Checker<'_> {
 /// The modes in which a device stamps all that it receives. The mode for sending stays: some devices have none, and a
 /// time daemon may depend on it.
 const fn stamping([sent, _]: [u32; 2]) -> [u32; 2] {
+    // 1 is `HWTSTAMP_FILTER_ALL`.
     [sent, 1]
 }
 

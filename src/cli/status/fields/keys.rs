@@ -95,7 +95,8 @@ impl Keys {
         let ring = RingDigest { current: key("key_current", "key_revocations", "key_digest")?, second };
         let users = supervisor.metric("old_key_user")?.values().zip(supervisor.metric("old_key_idle_ms")?.values());
         let user = |((_, id), (_, idle_ms))| (id != 0).then(|| OldUser { id: digits(id), name: None, idle_ms });
-        // A short datagram cuts an answer off, and this is the last row about keys.
+        // A short datagram cuts an answer off, and `key_second_digest` is the last row about keys. Without that row the
+        // age is left out, so that `new` makes no digest of an incomplete keyring.
         let age_ms = supervisor.metric("key_second_digest").and(supervisor.value("key_age_ms"));
         let file_refused = supervisor.value("key_file_refused").map(|refused| refused == 1);
         Some(Self {

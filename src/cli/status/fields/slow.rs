@@ -33,6 +33,7 @@ impl SlowServer {
             let value = |name| order.metric(name)?.value(at).filter(|value| *value > 0);
             let aside = value("set_aside").and_then(Slow::of_code);
             let given_up = value("given_up_for").and_then(GivenUp::of_code);
+            // A server that only cannot keep up counts as a slow host. One with neither gauge set is not listed.
             let cause = aside.or(given_up.map(|_| Slow::Host))?;
             Some(Self::new(id, aside.is_some(), cause, given_up, value("response_ns").map(us)))
         };

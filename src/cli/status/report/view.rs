@@ -46,6 +46,7 @@ impl View<'_> {
         match process.life() {
             Life::Running => Some(true),
             Life::Dead if !is_foreign() => Some(false),
+            // The process cannot be seen from here, so only what the file says counts.
             _ if self.supervisor("ended").is_some_and(|how| how != 0) => Some(false),
             _ => (ms(self.now.wall_ns.abs_diff(written)) < FRESH_MS).then_some(true),
         }
@@ -56,10 +57,11 @@ impl View<'_> {
         self.is_reply || self.is_refreshed()
     }
 
-    /// Whether the metrics were refreshed recently. A server that has just started has not done that yet.
+    /// Whether the metrics were refreshed recently. Before the first refresh, they count as fresh for `START_MS`.
     fn is_refreshed(&self) -> bool {
         match self.supervisor("written_local_ns") {
             Some(0) => ms(self.now.wall_ns.saturating_sub(self.read.started_ns)) < START_MS,
+            // A process that is not seen here may have another monotonic clock. `is_running` uses the wall clock.
             Some(_) if !self.is_reply && self.read.process.life() != Life::Running => self.is_running() == Some(true),
             Some(written) => ms(self.now.local_ns.saturating_sub(written)) < FRESH_MS,
             None => false,
@@ -163,6 +165,7 @@ impl View<'_> {
             offset_ns: value("clock_offset_ns").filter(|_| known).map(u64::cast_signed),
             drift_ppb: value("clock_drift_ppb").filter(|_| known).map(u64::cast_signed),
             stamps: if device == Some(Device::Used) { Some("hardware") } else { self.stamps() },
+            // The flag 2 says that the kernel timestamps the datagrams that are sent.
             sent_stamps: stamps.map(|bits| if bits & 2 == 0 { "written" } else { "kernel" }),
             hardware_stamps: device.map(Device::words),
             wall_set: value("clock_wall_set"),
@@ -197,6 +200,7 @@ impl View<'_> {
     }
 
     /// Sums the non-zero counts of several metrics by reason.
+    /// Each metric is given as its block, its name, and a prefix for its reasons.
     pub(super) fn reasons(&self, metrics: &[(&str, &str, &str)]) -> BTreeMap<String, u64> {
         let mut found = BTreeMap::new();
         for (kind, name, prefix) in metrics {

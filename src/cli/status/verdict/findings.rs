@@ -15,7 +15,7 @@ fn all(servers: &[Report], counts: impl Fn(&Report) -> bool) -> impl Iterator<It
     })
 }
 
-/// Of the servers that have not rejoined since.
+/// The findings of the servers that have not rejoined since, each with its fix.
 pub(super) fn unresolved(servers: &[Report]) -> impl Iterator<Item = String> {
     unresolved_among(servers, |_| true)
 }
@@ -30,7 +30,7 @@ fn unresolved_among(servers: &[Report], counts: fn(&Report) -> bool) -> impl Ite
         .map(|(finding, whose)| format!("{whose} found {}: {}", finding.what(), finding.fix()))
 }
 
-/// Of the servers that have got the order from the others.
+/// The findings of the servers that have got the order from the others, if something is left to do.
 pub(super) fn resolved(servers: &[Report]) -> impl Iterator<Item = String> {
     all(servers, is_member).filter_map(|(finding, whose)| {
         Some(format!("{whose} found {} at the start, and rejoined: {}", finding.what(), finding.afterwards()?))

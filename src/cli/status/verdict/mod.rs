@@ -59,6 +59,8 @@ impl Verdict {
         verdict.with(Ok(refused_sends::warning(servers)))
     }
 
+    /// Adds a warning (`Ok`) or a fault (`Err`) to the line. A fault replaces a healthy verdict, and otherwise the
+    /// status stays.
     fn with(self, found: Result<Option<String>, String>) -> Self {
         match (found, self.status) {
             (Ok(None), _) => self,
@@ -68,7 +70,8 @@ impl Verdict {
     }
 
     fn apart_from_keys(servers: &[Report], service_trouble: ServiceTrouble) -> Self {
-        // An older release has no verdict, and does not outweigh a member that has one.
+        // The cluster orders if some member reports no outage. An older release lacks the gauge `outage`, so it does
+        // not count while another member says that votes are lacking.
         let members = servers.iter().filter(|server| is_member(server));
         let is_stuck = members.clone().any(|server| outage_of(server).is_some_and(Outage::lacks_votes));
         let mut judges = members.filter(|server| !is_stuck || of_order(server, "outage").is_some());

@@ -110,6 +110,7 @@ fn of_disks(servers: &[Report], absent: &str) -> Option<String> {
     let adds =
         |outage: &Outage| outage.lacks_votes() && !(is_explained && *outage == Outage::Changing(ServerSet::EMPTY));
     let said = servers.iter().filter_map(outage_of).filter(adds).max_by_key(|outage| outage.number());
+    // What the journals show of their disks is more precise than the outage that a member reports.
     let votes = bad_disks(servers).or_else(|| said.map(Outage::words));
     let mut parts: Vec<String> = heirs.into_iter().chain(votes.clone()).collect();
     if parts.is_empty() {
@@ -125,6 +126,7 @@ fn of_disks(servers: &[Report], absent: &str) -> Option<String> {
 
 /// Why nothing is ordered, and what to do.
 pub(super) fn why_not(servers: &[Report]) -> String {
+    // The first cause that applies is named, so the specific ones come before the general ones.
     let absent = absent(servers);
     let mut found: Vec<String> = super::findings::unresolved(servers).collect();
     if !found.is_empty() {

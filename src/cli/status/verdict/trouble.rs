@@ -28,7 +28,8 @@ pub(super) fn all(servers: &[Report]) -> Vec<String> {
     troubles
 }
 
-/// A server that does not find it safe to stop any one. What a slow server knows of the others is out of date.
+/// The id of a server that does not find it safe to stop any one. An older release cannot say, and a server that is set
+/// aside does not count, since what it knows of the others is out of date.
 pub(super) fn careful(servers: &[Report]) -> Option<u64> {
     let is_aside = |id| slowness(id, servers).is_some_and(|slow| slow.set_aside);
     let careful = servers.iter().filter(|server| !is_older(server) && server.safe_to_stop != Some(true));
@@ -53,6 +54,7 @@ fn second_processes(servers: &[Report]) -> BTreeSet<String> {
 fn disks(servers: &[Report]) -> Option<String> {
     let stall_ms = Duration::from_nanos(DISK_STALL.get()).as_secs_f64() * 1e3;
     let stalled = servers.iter().filter(|server| server.unwritten_ms.is_some_and(|ms| ms >= stall_ms));
+    // `bad_disks` names the servers that have lost their vote.
     let stalled: Vec<&Report> = stalled.filter(|server| lost_vote(server).is_none()).collect();
     let need = if stalled.iter().any(|server| is_on(server)) {
         "a journal on it will cost its server the vote"
@@ -64,6 +66,7 @@ fn disks(servers: &[Report]) -> Option<String> {
         .then(|| format!("the disk takes no writes at {ids}: {need}, so restart nothing, and check the disk"))
 }
 
+/// The first thing that is wrong with this server, and what to do; `None` if there is nothing to say here.
 fn of_server(server: &Report, all: &[Report]) -> Option<String> {
     let id = server.id?;
     if is_older(server) {
@@ -148,10 +151,11 @@ fn of_weak(id: u64, server: &Report, all: &[Report]) -> Option<String> {
     let rate = |server: &Report, name: &str| server.rates.get(name).copied().unwrap_or(0);
     let others = || all.iter().filter(|other| is_live(other) && other.id != Some(id));
     let furthest = others().max_by_key(|other| other.n_ordered)?;
-    // Reports are of slightly different times, which is no lag.
+    // Reports are of slightly different times, so a lag counts only beyond half a second of ordering.
     let behind =
         furthest.n_ordered?.checked_sub(server.n_ordered?).filter(|lag| *lag > rate(furthest, "ordered_per_s") / 2)?;
     let busy = rate(server, "busy_ms_per_s");
+    // A high load keeps all servers busy, so this one must be at least twice as busy as some other.
     let cause = if busy >= BUSY_MS && others().any(|other| busy >= 2 * rate(other, "busy_ms_per_s")) {
         "it lacks processor time"
     } else if others().any(|other| is_echo_late(server, other) || is_echo_late(other, server)) {
@@ -172,6 +176,6 @@ fn is_echo_late(one: &Report, other: &Report) -> bool {
     let fault = |observer: &Report, observed: &Report| {
         observer.peers.iter().find(|peer| Some(peer.id) == observed.id)?.one_way_fault
     };
-    // It is known only of a peer that is heard.
+    // `one_way_fault` has a value only for a peer that is heard, so any value shows that `other` hears `one`.
     fault(one, other) == Some(true) && fault(other, one).is_some()
 }
