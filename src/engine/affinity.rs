@@ -151,6 +151,7 @@ pub fn is_set_apart(cpu: usize) -> bool {
         let (first, last) = run.split_once('-').unwrap_or((run, run));
         matches!((first.parse(), last.parse()), (Ok(first), Ok(last)) if (first..=last).contains(&cpu))
     });
+    // Another thread tries it, so that the caller's own mask stays as it is.
     let may_pin = || {
         let probe = std::thread::Builder::new().spawn(move || pin(cpu));
         probe.is_ok_and(|probe| probe.join().unwrap_or(false))

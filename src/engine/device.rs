@@ -42,7 +42,7 @@ pub(super) fn addresses() -> Vec<(String, IpAddr)> {
     getifaddrs().into_iter().flatten().filter_map(named).collect()
 }
 
-/// The words that a device answers to an ethtool command.
+/// A device's answer to an ethtool command. `N` is the size in words of the command's struct in linux/ethtool.h.
 fn ethtool<const N: usize>(device: &str, command: u32) -> Option<[u32; N]> {
     let socket = socket(AddressFamily::Unix, SockType::Datagram, SockFlag::SOCK_CLOEXEC, None).ok()?;
     let mut words = [0; N];
@@ -75,6 +75,7 @@ pub(super) fn receive_queues(device: &str) -> u32 {
 /// The name of a device's driver.
 pub(super) fn driver(device: &str) -> String {
     let words = ethtool::<49>(device, ETHTOOL_GDRVINFO).unwrap_or([0; 49]);
+    // In `ethtool_drvinfo`, the name is the 32 bytes after the command, and ends with a zero.
     words[1..9].iter().flat_map(|word| word.to_ne_bytes()).take_while(|byte| *byte != 0).map(char::from).collect()
 }
 

@@ -69,6 +69,7 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
+/// Asks for huge pages if this new allocation is a server's large table. Returns `start` unchanged.
 #[inline]
 fn prepared(start: *mut u8, len: usize) -> *mut u8 {
     if len >= PREPARED_LEAST && IS_SERVER.get().is_some() && !start.is_null() {

@@ -86,7 +86,7 @@ impl<T> Outlet<T> {
         self.must_wake = true;
     }
 
-    /// Before a turn's first message, the reader has usually taken all others.
+    /// Tries to rewind the ring, but only before a turn's first message: it must be empty, and then it usually is.
     #[inline(always)]
     fn rewind(&mut self) {
         if !self.must_wake {

@@ -107,8 +107,9 @@ impl Backends {
         let sockets = Sockets::new(&config, sockets)?;
         let uring = match asked {
             Some(Ok(granted)) => Uring::with(granted, sockets, sleeper),
-            // Without descriptors, no path gets far.
+            // Only `auto` falls back, and not for a lack of descriptors: without them, no path gets far.
             Some(Err(why)) if self.path != Path::Auto || matches!(why, UringError::TooManyFiles) => return Err(why),
+            // Plain sockets were asked for, or `auto` falls back to them.
             refused => {
                 self.refused = refused.and_then(Result::err);
                 return Ok(Box::new(Plain::new(&config, sockets, sleeper, self.refused.is_some())?));

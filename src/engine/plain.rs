@@ -92,6 +92,7 @@ impl Inbox {
             Pages::new(count * buffer_len).map_err(|cause| UringError::Other { what: "receive buffers", cause })?;
         let fd = socket.as_raw_fd();
         let headers = Headers::new(count);
+        // No message waits, and the end of the range makes the first `fill` set up every header.
         Ok(Self { fd, headers, data, buffer_len, waiting: count..count, backoff: Backoff::default() })
     }
 
@@ -165,6 +166,7 @@ impl Plain {
     /// Whether a socket is readable, or becomes so before `timeout` or a wake-up.
     fn poll_readable(&mut self, timeout: Option<Span>) -> bool {
         let is_any = |watched: &[libc::pollfd]| watched.iter().any(|it| it.revents != 0);
+        // An earlier poll may have found a socket that nobody has read yet.
         if is_any(&self.watched) {
             return true;
         }
@@ -226,8 +228,8 @@ impl Plain {
         self.sockets.sends.release_all();
     }
 
-    /// Sends so many messages, which are of one socket. The kernel stops at one that fails, and says why only if that
-    /// is the first.
+    /// Sends the first `count` messages of `outgoing`, which are of one socket. The kernel stops at one that fails, and
+    /// returns its error only if it is the first of a call. So the next call begins with it.
     fn send_outgoing(&mut self, count: usize) {
         let fd = self.inboxes[usize::from(self.sent[0].socket)].fd;
         let mut next = 0;

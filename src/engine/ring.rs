@@ -158,6 +158,7 @@ impl<T> Producer<T> {
             return Err(Full);
         }
         let filled = self.fill_next(fill);
+        // `fill_next` has advanced the tail, which a failure undoes before the consumer can see it.
         if filled.is_ok() {
             self.publish();
         } else {
@@ -181,6 +182,7 @@ impl<T> Producer<T> {
             |slot| weight = fill(slot),
         );
         assert!((1..=free).contains(&weight), "{weight} messages for {free} slots");
+        // `fill_next` has counted one slot. The others are skipped, and only take up room.
         self.tail = self.tail.wrapping_add(weight - 1);
         self.publish();
         if weight > 1 {
@@ -371,7 +373,7 @@ impl<T> Consumer<T> {
         self.shared.mask + 1
     }
 
-    /// The slot of a message that is ready. While there is one, the origin stays.
+    /// The slot `step` places after the head, which must be ready. The ring is not empty then, so `origin` cannot move.
     #[inline(always)]
     fn slot(&self, step: usize) -> &UnsafeCell<T> {
         let first = self.head.wrapping_sub(self.shared.origin.load(Ordering::Relaxed));

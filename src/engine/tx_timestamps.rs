@@ -68,6 +68,7 @@ impl TxTimestampSocket {
             | TimestampingFlag::SOF_TIMESTAMPING_SOFTWARE
             | TimestampingFlag::SOF_TIMESTAMPING_OPT_ID
             | TimestampingFlag::SOF_TIMESTAMPING_OPT_TSONLY;
+        // The kernel resets its own count only when `OPT_ID` goes from off to on.
         setsockopt(&self.socket, sockopt::Timestamping, &TimestampingFlag::empty())?;
         setsockopt(&self.socket, sockopt::Timestamping, &flags)
     }

@@ -369,6 +369,7 @@ impl<B: Backend> Worker<B> {
                 round.finished = false;
             }
         }
+        // After work, another round pays if a timer is due, or a role may have input or may wait for a finished one.
         let may_have_work = |slot: &RoleSlot| slot.finished || slot.role.may_have_work();
         round.may_continue = round.work > 0 && (round.wake <= now.local || self.roles.iter().any(may_have_work));
         self.metrics.rounds += 1;
@@ -412,6 +413,7 @@ impl<B: Backend> Worker<B> {
             return;
         }
         self.metrics.sleeps += 1;
+        // A role that wants a turn at once but did nothing in this one makes the worker spin.
         self.metrics.overdue += u64::from(wake <= now && work == 0);
         self.publish();
         self.backend.wait(Some(wake));

@@ -41,6 +41,7 @@ pub fn arrival(stamp: Timestamp) -> Option<LocalTime> {
 #[cfg(target_os = "linux")]
 pub fn tai_offset() -> u64 {
     const SECOND: u64 = 1_000_000_000;
+    // The difference is rounded to the nearest second.
     // A stall between the two readings can only make this too small, and a timestamp too late.
     (read(ClockId::CLOCK_TAI) + SECOND / 2).saturating_sub(realtime().get()) / SECOND * SECOND
 }

@@ -99,6 +99,7 @@ impl Interrupter {
 
     /// Like [`wait`], for at most four descriptors.
     fn wait(&self, fds: &[BorrowedFd<'_>], timeout: Duration) -> nix::Result<libc::c_int> {
+        // The interrupter's own descriptor follows those of the caller. The rest of the array is not polled.
         let fd = |at| PollFd::new(fds.get(at).copied().unwrap_or(self.0.woken.as_fd()), PollFlags::POLLIN);
         let mut all: [_; 5] = std::array::from_fn(fd);
         let ready = wait(&mut all[..=fds.len()], timeout)?;
@@ -154,6 +155,7 @@ pub fn any_readable<const N: usize>(fds: [BorrowedFd<'_>; N], until: LocalTime) 
     // A client may be closed by a destructor, when the thread's own variables are gone.
     let watched = WATCHED.try_with(|watched| watched.borrow().clone()).ok().flatten();
     let ready = match watched {
+        // A call that does not sleep leaves an interrupt for the next one. `Interrupter::wait` has room for four.
         Some(watched) if N <= 4 && !timeout.is_zero() => {
             let is_interrupted = watched.take();
             if is_interrupted {

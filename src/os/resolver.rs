@@ -119,14 +119,15 @@ impl Resolver {
         }
     }
 
-    /// One of the addresses of a name that has some.
+    /// One of the best-ranked addresses of a name that has some. It is the same as last time, unless that was so recent
+    /// that the host must still be silent there.
     fn choose(&mut self, at: usize, now: LocalTime) -> SocketAddr {
         let is_other_family = |address: &SocketAddr| self.is_ipv6.is_some_and(|wanted| address.is_ipv6() != wanted);
         let rank = |address: &SocketAddr| (is_other_family(address), rank(address));
         let first = self.known[at].iter().copied().min_by_key(rank).expect("`resolve_all` finds one at least");
         let equals = || self.known[at].iter().copied().filter(|address| rank(address) == rank(&first));
         let chosen = match self.returned[at].filter(|(last, _)| equals().any(|address| address == *last)) {
-            // By value, because a name service may rotate its list with every lookup.
+            // Take the next higher address, or else the lowest: a name service may rotate its list with every lookup.
             Some((last, when)) if now.since(when) < ROTATE_WITHIN => {
                 equals().min_by_key(|next| (*next <= last, *next)).unwrap_or(first)
             }
@@ -178,6 +179,7 @@ pub fn resolve(host: &str, port: u16) -> io::Result<SocketAddr> {
     resolve_all(host, port).map(|found| found[0])
 }
 
+/// A key that sorts the preferred addresses first: the loopback last, and otherwise IPv4 before IPv6.
 const fn rank(address: &SocketAddr) -> (bool, bool) {
     (address.ip().is_loopback(), address.is_ipv6())
 }

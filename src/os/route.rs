@@ -91,6 +91,7 @@ pub fn path_payload_max(to: SocketAddr) -> Option<usize> {
     let any = if to.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { IpAddr::from(Ipv6Addr::UNSPECIFIED) };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(to).ok()?;
+    // The header of UDP has 8 bytes, that of IPv4 20, and that of IPv6 40.
     let (mtu, headers) =
         if to.is_ipv4() { (getsockopt(&socket, sockopt::IpMtu), 28) } else { (getsockopt(&socket, Ipv6Mtu), 48) };
     usize::try_from(mtu.ok()?).ok()?.checked_sub(headers)
@@ -159,6 +160,7 @@ impl Controls {
         let mut info = [0; size_of::<libc::in6_pktinfo>()];
         match source {
             IpAddr::V4(ip) => {
+                // The source is `ipi_spec_dst`, which follows the index of the interface.
                 info[4..8].copy_from_slice(&ip.octets());
                 self.push(libc::IPPROTO_IP, libc::IP_PKTINFO, &info[..size_of::<libc::in_pktinfo>()]);
             }

@@ -55,6 +55,7 @@ impl Cause {
     /// The cause that a refusal and its detail stand for, if any.
     #[must_use]
     pub fn of(refusal: Refusal, detail: u8) -> Option<Self> {
+        // The detail of `Backlogged` is its index plus 1. For any other detail, the candidate with index 0 won't match.
         let index = detail.checked_sub(1).filter(|index| usize::from(*index) < PARTICIPANTS_MAX);
         Self::all(index.unwrap_or(0)).into_iter().find(|cause| cause.refusal() == refusal && cause.detail() == detail)
     }

@@ -53,6 +53,7 @@ pub fn check_name(name: &[u8]) -> Result<(), NameError> {
         return Err(NameError::Length { got: name.len() });
     }
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
+    // A monitor's prefix is skipped, because of its colon. The prefix alone is no name, and fails at that colon.
     let prefix = if name.starts_with(MONITOR.as_bytes()) && name.len() > MONITOR.len() { MONITOR.len() } else { 0 };
     match name.iter().enumerate().skip(prefix).find(|(_, byte)| !allowed(**byte)) {
         Some((at, byte)) => Err(NameError::Character { at, byte: *byte }),
@@ -77,6 +78,7 @@ pub fn principal_id(name: &str) -> Result<Principal, NameError> {
 #[doc(hidden)]
 #[must_use]
 pub const fn is_monitor(principal: Principal) -> bool {
+    // These are the highest bits, so an id is this large only if it has them all.
     principal.get() >= MONITOR_BITS
 }
 

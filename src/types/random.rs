@@ -22,7 +22,8 @@ std::thread_local! {
     static LEFT: Cell<(usize, u128)> = const { Cell::new((0, 0)) };
 }
 
-/// Whether a forked child drops its block. It has only the thread that forked.
+/// Registers a handler by which a forked child drops its block, and returns whether there is one. The child has only
+/// the thread that forked, so no other block matters.
 #[expect(unsafe_code, reason = "the standard library does not tell of a fork")]
 fn is_safe_from_forks() -> bool {
     type Handler = Option<extern "C" fn()>;
@@ -50,6 +51,7 @@ fn draw(now_ns: u128) -> std::io::Result<TxId> {
         let is_recent = now_ns.wrapping_sub(fetched) < LIFETIME_NS;
         if left == 0 || !is_recent {
             // A caller that draws rarely would let a whole block expire unused.
+            // Without the handler for forks it also fetches only one id, since a child would inherit the rest.
             left = if is_recent && is_safe_from_forks() { BLOCK_IDS } else { 1 };
             fetched = now_ns;
             getrandom::fill(block[..left].as_flattened_mut())?;

@@ -4,6 +4,7 @@
 #[must_use]
 pub fn value(text: &str) -> &str {
     let text = trim(text);
+    // If the same quote also occurs inside, as in `"a","b"`, the outer ones are not a pair.
     let inside = |quote| text.strip_prefix(quote)?.strip_suffix(quote).filter(|inside: &&str| !inside.contains(quote));
     ['"', '\''].into_iter().find_map(inside).map_or(text, trim)
 }

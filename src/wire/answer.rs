@@ -109,6 +109,7 @@ pub fn put_answer(
         assert!(usize::from(part.depth) <= HISTORY_MAX, "history of {}", part.depth);
         (part.id, part.seq, (0..part.depth).map(move |back| source.step(index, back)))
     });
+    // `put_parts` does not say how much room is lacking, so the error for the first part is made here.
     body.length_of(ANSWER_HEAD_LEN + part_len(usize::from(source.part(first).depth)))?;
     Ok(put_parts(body, kind, head, first..total, parts).expect("the first part fits"))
 }
@@ -222,6 +223,7 @@ impl<'a> AnswerView<'a> {
     #[inline(always)]
     pub(super) fn is_whole_and_valid(payload: &[u8]) -> bool {
         let Some((fixed, mut rest)) = payload.split_first_chunk::<ANSWER_HEAD_LEN>() else { return false };
+        // The head ends with the flags, the total, the index of the first part, and the number of parts here.
         let [.., 0 | PROVISIONAL, total, 0, count] = *fixed else { return false };
         let order = &fixed[8..16];
         if order == [0; 8] || total != count || !(1..=PARTICIPANTS_MAX).contains(&total.into()) {
@@ -309,6 +311,7 @@ impl<'a> AnswerView<'a> {
     }
 }
 
+/// A word with its lowest `count` bits set.
 const fn mask(count: u8) -> u64 {
     if count >= 64 { u64::MAX } else { (1 << count) - 1 }
 }

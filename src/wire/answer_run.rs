@@ -143,7 +143,7 @@ fn write_head(f: &mut Fields<'_>, head: &AnswerHead, count: u8) {
     f.field(head.request).field(head.order).field(head.ts).field(head.instance).field(count);
 }
 
-/// The head of the answer that lies so many behind. It may wrap only behind the last answer, where nobody reads it.
+/// The head of the answer `steps` after this one. Its numbers may wrap only past the last answer, where none is read.
 #[inline(always)]
 const fn later(head: AnswerHead, steps: u64) -> AnswerHead {
     AnswerHead {

@@ -46,6 +46,7 @@ impl Postmark {
     pub fn of(datagram: &[u8], envelope: &PeerEnvelope) -> Self {
         let bytes = datagram.get(AT..).and_then(<[u8]>::first_chunk);
         let [low, middle, high] = bytes.copied().unwrap_or_default();
+        // The low three bits are the addressee's id, which is its index plus 1, or 0 for all. The rest is the era.
         let to = usize::from(low & 7).checked_sub(1).and_then(ServerId::from_index);
         let era = u32::from_le_bytes([low, middle, high, 0]) >> 3;
         Self { to, mark: Mark { era, sent: envelope.sent } }

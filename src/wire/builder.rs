@@ -188,6 +188,7 @@ impl FrameWriter {
         if self.has_runs && self.count > 0 { self.limit.saturating_sub(self.len) } else { 0 }
     }
 
+    /// Appends a tail to the entry that was pushed last, and returns the run's last timestamp. All of it must fit.
     #[inline]
     pub fn push_tail(&mut self, buf: &mut [u8], tail: Tail<'_>) -> Timestamp {
         let wanted = tail.most();
@@ -195,6 +196,7 @@ impl FrameWriter {
         let (count, len) = tail.attach(&mut buf[self.head..end], self.len - self.head);
         self.len = self.head + len;
         self.count += u16::from(count);
+        // Each entry of a tail is one nanosecond after the one before.
         self.last = self.last.plus(Span::new(count.into()));
         assert!(usize::from(count) == wanted && self.last.get() <= TS_MAX, "{count} of {wanted}, to {}", self.last);
         self.last

@@ -104,7 +104,7 @@ impl Extras {
         self.0 & ENCRYPTS != 0
     }
 
-    /// The bytes that a nonce then takes from the messages.
+    /// The bytes that a nonce takes from the room for messages; 0 without encryption.
     #[doc(hidden)]
     #[inline]
     #[must_use]
@@ -194,6 +194,7 @@ impl Seal<'_> {
         serial: u8,
         body_len: usize,
     ) -> usize {
+        // These are bytes 4 to 7 of the envelope: two for the size limit, the flags, and the serial number.
         let word = u32::from(reply_max) | u32::from(PROVES) << 16 | u32::from(serial) << 24;
         self.put(buf, Kind::ClientToServer, KIND_CLIENT_AES, envelope, word, body_len)
     }
@@ -205,6 +206,7 @@ impl Seal<'_> {
     }
 
     fn put(&self, buf: &mut [u8], kind: Kind, aes_kind: u8, envelope: &ClientEnvelope, word: u32, len: usize) -> usize {
+        // The extensions join the flags, in the word's third byte.
         let word = word | u32::from(self.offer.0) << 16;
         match self.aes {
             Some(aes) => seal_by(buf, aes_kind, envelope, word, len, |covered| aes.aes_tag(covered)),

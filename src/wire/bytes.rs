@@ -256,7 +256,7 @@ impl<'b> Fields<'b> {
         self.left = rest;
         self
     }
-    /// Most lists are so short that calling `memcpy` would cost more than the copy.
+    /// Writes the ids. Most lists are so short that calling `memcpy` would cost more than the copy.
     #[inline(always)]
     pub(super) fn participants(&mut self, participants: Participants<'_>) -> &mut Self {
         let ids = participants.bytes();

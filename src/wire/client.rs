@@ -336,6 +336,7 @@ impl<'a> RequestView<'a> {
 
     #[inline(always)]
     pub(super) fn read(payload: &'a [u8]) -> Result<Self, RequestFault> {
+        // The number is read first, so that even the refusal of a payload that is too short can name it.
         let request = payload.first_chunk().map_or(0, |number| u64::from_le_bytes(*number));
         let request = RequestNo::new(request);
         let fail = |fault| {
@@ -357,6 +358,7 @@ impl<'a> RequestView<'a> {
         if usize::from(depth) > HISTORY_MAX {
             return fail(Fault::DepthTooLarge);
         }
+        // `IN_ORDER` may be left out, but it must not be set on a number outside the range for such requests.
         let other_flags = flags & !RETRY;
         let are_flags_valid = other_flags == 0 || (other_flags == IN_ORDER && request.is_in_order());
         if !are_flags_valid || reserved != 0 {
@@ -562,6 +564,7 @@ macro_rules! direction {
         pub fn $parse(body: &[u8], session: SessionId) -> Result<$messages<'_>, WireError> {
             for raw in RawMessages::new(body) {
                 let raw = raw?;
+                // These quick tests pass only what leaves the body readable. Anything else is read in full.
                 if !$message::is_usual(raw) && !is_pad(&raw) && as_switch(raw).is_none() {
                     $message::read(raw)?;
                 }

@@ -204,5 +204,6 @@ pub fn requiring(features: Features) -> SessionId {
 #[doc(hidden)]
 #[must_use]
 pub fn required_by(session: SessionId) -> Option<Features> {
+    // The XOR clears the high half only if the kind matches, and then the features in the low half are left.
     u32::try_from(session.nonce ^ REQUIRE).ok().map(Features)
 }

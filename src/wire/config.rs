@@ -207,6 +207,7 @@ fn read_row(r: &mut Reader<'_>, servers: u8, epoch: Epoch) -> Result<ConfigRow, 
     Ok(ConfigRow { stream, state, ts0: r.field("row ts0")?, base: r.field("row base")? })
 }
 
+/// Whether one configuration cannot have both rows: they name the same stream, or two open ones of one server.
 fn excludes(a: &ConfigRow, b: &ConfigRow) -> bool {
     let both_open = a.state == RowState::Open && b.state == RowState::Open;
     a.stream == b.stream || (both_open && a.stream.server == b.stream.server)

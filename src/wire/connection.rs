@@ -43,6 +43,7 @@ impl Packet {
 
     #[inline]
     fn of_session(session: SessionId) -> Option<Self> {
+        // The XOR clears the top byte only if it is the tag, so any other session gives a number that is too large.
         let number = session.created.get() ^ Self::TAG;
         (number <= Self::NUMBER_MASK).then_some(Self { connection: session.nonce, number })
     }

@@ -126,6 +126,7 @@ impl Nonces {
         Self(first)
     }
 
+    /// Returns the counter, and advances it.
     const fn take(&mut self) -> u128 {
         self.0 = self.0.wrapping_add(1);
         self.0.wrapping_sub(1)
@@ -366,6 +367,8 @@ enum Nonce {
     Aegis([u8; aegis::NONCE_LEN]),
 }
 
+/// Splits an encrypted datagram of `kind`, with either cipher, into its parts and its nonce. The nonce follows the
+/// messages, but with AES-GCM-SIV between servers it is computed from the envelope.
 fn split_nonce(datagram: &[u8], kind: u8) -> Result<(Sealed<'_>, Nonce), DropReason> {
     let is_aegis = is_aegis(datagram);
     let sealed = split(datagram, if is_aegis { kind + WITH_AEGIS } else { kind })?;

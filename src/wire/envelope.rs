@@ -211,6 +211,7 @@ pub fn seal_server_with(
     seal_either(buf, Kind::ServerToClient, envelope, notice.word(), body_len, key)
 }
 
+/// Seals a datagram from or to a client. `word` is bytes 4 to 7 of the envelope, which carry the extensions.
 pub(super) fn seal_either(
     buf: &mut [u8],
     kind: Kind,

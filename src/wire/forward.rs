@@ -187,8 +187,10 @@ impl fmt::Debug for ForwardError {
 }
 
 impl<H: Clone + IntoIterator<Item = (OrderNo, TxId)>> Forwarded<H> {
-    /// The depth of its history and its length in bytes.
+    /// The depth of its history and its length in bytes. Fails unless the order numbers fall strictly and stay above 0,
+    /// and the history fits before `seq`.
     fn measure(&self) -> Result<(u8, usize), WireError> {
+        // Nothing is read: the reader only makes the errors.
         let r = Reader::new(RESPONSE, &[]);
         r.within("order", self.order.get(), 1, usize::MAX)?;
         let mut depth = 0;
@@ -220,6 +222,7 @@ fn check_depth(r: &Reader<'_>, depth: u8, seq: ParticipantSeq) -> Result<(), Wir
 }
 
 const fn number_len(number: u64) -> usize {
+    // Setting the lowest bit gives 0 one byte too.
     let bits = 64 - (number | 1).leading_zeros() as usize;
     bits.div_ceil(7)
 }

@@ -51,12 +51,14 @@ impl Landmark {
     /// Whether its transaction is certainly older than `ts`.
     #[must_use]
     pub const fn is_before(self, ts: Timestamp) -> bool {
+        // The hash hides the low bits of the timestamp, so assume the latest that it can be.
         self.stamp | Self::HASH_MASK < ts.get()
     }
 
     /// Whether its transaction is certainly newer than `ts`.
     #[must_use]
     pub const fn is_after(self, ts: Timestamp) -> bool {
+        // The hash hides the low bits of the timestamp, so assume the earliest that it can be.
         self.stamp & !Self::HASH_MASK > ts.get()
     }
 
@@ -74,6 +76,7 @@ impl Landmark {
 
     #[inline]
     pub(super) fn of_session(session: SessionId) -> Option<Self> {
+        // The XOR clears the top byte only if it is the tag, so any other session gives a number that is too large.
         let order = session.created.get() ^ Self::TAG;
         (order <= Self::ORDER_MASK).then_some(Self { order: OrderNo::new(order), stamp: session.nonce })
     }
@@ -223,6 +226,7 @@ impl Ancestry {
     #[must_use]
     pub fn first_loss(&self, ancestor: Instance, known: OrderNo) -> Option<Cut> {
         let mut since = self.cuts().iter().copied().skip_while(|cut| cut.parent != ancestor);
+        // A cut below `known` has lost numbers that the client has seen, even if it is marked as lossless.
         since.find(|cut| !cut.is_lossless || cut.order < known)
     }
 
@@ -257,6 +261,7 @@ impl Ancestry {
     #[doc(hidden)]
     #[must_use]
     pub fn shared_with(&self, other: &Self) -> Option<OrderNo> {
+        // Both have a common ancestor's order up to the earlier of their cuts. The ancestor that gives the most counts.
         self.cuts().iter().filter_map(|cut| Some(other.cut_of(cut.parent)?.order.min(cut.order))).max()
     }
 

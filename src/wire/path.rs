@@ -136,6 +136,7 @@ impl<'a> Piece<'a> {
         let len = Self::place(part.into(), parts.into(), whole.into()).len();
         let bytes = r.slice(len)?;
         r.end()?;
+        // This part would begin at or past the end, so the body is too short for so many parts.
         if len == 0 {
             return Err(r.out_of_range("whole", whole, u64::from(parts), usize::from(u16::MAX)));
         }

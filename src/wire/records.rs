@@ -237,10 +237,11 @@ impl<'b> RecordsWriter<'b> {
         (self.buf.len() - self.len) / (RECORD_HEAD_LEN + RECORD_PART_LEN)
     }
 
-    /// Writes the head; returns the payload's length, or the message's.
+    /// Writes the head. Returns the payload's length, or the whole message's if the page was begun with `message`.
     #[must_use]
     pub fn finish(self, page: &Page) -> usize {
         let flags = (u8::from(page.more) * MORE) | (u8::from(page.gone_below) * GONE_BELOW);
+        // The first four bytes have the id already.
         let mut f = Fields::new(&mut self.buf[4..RECORDS_HEAD_LEN]);
         f.field(flags).field(0_u8).field(self.count).field(page.from).field(page.next).done();
         let Some(head) = self.head else { return self.len };

@@ -96,6 +96,7 @@ impl<'a> TransactionView<'a> {
         let tx = r.field("tx")?;
         let count: u8 = r.field("participants")?;
         let len: u16 = r.field("data")?;
+        // Unlike a record, a transaction always has all of its parts, from the first on.
         r.check_parts(order, [count, 0, count])?;
         r.within("data", len.into(), 0, DATA_MAX)?;
         if bytes.len() < len_of(head) {

@@ -71,6 +71,7 @@ impl RttEstimator {
     #[doc(hidden)]
     #[must_use]
     pub fn timeout(&self, tries: u32) -> Span {
+        // On a steady path the deviation is nearly 0, so the margin has two lower bounds.
         let first = self.smoothed + (4 * self.deviation).max(self.smoothed / 8).max(JITTER.get());
         let backed_off = first << tries.min(8);
         Span::new(backed_off.min(first.max(BACKOFF_MAX.get())))
@@ -86,6 +87,7 @@ impl RttEstimator {
         self.least.unwrap_or(0)
     }
 
+    /// Whether round trips exceed the shortest by more than a quarter, and by more than scheduling explains.
     fn shows_queue(&self) -> bool {
         self.smoothed > self.least() + self.least() / 4 + JITTER.get()
     }
@@ -124,13 +126,14 @@ impl Density {
     const UNKNOWN: Self = Self { positions: 8, bytes: CHUNK_BYTES_MIN, longest: CHUNK_BYTES_MIN, was_full: false };
 
     fn note(&mut self, positions: u64, bytes: u64) {
+        // Each sum decays by an eighth. Only their ratio is used, so the factor 8 just keeps rounding errors small.
         self.positions = self.positions - self.positions / 8 + positions.min(STRIDE_MAX) * 8;
         self.bytes = self.bytes - self.bytes / 8 + bytes * 8;
         self.longest = self.longest.max(bytes);
     }
 
-    /// Leaves an eighth free, because the rest of a range that does not fit costs another round trip. Until a datagram
-    /// was full, it tries for more.
+    /// How many positions to request at once. It leaves an eighth of a datagram free, because the rest of a range that
+    /// does not fit costs another round trip. Until a datagram was full, it aims at twice the longest chunk.
     fn stride(&self) -> u64 {
         self.fitting(if self.was_full { self.longest - self.longest / 8 } else { 2 * self.longest })
     }
@@ -253,6 +256,7 @@ impl Transfer {
         (self.window / PARTS_PER_CHUNK).min(self.ceiling())
     }
 
+    /// The most chunks to which the window may grow. A longer path needs more in flight for the same rate.
     fn ceiling(&self) -> u64 {
         (self.usual + self.round_trip.least() / CHUNK_TIME.get()).min(self.chunks_max)
     }
@@ -282,6 +286,7 @@ impl Transfer {
     #[doc(hidden)]
     #[must_use]
     pub fn due(&self) -> LocalTime {
+        // Waiting until half a burst may leave saves a wake-up for each request.
         let fresh = if self.next_gap().is_some() { self.paced_until(BURST / 2) } else { LocalTime::NEVER };
         fresh.min(self.retransmit_at())
     }
@@ -291,10 +296,13 @@ impl Transfer {
         self.round_trip.least() / (2 * self.limit())
     }
 
+    /// From when on the requests so far are at most `burst` ahead of an even pace.
     fn paced_until(&self, burst: u64) -> LocalTime {
         LocalTime::new(self.paced.get().saturating_sub(burst * self.pace()))
     }
 
+    /// When a request is to be repeated: the oldest after 1.25 round trips if a later one was answered, or else the
+    /// newest after an RTO.
     fn retransmit_at(&self) -> LocalTime {
         let trip = self.round_trip.smoothed;
         match (self.requests.front(), self.requests.back()) {
@@ -312,6 +320,7 @@ impl Transfer {
             return self.requests.pop_back().map(|request| request.range);
         }
         self.overtaken -= 1;
+        // A loss costs two chunks and an arrival adds one, so the window shrinks if more than a third are lost.
         self.window = (self.window - 2 * PARTS_PER_CHUNK).max(WINDOW_MIN * PARTS_PER_CHUNK);
         self.requests.pop_front().map(|request| request.range)
     }
@@ -323,6 +332,7 @@ impl Transfer {
         }
         let index = self.segments.partition_point(|segment| segment.range.start < self.covered);
         let end = self.segments.get(index).map_or(self.end, |segment| segment.range.start.min(self.end));
+        // A gap behind a full list of segments must wait. For an earlier gap, the last segment gives way.
         (self.covered < end && index < self.slots).then_some((index, self.covered..end))
     }
 
@@ -340,6 +350,7 @@ impl Transfer {
             self.drop_last();
         }
         self.segments.insert(index, segment);
+        // The new segment may have closed a gap, so `covered` moves past all that now follow without one.
         for segment in self.segments.range(index..) {
             if segment.range.start != self.covered {
                 break;
@@ -383,6 +394,7 @@ impl Transfer {
             _ => return None,
         }
         self.density.note(range.end - range.start, bytes as u64);
+        // One more chunk for each arrival doubles the window in a round trip. One part less shrinks it by a quarter.
         let is_too_large = self.window > self.usual * PARTS_PER_CHUNK && self.round_trip.shows_queue();
         let window = if is_too_large { self.window - 1 } else { self.window + PARTS_PER_CHUNK };
         self.window = window.min(self.ceiling().max(WINDOW_MIN) * PARTS_PER_CHUNK);

@@ -20,6 +20,7 @@ impl LocalAddresses {
         Self { known: Vec::with_capacity(if is_wildcard { LOCALS_MAX.into() } else { 0 }), oldest: 0 }
     }
 
+    /// The number of an address, which is added if it is new. Numbers begin at 1, since 0 means none.
     pub(crate) fn number(&mut self, address: IpAddr) -> u8 {
         let index = match self.known.iter().position(|known| *known == Some(address)) {
             Some(index) => index,

@@ -57,6 +57,7 @@ fn array<const N: usize>(bytes: &[u8], start: usize) -> Option<[u8; N]> {
     bytes.get(start..)?.first_chunk().copied()
 }
 
+/// Parses a `sockaddr_in` (family, port, address) or a `sockaddr_in6` (family, port, flow, address, scope).
 fn address(name: &[u8]) -> Option<SocketAddr> {
     let family = i32::from(u16::from_ne_bytes(array(name, 0)?));
     let port = u16::from_be_bytes(array(name, 2)?);
@@ -82,6 +83,7 @@ impl<'a> Message<'a> {
 
     /// The datagrams in it, at least one.
     pub(super) fn datagrams(&self) -> impl Iterator<Item = &[u8]> {
+        // An empty datagram counts too, but `chunks` yields nothing for it.
         let empty = self.data.is_empty().then_some(self.data);
         empty.into_iter().chain(self.data.chunks(self.segment.max(1)))
     }
@@ -101,6 +103,7 @@ fn control(mut bytes: &[u8]) -> Control {
     while let Some((len, level, kind)) = control_header(bytes) {
         let Some(body) = bytes.get(CONTROL_HEADER..len) else { break };
         if level == libc::SOL_SOCKET && kind == libc::SCM_TIMESTAMPING {
+            // Of the three times, the first is the kernel's and the last is the device's.
             found.stamp = time(body, 0);
             found.device_stamp = time(body, 2);
         } else if level == libc::SOL_SOCKET && kind == libc::SO_RXQ_OVFL {
@@ -109,8 +112,10 @@ fn control(mut bytes: &[u8]) -> Control {
             let segment = array(body, 0).map(i32::from_ne_bytes);
             found.segment = segment.and_then(|length| usize::try_from(length).ok()).filter(|length| *length > 0);
         } else if level == libc::IPPROTO_IP && kind == libc::IP_PKTINFO {
+            // This is `ipi_spec_dst`, which is an address of this host even if the datagram was a broadcast.
             found.local = array::<4>(body, 4).map(IpAddr::from);
         } else if level == libc::IPPROTO_IPV6 && kind == libc::IPV6_PKTINFO {
+            // A multicast address cannot be the source of a reply.
             found.local = array::<16>(body, 0).map(IpAddr::from).filter(|local| !local.is_multicast());
         }
         let Some(rest) = bytes.get(len.next_multiple_of(8)..) else { break };
@@ -119,6 +124,7 @@ fn control(mut bytes: &[u8]) -> Control {
     found
 }
 
+/// Parses a `cmsghdr`: the length of the message with this header, its level, and its type.
 fn control_header(bytes: &[u8]) -> Option<(usize, i32, i32)> {
     let len = usize::try_from(u64::from_ne_bytes(array(bytes, 0)?)).ok()?;
     let level = i32::from_ne_bytes(array(bytes, 8)?);

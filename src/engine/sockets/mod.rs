@@ -89,7 +89,8 @@ impl Sockets {
         self.ports.iter().map(|port| &port.socket)
     }
 
-    /// Queues one datagram; if `may_batch`, with others to the same destination. `add` is given the limit for that.
+    /// Queues one datagram; if `may_batch`, with others to the same destination. `add` is given the length below which
+    /// datagrams are batched, and returns the datagram's length, or `None` if the outbox is full.
     #[inline(always)]
     pub(crate) fn queue(
         &mut self,

@@ -199,6 +199,7 @@ impl Outbox {
         batch_below: usize,
         data: &[u8],
     ) -> Option<usize> {
+        // `add` handles both other cases: it refuses if the outbox is full, and copies if it is empty.
         let last = if self.is_full() { None } else { self.slots[..self.used.into()].last() };
         let Some(&last) = last else {
             return self.add(socket, to, batch_below, &mut |buffer| {
@@ -311,6 +312,7 @@ impl Outbox {
     /// Removes the pending datagrams that `take` accepts. It is not offered batches of `bulk` or more, nor what follows
     /// a datagram that stays on the way to the same destination.
     pub(crate) fn divert(&mut self, bulk: u16, mut take: impl FnMut(SocketId, SocketAddr, &[u8]) -> bool) {
+        // The batches that stay are moved down over the emptied ones, and end at `kept`.
         let mut kept = self.submitted;
         // This has a bit for the hash of each destination to which a datagram stays. A collision only keeps more here.
         let mut staying = 0_u64;
@@ -339,6 +341,7 @@ impl Outbox {
             }
         }
         self.begun = kept;
+        // No batch is pending or with the kernel, so no buffer is in use.
         if kept == 0 {
             self.release_all();
         }

@@ -52,11 +52,13 @@ impl Sockets {
         port.spare.send(port.socket.plain(), unsent).map_err(|error| error.raw_os_error().unwrap_or(libc::EAGAIN))
     }
 
+    /// Notes a refusal for the operator. Where fragments are the last resort, it reports a low path MTU and sends the
+    /// datagrams again in fragments. It forgets a source address that the host has lost.
     fn learn(&mut self, sent: Sent, errno: i32) {
         let Self { ports, sends, low_mtus, fragmenting, fragmenting_until, .. } = self;
         let port = &mut ports[usize::from(sent.socket)];
         let Some((source, to, datagrams)) = sends.batch(sent.batch) else { return };
-        // If only batches are refused, the datagrams get through one by one.
+        // If only batches are refused, later datagrams get through one by one, so the operator is not told.
         let may_concern_batches = sent.count > 1 && offload::is_refusal(errno);
         if !may_concern_batches {
             let bound = Some(port.socket.local().ip()).filter(|ip| !ip.is_unspecified());
@@ -64,6 +66,7 @@ impl Sockets {
         }
         // Older kernels return EINVAL for a batch whose datagrams are too long.
         let may_be_too_long = errno == libc::EMSGSIZE || (errno == libc::EINVAL && sent.count > 1);
+        // Such a socket's rule is `LastResort` too, although it shows `Allowed` for a while.
         let is_fragmenting = *fragmenting & (1 << sent.socket) != 0;
         if may_be_too_long && (is_fragmenting || port.socket.fragments() == Fragments::LastResort) {
             let path_max = route::path_payload_max(to).filter(|path_max| *path_max < sent.segment.into());
@@ -114,6 +117,7 @@ impl Sockets {
         }
     }
 
+    /// Counts the datagrams of a failed send, by cause.
     /// If the kernel or the device could not segment the batch, such datagrams are not batched for a while.
     fn count_loss(&mut self, sent: Sent, errno: i32) {
         let counters = &mut self.counters;

@@ -186,6 +186,7 @@ impl Uring {
             self.ports[index].armed = self.push(&entry);
         }
         if !self.wake_armed {
+            // The sleeper's event is the registered file after the sockets.
             let index = u32::try_from(self.ports.len()).expect("`check` bounds the number of sockets");
             let readable = u32::from(libc::POLLIN.unsigned_abs());
             let entry =
@@ -225,7 +226,8 @@ impl Uring {
         self.enter(Sleep::No);
     }
 
-    /// Inspects the completions after the first `old` ones, and leaves them in the ring.
+    /// Recovers the failed sends among the completions after the first `old`, while their payloads are still there.
+    /// The completions stay in the ring, for `receive` to count.
     #[inline]
     fn handle_failed_sends(&mut self, old: usize) {
         // Dropping the queue would tell the kernel that its entries are consumed.
@@ -293,6 +295,7 @@ impl Uring {
         }
         let length = match usize::try_from(done.result()) {
             Ok(length) => length,
+            // All buffers were in use. Reading their completions frees them, so this needs no backoff.
             Err(_) if done.result() == -libc::ENOBUFS => {
                 self.sockets.counters.no_buffers += 1;
                 return 0;
@@ -332,10 +335,13 @@ impl Backend for Uring {
 
     #[inline]
     fn fetch(&mut self) {
+        // The kernel's flag for deferred work is trusted anew in each turn, since a datagram may have come.
         self.empty_flag = false;
+        // Only a system call turns deferred work into completions. It can wait while some are there to be read.
         if self.ring.completion().is_empty() && self.deferred() {
             self.arm();
             self.enter(Sleep::No);
+            // If nothing came of it, the flag was stale. `more` must then ignore it, or the worker would never sleep.
             self.empty_flag = self.ring.completion().is_empty();
         }
     }
@@ -345,6 +351,7 @@ impl Backend for Uring {
         let mut count = 0;
         while count < max {
             let Some(done) = self.ring.completion().next() else { break };
+            // The user data of a receive has the socket's index in its lowest 16 bits.
             let index = usize::from(u16::try_from(done.user_data() & u64::from(u16::MAX)).unwrap_or(u16::MAX));
             match done.user_data() >> KIND_SHIFT {
                 RECEIVE => count += self.complete_receive(index, &done, take),
@@ -357,6 +364,7 @@ impl Backend for Uring {
                 // The only other kind is `WAKE`.
                 _ => {
                     self.sockets.counters.rung += 1;
+                    // The kernel may end a multishot poll, and `arm` must then submit another.
                     self.wake_armed &= cqueue::more(done.flags());
                 }
             }
@@ -380,6 +388,7 @@ impl Backend for Uring {
 
     fn wait(&mut self, until: Option<LocalTime>) {
         self.arm();
+        // A socket that is not armed cannot end the sleep, so the sleep ends when it may be armed again.
         let backoffs = self.ports.iter().filter(|port| !port.armed).filter_map(|port| port.backoff.due());
         let until = backoffs.chain(until).min();
         let timeout =

@@ -73,6 +73,7 @@ impl UringConfig {
             let (count, payload) = self.receive(gro);
             BufferRing::bytes(count, Layout::buffer_len(payload))
         };
+        // A submission entry has 64 bytes, and a completion entry 16.
         let rings = 64 * self.submissions() as usize + 16 * self.completions(sockets) as usize;
         sockets * receive(true).max(receive(false)) + Outbox::bytes(self.send_buffers, self.payload_max) + rings
     }
@@ -266,6 +267,7 @@ fn build(config: &UringConfig, sockets: usize) -> Result<(IoUring, TaskWork), Ur
     ];
     let submissions = config.submissions();
     let completions = config.completions(sockets);
+    // A submission entry has 64 bytes, and a completion entry 16.
     let bytes = 64 * submissions as usize + 16 * completions as usize;
     let mut refused = io::Error::from_raw_os_error(libc::EINVAL);
     for (task_work, index_array) in modes {
@@ -281,6 +283,7 @@ fn build(config: &UringConfig, sockets: usize) -> Result<(IoUring, TaskWork), Ur
         }
         match builder.build(submissions) {
             Ok(ring) => return Ok((ring, task_work)),
+            // A kernel answers so to a flag that it does not know, so the next mode is tried.
             Err(cause) if cause.raw_os_error() == Some(libc::EINVAL) => refused = cause,
             Err(cause) => return Err(UringError::from_system("opening the ring", bytes, cause)),
         }

@@ -55,6 +55,7 @@ impl Device {
         let no_route = || XdpError::new("no route to a server shows which device to use", USE_IO_URING);
         let own = own.ok_or_else(no_route)?;
         let all = device::addresses();
+        // Several devices may have the same link-local address. Its zone is the index of the one that is meant.
         let zone = if let SocketAddr::V6(own) = own { own.scope_id() } else { 0 };
         let index = |name: &str| nix::net::if_::if_nametoindex(name).unwrap_or(0);
         let found = all.iter().find(|(name, ip)| *ip == own.ip() && (zone == 0 || zone == index(name)));

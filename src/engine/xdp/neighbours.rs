@@ -100,6 +100,7 @@ impl Neighbours {
             IpAddr::V4(ip) => ip.to_bits(),
             IpAddr::V6(ip) => ip.octets().as_chunks().0.iter().fold(0, |all, word| all ^ u32::from_be_bytes(*word)),
         };
+        // Fibonacci hashing: the high bits of the product choose the first of the entries to try.
         let first = (bits.wrapping_mul(0x9e37_79b1) >> (u32::BITS - ENTRIES.ilog2())) as usize;
         let ways = || (first..first + WAYS).map(|index| index % ENTRIES);
         let cached = ways().find(|index| self.entries[*index].key == key);
@@ -178,7 +179,7 @@ impl Watch {
                     sleeper.drain();
                 }
             }
-            // News ends this wait, and a further question does not.
+            // The wake event is left out: a change of policies or rules ends this wait, and a further question doesn't.
             poll(&mut watched[1..], Some(SETTLE));
             sleeper.clear();
             let Some(shared) = shared.upgrade() else { return };
@@ -199,7 +200,7 @@ impl Watch {
         }
     }
 
-    /// Returns false if the device is gone.
+    /// Looks up the hops that the caches have asked for, and warns of new queues. Returns false if the device is gone.
     fn answer(&mut self, changes: u64, caches: &mut [Rings]) -> bool {
         let Self { netlink, policies, name, .. } = self;
         let link = netlink.link(self.device);

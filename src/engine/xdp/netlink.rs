@@ -68,6 +68,7 @@ fn octets(ip: IpAddr) -> Vec<u8> {
 /// The value of the attribute of this kind in a list.
 pub(super) fn attribute(mut list: &[u8], kind: u16) -> Option<&[u8]> {
     loop {
+        // An attribute has its whole length and its kind in two bytes each, then its value, padded to four bytes.
         let len = usize::from(u16_at(list, 0)?);
         let value = list.get(4..len)?;
         // The top two bits are flags.
@@ -108,6 +109,7 @@ impl Netlink {
                 Err(cause) if cause.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 len => &self.buffer[..len?],
             };
+            // A header begins with the length and the kind. The body of ERROR or DONE is a negated errno, or 0.
             while let Some((len, kind)) = number(rest).zip(u16_at(rest, 4)) {
                 let body = rest.get(HEADER..len as usize).ok_or(io::ErrorKind::UnexpectedEof)?;
                 match (kind, number(body).unwrap_or(0)) {
@@ -129,6 +131,7 @@ impl Netlink {
     }
 
     fn write(&mut self, kind: u16, flags: u16, fixed: &[u8], attributes: &[(u16, Vec<u8>)]) -> io::Result<()> {
+        // This is a `struct nlmsghdr`: the length, which is filled in below, kind, flags, sequence number and sender.
         let mut question = [&[0; 4][..], &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], fixed].concat();
         for (kind, value) in attributes {
             let len = u16::try_from(4 + value.len()).map_err(io::Error::other)?;
@@ -139,8 +142,8 @@ impl Netlink {
         self.socket.write_all(&question)
     }
 
-    /// Returns the answer's fixed part, which is as long as the question's, and its attributes. Values have whole
-    /// words.
+    /// Returns the answer's fixed part, which is as long as the question's, and its attributes.
+    /// Nothing is padded, so the length of each value in `attributes` must be a multiple of four.
     pub(super) fn ask(&mut self, kind: u16, fixed: &[u8], attributes: &[(u16, Vec<u8>)]) -> io::Result<(&[u8], &[u8])> {
         self.write(kind, REQUEST, fixed, attributes)?;
         let len = self.socket.read(&mut self.buffer)?;
@@ -152,6 +155,7 @@ impl Netlink {
     }
 
     pub(super) fn link(&mut self, index: u32) -> io::Result<Link> {
+        // The fixed part is a `struct ifinfomsg`: the device's type is at byte 2, its index at 4, and its flags at 8.
         let (fixed, list) = self.ask(libc::RTM_GETLINK, [0, index, 0, 0].map(u32::to_ne_bytes).as_flattened(), &[])?;
         let mac = attribute(list, libc::IFLA_ADDRESS).and_then(|mac| mac.try_into().ok());
         let program = attribute(list, libc::IFLA_XDP).and_then(|xdp| attribute(xdp, IFLA_XDP_PROG_ID));

@@ -41,6 +41,7 @@ struct Packet<'a> {
     udp: &'a [u8],
 }
 
+/// The program redirects only headers without options, so the datagram begins at a fixed offset.
 #[inline]
 fn parse_ipv4(ip: &[u8]) -> Option<Packet<'_>> {
     let total_len = usize::from(number(ip, 2)?);
@@ -96,7 +97,8 @@ fn checksum(parts: &[&[u8]]) -> [u8; 2] {
         last[..rest.len()].copy_from_slice(rest);
         sum = words.iter().chain([&last]).fold(sum, |sum, word| sum.wrapping_add(u32::from_ne_bytes(*word).into()));
     }
-    // In ones' complement, the sum is the remainder. The result is never 0, which would mean "no checksum" in UDP.
+    // The remainder by 0xffff is the ones' complement sum of 16-bit words, and the subtraction inverts it.
+    // The result is never 0, which would mean "no checksum" in UDP.
     u16::try_from(0xffff - sum % 0xffff).unwrap_or(0).to_ne_bytes()
 }
 

@@ -83,6 +83,7 @@ fn op(opcode: u8, to: u8, from: u8, offset: usize, constant: u32) -> Instruction
 
 /// Makes every condition in `code` jump to its end.
 fn block(mut code: Vec<Instruction>) -> Vec<Instruction> {
+    // A jump's offset is the number of instructions that it skips. The jumps of an inner block have theirs already.
     for (behind, instruction) in (0..).zip(code.iter_mut().rev()) {
         if [IF_NOT, IF_ABOVE_REGISTER, IF_AT_MOST_REGISTER].contains(&instruction.opcode) && instruction.offset == 0 {
             instruction.offset = behind;
@@ -98,7 +99,7 @@ pub(super) struct Rule {
     pub(super) count: usize,
 }
 
-/// Compares the end of the frame with this length.
+/// Leaves the block if `condition` holds between `len` and the length of the frame, in that order.
 fn length(condition: u8, len: usize) -> [Instruction; 3] {
     [op(MOVE_REGISTER, SCRATCH, DATA, 0, 0), op(ADD, SCRATCH, 0, 0, word(len)), op(condition, SCRATCH, END, 0, 0)]
 }
@@ -237,6 +238,7 @@ pub(super) fn load(map: &SocketMap, device: u32, rules: &[Rule]) -> io::Result<O
         op(LOAD_32, SCRATCH, CONTEXT, DEVICE_AT, 0),
         op(IF_NOT, SCRATCH, 0, 0, device),
     ];
+    // A frame that is too long for our buffers goes to the kernel.
     code.extend(length(IF_AT_MOST_REGISTER, RECEIVED_MAX + 1));
     code.extend(rules.iter().flat_map(|rule| rule.code(map)));
     let mut code = block(code);
@@ -244,6 +246,7 @@ pub(super) fn load(map: &SocketMap, device: u32, rules: &[Rule]) -> io::Result<O
     let name = [*b"orda", *b"in\0\0"].map(u32::from_le_bytes);
     let head = [PROGRAM_XDP, word(code.len())];
     let license = pointer(c"Apache-2.0".as_ptr());
+    // The zeroes are the fields for the verifier's log, the kernel's version and the flags.
     let words = [head, pointer(code.as_ptr()), license, [0; 2], [0; 2], [0; 2], name];
     // SAFETY: the code has the length given, and the license ends with a zero.
     unsafe { create(PROGRAM_LOAD, words.as_flattened()) }

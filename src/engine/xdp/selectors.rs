@@ -39,6 +39,7 @@ pub(super) struct End {
 impl End {
     const ANY: Self = Self { prefix: None, ports: Ports::ALL };
 
+    /// Whether `host` lies in the prefix. The unspecified address matches any prefix of its family.
     pub(super) fn has_host(&self, host: IpAddr) -> bool {
         self.prefix.is_none_or(|(prefix, bits)| match (prefix, host) {
             (IpAddr::V4(a), IpAddr::V4(b)) => {
@@ -71,6 +72,7 @@ impl Selector {
 pub(super) fn rules() -> io::Result<Vec<Selector>> {
     let mut found = Vec::new();
     match Netlink::open()?.dump(libc::RTM_GETRULE, &[0; 12], |_, body| found.extend(parse_rule(body))) {
+        // A kernel that was built without routing rules answers EOPNOTSUPP, and has none.
         Err(cause) if cause.raw_os_error() != Some(libc::EOPNOTSUPP) => Err(cause),
         _ => Ok(found),
     }
@@ -227,7 +229,7 @@ impl Ipsec {
 }
 
 impl Table {
-    /// `None` if the message does not concern UDP's policies.
+    /// Applies a message of the kernel to the table. Returns `None` if it does not concern UDP's policies.
     fn apply(&mut self, message: u16, body: &[u8]) -> Option<()> {
         let index = |info: &[u8]| number(info.get(INDEX_AT..)?);
         let kind = |list| attribute(list, POLICY_TYPE).and_then(<[u8]>::first).copied().unwrap_or(0);
@@ -242,6 +244,7 @@ impl Table {
                     let host =
                         u16_at(info, FAMILY_AT).and_then(address_len).and_then(|len| address(&info[host..][..len]));
                     let [port, mask] = [port, port + 2].map(|at| u16::from_be_bytes([info[at], info[at + 1]]));
+                    // The range goes from the lowest to the highest port that matches under the mask.
                     End { prefix: host.map(|host| (host, info[prefix_bits])), ports: Ports(port & mask, port | !mask) }
                 };
                 let selector = Selector { from: end(FROM_AT), to: end(TO_AT) };

@@ -111,6 +111,7 @@ impl Pool {
         loop {
             let next = self.fill.producer().load(Acquire);
             let entry = self.fill.word(next, 0);
+            // Laps count from 1, so the zeroed entries of a new ring are of the lap before, which makes them free.
             let lap = u64::from(next / self.fill.size + 1) & LAP;
             let old = entry.load(Acquire);
             let is_free = old.wrapping_add(1) & LAP == lap;
@@ -191,6 +192,7 @@ impl Receiver {
         for entry in (0..count).map(|at| first.wrapping_add(at)) {
             let address = self.ring.word(entry, 0).load(Relaxed);
             let len = self.ring.word(entry, 1).load(Relaxed);
+            // The high half of that word has options. The low bits of the address are the offset within its frame.
             let len = index(len & u64::from(u32::MAX)).min(FRAME - index(address & LAP));
             // SAFETY: the bytes lie in one frame of the pool, which the kernel does not touch until it is given back.
             take(unsafe { std::slice::from_raw_parts(self.pool.frames.at(index(address)), len) });
@@ -268,6 +270,7 @@ impl Sender {
             match send(self.fd.as_raw_fd(), &[], MsgFlags::MSG_DONTWAIT) {
                 Ok(_) => break,
                 Err(errno @ (Errno::EAGAIN | Errno::EBUSY | Errno::ENOBUFS | Errno::ENOMEM)) => {
+                    // EBUSY means that the kernel took one frame from the ring, and the device dropped it.
                     kicked.dropped += u64::from(errno == Errno::EBUSY);
                     if self.ring.len() == before {
                         // The kernel took nothing, so another call now would not help.
@@ -342,6 +345,7 @@ pub(super) fn open(device: u32, queue: u32, sizes: Sizes) -> io::Result<Vec<(Rec
     let send_frames = if queue == 0 { sizes.sockets * SEND_FRAMES } else { 0 };
     let pool = Arc::new(Pool::new(&owner, sizes, send_frames)?);
     let open = |slot| {
+        // The first socket has registered the pool. The others share it, and inherit its flags when they bind.
         let fd = if slot == 0 { Arc::clone(&owner) } else { Arc::new(raw_socket(libc::AF_XDP, 0)?) };
         let offsets = getsockopt(&fd, Offsets)?;
         setsockopt(&fd, ReceiveSize, &sizes.receive)?;

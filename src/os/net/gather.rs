@@ -87,6 +87,7 @@ impl Gather {
         let to = *to;
         let Segments { count, len, bytes, .. } = *segments;
         let mut is_batching_refused = false;
+        // Nothing may join a batch of which a part may have left.
         segments.is_open = false;
         if count > 1 && self.sent == 0 {
             match socket.send_batch(to, &self.bytes[..bytes], len) {
@@ -95,6 +96,7 @@ impl Gather {
                 Err(error) => is_batching_refused = error.raw_os_error().is_some_and(offload::is_refusal),
             }
         }
+        // What has not left as a batch leaves one by one. An earlier call may have stopped in the middle of this.
         for datagram in self.bytes[self.sent..bytes].chunks(len) {
             match socket.send_to(datagram, to) {
                 Ok(_) => {}

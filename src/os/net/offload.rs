@@ -93,6 +93,7 @@ impl GsoLimit {
     /// The length below which datagrams are currently batched.
     #[inline]
     pub fn below(&mut self, now: impl FnOnce() -> LocalTime) -> usize {
+        // Only a limit that comes from a refusal expires. Without one, the clock is not even read.
         if !self.is_on() && self.refusals > 0 && now() >= self.until {
             self.below = usize::MAX;
         }

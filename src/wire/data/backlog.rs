@@ -91,7 +91,7 @@ impl Backlog {
         body.put_payload(Self::KIND, 0, &self.long_payload()[..len])
     }
 
-    /// The short form is its beginning.
+    /// The payload in the long form. That of the short form is its first `LEN` bytes.
     #[doc(hidden)]
     #[must_use]
     pub fn long_payload(&self) -> [u8; Self::LONG_LEN] {
@@ -133,6 +133,7 @@ impl Backlog {
             (REMOVE, 0, seen, [0, 0]) => Action::Change(Change::Remove { seen }),
             (ACK, seq, 0, [0, 0]) => Action::Change(Change::Ack { seq: ParticipantSeq::new(seq) }),
             (ADD_CURSOR, quota, seen, [after, rule]) if is_long => {
+                // Zero stands for a value that is not given, so the others are one higher.
                 let after = after.checked_sub(1).map(ParticipantSeq::new);
                 let drop_after = rule.checked_sub(1).map(Span::new);
                 Action::Change(Change::AddCursor { quota, seen, after, drop_after })
@@ -246,6 +247,8 @@ impl BacklogsHead {
     ) -> Result<(), Full> {
         let mut states = states.into_iter();
         let mut count = 0_u16;
+        // The states are written first, because the head has their count. `zip` asks for space before it takes a
+        // state, so one that does not fit stays in `states`.
         let space = body.spare().get_mut(Self::LEN..).unwrap_or_default();
         for (bytes, state) in space.chunks_exact_mut(BacklogState::len(is_long)).zip(&mut states) {
             state.write(&mut Fields::new(bytes), is_long);

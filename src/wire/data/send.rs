@@ -63,6 +63,7 @@ impl<'a> SendView<'a> {
     /// longer than that, it is the only piece.
     pub fn pieces(self, room: usize) -> impl Iterator<Item = Self> {
         let step = room.saturating_sub(self.request.len() + PIECE_HEAD_LEN).max(1);
+        // A request without data still needs one piece.
         (0..self.bytes.len().max(1)).step_by(step).map(move |start| {
             let bytes = &self.bytes[start..self.bytes.len().min(start.saturating_add(step))];
             Self { offset: self.offset + start, bytes, ..self }
@@ -85,6 +86,7 @@ impl<'a> SendView<'a> {
 
     #[inline(always)]
     pub(crate) fn read(payload: &'a [u8]) -> Result<Self, RequestFault> {
+        // A SEND begins with a whole REQUEST. If the payload is too short for it, `RequestView::read` says so.
         let participants = payload.get(COUNT_AT).map_or(0, |n| usize::from(*n));
         let (head, rest) = payload.split_at(payload.len().min(REQUEST_HEAD_LEN + 4 * participants));
         let request = RequestView::read(head)?;

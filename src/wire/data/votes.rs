@@ -59,7 +59,7 @@ pub fn stopped_cursor(replica: CursorId) -> CursorId {
     with_prefix(replica.participant(), STOPPED, replica.name())
 }
 
-/// Both of these.
+/// A replica's vote cursor and its stopped cursor. Only a named cursor of a participant can be a replica's.
 pub fn companions(replica: CursorId) -> impl Iterator<Item = CursorId> {
     let is_replica = replica.is_named() && replica.participant().is_some();
     vote_cursor(replica).into_iter().chain([stopped_cursor(replica)]).filter(move |_| is_replica)
@@ -91,6 +91,7 @@ pub fn service_of_companion(cursor: CursorId) -> Option<NodeId> {
     if is_vote_cursor(cursor) { service_of(participant) } else { is_stopped(cursor).then_some(participant) }
 }
 
+/// The cursor named `prefix` and then `name`. If that is too long, it is cut, and ends with a hash of `name`.
 fn with_prefix(participant: Option<NodeId>, prefix: &str, name: &str) -> CursorId {
     let mut joined = [0; NAME_MAX];
     for (slot, byte) in joined.iter_mut().zip(prefix.bytes().chain(name.bytes())) {

@@ -184,6 +184,8 @@ impl<'a> EntryView<'a> {
     #[must_use]
     #[inline]
     pub const fn purpose(&self) -> Purpose {
+        // The view has no flags. An entry without participants shows its purpose by its request number, or else by
+        // the creation time of its session, and `check_purpose` ensures that the flags agree.
         if !self.participants.is_empty() {
             Purpose::Order
         } else if self.request.get() != 0 {
@@ -228,12 +230,13 @@ impl<'a> EntryView<'a> {
     #[inline]
     pub fn ts_at(frame: &[u8], offset: usize) -> Option<Timestamp> {
         let base = u64::from_le_bytes(*frame.get(16..FRAME_HEAD_LEN)?.first_chunk()?);
+        // An entry of a tail has no delta: it is one nanosecond later for each step from its head.
         let (head, steps) = head_of(frame, offset.max(FRAME_HEAD_LEN));
         let delta = u32::from_le_bytes(*frame.get(head..)?.first_chunk()?);
         base.checked_add(u64::from(delta) + u64::from(steps)).map(Timestamp::new)
     }
 
-    /// How long a tail could be, until its request numbers or timestamps end.
+    /// How many entries a tail could have before its request numbers or timestamps end. Only a transaction has a tail.
     #[inline]
     fn numbers_left(&self) -> u64 {
         if self.participants.is_empty() { 0 } else { (u64::MAX - self.request.get()).min(TS_MAX - self.ts.get()) }
@@ -335,6 +338,7 @@ fn check_purpose(r: &Reader<'_>, entry: &EntryView<'_>, flag: u8) -> Result<(), 
         return Err(r.out_of_range("request", entry.request.get(), u64::from(!is_numberless), usize::MAX));
     }
     // A build must not follow the order past a feature that it lacks.
+    // And the session of an entry without a request number must stand for the purpose that its flag names.
     let is_unknown = flag == REQUIRE && required_by(entry.session).is_some_and(|it| !Features::ALL.has(it));
     if is_unknown || (is_numberless && flag & !DATA != entry.flag()) {
         return Err(r.not_zero("reserved"));
@@ -435,6 +439,7 @@ impl<'a> FrameView<'a> {
                     let (entries, len) = tail::read(r.rest(), run, entry.numbers_left(), index)?;
                     tail_entries = entries;
                     r.slice(len)?;
+                    // The frame's count must cover the earlier entries, this head, and its tail.
                     r.within("entries", count.into(), u64::from(index) + 1 + u64::from(tail_entries), u16::MAX.into())?;
                 }
             }
@@ -516,6 +521,7 @@ impl<'a> Entries<'a> {
     #[doc(hidden)]
     #[must_use]
     pub const fn from(frame: &'a [u8], offset: usize) -> Self {
+        // The last eight bytes of the frame's head are the base timestamp.
         match (frame.first_chunk::<FRAME_HEAD_LEN>(), frame.split_at_checked(offset)) {
             (Some(&[_, quota, .., a, b, c, d, e, f, g, h]), Some((_, rest))) => {
                 Self { frame, mark: quota & MARK, base: u64::from_le_bytes([a, b, c, d, e, f, g, h]), rest }
@@ -544,7 +550,7 @@ impl<'a> Entries<'a> {
         matches!(self.rest, [_, _, _, index, ..] if *index & self.mark != 0)
     }
 
-    /// What the next entry names.
+    /// The retry token of the next entry, if it has one. An entry of a tail has that of its head.
     #[inline(always)]
     #[doc(hidden)]
     #[must_use]

@@ -34,6 +34,7 @@ impl IdShare {
     /// How many of the `free` ids a principal may take, if it has taken `held` already. Rounds in its favour.
     #[must_use]
     pub const fn room(self, held: usize, free: usize) -> usize {
+        // Other principals have not taken `held + free` ids, and `left` percent of those must stay free.
         free.saturating_sub((held + free) * self.left as usize / 100)
     }
 }

@@ -39,7 +39,7 @@ impl Since {
 
     #[inline(always)]
     pub(super) fn of_head(entry: &[u8]) -> Option<Self> {
-        // One word has the count of participants, the flags and the number.
+        // Bytes 52 to 59 are read as one word: the count of participants, the flags, and six bytes of the number.
         let word = u64::from_le_bytes(*entry.first_chunk::<60>()?.last_chunk()?);
         (word >> 8 & u64::from(Self::FLAG) != 0).then_some(Self(word >> 16))
     }

@@ -34,7 +34,7 @@ pub fn has_runs(frame: &[u8]) -> bool {
     frame.get(1).is_some_and(|quota| quota & MARK != 0)
 }
 
-/// The offset of the head of the entry at `offset`, and how many entries that lies behind it.
+/// The offset of the head of the entry at `offset`, and the entry's place in its run: 0 if it is a head itself.
 #[inline(always)]
 #[must_use]
 pub fn head_of(frame: &[u8], offset: usize) -> (usize, u8) {
@@ -68,6 +68,7 @@ impl<'a> TailEntry<'a> {
         let data_len = u16::try_from(self.data.len()).ok()?;
         let len = Self::FIXED_LEN + self.participants.bytes().len() + self.data.len();
         let mut f = Fields::new(space.get_mut(..len)?);
+        // `Tail::attach` fills in the distance from the head and the place in the run.
         f.bytes(&[0, 0, n, MARK]).field(data_len).field(self.tx).participants(self.participants);
         if data_len > 0 {
             f.bytes(self.data);
@@ -146,6 +147,7 @@ impl<'a> Tail<'a> {
     #[expect(clippy::cast_possible_truncation, reason = "a frame is shorter than 64 KiB")]
     pub(crate) fn attach(mut self, run: &mut [u8], head_len: usize) -> (u8, usize) {
         assert!(self.most < RUN_MAX, "a run of more than {} entries", self.most);
+        // The length of the entries is not known yet, so all bytes that fit are copied at once.
         let end = run.len().min(head_len + self.bytes.len());
         let mut count = 0;
         let mut offset = head_len;
@@ -181,7 +183,7 @@ impl<'a> Iterator for Tail<'a> {
 }
 
 /// Validates a tail of up to `most` entries, with which `bytes` begin. Its head begins `run`, and is entry `index` of
-/// its frame. Returns its entries and bytes.
+/// its frame. Returns the number of its entries, and its length in bytes.
 #[inline(never)]
 pub(super) fn read(bytes: &[u8], run: &[u8], most: u64, index: u16) -> Result<(u8, usize), WireError> {
     let r = Reader::new(FRAME, bytes);
@@ -192,6 +194,7 @@ pub(super) fn read(bytes: &[u8], run: &[u8], most: u64, index: u16) -> Result<(u
     while let rest @ &[low, high, _, index_in_run, ..] = tail.rest() {
         let Some(entry) = tail.next() else { break };
         count = count.wrapping_add(1);
+        // Both slices end with the frame, so this is the true distance from the head. The entry must state exactly it.
         let back = run.len().wrapping_sub(rest.len());
         r.within("bytes from the head", u16::from_le_bytes([low, high]).into(), back as u64, back)?;
         r.within("place in the run", (index_in_run & !MARK).into(), count.into(), count.into())?;

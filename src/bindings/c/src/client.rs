@@ -114,6 +114,7 @@ impl Returned {
     }
 
     fn keep_place(&mut self, place: &Place) -> *const CPlace {
+        // All histories are stored first. The parts point into that vector, which must not move afterwards.
         self.history.clear();
         let earlier = place.parts().flat_map(|part| part.history);
         self.history.extend(earlier.map(|(order, tx)| Earlier { order: order.get(), tx: tx.bytes() }));

@@ -46,6 +46,7 @@ impl COptions {
             // SAFETY: they have that many bytes.
             bytes = unsafe { std::slice::from_raw_parts(options.cast(), size) };
         }
+        // An older program's struct is shorter, and the rest counts as zero. A newer one's extra fields must be zero.
         let (prefix, unknown) = bytes.split_at(bytes.len().min(size_of::<Self>()));
         let mut known = MaybeUninit::<Self>::zeroed();
         // SAFETY: the prefix fits, and zeros are valid in every field that it leaves out.

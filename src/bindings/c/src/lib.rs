@@ -39,6 +39,7 @@ impl From<&Error> for CError {
     fn from(error: &Error) -> Self {
         let room = if error.facts.is_empty() { TEXT_LEN } else { FACTS_AT };
         let mut text = [0; TEXT_LEN];
+        // One byte is left for the zero that ends the text.
         let len = error.text.floor_char_boundary(room - 1);
         text[..len].copy_from_slice(&error.text.as_bytes()[..len]);
         let (slots, _) = text[FACTS_AT..].as_chunks_mut::<FACT_LEN>();

@@ -128,6 +128,7 @@ impl Query {
             Lookup::Order(from) => from.get(),
         };
         let (batch, page) = reader.read(self.lookup, u16::try_from(self.limit).unwrap_or(u16::MAX))?;
+        // A first number of 0 asks for whatever is oldest, so nothing that it wants can be gone.
         if page.gone_below && first > 0 {
             let text = format_args!("number {first} is past retention: the servers have those from {} on", page.from);
             return Err(Error::new(Code::Gone, text).with(Fact::Oldest, page.from));

@@ -270,6 +270,7 @@ impl From<SendError> for Error {
             _ => Vec::new(),
         };
         let (code, participant) = match error {
+            // The code is that of the latest attempt, but an earlier one may have a place.
             SendError::StillUndecided(_) => {
                 return Self { text: error.to_string(), ..Self::from(error.into_latest()).undecided() };
             }
@@ -366,6 +367,7 @@ impl From<ordain::CallError> for Error {
 impl From<ServeError> for Error {
     fn from(error: ServeError) -> Self {
         let text = error.to_string();
+        // The match chooses only the code and its details. The text is always that of the whole error.
         let error = match error {
             ServeError::Subscription(error) => error.into(),
             ServeError::Cursor(error) => error.into(),

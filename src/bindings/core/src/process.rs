@@ -126,6 +126,7 @@ impl<T> Reopening<T> {
     pub fn stop_reopening(&self) -> Option<&T> {
         // Relaxed: the cell decides a race with `open_in_child`.
         self.is_closed.store(true, Ordering::Relaxed);
+        // Filling an empty cell with `None` keeps another thread from opening the object afterwards.
         self.local.set_if_empty(None).as_ref()
     }
 }

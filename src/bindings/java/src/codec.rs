@@ -76,6 +76,7 @@ pub(crate) struct Output(Vec<u8>);
 
 impl Output {
     pub(crate) fn new() -> Self {
+        // This is the code for success, which `finish` replaces after an error.
         Self(vec![0; 4])
     }
 
@@ -85,6 +86,7 @@ impl Output {
             self.0.clear();
             self.error(&error);
         }
+        // Warnings go in front of the reply, each with the code -1.
         let mut warned = Self(Vec::new());
         for text in warnings::take() {
             warned.u32(u32::MAX).bytes(text.as_bytes());

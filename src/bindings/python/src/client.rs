@@ -34,6 +34,7 @@ impl<'py> Arguments<'py> {
         data: Option<&Bound<'py, PyAny>>,
         history: Option<&Bound<'py, PyAny>>,
     ) -> PyResult<Self> {
+        // Both can be iterated, and bytes would even pass for a list of ids.
         let is_text = participants.is_instance_of::<PyString>() || participants.is_instance_of::<PyBytes>();
         let ids = participants.try_iter().ok().filter(|_| !is_text);
         let ids = ids.ok_or_else(|| wrong_type(participants, "participants", "an iterable of int"))?;

@@ -102,6 +102,7 @@ pub(crate) fn tx_id(value: &Bound<'_, PyAny>) -> PyResult<TxId> {
 }
 
 pub(crate) fn uuid(py: Python<'_>, tx: TxId) -> PyResult<Bound<'_, PyAny>> {
+    // The arguments of `uuid.UUID` are `hex` and then `bytes`.
     Imports::get(py)?.uuid.bind(py).call1((py.None(), PyBytes::new(py, &tx.bytes())))
 }
 

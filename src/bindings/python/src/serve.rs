@@ -159,6 +159,7 @@ impl Host for PyHost {
 
     fn apply(&mut self, call: &ordain::Transaction<'_>, verdicts: &mut ordain::Verdicts) -> Sql<Vec<u8>> {
         self.call(|host| {
+            // A Python object cannot borrow, so the verdicts move into one, and back even if the function raises.
             let lent = Bound::new(host.py(), Verdicts(std::mem::take(verdicts)))?;
             let applied = host.call_method1(intern!(host.py(), "apply"), (Transaction::from(call), &lent));
             *verdicts = std::mem::take(&mut lent.try_borrow_mut()?.0);

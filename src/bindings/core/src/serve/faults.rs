@@ -65,7 +65,9 @@ impl Cause {
         match self {
             Self::Sql { state, routine } => routine != RAISE_ROUTINE && SQL_STATES.contains(&state.as_str()),
             Self::Sqlite { code: 0, message } => SQLITE_ERRORS.iter().any(|(_, text)| message == text),
+            // The low byte of an extended code is its primary code.
             Self::Sqlite { code, .. } => SQLITE_ERRORS.iter().any(|(primary, _)| code & 0xff == *primary),
+            // Java may put the system's text in parentheses, after a file's name.
             Self::System(message) => SYSTEM_ERRORS.iter().any(|text| message.trim_end_matches(')').ends_with(text)),
             Self::Fatal => true,
             Self::Declined(_) => false,

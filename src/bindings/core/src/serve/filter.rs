@@ -27,6 +27,7 @@ impl Filter {
     /// The index of the key's word, and its four bits there. The key's highest bits are left to the caller.
     fn place_of(&self, key: i64) -> (usize, u64) {
         let key = key.cast_unsigned();
+        // The lowest 24 bits are four numbers of 6 bits, each of which picks a bit. The next 24 pick the word.
         let bits = [0, 6, 12, 18].iter().fold(0, |bits, shift| bits | 1 << (key >> shift & 63));
         let index = (key >> 24 & 0xff_ffff) as usize % self.words.len();
         (index, bits)

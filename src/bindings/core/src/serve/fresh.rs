@@ -124,6 +124,7 @@ impl SqlWait {
                 None => Ok(self.ask(Asked::Bookmarks, READ_BOOKMARKS)),
             },
             FreshStep::ReadVotes if self.has_votes => Ok(self.ask(Asked::Votes, READ_VOTES)),
+            // There is no table of votes, and a query for it would abort the program's transaction.
             FreshStep::ReadVotes => {
                 self.wait.on_votes("")?;
                 self.step()

@@ -91,7 +91,9 @@ impl Keys {
                  WHERE order_no > (SELECT min(through) FROM ordain_key_slices) AND order_no > through"
             ),
         )?;
+        // Keys are spread evenly, so one slice is enough to estimate how many have moved.
         let moved_in_slice: usize = host.number(&format!("SELECT count(*) FROM {}", moved_rows(0)))?;
+        // The round goes on with the slice that moved longest ago.
         let next_slice: usize = host.number("SELECT slice FROM ordain_key_slices ORDER BY through, slice LIMIT 1")?;
         let mut keys = Self {
             slices: std::iter::repeat_with(Slice::default).take(SLICES).collect(),
@@ -150,6 +152,8 @@ impl Keys {
         }
         let first_slice = self.next_slice;
         let mut moving = Vec::new();
+        // Going `MOVE_MIN` below the limit spares the next commits a move. A move ends at the last slice, so that its
+        // slices are one range for the `UPDATE` below.
         while self.waiting - moving.len() > limit - MOVE_MIN && self.next_slice < SLICES {
             moving.extend(std::mem::take(&mut self.slices[self.next_slice].waiting));
             self.next_slice += 1;
@@ -175,6 +179,7 @@ impl Keys {
             return Ok(());
         }
         let cost = keys_in_slice + READS_PER_QUERY;
+        // Unused credit carries over for one filter at most, so that no call pays for a long quiet time.
         self.read_credit = self.read_credit.min(cost) + lookups * READS_PER_LOOKUP;
         for (index, slice) in self.slices.iter_mut().enumerate().filter(|(_, slice)| slice.filter.is_none()) {
             if self.read_credit < cost {

@@ -136,10 +136,12 @@ impl Plans {
     ) -> Sql<Run> {
         let were_left = std::mem::replace(&mut self.are_left, effects == Effects::Rows);
         let were_renewed = std::mem::take(&mut self.are_renewed_for_call);
+        // This run may have changed a setting, and then used a plan of the last run with constants read under the old.
         let may_have_misread = were_left && effects == Effects::Any && self.keep_constants();
         if so_far == Run::Again || may_have_misread {
             return Ok(Run::Again);
         }
+        // A call gets new plans only once, or a migration, which outdates them in each run, would run for ever.
         if !were_renewed && self.were_stale(host, effects, raised)? {
             self.state = State::Stale;
             self.are_renewed_for_call = true;
@@ -183,6 +185,7 @@ impl Plans {
         }
         let schema_hash = read(host, SCHEMA_HASH)?;
         let schema = if schema_hash == self.schema_hash { Schema::Same } else { Schema::New };
+        // The catalog has changed only in what the hash leaves out, such as a temporary table.
         if state == State::InDoubt && schema == Schema::Same {
             return Ok(schema);
         }

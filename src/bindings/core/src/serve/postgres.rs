@@ -335,6 +335,7 @@ impl Dialect for Postgres {
         if self.effects == Effects::Any || may_have_read_numbers || !statements.is_transaction_sound {
             self.streak.end();
         }
+        // Calls that share a savepoint have no `FORGET_NUMBERS` between them, so this run may have seen their numbers.
         let may_have_read_others = may_have_read_numbers && self.savepoint == Savepoint::Shared;
         let so_far = if self.session.has_learned() || may_have_read_others { Run::Again } else { Run::Counts };
         self.plans.after_run(host, so_far, self.effects, raised)
@@ -353,6 +354,7 @@ impl Dialect for Postgres {
             self.savepoint = Savepoint::OfCall;
             return Ok(Kept::Last);
         }
+        // During a streak nothing is sent. Once a call has set its own savepoint, the rest of the batch does so too.
         if self.streak.is_long() && self.savepoint != Savepoint::OfCall {
             self.savepoint = Savepoint::Shared;
         } else {
@@ -377,6 +379,7 @@ impl Dialect for Postgres {
             host.run(FORGET_NUMBERS)?;
         }
         if self.savepoint == Savepoint::Shared {
+            // The return to the savepoint has undone the batch's earlier calls too, so they must run again.
             self.streak.note_lost_batch();
             self.plans.on_lost_batch();
             return Ok(Undo::NeedsRollback);
@@ -405,6 +408,7 @@ impl Dialect for Postgres {
         self.end_calls(host)?;
         let mut writes: Vec<_> = writes.iter().map(Statement::inlined).collect();
         writes.extend(self.store_sequences());
+        // This commit need not wait for the disk: the batch's last one syncs it too.
         writes.push("SET LOCAL synchronous_commit = off; COMMIT AND CHAIN".into());
         self.lock_after(host, writes, lock)
     }

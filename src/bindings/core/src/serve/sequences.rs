@@ -97,6 +97,7 @@ impl Sequences {
     pub(super) fn advance(&mut self, last_values: &str) -> Sql<()> {
         let last_values = last_values.trim_matches(['{', '}']).split(',');
         for (sequence, last) in self.0.values_mut().zip(last_values) {
+            // NULL means that the sequence has given out no number from its position, which therefore stays.
             if last != "NULL" {
                 sequence.position = Position { value: parse(last)?, is_called: true };
             }
@@ -117,6 +118,7 @@ impl Sequences {
                     now.oid
                 ))?;
             } else {
+                // A draw would have marked it as called. So it was set or restarted, which `currval` does not show.
                 host.query(&format!("SELECT {set}"))?;
             }
         }
@@ -143,6 +145,7 @@ impl Sequences {
     /// Sets back what other connections have drawn or set since `before`, which is stored. A migration stays in force.
     pub(super) fn undo_others(&mut self, host: &mut dyn Host, before: &Self, shared: &mut BTreeSet<String>) -> Sql<()> {
         for (key, sequence) in &mut self.0 {
+            // A sequence that is new, or has a new file, comes from a migration.
             let Some(before) = before.0.get(key).filter(|before| before.file == sequence.file) else { continue };
             if before.position == sequence.position || shared.contains(&sequence.name) {
                 continue;
@@ -204,6 +207,7 @@ impl Sequence {
     ///
     /// Only rows count that were written since. Calls may have left such numbers before it was restarted, or cycled.
     fn has_rows_after(&self, host: &mut dyn Host, stored: Position) -> Sql<bool> {
+        // These are the numeric columns that own the sequence, or whose default uses it.
         let columns = format!(
             "SELECT attrelid::regclass::text, quote_ident(attname) \
              FROM pg_attribute JOIN pg_class ON pg_class.oid = attrelid AND relkind IN ('r', 'p') \
@@ -216,6 +220,7 @@ impl Sequence {
         );
         let Position { value, is_called } = stored;
         for [table, column] in host.rows(&columns)? {
+            // `SYMMETRIC` allows for a sequence that counts down. The stored value counts only if it was still unused.
             let later = format!(
                 "SELECT 1 FROM {table} WHERE {column} BETWEEN SYMMETRIC {value} AND {} \
                  AND NOT ({is_called} AND {column} = {value}) \

@@ -65,6 +65,7 @@ impl Session {
             quoted_names.join(", ")
         )];
         let temporary = host.query(&format!("SELECT objid FROM pg_depend WHERE {TEMPORARY}"))?.concat();
+        // `DISCARD TEMP` would drop the program's own temporary objects too, so with any, the others go one by one.
         if temporary.is_empty() {
             reset.push("DISCARD TEMP".to_owned());
         } else {
@@ -113,6 +114,7 @@ impl Session {
             self.seeding = Seeding::On;
             // Older servers use the seed as it is, so calls that are close in time need very different ones.
             let seed = call.ts.get().wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16;
+            // The seed has 48 bits, and `setseed` takes no number above 1.
             host.query(&format!("SELECT setseed({seed}::float8 / {})", 1_u64 << 48))?;
         }
         Ok(())

@@ -160,6 +160,7 @@ impl Dialect for Sqlite {
     }
 
     fn savepoint(&mut self, host: &mut dyn Host) -> Sql<()> {
+        // `keep` may have reset them after the last call. The call that runs next changes them again.
         if !self.are_counters_reset {
             self.reset_counters(host)?;
         }
@@ -229,6 +230,7 @@ impl Dialect for Sqlite {
         host.run(RELEASE)?;
         // Another migration may get the version of one that was undone.
         self.schema_version = None;
+        // The pragma lasts until the transaction ends, so a return to the savepoint leaves it on for the next call.
         if self.enforces_keys && is_on(host, "PRAGMA defer_foreign_keys")? {
             host.run("PRAGMA defer_foreign_keys = OFF")?;
         }

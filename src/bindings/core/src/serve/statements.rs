@@ -78,6 +78,7 @@ pub(super) enum Effects {
 /// The warnings for code whose dependence on the connection's age cannot be removed.
 pub(super) fn hazards_of(code: &str) -> impl Iterator<Item = &'static str> {
     let code = code.to_ascii_lowercase();
+    // A `true` anywhere is taken for the last argument of `set_config`, with which a setting ends at the commit.
     let sets_unknown_setting = !code.contains("true") && names_in_set_config(&code).any(|name| name.is_none());
     let sets = sets_unknown_setting.then_some(SETS_UNKNOWN_SETTING);
     sets.into_iter().chain(reads_unset_setting(&code).then_some(READS_UNSET_SETTING))
@@ -116,6 +117,7 @@ pub(super) fn invented_settings(code: &str) -> Vec<String> {
     }
     let code = code.to_ascii_lowercase().replace('"', "");
     let mut names: Vec<_> = names_in_set_config(&code).flatten().collect();
+    // The name also follows the last word of `SET`, `SET SESSION` or `RESET`. That of `SET LOCAL` ends by itself.
     let named = words(&code).zip(words(&code).skip(1));
     names.extend(named.filter(|(before, _)| ["set", "session", "reset"].contains(before)).map(|(_, name)| name));
     let is_identifier =
@@ -154,6 +156,7 @@ pub(super) fn preparation<'a>(source: &'a str, name: &str) -> &'a str {
 #[must_use]
 pub fn is_about_rows(statement: &str) -> bool {
     let text = statement.trim().trim_end_matches(';').to_ascii_lowercase();
+    // It may be several statements, and only the first one's verb is checked below.
     if text.contains(';') {
         return false;
     }

@@ -53,6 +53,7 @@ fn dialect_of(host: &mut dyn Host, participant: u32) -> Sql<Box<dyn Dialect>> {
 
 fn ask(host: &mut dyn Host, question: &str) -> Sql<Option<String>> {
     match host.value(question) {
+        // The database does not know the question. Its error may have aborted the transaction.
         Err(refusal) if !refusal.is_local() => {
             host.rollback()?;
             Ok(None)
@@ -104,6 +105,7 @@ impl<'h> SqlStore<'h> {
     fn run_until_it_counts(&mut self, call: &mut Call<'_>) -> Result<Sql<Vec<u8>>, StoreError> {
         loop {
             self.dialect.before_run(self.host, call)?;
+            // The function gets a copy, so that a run that does not count leaves no verdict.
             let mut verdicts = call.verdicts_mut().clone();
             let applied = self.host.apply(call, &mut verdicts);
             let run = match applied.as_ref().err() {
@@ -181,6 +183,7 @@ impl<'h> SqlStore<'h> {
     fn roll_back(&mut self) -> Result<(), StoreError> {
         self.dialect.abandon(self.host).map_err(|error| self.explain(&error))?;
         self.state = State::Reading;
+        // The rollback restores the bookmark that was last written, unless the function has committed.
         if self.tables.read_bookmark(self.host)?.as_ref() != Some(&self.tables.bookmark) {
             return Err(misuse("a call cannot be undone").into());
         }
@@ -219,11 +222,13 @@ impl Store for SqlStore<'_> {
     fn keep_call(&mut self, so_far: &Commit<'_>) -> Result<(), Failure> {
         let order = so_far.records.last().map(|(_, record)| record.order());
         match self.dialect.keep(self.host)? {
+            // The transaction stays open, unless the next call has rolled it back before, and would lose this again.
             Kept::Shared if order != self.commit_after => self.last_kept = order,
             Kept::Shared | Kept::Last => {
                 self.state = State::Full(self.tables.writes(so_far));
                 self.tables.note_written(so_far);
             }
+            // Only a commit checks this call's constraints, so it comes now, while the call can still fail.
             Kept::IfItCommits => {
                 self.require_open()?;
                 self.dialect.commit(self.host, self.tables.writes(so_far))?;
@@ -259,6 +264,7 @@ impl Store for SqlStore<'_> {
         if let Some(time) = commit.expire_before {
             self.expiry = Expiry::Before(time);
         }
+        // One commit deletes only so many results, so this may continue what an earlier one has begun.
         if let Expiry::Before(time) = self.expiry {
             self.expiry = self.tables.expire(self.host, time)?;
         }
@@ -286,6 +292,7 @@ impl Store for SqlStore<'_> {
                 found.push(StoredId::new(parse(&key)?, parse(&request)?, order, Timestamp::new(parse(&ts)?)));
             }
         }
+        // The queries may also return other ids, which another process has added.
         found.retain(|id| keys.contains(&id.key));
         Ok(found)
     }

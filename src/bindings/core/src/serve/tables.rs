@@ -80,6 +80,7 @@ impl Tables {
         if let Some(bookmark) = tables.read_bookmark(host)? {
             tables.bookmark = bookmark;
         } else {
+            // Without a bookmark the replica starts anew, so what an earlier one has left no longer holds.
             host.run(&format!("INSERT INTO ordain_progress VALUES ({participant}, '')"))?;
             host.run("DELETE FROM ordain_ids")?;
             host.run("DELETE FROM ordain_state")?;
@@ -276,6 +277,7 @@ fn refuse_other_participant(host: &mut dyn Host, own: u32) -> Result<()> {
 
 /// Such a connection would commit effects without their bookmark.
 fn refuse_autocommit(host: &mut dyn Host, participant: u32) -> Result<()> {
+    // The probe is a row that a rollback must remove. Its id is negative, so it is no participant's.
     let probe = -1 - i64::from(participant);
     let remove = format!("DELETE FROM ordain_progress WHERE participant = {probe}");
     // An earlier attempt may have been killed with its probe in place.

@@ -280,6 +280,7 @@ impl<U: Send + 'static> SharedClient<U> {
         self.shared.with(|state| {
             let has_line = self.has_line();
             let is_taken = if has_line { false } else { state.submit(request, channel, user)? };
+            // The next poll ends when there is room again. If only the channel is full, its own results end the poll.
             if !is_taken && matches!(channel, Channel::Polled(_)) {
                 state.queue(channel).was_held_back = has_line || state.is_held_back();
             }
@@ -368,6 +369,7 @@ impl<U: Send + 'static> SharedClient<U> {
     /// For the program's exit: waits like [`Self::close`], but closes only if there is a failure to report.
     pub fn finish(&self, check: Check) -> Vec<Finished<U>> {
         let until = clock::monotonic().plus(self.timeout.min(CLOSE_WAIT));
+        // True once all polled requests have ended without an uncollected failure; false otherwise, or if time is up.
         let is_well = self.shared.wait(Turn::Any, until, check, |state, is_late| {
             if state.has_polled_requests() {
                 return Ok(is_late.then_some(false));

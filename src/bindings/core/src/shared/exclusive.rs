@@ -125,6 +125,7 @@ impl<T> Exclusive<T> {
         let is_due = |state: &State<T>| state.line.front() == Some(&ticket) && state.object.is_some();
         let mut waited = limits.reason_to_end().map_or(Ok(()), Err);
         while waited.is_ok() && !is_due(&state) {
+            // The first pass sets the deadline, and later ones leave it.
             limits.until = limits.until.min(clock::monotonic().plus(self.timeout));
             let slept = self.changed.wait_timeout_while(state, duration(CHECK_EVERY), |state| !is_due(state));
             // The check runs signal handlers, which may use this object.

@@ -74,6 +74,7 @@ impl SharedOutcomes {
     ) -> Result<Option<R>> {
         self.0.wait(turn, clock::monotonic().plus(wait), check, |outcomes, is_late| {
             let found = find(open(outcomes)?)?;
+            // The outer option ends the wait, and the inner one is empty if the time is up.
             Ok((is_late || found.is_some()).then_some(found))
         })
     }

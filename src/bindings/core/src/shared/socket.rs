@@ -144,6 +144,7 @@ impl<T: Driven> Shared<T> {
         let result = loop {
             let now = clock::monotonic();
             let is_late = now >= until;
+            // A call that is late makes its attempt out of turn, since the attempt is what ends it.
             let may_attempt = turn != Turn::InLine || state.line.front() == Some(&ticket) || is_late;
             if let Err(error) = inner.drive(&mut state, now) {
                 break Err(error);
@@ -193,6 +194,7 @@ impl<T: Driven> Shared<T> {
     /// Runs `close`, which drops the socket, and ends the background thread.
     pub(super) fn close<R>(&self, close: impl FnOnce(&mut T) -> Result<R>) -> Result<R> {
         let mut state = self.lock()?;
+        // The thread that polls uses the socket without the lock, so wait for it. `closers` keeps others from starting.
         state.closers += 1;
         self.inner.wake_all(&mut state);
         let waited = self.inner.changed.wait_while(state, |state| state.polling != Polling::Nobody);
@@ -359,6 +361,7 @@ impl<T: Driven> Inner<T> {
                 state.background = None;
                 return;
             }
+            // There is work, and no caller has driven the object within a tick, or has promised to.
             if idle_ticks == 0 && now.since(state.attended) >= TICK {
                 // The program's next call meets the same error.
                 let _ = self.drive(&mut state, now);
