@@ -278,6 +278,7 @@ impl RequestSlot {
         }
     }
 
+    /// Writes the digest of each request behind the tail, as far as they fit. `data` is that of the first request.
     #[inline(never)]
     fn add_digests(&mut self, data: &[u8]) {
         let (run, free) = self.bytes.split_at_mut(self.tail_end.into());

@@ -45,6 +45,7 @@ pub(crate) struct Voters {
 }
 
 impl Voters {
+    /// Finds the ranges in `lists` that reach into the ids reserved for votes, but are meant for ordinary participants.
     pub(crate) fn new(responders: Allowed, lists: &[Allowed]) -> Self {
         let mut taken = Vec::new();
         for list in lists {
@@ -82,6 +83,7 @@ impl Allowed {
     /// Sorts the ranges, and joins those that touch.
     fn of_ranges(mut ranges: Vec<(Principal, RangeInclusive<u32>)>) -> Self {
         ranges.sort_by_key(|(principal, ids)| (principal.get(), *ids.start()));
+        // The closure gets the later range first. If that is dropped, the one before it has grown to cover it.
         ranges.dedup_by(|(principal, ids), (same, before)| {
             let touches = principal == same && *ids.start() <= before.end().saturating_add(1);
             if touches {
@@ -100,6 +102,7 @@ impl Allowed {
         }
         match (listed.ranges.as_deref(), inherited.ranges.as_deref()) {
             (Some(listed), Some(inherited)) => Self::of_ranges([listed, inherited].concat()),
+            // One of the two lists allows everything, and so does their union.
             _ => Self::default(),
         }
     }
@@ -241,6 +244,7 @@ pub fn name_in(entry: &str) -> Option<&str> {
     entry.split_once('=').map(|(name, _)| name.trim())
 }
 
+/// Says how to fix an entry that has no `=`. `before` is the entry before it, or empty.
 fn why_no_entry(text: &str, before: &str) -> String {
     let ids = text.replace('-', "..");
     if text.is_empty() {

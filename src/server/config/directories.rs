@@ -120,7 +120,8 @@ pub fn check(config: &Config) -> Option<Finding> {
                 continue;
             }
             let Some(clash) = one.clash(other) else { continue };
-            // What lies in the state directory moves with it.
+            // A clash within the state directory is not final: it ends if each server is started with a `state_dir` of
+            // its own.
             if are_neighbours && one.path.starts_with(config.state_dir(one.server)) && one.purpose == other.purpose {
                 shared_state.get_or_insert(Finding::SharedState(clash));
             } else {

@@ -28,6 +28,7 @@ pub(super) fn leftover(value: &str, place: &ValueSource) -> Option<&'static str>
 pub(super) fn key(variable: &str) -> Result<String, Box<ConfigFault>> {
     let name = variable.trim_start_matches(PREFIX).to_lowercase();
     if name.starts_with("server_") {
+        // `server_1_peer_port` is `server.1.peer_port`, so only the first two underscores stand for dots.
         return Ok(name.replacen('_', ".", 2));
     }
     let names: Vec<String> = SETTINGS.iter().map(|setting| setting.key.replace('.', "_")).collect();

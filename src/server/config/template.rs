@@ -161,6 +161,7 @@ fn servers(out: &mut String, entries: &[Entry]) {
             ),
         );
     }
+    // Each entry ends in an empty line. The last needs none, since the next section begins with one.
     out.pop();
 }
 

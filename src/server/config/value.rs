@@ -318,6 +318,7 @@ impl Kind {
 
 /// The units in which durations from `min` to `max` ns are usually written.
 fn time_units(min: u64, max: u64) -> String {
+    // A unit is left out if even `min` is a thousand of it, or if one of it exceeds `max`.
     let fitting = ADVISED_TIMES.iter().filter(|(_, ns)| min / 1_000 < *ns && *ns <= max);
     fitting.map(|(name, _)| *name).collect::<Vec<_>>().join(", ")
 }
@@ -334,6 +335,7 @@ pub fn quoted(text: &str) -> String {
     toml::Value::String(text.to_owned()).to_string()
 }
 
+/// The value of a text that has only digits, and underscores between them.
 fn whole(text: &str) -> Option<u64> {
     let digits = text.as_bytes();
     let first = digits.first()?;
@@ -361,6 +363,7 @@ fn largest_unit(number: u64, units: &[(&str, u64)]) -> String {
     match units.iter().rev().find(|(_, factor)| fits(*factor)) {
         Some((name, factor)) => format!("{}{name}", number / factor),
         None => match units.first() {
+            // Only zero fits no unit of time, and a duration is not read back without a unit.
             Some((name, 1)) => format!("{number}{name}"),
             _ => number.to_string(),
         },
@@ -375,6 +378,7 @@ fn host(text: &str) -> Result<&str, Wrong> {
     let (bare, zone) = text.split_once('%').map_or((text, None), |(bare, zone)| (bare, Some(zone)));
     if let Ok(address) = bare.parse::<IpAddr>() {
         let is_link_local = matches!(address, IpAddr::V6(v6) if v6.is_unicast_link_local());
+        // Linux limits the name of an interface to 15 bytes.
         let is_interface = |zone: &str| (1..16).contains(&zone.len()) && zone.chars().all(is_name_char);
         if is_link_local && !zone.is_some_and(is_interface) {
             return Err(Wrong::Form(format!("a link-local address needs its interface as a zone, like {bare}%eth0")));
@@ -387,6 +391,7 @@ fn host(text: &str) -> Result<&str, Wrong> {
     if text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
         return Err(Wrong::Form("a host is written without its port".to_owned()));
     }
+    // Digits and dots alone are a mistyped IPv4 address. DNS limits a name to 253 bytes.
     let is_numeric = text.chars().all(|c| c.is_ascii_digit() || c == '.');
     let is_name = !text.is_empty() && text.len() <= 253 && text.chars().all(is_name_char) && !is_numeric;
     if is_name { Ok(text) } else { Err(Wrong::NotAllowed) }

@@ -235,7 +235,8 @@ impl InstanceFile {
 
     /// Names the cluster by these keys from now on, also in the file, which holds `saved`. An error changes nothing.
     pub(crate) fn follow_keys(&mut self, keyring: &Keyring, saved: &Remembered) -> Result<(), InstanceFileError> {
-        // This reads the file, so it must come before the change of the name.
+        // This reads the file, so it must come before the change of the name. Its error counts only if the file is then
+        // written.
         let made_way = self.make_way(saved);
         let before = self.cluster;
         self.cluster = KeyId::of(keyring.current());

@@ -115,6 +115,7 @@ impl LineageFile {
         self.own().filter(|own| own.lineage.journal != 0 && real(&own.dir) != real(dir)).map(|own| own.dir.as_path())
     }
 
+    /// Records `lineage` for the journal in `dir`. Fails if the file holds a lineage that this process has not seen.
     pub(crate) fn write(&mut self, lineage: Lineage, dir: &Path) -> io::Result<()> {
         let new = Contents { server: self.id.id().into(), lineage, dir: std::path::absolute(dir)? };
         let old = Contents::read(&self.path)?;

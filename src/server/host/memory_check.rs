@@ -60,6 +60,7 @@ pub fn check(needed: usize, shares: &[(&'static str, usize)]) -> Result<(), NotE
     let since = clock::monotonic();
     loop {
         let checked = check_now(needed, 0, shares);
+        // A caller without `shares` only asks whether the memory is free now, and may be a thread that must not wait.
         if checked.is_ok() || clock::monotonic().since(since) >= TIMEOUT || shares.is_empty() {
             return checked;
         }

@@ -28,6 +28,7 @@ pub fn hand_over(path: &Path, mode: u32, shared: u32) {
         if !found.is_dir() && found.nlink() > 1 {
             return Ok(());
         }
+        // The group may write to the directory, and others may not.
         let is_shared = dir.mode() & 0o022 == 0o020;
         file.set_permissions(Permissions::from_mode(if is_shared { mode | shared } else { mode }))?;
         fchown(&file, Some(dir.uid()), Some(dir.gid()))

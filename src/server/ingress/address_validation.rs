@@ -149,6 +149,7 @@ impl Addresses {
     pub(super) fn new() -> Self {
         let secret = RandomState::new();
         let refill_at = LocalTime::default();
+        // The top bit is clear, so that counting up cannot overflow.
         let last_id = secret.hash_one(0) >> 1;
         Self { secret, last_id, last: None, proofs: Table::new(), accounts: Table::new(), reserve: 0, refill_at }
     }
@@ -226,6 +227,7 @@ impl Addresses {
     pub(super) fn proof(&mut self, caller: Caller, now: LocalTime) -> ProofAge {
         match self.proof_row(caller, now) {
             None => ProofAge::Missing,
+            // The proof was given at `until - PROOF_TTL`, so this says that it is at least `RENEW_AFTER` old.
             Some(row) if row.until.plus(RENEW_AFTER) <= now.plus(PROOF_TTL) => ProofAge::Ageing,
             Some(_) => ProofAge::Fresh,
         }
@@ -263,6 +265,7 @@ impl Addresses {
         let Some(row) = self.accounts.find(self.hash(Purpose::Account, caller), now) else { return false };
         let received = row.value.received;
         let sent = row.value.sent.with(len);
+        // Each datagram received earns one reply of any size. More replies must stay within the limit on bytes.
         let is_covered = sent.datagrams <= received.datagrams || sent.bytes <= FACTOR * received.bytes;
         if is_covered {
             // Extra datagrams within the byte limit are not counted, so the next request can still get its one reply.

@@ -227,7 +227,8 @@ impl Ingress {
         self.challenges.push((reply, challenge));
     }
 
-    /// A bad cookie gets no new CHALLENGE: behind a NAT that changes the port each time, the exchange would never end.
+    /// Validates the caller's address, and reads the datagrams that have waited for that. A bad cookie gets no new
+    /// CHALLENGE: behind a NAT that changes the port each time, the exchange would never end.
     fn on_proof(&mut self, caller: Caller, proof: AddressProof, socket: SocketId, plain: &mut [u8]) {
         let is_good = self.addresses.prove(caller, proof.cookie, self.now);
         if !is_good {

@@ -89,7 +89,8 @@ impl Ingress {
         count
     }
 
-    /// Whether the ring takes all requests that a body of this length can hold, or is empty.
+    /// Whether the ring takes all requests that a body of this length can hold, without the slots that are reserved for
+    /// light senders. An empty ring always counts as having space.
     fn has_space_for(&mut self, body_len: usize) -> bool {
         let capacity = self.requests.ring().capacity();
         let requests = requests_max(body_len);

@@ -126,6 +126,7 @@ pub const fn refusals_max(payload: usize) -> usize {
     DATAGRAMS * (requests_max(body_max(payload)) + 1)
 }
 
+/// The most requests that a body can hold. The shortest names one participant, in four bytes.
 const fn requests_max(body_len: usize) -> usize {
     body_len / (HEAD_LEN + REQUEST_HEAD_LEN + 4)
 }
@@ -471,6 +472,7 @@ impl Ingress {
     }
 
     /// Records the size limit that a client states in a first attempt. In a retry, the limit may be only a precaution.
+    /// One client is watched at a time, and its limit is published once it has stated one for `NARROW_FOR`.
     fn note_size_limit(&mut self, address: SocketAddr, limit: Option<u16>) {
         match (limit, self.narrow) {
             (Some(limit), Some((client, since))) if client == address && self.now.since(since) >= NARROW_FOR => {
@@ -490,6 +492,7 @@ impl Ingress {
         } else if self.looks.len() == LOOKS_MAX || look.room < STATE_HEAD_LEN + reply.extras.nonce_len() {
             self.refuse(reply, RequestNo::default(), Refusal::Overloaded, 0);
         } else {
+            // The reply, with its nonce, must be no longer than the query, and fit this server's datagrams.
             let room = look.room.min(self.packets.body_max - HEAD_LEN) - reply.extras.nonce_len();
             self.looks.push((reply, Look { room, ..look }));
         }
@@ -554,6 +557,7 @@ impl Ingress {
     fn on_relay(&mut self, reply: Reply, relay: Relay<'_>, source: Source) {
         let mut bytes = [0; HEAD_LEN + Relay::LEN_MAX];
         let mut body = BodyWriter::new(&mut bytes);
+        // A heavy sender must leave the ring's reserve to the others, who need only one free slot.
         let reserved = if source.is_heavy { self.requests.ring().capacity() / RESERVE_ONE_IN } else { 1 };
         let encoded = relay.put(&mut body);
         if encoded.is_err() || !self.requests.has_room(reserved) {

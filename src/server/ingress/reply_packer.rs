@@ -181,6 +181,7 @@ impl Packet {
 /// The whole ANSWER messages with which `bytes` begin.
 fn answers_within(bytes: &[u8]) -> &[u8] {
     let mut rest = bytes;
+    // The last two bytes of a message's head are the length of its payload.
     while let [ANSWER, _, low, high, payload @ ..] = rest
         && let Some(after) = payload.get(u16::from_le_bytes([*low, *high]).into()..)
     {
@@ -278,6 +279,7 @@ impl Packets {
             if len > 0 {
                 packet.note_appended(reply.trust, grant);
             }
+            // What does not fit an empty datagram would not fit the next one either.
             if len == messages.len() || packet.len == 0 {
                 debug_assert!(len == messages.len(), "a message fits an empty datagram");
                 return;
@@ -306,6 +308,7 @@ impl Packets {
             if appended.is_ok() {
                 packet.note_appended(reply.trust, grant);
             }
+            // What does not fit an empty datagram would not fit the next one either.
             if run.is_empty() || packet.len == 0 {
                 debug_assert!(run.is_empty(), "an answer of a run fits an empty datagram");
                 return;

@@ -46,6 +46,7 @@ pub(super) fn take_tail(
     space: &mut [u8],
 ) -> (usize, usize) {
     let head_shape = Shape { parts: head.participants.len(), data_len: head_data.len() };
+    // All answers of a run must fit the slots of the longest single answer, and the head's is one of them.
     let most = most.min(LONGEST_ANSWER / slots(head_shape.parts, head.depth.into()) - 1);
     let mut count = 0;
     let mut len = 0;

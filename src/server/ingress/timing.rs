@@ -11,7 +11,7 @@ use crate::messages::{Outgoing, RequestSlot};
 /// Marks a request as timed. `stamp` is the kernel's timestamp of the datagram that was received last.
 #[cold]
 pub(super) fn mark(slot: &mut RequestSlot, timed: Timed, stamp: Option<Timestamp>) {
-    // A datagram that has waited in the backlog was received before that one.
+    // If this request has waited in the backlog, `stamp` is of a later datagram, and `slot.at` is the nearer time.
     let arrived = stamp.and_then(clock::arrival).map_or(slot.at, |arrived| arrived.min(slot.at));
     slot.set_timed(timed, arrived);
 }

@@ -42,6 +42,7 @@ impl Unvalidated {
     /// Keeps a datagram. Returns how many waiting ones were evicted for it.
     pub(super) fn hold(&mut self, caller: Caller, datagram: &[u8], now: LocalTime) -> u64 {
         let mut lost = 0;
+        // Released and expired datagrams at the front always go. One that still waits goes only to make room.
         while let Some(oldest) = self.entries.front() {
             let waits = oldest.caller.is_some() && now < oldest.until;
             if waits && self.entries.len() < DATAGRAMS_MAX && self.bytes.len() + datagram.len() <= BYTES_MAX {

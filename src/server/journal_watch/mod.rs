@@ -105,7 +105,8 @@ impl JournalWatch {
         ServerSet::all(self.servers).without(self.id).filter(is_silent)
     }
 
-    /// A journal that is off reserves no space, so the disk may fill up unnoticed until the stop.
+    /// Warns while the disk has too little room to save the state. A journal that is off reserves no space, so the disk
+    /// could otherwise fill up unnoticed until the stop.
     fn check_room(&mut self, order: &Order, stats: &mut StatsFile, now: LocalTime) {
         if now >= self.measure_at {
             self.measure_at = now.plus(ROOM_EVERY);
@@ -129,6 +130,7 @@ impl JournalWatch {
         }
     }
 
+    /// Logs the error of the journal's thread once: the monitor is given up when it shows one.
     fn check_failure(&mut self, stats: &mut StatsFile) {
         let thread = self.thread.take_if(|thread| thread.error().is_some());
         if let Some(error) = thread.as_ref().and_then(Monitor::error) {
@@ -181,7 +183,7 @@ fn save_bytes(order: &Order, table_bytes: u64) -> u64 {
     let sizes =
         tables.map(|(used, limit)| table_bytes.checked_div(limit.get()).unwrap_or(0).saturating_mul(used.get()));
     let data = order.data_retained_bytes.get() + order.backlog_quotas_bytes.get();
-    // The rows of a snapshot have heads.
+    // The eighth allows for the heads of the snapshot's rows.
     SAVE_BASE_BYTES + data + data / 8 + sizes.into_iter().max().unwrap_or(0).min(table_bytes)
 }
 

@@ -208,6 +208,7 @@ impl Keeper {
     }
 }
 
+/// Records each mark that has a vote, until the channel closes. Only the first of a run of failures is logged.
 fn write_lineage(mut file: LineageFile, dir: &std::path::Path, marks: &Receiver<Mark>) {
     let mut is_failing = false;
     for mark in marks.iter().filter(|mark| mark.vote.is_some()) {

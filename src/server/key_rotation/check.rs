@@ -48,7 +48,8 @@ pub(super) fn catch_up(ring: &Keyring, names: &str, ask: &AskPeers) -> Option<(S
     if let Some(old) = key_ended_by(&peer) {
         known.remove_key(old);
     }
-    // A digest holds no names, but near enough to the peer it confirms each guess.
+    // A digest holds no names, so each known name is tried as a revocation. The peer's digest can refute a wrong guess
+    // only if it is at most `TERMS` revocations ahead.
     let is_near = revocations_in(&peer) <= Some(own.current.revocations + TERMS as u64);
     let mut guessed = known.clone();
     if is_near {
@@ -61,6 +62,7 @@ pub(super) fn catch_up(ring: &Keyring, names: &str, ask: &AskPeers) -> Option<(S
             }
         }
     }
+    // The guesses are used only if they add up to exactly the peer's revocations.
     let (effect, ring) = if peer.keys().any(|key| key == RingDigest::of(&guessed).current) {
         ("this server has learnt them", guessed)
     } else {
@@ -88,6 +90,8 @@ pub(super) fn check(before: &Keyring, after: &Keyring, ask: &AskPeers) -> Result
     if let Some((id, _)) = cut {
         return Err(if is_related { ReloadError::CutsOff(id) } else { ReloadError::Foreign });
     }
+    // Nobody is cut off, but the keys must also be this cluster's: they work with those in force, or with a peer's. A
+    // server without peers need only keep one of its keys.
     let fits = in_force.is_in_touch(&offered)
         || known.any(|(_, peer)| offered.is_in_touch(&peer))
         || (peers.is_empty() && is_related);

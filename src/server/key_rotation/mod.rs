@@ -281,6 +281,7 @@ impl Reload {
     /// Starts a read if a reload was asked for, or a refused file is due to be read again.
     fn begin(&mut self, now: LocalTime) {
         self.asker = self.listener.as_ref().and_then(Listener::accept);
+        // A command counts as a SIGHUP, so that both ask for a reload in the same way.
         if self.asker.is_some() {
             sighup::raise();
         }
@@ -307,6 +308,7 @@ impl Reload {
             };
             let keys = match keys {
                 Err(Found::Hidden) => Found::Hidden,
+                // Nobody has asked for a reload, so this read only shows whether the refused file was fixed.
                 offer if !is_asked => Found::Now(offer.ok().map(|offer| Box::new(offer.keys))),
                 Ok(offer) => judge(offer, &ring, ended, &*ask),
                 Err(found) => found,
@@ -316,6 +318,7 @@ impl Reload {
         });
     }
 
+    /// Runs `files` on a new thread, whose result `finish_reading` collects.
     fn read(&mut self, now: LocalTime, files: impl FnOnce() -> Files + Send + 'static) {
         let (found, thread) = channel();
         let supervisor = std::thread::current();
@@ -331,6 +334,7 @@ impl Reload {
         self.stage = Stage::Reading(thread, now.plus(TIMEOUT));
     }
 
+    /// Acts on what a reading thread has found out about the keys.
     fn take(&mut self, found: Found, instance_file: &mut InstanceFile, saved: Remembered, stats: &mut StatsFile) {
         match found {
             Found::Good(ring) if *ring == self.ring => {
@@ -366,6 +370,7 @@ impl Reload {
                 let follows =
                     ring.as_ref().is_some_and(|ring| RingDigest::of(&self.ring).leads_to(&RingDigest::of(ring)));
                 let has_changed = self.refused.as_ref().is_some_and(|refused| refused.keys != ring);
+                // The file was fixed: it now has the keys in force or their next step, and lacks no revocation.
                 if follows && has_changed {
                     self.refused = None;
                 }
@@ -373,6 +378,7 @@ impl Reload {
         }
     }
 
+    /// Hands new keys to every role.
     fn pass(&mut self, ring: Keyring) {
         // The rings are empty: a reload ends only once every role has taken its keys.
         for outlet in &mut self.to_order {
@@ -392,6 +398,7 @@ impl Reload {
         self.stage = Stage::Passing;
     }
 
+    /// Ends the stage `Passing` once every role has taken the new keys.
     fn end(&mut self, stats: &StatsFile, now: LocalTime) {
         if self.to_order.iter().any(|to| !to.ring().is_empty())
             || self.to_ingresses.iter().any(|to| !to.ring().is_empty())
@@ -425,6 +432,8 @@ impl Reload {
         };
         match &result {
             Ok(text) => {
+                // The text is empty if there is nothing to say. Otherwise it is written to follow the answer on the
+                // keys.
                 if let Some(change) = text.strip_prefix("; ") {
                     info!("{change}");
                 }
@@ -435,6 +444,7 @@ impl Reload {
         self.rights_answer = result;
     }
 
+    /// Keeps the result for the keys until `send_answer` sends it, and logs a success.
     fn answer(&mut self, result: Result<&str, &str>) {
         if let Ok(text) = result {
             info!("{text}");
@@ -443,15 +453,17 @@ impl Reload {
         self.keys_answer = Some(KeysAnswer { result, send_by: clock::monotonic().plus(SAVE_TIMEOUT) });
     }
 
-    /// Tells the command the result, once the revocations are on disk.
+    /// Tells the waiting command, if any, what became of the keys and of the rights. The answer waits until the
+    /// revocations are on disk, but no longer than `SAVE_TIMEOUT`, and then says that they are not.
     fn send_answer(&mut self, now: LocalTime) {
         let is_saved = self.revocations.is_saved();
         let due = self.keys_answer.take_if(|answer| is_saved || now >= answer.send_by);
         let Some(KeysAnswer { result: keys, .. }) = due else { return };
-        let (Ok(first) | Err(first)) = &keys;
+        let (Ok(keys_text) | Err(keys_text)) = &keys;
+        // The remarks on rights that were reloaded already begin with "; ", or are empty.
         let rights = self.rights_answer.clone().unwrap_or_else(|why| format!("; {why}"));
         let unsaved = if is_saved { "" } else { "; its revocations are not on disk yet: check that of state_dir" };
-        let text: String = format!("{first}{rights}{unsaved}").chars().take(ANSWER_MAX).collect();
+        let text: String = format!("{keys_text}{rights}{unsaved}").chars().take(ANSWER_MAX).collect();
         if let Some(asker) = self.asker.take() {
             socket::answer(&asker, if keys.is_ok() && self.rights_answer.is_ok() { Ok(&text) } else { Err(&text) });
         }
@@ -462,6 +474,7 @@ impl Reload {
     fn compare_if_new(&mut self, metrics: &RoleMetrics, now: LocalTime) {
         let order = &metrics.order;
         let is_idle = matches!(self.stage, Stage::Idle) && self.keys_answer.is_none();
+        // It has joined: it has received a snapshot, or its restored instance has got past the first epoch.
         let has_peers = order.snapshots_taken.get() > 0 || (order.parent.get() != 0 && order.epoch.get() > 0);
         if self.is_new && is_idle && has_peers {
             self.is_new = false;
@@ -491,7 +504,8 @@ fn judge(offer: socket::Offer, in_force: &Keyring, ended: Option<KeyId>, ask: &A
     }
 }
 
-/// Root's commands read a key of any group. A server must be in that group, or the key is shared with somebody else.
+/// Fails if this server runs as root, and a group that it is not in may read the key file. Root's commands accept a key
+/// of any group, but for a server this means that the key is shared with somebody else.
 fn check_group(path: &Path) -> Result<(), KeyError> {
     let is_own = |group| getegid() == group || getgroups().is_ok_and(|all| all.contains(&group));
     match path.metadata() {
@@ -506,7 +520,8 @@ fn bad(cause: &impl ToString) -> Found {
     Found::Bad(cause.to_string(), None)
 }
 
-/// Never falls back on the service manager's copy: it dates from the start, and would bring revoked keys back.
+/// Reads the key file. It never falls back on the service manager's copy, which dates from the start and would bring
+/// revoked keys back.
 fn read_file(path: &Path) -> Result<Keyring, Found> {
     match regular::open(path) {
         Err(cause) if cause.kind() == ErrorKind::PermissionDenied => match std::env::var_os("CREDENTIALS_DIRECTORY") {

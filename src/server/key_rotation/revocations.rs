@@ -111,7 +111,7 @@ impl Revocations {
         }
     }
 
-    /// These keys are now in force.
+    /// Works out what the file must say now that `ring` is in force. The next poll writes it.
     pub(super) fn follow(&mut self, ring: &Keyring) {
         self.old = match (ring.id(KeySlot::Old), self.old) {
             (Some(key), _) => Some(OldKey::Accepted(key)),

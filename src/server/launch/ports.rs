@@ -31,6 +31,7 @@ impl Ports {
         for _ in 0..BLOCKS {
             // Relaxed: the counter guards no other data; its partners are the other calls of this function.
             let attempt = TRIED.fetch_add(1, Ordering::Relaxed);
+            // The factor keeps processes with consecutive ids from trying the same blocks.
             let block = std::process::id().wrapping_mul(101).wrapping_add(attempt) % u32::from(BLOCKS);
             match Self::at(FIRST + BLOCK * u16::try_from(block).unwrap_or(0)) {
                 Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}

@@ -8,7 +8,7 @@ use crate::rights::denials::Why;
 use crate::rights::votes::Objection;
 use crate::rights::{Right, Rights};
 
-/// Grows by at most one with each request that is admitted.
+/// How many requests were stamped, without those stamped again. It grows by at most one with each that is admitted.
 fn admitted(replica: &Replica<Waiter>) -> u64 {
     replica.counters().stamped.saturating_sub(replica.counters().restamped)
 }
@@ -27,7 +27,8 @@ impl Order {
         drop(old_rights);
     }
 
-    /// They are more than `read.allowed`: a service's replicas may also read its votes.
+    /// Tells the readers who may read what. That is more than `read.allowed`: a service's replicas may also read its
+    /// votes.
     pub(super) fn give_readers_their_rights(&mut self) {
         self.readers.allow(self.out.guard.rights.to(Right::Read), self.replica.ledger());
     }
@@ -69,6 +70,7 @@ pub(super) fn judge(
     }
     out.forbidden_packet = slot.arrival().packet;
     let is_refused = replica.forbid(new, waiter, out);
+    // The request is in flight or has its outcome, or the ledger is behind. A submission then stamps nothing.
     if !is_refused {
         return Access::Submit;
     }

@@ -151,7 +151,8 @@ impl Order {
         replies.queue.clear();
     }
 
-    /// R-RESTORED. The kernel's randomness may be restored, too; `news` is a number that the snapshot does not hold.
+    /// R-RESTORED: discards the state of a virtual machine that was rolled back. The kernel's randomness may be
+    /// restored too, so the new seed includes `news`, a number that the snapshot does not hold.
     #[cold]
     fn on_vm_restored(&mut self, witness: Option<ServerId>, news: impl Hash) {
         let seed = RandomState::new().hash_one((getrandom::u64().ok(), news, clock::monotonic().get()));

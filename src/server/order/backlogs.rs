@@ -47,8 +47,8 @@ impl Pending {
         Self { waiter, instance: slot.instance, message, next, is_of_subscriber: slot.seen.is_some() }
     }
 
-    /// Every subscriber asks now and then what is in force. If it has no cursor, that is not worth a barrier each time,
-    /// so it is told nothing that it could take for a fact.
+    /// Whether this is a subscriber's periodic question of what is in force, which is an acknowledgement of 0. That is
+    /// not worth a barrier each time, so the reply never states that its cursor is missing.
     fn is_routine(&self) -> bool {
         self.is_of_subscriber && matches!(self.message.action, Action::Change(Change::Ack { seq }) if seq.get() == 0)
     }
@@ -156,7 +156,8 @@ impl Order {
         self.replica.append_barrier(now)
     }
 
-    /// A subscriber takes it for a fact that its named cursor is missing, so that reply waits for a barrier too.
+    /// Whether the reply must wait for a barrier, as that to a show or a list does. So does the reply to an
+    /// acknowledgement whose named cursor is missing here, since a subscriber takes that for a fact.
     fn is_read(&self, message: &Backlog) -> bool {
         match message.action {
             Action::Change(Change::Ack { .. }) => {
@@ -207,6 +208,7 @@ impl Order {
             read.is_answered = true;
         }
         let waited = now.local.since(read.since);
+        // The client may have missed a late answer. The read then stays, so that its next attempt needs no new barrier.
         let was_answered_in_time = read.is_answered && waited < LATE;
         !was_answered_in_time && waited < KEEP
     }
@@ -299,6 +301,7 @@ impl Order {
         }
         let archived = pending.next.map(|(order, ts)| self.in_archive(order, ts));
         match self.replica.change_cursor(now, cursor, change, archived) {
+            // No barrier was awaited, so the cursor may only be missing because this server lags.
             Err(Declined::NotRegistered) if pending.is_routine() => Ok(()),
             Err(Declined::Gone) if pending.next.is_some_and(|(order, _)| self.awaits_archives(order)) => {
                 Err(Declined::NotNow)

@@ -50,12 +50,15 @@ impl Slice {
         true
     }
 
+    /// The slow path of `goes_on`: looks at the clock and the rings, and sets how many entries may go without another
+    /// look.
     #[inline(never)]
     fn check(&mut self, delivered: u32, now: LocalTime, rings: &mut [Outlet<Outgoing>]) -> bool {
         if delivered == 0 {
             self.begin(now);
         }
         let has_room = |entries: &u32| rings.iter_mut().all(|ring| ring.has_room(*entries as usize * LONGEST_ANSWER));
+        // Allow all entries up to the next multiple of `CHECK_EVERY` if their answers fit, or else just one.
         let fitting = [CHECK_EVERY - delivered % CHECK_EVERY, 1].into_iter().find(has_room);
         let more = match fitting {
             Some(entries) if self.has_time(delivered) => entries,

@@ -27,7 +27,8 @@ pub(super) struct Claim {
 }
 
 impl Claim {
-    /// Notes such a datagram. Returns whether its sender runs beside the member, which was last `heard` then.
+    /// Notes a datagram of another process than `member`. Returns whether the two run side by side: the member was last
+    /// `heard` well after the claim began, and only a moment ago.
     fn note(&mut self, member: Incarnation, heard: LocalTime, now: LocalTime) -> bool {
         if member != self.member || now.since(self.last) >= SILENCE {
             self.member = member;

@@ -192,7 +192,8 @@ impl Sender {
         }
     }
 
-    /// A datagram that fails is lost, and the protocol repairs that.
+    /// Sends a batch to each of its peers: in one call if the kernel takes that, or else datagram by datagram. One that
+    /// fails is lost, and the protocol repairs that.
     fn send(&mut self, batch: &mut Batch) {
         let Segments { count, len, .. } = batch.segments;
         let bytes = &mut batch.bytes[..batch.segments.bytes];

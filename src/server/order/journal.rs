@@ -121,6 +121,7 @@ impl Order {
             metrics.parent_cut.set(cut.order.get());
         }
         metrics.heir.set(status.is_heir.into());
+        // 0 means that it does not wait, so a wait that has just begun counts as 1 ns.
         metrics.one_more_wait_ns.set(status.waits_for_one_more.map_or(0, |waited| waited.max(Span::new(1)).get()));
     }
 }

@@ -273,6 +273,7 @@ impl Order {
         let (requests, replies, readers) = setup.gates.into_iter().map(|to| (to.asked, to.told, to.desk)).collect();
         let me = settings.me;
         let servers = settings.servers;
+        // The clock is not trusted until `poll_clock` says so.
         replica.set_clock(false, Span::default());
         replica.consent_to_runs(Consent::IfNew);
         let out = Out {
@@ -609,7 +610,8 @@ impl Order {
             self.out.timings.note_progress(peer, arrived, &self.replica);
         }
 
-        // Before the first configuration, the replica says that of every datagram, so it must not move a peer.
+        // Before the first configuration, every datagram counts as proving its sender alive, so that must not move a
+        // peer.
         let is_news = proves_alive && self.replica.configuration().is_some();
         if self.check_source(now.local, arrival, datagram.socket) {
             let moved = self.addresses.came(datagram.from, (peer, envelope.inc, envelope.sent), is_news, now.local);

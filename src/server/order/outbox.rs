@@ -169,6 +169,8 @@ impl Outbox<Waiter> for Out {
         if self.slow == Span::default() {
             return usize::MAX;
         }
+        // A slowed server splits its runs, so that it still reads the clock every `CHECK_EVERY` entries, the head
+        // included.
         self.tap.as_mut().map_or(CHECK_EVERY as usize - 1, |tap| tap.tail_max(delivered))
     }
 
@@ -258,7 +260,8 @@ impl Outbox<Waiter> for Out {
             Some(Cause::DataUnsupported) => self.metrics.data_unsupported.add(1),
             _ => {}
         }
-        // A server that opens no session still counts towards the majority that names the instance.
+        // Request 0 stands for an OPEN. Its refusal names the instance, because a server that opens no session still
+        // counts towards the majority from which the client learns that.
         let named = if refused.key.request.get() == 0 { self.instance } else { lost };
         self.reply(waiter, named, refused.grant, |body| {
             let fits = message.put(body);

@@ -62,6 +62,7 @@ impl Out {
                 buffer[..datagram.len()].copy_from_slice(datagram);
                 datagram.len()
             };
+            // Once the datagram is queued for one peer, the next peer's copy may share its buffer.
             let sent = if self.narrow.contains(server) || is_probe {
                 io.send_alone(socket, address, &mut fill)
             } else if is_queued {

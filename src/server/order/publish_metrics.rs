@@ -48,7 +48,8 @@ impl Order {
     #[inline]
     pub(super) fn publish_when_due(&mut self, engine: EngineNow, now: Now) -> LocalTime {
         let is_steady = self.published.is_safe && self.replica.is_safe_to_stop() && !self.stop.is_requested();
-        // Nobody waits for the metrics of a simulated server.
+        // A simulated server, which has a tap, keeps to the interval even if it is not steady: nobody waits for its
+        // metrics.
         if (is_steady || self.out.tap.is_some()) && now.local.since(self.published.metrics) < PUBLISH_EVERY {
             return self.published.metrics.plus(STALE_MAX);
         }
@@ -161,6 +162,7 @@ impl Order {
         let ledger = self.replica.ledger();
         let metrics = &self.out.metrics;
         let now = clock.max(ledger.time());
+        // 0 means that nothing was dropped yet, so a real age is at least 1 ns.
         let [records, ids] = ledger.oldest().map(|oldest| oldest.map_or(0, |ts| now.since(ts).get().max(1)));
         metrics.retention_ns.set(records);
         metrics.id_retention_ns.set(ids);
@@ -229,6 +231,7 @@ impl Order {
     fn publish_dropped_cursors(&mut self) {
         let ledger = self.replica.ledger();
         let out = &mut self.out;
+        // The metric also records how many were named so far. If none is left to name, it takes the ledger's total.
         let (mut logged, _) = ledger.dropped_cursors();
         let unlogged = ledger.dropped_after(out.metrics.cursors_dropped.get());
         for (count, last) in unlogged.take(DROPPED_AT_ONCE) {

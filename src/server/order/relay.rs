@@ -181,7 +181,8 @@ impl Out {
         if fit == Fit::Ahead {
             replica.note_fit(now, landmark, fit);
         }
-        // An unasked outcome may overtake its transaction's delivery here. Its caller has the landmark from the order.
+        // An unasked outcome, whose id is 0, may overtake its transaction's delivery here. Its caller has the landmark
+        // from the order.
         let is_valid = fit == Fit::Held || (fit == Fit::Ahead && message.asker.id == 0);
         match message.verb {
             Verb::Ask => self.pass_question(message, fit, from),
@@ -248,12 +249,13 @@ impl Out {
         }
     }
 
-    /// Returns whether any has got it.
+    /// Sends a message to up to `REPLICAS_MAX` responders of its participant. Returns whether it was passed to any.
     fn pass_to_responders(&mut self, message: Relay<'_>, from: Waiter) -> bool {
         let id = message.subject.participant;
         let mut is_passed = false;
         let asker = Asker { principal: from.reply.principal, nonce: from.reply.session.nonce, id: message.asker.id };
         let all = self.relays.responders.of_participant(id);
+        // If there are too many, the choice begins at a random one and wraps around.
         let dice = BuildHasherDefault::<DefaultHasher>::new().hash_one((self.now.get(), asker.id));
         let first = if all.len() > REPLICAS_MAX { usize::try_from(dice % all.len() as u64).unwrap_or(0) } else { 0 };
         for index in all.clone().skip(first).chain(all.take(first)).take(REPLICAS_MAX) {
@@ -262,6 +264,8 @@ impl Out {
             if usize::from(from.reply.room) == PAYLOAD_MIN {
                 to.reply.room = from.reply.room;
             }
+            // A reload may have taken the right away since the responder began to listen. Older ones know only some
+            // verbs.
             if self.guard.rights.may_respond(to.reply.principal, id) && (is_extended || !message.verb.is_extended()) {
                 self.relay(to, Relay { asker, ..message });
                 is_passed = true;

@@ -40,6 +40,7 @@ pub(super) fn submit(replica: &mut Replica<Waiter>, now: Now, slot: &RequestSlot
         if taken >= tail.most() {
             return;
         }
+        // The head and `taken` requests of the tail are done. The one after them becomes the head.
         let Some(next) = tail.nth(taken) else { return };
         head.request.request = RequestNo::new(head.request.request.get() + 1 + taken as u64);
         head.digests = head.digests.after(1 + taken);
@@ -102,8 +103,8 @@ fn submit_part(
         let permitted = tail.clone().take_while(|entry| writers.permits_naming(principal, entry.participants)).count();
         tail.limit(permitted);
     }
-    // R-LATE: the ledger has forgotten entries since the first attempt, so only an archive knows if that was ordered.
-    // Whatever its token, a retransmission may repeat a transaction of which the ledger has only the id.
+    // R-LATE: only an archive may know whether an earlier attempt was ordered, if the entry after `since` is no longer
+    // retained. Whatever its `since`, a retransmission may repeat a transaction of which the ledger has only the id.
     if let Some(since) = slot.since
         && (slot.is_retry || since.get() < replica.ledger().retained_from().get().wrapping_sub(1))
         && out.late.is_some()

@@ -70,7 +70,7 @@ impl Sources {
         self.by_peer[index].socket
     }
 
-    /// Records a peer's new address.
+    /// Chooses the source for a peer's new address. A source of the right family stays while the peer sends to it.
     pub(super) fn aim(&mut self, index: usize, peer: IpAddr, now: LocalTime) {
         let source = &mut self.by_peer[index];
         if source.is_ipv4 == peer.is_ipv4() && source.is_in_use(now) {

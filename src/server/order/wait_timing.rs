@@ -44,9 +44,11 @@ impl Front {
             self.len -= 1;
         }
         let last = (self.first + self.len + MARKS - 1) % MARKS;
+        // Progress needs no mark if it covers no waiting entry, or goes no further than the last mark.
         if upto < head || (self.len > 0 && upto <= self.marks[last].upto) {
             return;
         }
+        // The ring is full, so this advance gets the time of the last mark.
         if self.len == MARKS {
             self.marks[last].upto = upto;
             return;

@@ -142,6 +142,7 @@ impl LatencyLogs {
     /// Returns the open log, rotating it first if it is full.
     fn take(&mut self, now: LocalTime) -> io::Result<Open> {
         match self.open.take() {
+            // Somebody else has moved or truncated the log, so it is opened again under its name.
             Some(open) if !self.is_current(&open.writer) => {}
             Some(open) if open.writer.len() < self.full => return Ok(open),
             Some(_) => self.put_aside()?,

@@ -73,7 +73,8 @@ impl Manager {
             self.next = words;
             self.since = now;
         }
-        // The cause of an outage may change all the time.
+        // The cause of an outage may change all the time, and its text would never settle. So the outage's age counts
+        // too.
         self.outage_since = outage.map(|_| self.outage_since.unwrap_or(now));
         let since = self.since.min(self.outage_since.unwrap_or(now));
         if self.next != self.reported && (self.reported.is_empty() || now.since(since) >= SETTLED) {

@@ -110,6 +110,7 @@ impl Guard {
         }
         self.copies_until = now.plus(COPIES_LIVE);
         self.forbidden |= bit(principal);
+        // If the next rights allow the request, a copy of it could be admitted after the refusal.
         let is_granted_soon = self.next.as_ref().is_some_and(|(next, _)| is_granted_by(next));
         !is_granted_soon && self.admitted_before.is_none()
     }

@@ -118,7 +118,8 @@ impl Rights {
         self.responders.names(principal, id)
     }
 
-    /// The same at servers that give this right alike.
+    /// A number that is the same at servers that give this right alike. For `Act`, it also covers who may give
+    /// outcomes.
     fn digest(&self, right: Right) -> u64 {
         let digest = self.to(right).digest();
         if right != Right::Act || self.responders == *self.to(right) {

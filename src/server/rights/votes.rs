@@ -56,7 +56,8 @@ impl Rights {
         None
     }
 
-    /// Whether this is a change that a replica makes to the companions of its own cursor.
+    /// Whether a service's replica may make this change without a further right. It may acknowledge, remove and add the
+    /// companions of its own cursor: that on its vote sequence, and that which marks it as stopped.
     pub(crate) fn is_replicas_change(
         &self,
         principal: Principal,

@@ -57,7 +57,7 @@ impl Marker {
         Some((dir.into(), identities.to_owned()))
     }
 
-    /// The marker of another state directory says nothing about this one.
+    /// The identities that the marker records; `None` if there is no marker, or it is of another state directory.
     fn read(&self) -> Option<String> {
         self.contents().filter(|(dir, _)| *dir == self.state_dir).map(|(_, dirs)| dirs)
     }

@@ -126,10 +126,12 @@ fn is_state_dir(dir: &Path) -> io::Result<bool> {
 /// The state directory and the journal's directory that a path stands for.
 fn locate(path: &Path) -> io::Result<(PathBuf, PathBuf, Search)> {
     let journal = path.join("journal");
+    // A directory with `segments` is itself a journal, whatever else it holds.
     if look_at(&path.join("segments"))?.is_none() && (is_state_dir(path)? || is_dir(&journal)?) {
         return Ok((path.to_owned(), journal, Search::AlsoElsewhere));
     }
     let real = if look_at(path)?.is_some() { path.canonicalize()? } else { PathBuf::new() };
+    // A journal lies up to two levels below its state directory, as `journal/aside-TIME` does.
     for dir in real.ancestors().take(3) {
         if is_state_dir(dir)? {
             return Ok((dir.to_owned(), path.to_owned(), Search::OnlyHere));

@@ -100,6 +100,7 @@ fn hidden_behind(host: &str, found: &[SocketAddr], peers: &[Option<SocketAddr>])
     let found = || found.iter().map(SocketAddr::ip);
     let peers = || peers.iter().flatten();
     let is_name = host.parse::<IpAddr>().is_err() && !host.split('.').any(|label| label == "localhost");
+    // Debian's /etc/hosts gives a host's own name `OWN_NAME`, which hides the IPv4 address that others get for it.
     if is_name && found().any(|ip| ip == OWN_NAME) && found().all(|ip| ip.is_loopback() || ip.is_ipv6()) {
         // Servers that share this host and a port, each at a loopback address of its own, need those addresses.
         let is_beside = |peer: &SocketAddr| peer.ip().is_loopback() && peer.ip() != OWN_NAME;

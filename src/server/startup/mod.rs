@@ -395,6 +395,7 @@ fn sockets(plan: &mut Plan<'_>, peers: &[Option<SocketAddr>]) -> Result<Sockets,
                 }
                 plan.own.push(own);
             }
+            // The first address is bound already, and the server can do without this one.
             Err(StartError::Socket(error)) if !plan.own.is_empty() => {
                 tracing::warn!("server {} listens only at its other addresses: {error}", plan.id);
             }

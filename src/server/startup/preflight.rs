@@ -28,6 +28,7 @@ use crate::key_rotation::revocations::Revocations;
 
 /// Returns the warnings, or the error with which the start would fail.
 pub fn check(config: &Config, id: ServerId) -> Result<Vec<String>, StartError> {
+    // The plan counts as stopped, so that nothing in a check waits for a port or the network.
     let mut plan = Plan::new(config, id, &|| true);
     let service = Service::of(config, id);
     let keyring = config.keyring()?;
@@ -121,7 +122,8 @@ fn archive_capacity(dir: &Path) -> io::Result<u64> {
     Ok(capacity)
 }
 
-/// A port in use is only a warning: its holder may be this very server, started with another `state_dir`.
+/// Tries to bind each port that the running server does not hold, and returns the warnings. A port in use is no error:
+/// its holder may be this very server, started with another `state_dir`.
 fn ports(plan: &Plan<'_>, own: SocketAddr, service: &Service) -> Result<Vec<String>, StartError> {
     let server = plan.config.server(plan.id);
     let mut warnings = Vec::new();

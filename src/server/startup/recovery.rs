@@ -202,7 +202,8 @@ impl<'a> Recovery<'a> {
         replica
     }
 
-    /// Also returns the work for the journal's thread.
+    /// Reads the journal into a new replica, and sets `settings.remembered` to the instance that the server goes on
+    /// with. Also returns the work for the journal's thread.
     fn load(
         mut self,
         settings: &mut Settings,

@@ -109,6 +109,7 @@ fn retry_of(error: &StartError) -> Option<Retry> {
 
 /// Waits while no server is on this host, but a name that has no address yet may lead here.
 pub fn wait_for_names(config: &Config, is_stopped: &dyn Fn() -> bool) -> Result<(), StartError> {
+    // A host with `%` is an address with a zone, and no name.
     with_retries(is_stopped, || match config.whoami(None) {
         Err(faults)
             if faults.iter().any(|fault| matches!(fault, ConfigFault::Resolve { host, .. } if !host.contains('%'))) =>

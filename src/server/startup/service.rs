@@ -85,6 +85,7 @@ impl Service {
         let Some(process) = &self.process else { return self.is_hidden };
         let open = fs::read_dir(process.join("fd")).into_iter().flatten().flatten();
         let open: Vec<PathBuf> = open.flat_map(|file| fs::read_link(file.path())).collect();
+        // In `/proc/PID/net/udp`, the second column is the local address with its port in hex, and the tenth the inode.
         let holds_port = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
             [_, local, _, _, _, _, _, _, _, inode, ..] => {
                 local.ends_with(&format!(":{port:04X}")) && open.contains(&format!("socket:[{inode}]").into())

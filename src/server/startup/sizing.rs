@@ -151,6 +151,7 @@ impl<'a> Plan<'a> {
 
     /// How the worker on `cpu` waits.
     fn waiting(&self, cpu: Option<usize>) -> Waiting {
+        // The servers of a host share one map, so a processor is one thread's own only if there is a single server.
         let is_alone = self.local_servers() * self.map.threads().filter(|thread| thread.cpu == cpu).count() == 1;
         match self.engine().waiting {
             schema::Waiting::Spin => Waiting::Spin,

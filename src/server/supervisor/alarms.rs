@@ -150,6 +150,7 @@ impl Alarms {
     /// Logs an outage among servers that are in touch. The other causes have lines of their own.
     fn check_votes(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
         let outage = self.outage(metrics);
+        // `None` resets the alarm without logging that the server orders again, which would be false in those cases.
         let lacks_votes = match outage {
             _ if self.counting.is_none() => None,
             Some(outage) => outage.lacks_votes().then_some(true),
@@ -204,6 +205,7 @@ impl Alarms {
         for (lasting, is_on) in self.archive.iter_mut().zip([warning.is_some(), archive.is_trouble()]) {
             match (lasting.update(Some(is_on), now, WARNING_GRACE), &warning) {
                 (Change::Begun, Some(text)) => {
+                    // Both conditions have the same text, so one poll logs it only once.
                     stats.warn("archive", &format!("the archive of server {} {text}", self.id));
                     return;
                 }
@@ -346,6 +348,7 @@ impl Alarms {
         let checked = metrics.order.retries_checked.get();
         let least = if self.retention.is_logged { RETENTION_OVER } else { RETENTION_LEAST };
         let late_retries = LateRetries::of(|name| metrics.gauge(name, 0));
+        // A short retention does no harm if the archives answer late retries. 0 means that no record was dropped yet.
         let is_short = late_retries != LateRetries::Searched && (1..least.get()).contains(&retention_ns);
         match self.retention.update(has_quorum.then_some(is_short), now, Span::default()) {
             Change::Nothing => {}
@@ -385,6 +388,7 @@ impl Alarms {
             // A missing majority gets its own log line a moment later, and so does a lost instance.
             Refusal::NoQuorum => false,
             Refusal::NotMember => !is_lost,
+            // After a stall of this process, the requests that were queued are late through no fault of their clients.
             Refusal::WindowExceeded => !is_stale,
             _ => true,
         };

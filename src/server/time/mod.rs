@@ -311,6 +311,7 @@ impl Timekeeper {
         if !trusted {
             self.clock.heard_guess(here, sent);
         }
+        // This datagram may give the first idea of cluster time, so the clock does not wait for its timer.
         if !self.view.shows() {
             self.update_view(now.oscillator);
             self.again = LocalTime::default();
@@ -404,6 +405,8 @@ impl Timekeeper {
         true
     }
 
+    /// Answers a peer's request for the time. If the kernel says when the answer left, a follow-up brings that more
+    /// exact time.
     fn answer(&mut self, from: Sender, mine: Sender, marker: &mut Marker, request: DelayRequest, received: Reading) {
         let here = self.hook.reading(clock::oscillator());
         let Some(sync) = self.clock.answer(here, from.server, from.incarnation, request, received) else { return };
@@ -481,6 +484,7 @@ impl Timekeeper {
         let eps = self.clock.eps(here).filter(|_| trusted);
         let later = self.clock.eps(here.plus(SHOWN_FOR));
         let grows = later.unwrap_or_default().get().saturating_sub(eps.unwrap_or_default().get());
+        // The growth during `SHOWN_FOR` is scaled to ns a second, which is a rate in 1e-9.
         let grows = i64::try_from(grows.saturating_mul(1_000_000_000 / SHOWN_FOR.get())).unwrap_or(i64::MAX);
         self.view.shown = now;
         self.view.aging_ppb = grows.max(self.clock.aging_ppb());
@@ -502,6 +506,7 @@ impl Timekeeper {
         // Release: none of what follows is seen before the odd version; its partner is the reader's fence.
         fence(Ordering::Release);
         to.host_ns.set(now.get());
+        // This is the injected drift in 1e-9: what the faulty oscillator gains in one second of the host's.
         let drift = self.hook.reading(now.plus(Span::secs(1))).less(here) - 1_000_000_000;
         let line = self.clock.line();
         let shown = self.clock.cluster(here);

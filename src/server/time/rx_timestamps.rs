@@ -94,6 +94,7 @@ impl Stamps {
     pub fn look(&mut self, now: Reading) {
         if self.wall.looked().is_none_or(|at| now.since(at) >= SAMPLE_EVERY) {
             self.sample_wall();
+            // The device's clock is worth reading only once the device has stamped a datagram.
             if self.newest.get() > 0 {
                 self.sample_device();
             }
@@ -159,6 +160,8 @@ impl Stamps {
         (now, late.min(now))
     }
 
+    /// The latest possible arrival by the device's stamp, if that stamp can be trusted. `kernel` has the earliest and
+    /// the latest reading that the kernel's stamp may stand for.
     fn dated_by_device(&mut self, stamp: Option<Timestamp>, kernel: Option<(Reading, Reading)>) -> Option<Reading> {
         let stamp = stamp?;
         let kernel = kernel?;
@@ -167,6 +170,7 @@ impl Stamps {
         let is_first = self.device_clock.looked().is_none();
         self.newest = stamp;
         self.sample_device();
+        // Dating a stamp takes a sample from before it. The lack of one does not count as a refusal.
         if is_first {
             return None;
         }
@@ -185,6 +189,7 @@ impl Stamps {
 }
 
 /// The latest possible arrival time of a datagram, if the device's stamp is consistent with the kernel's.
+/// Each stamp is given as the earliest and the latest reading that it may stand for.
 fn agreed(kernel: (Reading, Reading), device: (Reading, Reading)) -> Option<Reading> {
     let (early, late) = device;
     let is_not_after = early <= kernel.1;

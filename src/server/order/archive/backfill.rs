@@ -15,7 +15,7 @@ use super::slot::Position;
 
 const RUNS: usize = 16;
 
-/// A backlog in a report.
+/// The number by which a report names a backlog: 0 for that of the whole order, or else the participant's id plus one.
 pub(super) fn code(participant: Option<NodeId>) -> u64 {
     participant.map_or(0, |id| u64::from(id.get()) + 1)
 }
@@ -59,6 +59,7 @@ impl Task {
             is_taken
         });
         batch.id = self.feed_id;
+        // The task is done at the end of the sequence, or at `below`, from where the archive has everything.
         self.next = (page.more && last_order < self.below.get()).then_some(page.next);
     }
 }
@@ -96,7 +97,8 @@ impl Backfill {
         self.task.filter(|_| is_pending).map(|task| task.backlog.first)
     }
 
-    /// `stranded` is the first backlog whose beginning neither a majority of the archives has, nor this one.
+    /// Begins a task if there is none, and passes its next batch to the thread. `stranded` is the first backlog whose
+    /// beginning neither a majority of the archives has, nor this one.
     pub(super) fn poll(&mut self, stranded: Option<Filling>, status: &Status, ledger: &Ledger, link: &mut Link) {
         if self.task.is_some_and(|task| !task.holds_for(status) || !task.is_backlog_unchanged(ledger)) {
             self.task = None;

@@ -37,6 +37,7 @@ impl Order {
     /// R-DROP: lets the ledger drop cursors while a majority of the archives stores nothing.
     fn note_full_archives(&mut self, now: Now) {
         let peers = &self.archive.peers;
+        // Only a server whose own archive is full says so, and only if a majority can be read but no majority works.
         if now.local >= self.archive.full_noted_at.plus(FULL_EVERY)
             && self.archive_health(now.local) == Health::Full
             && !peers.is_majority(|report| report.health == Health::Working)
@@ -70,8 +71,11 @@ impl Order {
                     continue;
                 }
             } else if backlog.first < own.from && stranded.is_none() {
+                // This archive lacks the backlog's beginning too, so that is backfilled from the ledger.
                 stranded = Some(backlog);
             }
+            // This archive can be one of the majority if it has the backlog's beginning, or is about to get it. It then
+            // syncs early if it does not know the latest cursors, or has synced too little to free anything.
             let can_count = own.from <= backlog.first || stranded == Some(backlog);
             if can_count && (own.seen < backlog.changed_at || !replica.ledger().frees(backlog.of, own.synced)) {
                 archive.is_sync_awaited = true;
@@ -92,6 +96,7 @@ impl Order {
             let required = if is_wanted { replica.require_archive_format(now) } else { Ok(()) };
             return if required == Err(Declined::NotNow) { required } else { Ok(()) };
         }
+        // The ledger must first agree with a majority of the servers on whether there are archives.
         let is_archiving = replica.ledger().is_archiving();
         let news = if is_archiving && peers.is_majority(|report| report.health == Health::Off) {
             Health::Off

@@ -64,6 +64,7 @@ impl Feed {
         })
     }
 
+    /// Stops until `begin`, and drops the withheld batches, because the ledger may get another history.
     pub(super) fn pause(&mut self) {
         self.restart(0, PAUSED, Stage::Unannounced);
         self.roster_revision = None;
@@ -91,6 +92,7 @@ impl Feed {
         self.stage = stage;
     }
 
+    /// Takes a status of the archive. If that names another feed, appending begins again where the archive asks.
     pub(super) fn follow_status(&mut self, status: &Status, ledger: &Ledger) {
         self.stage = Stage::Confirmed;
         if status.feed_id != self.id && status.is_readable {
@@ -104,6 +106,7 @@ impl Feed {
         self.stage != Stage::Confirmed
     }
 
+    /// Whether the archive has named this feed, and a transaction after `order` has been put into a batch.
     pub(super) const fn has_passed(&self, order: u64) -> bool {
         self.id != 0 && self.next > order + 1
     }
@@ -112,6 +115,7 @@ impl Feed {
         self.id != 0 && self.next > ledger.last_order().get()
     }
 
+    /// Whether it has taken numbers that this ledger does not have, which shows that the ledger has gone back.
     pub(super) const fn is_ahead_of(&self, ledger: &Ledger) -> bool {
         self.next != PAUSED && self.next > ledger.last_order().get() + 1
     }
@@ -120,6 +124,8 @@ impl Feed {
     pub(super) fn is_behind(&self, ledger: &Ledger) -> bool {
         let first = ledger.retained_from().get();
         let last = ledger.last_order().get();
+        // A ledger that still begins at 1 has dropped nothing yet, so its length says nothing about the room that is
+        // left.
         first > 1 && self.next < first.midpoint(last) && self.free.is_empty()
     }
 
@@ -130,6 +136,7 @@ impl Feed {
         }
     }
 
+    /// Copies up to `most` transactions from the ledger into batches, for as long as one is free.
     #[inline(never)]
     fn take(&mut self, ledger: &Ledger, most: u64) {
         if self.next < ledger.retained_from().get() {
@@ -148,7 +155,7 @@ impl Feed {
         }
     }
 
-    /// Returns when it is due again.
+    /// Takes new transactions, and passes on a batch that has waited for `GATHER`. Returns when it is due again.
     pub(super) fn poll(&mut self, ledger: &Ledger, now: LocalTime) -> LocalTime {
         if !self.is_announced() {
             return LocalTime::NEVER;
@@ -196,6 +203,8 @@ impl Feed {
         }
     }
 
+    /// Sends a view to the thread. The first view goes before all batches, since the thread would drop them without it.
+    /// A later one follows the batch that was being filled.
     pub(super) fn exchange(&mut self, exchange: Box<Exchange>, ledger: &Ledger) {
         if self.is_announced() {
             self.flush();

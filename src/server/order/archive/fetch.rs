@@ -74,6 +74,7 @@ impl Fetcher {
         }
     }
 
+    /// Takes one datagram of a burst, if it answers any FETCH of the fetch that is in flight.
     pub(super) fn on_fetched(&mut self, peer: ServerId, reply: &Fetched<'_>, link: &mut Link, now: LocalTime) {
         let Some(mut progress) = self.progress else { return };
         // On a slow link, a burst may come after it was asked for again. Its bytes are as good.
@@ -91,9 +92,11 @@ impl Fetcher {
             self.due = self.due.max(now.plus(TIMEOUT));
         } else if reply.bytes.is_empty() && reply.from.number > progress.next && requests_ago == 0 {
             self.partial.clear();
+            // The peer lacks the next transaction, and has named the first that it has.
             progress.next = reply.from.number;
             progress.attempts = 0;
         }
+        // The latest burst is over, or all has come, so the next poll need not wait for the timeout.
         if (reply.ends_burst && requests_ago == 0) || progress.next > progress.wanted.last {
             self.due = now.max(self.requested_at.plus(PACE));
         }
@@ -140,6 +143,7 @@ impl Fetcher {
         now: LocalTime,
     ) -> Option<(ServerId, Fetch)> {
         let wanted = wanted.filter(|wanted| !self.has_ended(wanted));
+        // The thread wants something else now, or nothing, so the fetch in flight is given up.
         if self.progress.map(|progress| progress.wanted) != wanted {
             self.flush(link);
             self.partial.clear();

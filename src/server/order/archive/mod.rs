@@ -198,6 +198,7 @@ impl Order {
                     wakes_readers = true;
                 }
                 Job::Exchange(exchange) => {
+                    // A status that answers the view of an earlier ledger says nothing about this one.
                     if exchange.view.generation == archive.generation {
                         if exchange.status.feed_id != archive.status.feed_id {
                             // A chunk may be from a file that has turned out to be of another history.
@@ -229,7 +230,8 @@ impl Order {
         }
     }
 
-    /// After the readers, whose reads it passes on. Returns when to call it again.
+    /// Does the archive's work if any is due, and returns when to call it again. It runs after the readers' turn,
+    /// because it passes their reads on.
     #[inline]
     pub(super) fn poll_archive(&mut self, now: Now, oscillator: Reading) -> LocalTime {
         if !self.archive.peers.has_joined() && self.replica.is_member() {
@@ -300,7 +302,8 @@ impl Order {
         self.replica.wait_for_archives(archive.stall.holds_senders() || is_majority_slow(&archive.peers));
     }
 
-    /// An heir delivers before it is a member, and the feed must not miss that.
+    /// Starts or pauses a feed that the thread does not know of yet. An heir delivers before it is a member, and the
+    /// feed must not miss that.
     fn feed_before_membership(&mut self) {
         let Some(feed) = self.out.feed.as_mut().filter(|feed| !feed.is_announced()) else { return };
         if self.replica.is_member_or_heir() {
@@ -332,7 +335,7 @@ impl Order {
         has_caught_up || matches!(self.archive.status.health, Health::Full | Health::Failed)
     }
 
-    /// A process that has given up its ledger may get another history.
+    /// Forgets what is known of the archives if the ledger was replaced, since the new one may have another history.
     fn note_ledger(&mut self) {
         let archive = &mut self.archive;
         let Sender { instance, incarnation, .. } = self.replica.sender();
@@ -352,7 +355,7 @@ impl Order {
         self.readers.cache().forget_ledger();
     }
 
-    /// Returns when it is due again.
+    /// Sends the next FETCH if one is due. Returns when the fetcher is due again.
     fn poll_fetcher(&mut self, now: LocalTime) -> LocalTime {
         let Some(feed) = &mut self.out.feed else { return LocalTime::NEVER };
         let wanted = self.archive.status.wanted;
@@ -387,6 +390,7 @@ impl Order {
         if archive.exchange.is_some() && now.local < due.from {
             return due.and(feed_due);
         }
+        // While the thread has the exchange, no timer is needed for it: its return makes the next poll due.
         let Some(mut exchange) = archive.exchange.take() else { return feed_due };
 
         let syncs = must_sync || now.local >= archive.sync_at;
@@ -397,7 +401,8 @@ impl Order {
         if archive.status.keeping == Keeping::Whole {
             archive.sequence_turn = archive.sequence_turn.wrapping_add(1);
         }
-        // Only an open stream shows this, and a server that is set aside has none. Its archive must still make room.
+        // Once current, the ledger stays so. Only an open stream shows that it is past its predecessor, and a server
+        // that is set aside has none, although its archive must still make room.
         let mut was_current = archive.is_ledger_current;
         if Fix::DeleteWhileAside.is_undone() {
             was_current = false;

@@ -32,6 +32,7 @@ enum Thread {
 impl Order {
     fn archive_thread(&self, now: LocalTime) -> Thread {
         let archive = &self.archive;
+        // An overdue exchange is the thread's fault only while the thread has it. Otherwise the status is just too old.
         let is_overdue = now.since(archive.exchanged_at) >= STALLED;
         if self.out.feed.is_none() {
             Thread::Absent
@@ -83,6 +84,8 @@ impl Order {
         if !archive.peers.is_settled() && self.replica.is_member() && self.replica.has_delivered_freeing() {
             archive.peers.note_settled(self.replica.ledger().delivered());
         }
+        // Sequences that were found whole do not count while the archive may not know all that was freed before a
+        // change of members.
         if archive.whole_sequences > 0 && !archive.peers.is_informed(archive.status.seen) {
             archive.whole_sequences = 0;
         }
@@ -168,7 +171,8 @@ impl Order {
         Due::with_slack(now.plus(REPORT_EVERY), slack)
     }
 
-    /// R-GONE: a peer waits without a limit for an archive that reports. So one that cannot hear its fetches is silent.
+    /// Whether a peer gets reports: it can read them, and has lately heard this server. R-GONE: a peer waits without a
+    /// limit for an archive that reports, so an archive that its fetches may not reach stays silent.
     fn is_reported_to(&self, peer: ServerId, now: LocalTime) -> bool {
         let mut is_in_touch = now.since(self.replica.last_heard_by(peer)) < OUT_OF_TOUCH;
         if Fix::ReportOnlyInTouch.is_undone() {

@@ -62,7 +62,7 @@ impl Order {
         }
     }
 
-    /// Fails if not even the first transaction can be read.
+    /// Answers a FETCH with up to `BURST` datagrams. Fails if not even the first transaction can be read.
     fn send_burst(&mut self, peer: ServerId, fetch: Fetch) -> Result<(), Unread> {
         // If nothing of the last burst has arrived, the path may drop long datagrams.
         let is_repeated = self.archive.serving[peer.index()].served_from == fetch.from;
@@ -80,7 +80,8 @@ impl Order {
         for sent in 0..burst {
             let portion = self.read_portion(from, last, &mut bytes[..room]);
             let Ok(Portion::Bytes { len, next }) = portion else {
-                // After a lost datagram, the peer would apply a later lack to the number that it still waits for.
+                // Only a burst's first datagram may name a lack. If a datagram before it were lost, the peer would skip
+                // the transactions that it still waits for.
                 let number = match portion {
                     Err(unread) if sent == 0 => return Err(unread),
                     Ok(Portion::LackingBefore(number)) if sent == 0 => number,
@@ -121,6 +122,7 @@ impl Order {
         Ok(Portion::Bytes { len, next: Cursor::new(page.next, offset) })
     }
 
+    /// Ends a burst with a FETCHED without bytes. `number` is the next that this server has, or `UNKNOWN`.
     fn end_burst(&mut self, peer: ServerId, fetch: Fetch, number: u64) {
         let fetched = Fetched { id: fetch.id, ends_burst: true, from: Cursor::new(number, 0), bytes: &[] };
         self.send_to_archive(peer, &[ArchiveMessage::Fetched(fetched)]);

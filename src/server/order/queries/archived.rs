@@ -66,6 +66,8 @@ impl Parked {
         self.due > 0
     }
 
+    /// Takes the next request that is to be tried again, and keeps its progress in case `push` gets it back. If none is
+    /// due, that progress is cleared, since the caller then serves a new request.
     pub(super) fn pop(&mut self) -> Option<(usize, QuerySlot)> {
         self.since = None;
         self.landmark = LandmarkRead::Due;
@@ -76,12 +78,14 @@ impl Parked {
         Some((link, slot))
     }
 
+    /// Lets the request that is being served wait, or wait again.
     pub(super) fn push(&mut self, link: usize, slot: &QuerySlot, now: LocalTime) -> Result<(), Dropped> {
         // `due` counts from the front, so nothing is taken from there while some are tried again.
         while self.due == 0 && self.waiting.front().is_some_and(|oldest| now.since(oldest.since) >= WAIT_MAX) {
             self.waiting.pop_front();
         }
         let of_principal = self.waiting.iter().filter(|other| other.slot.reply.principal == slot.reply.principal);
+        // A request that has waited before is limited by its time, and a new one by its principal's quota.
         let may_wait = match self.since {
             Some(since) => now.since(since) < WAIT_MAX,
             None => of_principal.count() < PARKED_MAX / 4,
@@ -172,6 +176,7 @@ impl Readers {
         if !cache.is_concerned(source.ledger, lookup) {
             return Ok(found);
         }
+        // The first read is of the transaction that the reader has seen last, to compare the two histories.
         let mut landmark_read = self.parked.landmark;
         if Fix::KeepLandmarkRead.is_undone() {
             landmark_read = LandmarkRead::default();
@@ -185,7 +190,7 @@ impl Readers {
                 lookup.at(if let Lookup::Order(_) = lookup { seen.landmark.order.get() } else { seen.seq.get() });
             let landmark_of = |view: &TransactionView<'_>| Landmark::of(view.order, view.ts, view.tx);
             found.landmark = match first(cache, source, last, landmark_of) {
-                // The reader has that one already, so it need not be kept from those that follow.
+                // The reader already has this transaction, so its absence here is no reason to refuse the later ones.
                 Err(Unread::Elsewhere) => None,
                 Err(Unread::Pending) => return Err(Unread::Pending),
                 Ok(landmark) => landmark,
@@ -199,11 +204,14 @@ impl Readers {
             let may_read = |transaction: &TransactionView<'_>| {
                 transaction.parts().any(|(id, _)| self.rules.allowed.names(slot.reply.principal, id))
             };
+            // For a lookup by transaction id, the ledger had no participants to judge the reader's right by.
             found.is_forbidden = first(cache, source, lookup, may_read)? == Some(false);
         }
         Ok(found)
     }
 
+    /// For a change that advances a cursor or adds one after a given number, finds the transaction that follows that
+    /// number. Other requests need nothing.
     fn consult_for_change(&mut self, source: Source<'_>, slot: &QuerySlot) -> Result<Archived, Unread> {
         let Some(Reading::Backlog(message)) = slot.reading else { return Ok(Archived::default()) };
         if !source.ledger.has_archive_format() {

@@ -44,6 +44,7 @@ impl Readers {
             self.denials.note(now, slot.reply.principal, slot.reply.address, why);
             return Err(FORBIDDEN);
         }
+        // From an address that is not validated, it may be a replay.
         if slot.reply.trust != Trust::Proved {
             return Err(FORBIDDEN);
         }

@@ -36,7 +36,8 @@ pub(super) struct Misfit {
     cut: Option<Cut>,
 }
 
-/// Returns `None` if the reader is to be served. `archived` is what the archive has at its position.
+/// Compares what a reader has seen with this order. Returns `None` if the reader is to be served, as is one that does
+/// not say what it has seen. `archived` is the archive's landmark at the reader's last position.
 pub(super) fn misfit(
     source: Source<'_>,
     slot: &QuerySlot,
@@ -45,6 +46,7 @@ pub(super) fn misfit(
 ) -> Option<Misfit> {
     let seen = slot.seen?;
     let reading = slot.reading?;
+    // A cancellation reads nothing, and must end its subscription whatever the reader has seen.
     if matches!(reading, Reading::Subscribe(subscribe) if subscribe.cancel) {
         return None;
     }
@@ -54,6 +56,8 @@ pub(super) fn misfit(
         Fit::Held if archived.is_some_and(|own| own != seen.landmark) => Fit::Lost,
         fit => fit,
     };
+    // A reader with a cut is of another instance. Even if all that it has seen is here, it must first learn of this
+    // one.
     if fit == Fit::Held && cut.is_none() {
         return None;
     }
@@ -72,6 +76,7 @@ fn lagging_page(
         Reading::Read(read) => (read.query.id, Cursor::new(seen.seq.get().saturating_add(1), 0), 0),
         _ => return None,
     };
+    // `end` is the number that is given next. The cap makes the page say that the reader's last one is not here yet.
     let end = end_of(source.ledger, lookup?).min(seen.seq.get());
     Some(updated!(Transactions::default(), id, from, next = from, end, spent))
 }
@@ -82,6 +87,8 @@ impl Readers {
         self.misfits.pop()
     }
 
+    /// Sends a HISTORY, which tells the reader how what it has seen fits this order. A reader of transactions that is
+    /// only ahead of this server, in the same instance, gets an empty page instead.
     pub(super) fn answer_misfit(
         &mut self,
         source: Source<'_>,
@@ -94,6 +101,7 @@ impl Readers {
         if cut.is_none() {
             // The reader has seen something in this very instance that is not here, which the replica must learn.
             self.misfits.push((seen.landmark, fit));
+            // This server may just lag, which says nothing against the reader's history.
             if fit == Fit::Ahead
                 && let Some(page) = lagging_page(source, slot, lookup, seen)
             {
@@ -101,10 +109,11 @@ impl Readers {
                 return;
             }
         }
-        // A reader follows only an instance whose ancestry names its own.
-        let known = source.ledger.ancestry();
-        let branch = cut.filter(|cut| !known.has(cut.parent));
-        let ancestry = branch.map_or(*known, |cut| known.with_branch(cut.parent, cut.order));
+        // A reader follows only an instance whose ancestry names its own. If the reader's is no ancestor, such as
+        // another restore's, it is added for this reply as a branch that ends at the cut.
+        let own_ancestry = source.ledger.ancestry();
+        let branch = cut.filter(|cut| !own_ancestry.has(cut.parent));
+        let ancestry = branch.map_or(*own_ancestry, |cut| own_ancestry.with_branch(cut.parent, cut.order));
         let history = source.ledger.history_for(seen.landmark, fit);
         self.pager.send_history(source, link, slot.reply, &history, &ancestry);
     }

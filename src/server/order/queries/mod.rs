@@ -267,6 +267,7 @@ impl Readers {
     /// Whether the readers that there are need the peers to acknowledge at once (R-QUIET). That costs every entry, so
     /// idle subscribers do without it while the order is busy: delayed acknowledgements then come often enough.
     pub(crate) fn needs_prompt_acks(&self, now: LocalTime) -> bool {
+        // Without subscribers, the reader is a new request. That needs an up-to-date ledger, and so does a held one.
         !self.load.is_busy || self.table.is_empty() || self.held.is_some() || now < self.active_until
     }
 
@@ -300,6 +301,7 @@ impl Readers {
             };
             // What a subscriber lacks is pushed later, so it need not wait.
             let is_query = !matches!(slot.reading, Some(Reading::Subscribe(_) | Reading::Backup(_)));
+            // Each of these is the time at which to try again, or `None` if the request need not wait for that reason.
             let room_at = if self.pager.has_room(link, CUTS_MAX) { None } else { Some(now.plus(RETRY_AFTER)) };
             let fresh_at = if is_query { source.stale_until } else { None };
             if let Some(until) = fresh_at.or(room_at) {
@@ -433,6 +435,7 @@ impl Readers {
         }
         let row = self.table.find(Key::new(link, &reply, Some(reply.session)));
         let known = row.map(|row| self.table.get(row));
+        // The ids count up and wrap, so a negative difference means an older message.
         if known.is_some_and(|known| message.id.wrapping_sub(known.id).cast_signed() < 0) {
             // The subscriber has restarted since it sent this.
             return Ok(());

@@ -81,7 +81,7 @@ impl Pager {
         ((self.bytes.len() - HEAD_LEN - RECORDS_HEAD_LEN) / (RECORD_HEAD_LEN + RECORD_PART_LEN)) as u64
     }
 
-    /// Queues the message that `write` puts into a slot. It also gets `bytes`, and returns a length.
+    /// Queues one message. `write` gets the slot and the page built in `self.bytes`, and returns the message's length.
     fn send(&mut self, source: Source<'_>, link: usize, to: Reply, write: impl FnOnce(&mut [u8], &[u8]) -> usize) {
         let page_max = self.page_max(&to);
         let pushed = self.links[link].sheets.push_with(|slot| {
@@ -101,7 +101,7 @@ impl Pager {
         });
     }
 
-    /// Sends the rows of a backup that `fill` writes, or its refusal. Returns false for that, or if the ring is full.
+    /// Sends the rows of a backup that `fill` writes, or its refusal. Returns whether rows were queued.
     pub(super) fn send_rows(
         &mut self,
         link: usize,
@@ -258,7 +258,7 @@ fn fill(
     space: &mut [u8],
 ) -> Result<(Transactions<'static>, usize), Unread> {
     let Read { query: Query { id, limit, lookup }, offset, .. } = *read;
-    // The first and the last may be there only in part.
+    // As many of the shortest transactions as fit, and two more: the first and the last may be there only in part.
     let most = usize::from(limit).min(space.len() / transaction_len(1, 0) + 2);
     let mut len = 0;
     // Where the page begins in its first transaction, and where it ends in its last if that does not fit.
@@ -267,6 +267,7 @@ fn fill(
     let mut order = 0;
     let page = cache.read(ledger, lookup, most, |whole| {
         order = order_of(whole).unwrap_or_default().get();
+        // The reader's offset applies only to the page's first transaction, and only if it lies within that.
         let start = if len == 0 && usize::from(offset) < whole.len() { offset } else { 0 };
         let rest = &whole[usize::from(start)..];
         let count = rest.len().min(space.len() - len);
@@ -298,6 +299,8 @@ fn with_standing<'a>(
     to: &Reply,
     past_the_end: &mut PastTheEnd,
 ) -> Transactions<'a> {
+    // A reader past the end may only be ahead of this server. So the page says `stalled` until a barrier rules that
+    // out.
     let is_past_the_end = head.from.number > head.end.max(1);
     let may_lag = is_past_the_end && !past_the_end.is_certain(to, head.from.number);
     let stalled = source.standing.is_stalled || may_lag || head.stalled;

@@ -64,7 +64,8 @@ impl PastTheEnd {
         self.has_waiting
     }
 
-    /// Returns whether the next barrier is needed. `barriers` is `None` while a member is too old to read one.
+    /// Moves each waiting question on, and returns whether the next barrier is needed. `barriers` is `None` while a
+    /// member is too old to read one; the questions then count as certain, since they would wait for ever.
     pub(in crate::order) fn poll(&mut self, barriers: Option<&Barriers>) -> bool {
         let mut needs_next = false;
         self.has_waiting = false;

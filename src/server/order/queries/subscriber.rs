@@ -133,6 +133,7 @@ impl Subscriber {
         let continued = known.filter(|known| known.id == follow.id);
         let page_end =
             continued.and_then(|known| if let Kind::Records { page_end } = known.kind { page_end } else { None });
+        // A FOLLOW that begins where the last page ended shows that pages reach this address. That holds from then on.
         if known.is_some_and(Self::has_slot) || page_end == Some(from) {
             reply.trust = Trust::Proved;
         }
@@ -178,9 +179,11 @@ impl Subscriber {
         }
     }
 
+    /// Puts the next page off, because the archive cannot give it now.
     fn block(&mut self, pager: &mut Pager, cause: Unread, now: LocalTime) {
         self.awaits_chunk = cause == Unread::Pending;
         pager.has_blocked |= self.awaits_chunk;
+        // `expires` is `SILENCE_MAX` after the subscriber's last message, so this is the time since that message.
         let silence = now.plus(SILENCE_MAX).since(self.expires);
         let pause = match cause {
             Unread::Pending => BLOCKED,
@@ -239,7 +242,7 @@ impl Subscriber {
         self.next != before
     }
 
-    /// Returns where the page ends, if it completes a record.
+    /// Sends the next page of a FOLLOW. Returns where the page ends, if it completes a record.
     fn send_records(&mut self, pager: &mut Pager, source: Source<'_>, now: LocalTime) -> Option<u64> {
         let from = self.next.number;
         let part = u8::try_from(self.next.offset).unwrap_or(0);
@@ -268,6 +271,7 @@ impl Subscriber {
 
     /// Decides when the page after `page` may follow. That one was asked for at `from`.
     fn set_pace(&mut self, from: Cursor, page: &Transactions<'_>, now: LocalTime) {
+        // More is waiting, so the next page counts as full and follows at once.
         if page.more {
             self.full = 0;
             return;
@@ -278,6 +282,8 @@ impl Subscriber {
         self.paced = self.paced.clamp(earliest, now).plus(pace);
     }
 
+    /// Sends the next page of a SUBSCRIBE, and returns the subscription's new `spent` and `probes`. If there is nothing
+    /// to send, the page is empty and only gives the position.
     fn send_transactions(
         &mut self,
         pager: &mut Pager,
@@ -314,12 +320,14 @@ impl Subscriber {
                 Err(Unread::Pending) => {
                     head.more = true;
                     self.block(pager, Unread::Pending, now);
+                    // No reply is owed, so nothing is sent until the archive has read the chunk.
                     if !self.awaits_reply {
                         return Kind::Transactions { spent, probes };
                     }
                 }
             }
         } else if TAIL_PROBES.get(probes).is_some_and(|pause| now >= self.sent.plus(*pause)) {
+            // This empty page is a tail probe: it shows the subscriber if the last page with bytes was lost.
             probes += 1;
         }
         pager.send_empty_page(source, self.link, self.reply, updated!(head, spent));

@@ -74,6 +74,7 @@ impl Timers {
     fn set(&mut self, row: usize, due: LocalTime) {
         let mut node = ROWS + row;
         let mut earliest = (due, row);
+        // Climb from the row's leaf to the root, which is node 1. Above a node that stays the same, nothing changes.
         while node > 0 && self.0[node] != earliest {
             self.0[node] = earliest;
             let sibling = node ^ 1;
@@ -165,6 +166,7 @@ impl Table {
     }
 
     pub(super) fn retain(&mut self, stays: impl Fn(&Subscriber) -> bool) {
+        // A removal moves the last subscriber into the row, so going backwards skips none.
         for row in (0..self.rows.len()).rev() {
             if !stays(&self.rows[row]) {
                 self.remove(row);

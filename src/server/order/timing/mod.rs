@@ -114,7 +114,8 @@ impl Timings {
         Ok(())
     }
 
-    /// The replica has got the request. Without a timestamp, it was refused or answered at once.
+    /// Gives the request that `begin` has just added its timestamp. Without one, the replica has refused or answered it
+    /// at once, and it is no longer followed.
     pub(super) fn on_submitted(&mut self, ts: Option<Timestamp>) {
         if let Some(request) = self.followed.pop_back_if(|request| request.ts.is_none())
             && ts.is_some()
@@ -231,6 +232,7 @@ impl Timings {
                 let acks = replica.acks()?;
                 let holds = |server| acks.held_by(server).get(row).is_some_and(|length: &FrameNo| *length >= frame);
                 let holders = ServerSet::all(self.servers).filter(holds);
+                // If a majority holds the frame and it is still undecided, only their syncs are missing.
                 Some(if holders.len() >= majority_of(self.servers) { Obstacle::Disk } else { Obstacle::Peer })
             }
             Blocked::Head { .. } | Blocked::Lacking { .. } => Some(Obstacle::Peer),

@@ -66,6 +66,7 @@ impl Course<'_> {
         ServerSet::all(self.servers.len())
     }
 
+    /// A server's progress. This server has nothing to wait for from itself but its sync.
     fn of(&self, server: ServerId) -> Progress {
         let progress = self.servers[server.index()];
         if server != self.me {
@@ -74,6 +75,7 @@ impl Course<'_> {
         Progress { held: Span::default(), promised: Span::default(), round_trip: Span::default(), ..progress }
     }
 
+    /// The server whose sync completed the majority, or the last peer to promise if that came no earlier.
     fn awaited(&self) -> Awaited {
         // Servers that are not known to have synced all have the same time. Of those, a holder is the likeliest.
         let rank = |server: ServerId| (self.of(server).synced, self.of(server).held, server.index());
