@@ -98,6 +98,7 @@ impl Dir {
         }
     }
 
+    /// Creates and locks the directory, unless the one that is locked is still at its path.
     fn hold(&mut self) -> io::Result<()> {
         let identity = |found: fs::Metadata| (found.dev(), found.ino());
         let held = self.lock.as_ref().and_then(|dir| dir.metadata().ok()).map(identity);
@@ -107,6 +108,7 @@ impl Dir {
         self.lock = None;
         let is_new = fs::symlink_metadata(&self.path).is_err();
         DirBuilder::new().recursive(true).mode(0o700).create(&self.path)?;
+        // A new directory may get another owner below, so no link that has taken its place may be followed.
         let flags = if is_new { nix::libc::O_NOFOLLOW | nix::libc::O_DIRECTORY } else { 0 };
         let dir = OpenOptions::new().read(true).custom_flags(flags).open(&self.path)?;
         dir.try_lock().map_err(|error| match error {
@@ -205,6 +207,7 @@ fn index_of(handles: &[(Name, DirectFile)], name: &Name) -> Option<usize> {
 
 impl Files for Dir {
     fn list(&mut self) -> io::Result<Vec<Name>> {
+        // Before this process has the lock, any open file is one that an earlier process has left.
         let takes_over = !self.is_read_only && self.lock.is_none();
         if !self.is_read_only {
             self.hold()?;
@@ -318,6 +321,7 @@ impl Files for Dir {
         let Some(found) = sandbox::call(sandbox::FREE_SPACE, statvfs(&self.path))? else { return Ok(i64::MAX) };
         let [all, free] =
             [found.blocks(), found.blocks_available()].map(|blocks| blocks.saturating_mul(found.fragment_size()));
+        // The disk counts the room that is set aside as used, but the archive can still fill it.
         let free = i64::try_from(free.saturating_add(self.unused_reserve())).unwrap_or(i64::MAX);
         // Some file systems do not say how large they are.
         Ok(if all == 0 { i64::MAX } else { free.saturating_sub_unsigned(LEFT_FREE_MAX.min(all / 20)) })

@@ -100,18 +100,22 @@ impl Layout {
         self.count / 32 + 1
     }
 
+    /// Scales a hash to the number of buckets.
     pub(crate) fn bucket(self, hash: u32) -> u32 {
         ((u64::from(hash) * u64::from(self.buckets())) >> 32) as u32
     }
 
+    /// Where the starts of the buckets are. The offset of every `MARK_EVERY`th record comes before them.
     pub(crate) const fn buckets_at(self) -> u32 {
         self.count.div_ceil(MARK_EVERY)
     }
 
+    /// Where the ids are. They follow the start of each bucket, and the end of the last.
     pub(crate) const fn ids_at(self) -> u32 {
         self.buckets_at() + self.buckets() + 1
     }
 
+    /// Where the participants' rows are. Each id before them takes two words: its hash and its offset.
     pub(crate) const fn runs_at(self) -> u32 {
         self.ids_at() + 2 * self.count
     }

@@ -53,6 +53,7 @@ impl Loose {
         }
         let mut written = 0;
         for record in batch.records() {
+            // A file takes as many consecutive records as fit, so the previous one may have this record already.
             if record.span.start < written {
                 continue;
             }

@@ -65,6 +65,7 @@ impl Name {
             return false;
         }
         if self.last == 0 {
+            // An open file has no last number, and gets none if it is set aside.
             return self.kind != Kind::Closed;
         }
         self.first <= self.last && self.last - self.first < u64::from(u32::MAX)

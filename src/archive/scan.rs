@@ -101,6 +101,7 @@ impl Scan {
         let mut start = 0;
         while start < self.window.len() && self.bad_pages < BAD_PAGES_MAX {
             let offset = self.offset as usize + start;
+            // Each read ends at a page boundary of the file, so that a bad page spoils no bytes of the next.
             let end = self.window.len().min(start + PAGE - offset % PAGE);
             if let Err(cause) = files.read(&self.name, offset as u64, &mut self.window[start..end]) {
                 self.bad_pages += 1;
@@ -159,6 +160,7 @@ fn is_whole(files: &mut impl Files, name: Name, size: u64) -> Result<bool, Fault
         last_ts = Some(transaction.ts);
         ControlFlow::Continue(())
     })?;
+    // The scan passes over damage silently, so the sound records must add up to what the index and the name promise.
     Ok(sound_bytes == end as usize && count == name.last + 1 - name.first && last_ts == Some(name.ts))
 }
 
@@ -175,6 +177,7 @@ fn begins_well(files: &mut impl Files, name: Name, size: u64) -> Result<bool, Fa
     if size > FILE_MAX.into() || !format::header(&name).starts_with(&header[..len]) {
         return Ok(false);
     }
+    // The first sound record must be the one that the name promises. A file without any passes.
     let mut first = name.first;
     for_each(files, name, size, &mut |_, transaction| {
         first = transaction.order.get();

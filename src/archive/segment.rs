@@ -205,6 +205,8 @@ impl<'a, F: Files> Segment<'a, F> {
                 std::cmp::Ordering::Less => low = middle + 1,
                 std::cmp::Ordering::Greater => high = middle,
                 std::cmp::Ordering::Equal => {
+                    // After the id come both halves of the first sequence number, the first offset's place, and the
+                    // count.
                     let first = u64::from(self.word(at + 1)?) | u64::from(self.word(at + 2)?) << 32;
                     return Ok(Some(Run { first, at: self.word(at + 3)?, count: self.word(at + 4)? }));
                 }
@@ -220,6 +222,7 @@ impl<'a, F: Files> Segment<'a, F> {
             let start = self.layout.parts_at().saturating_add(run.at);
             return (skipped..run.count).take(most).map(|at| self.word(start.saturating_add(at))).collect();
         };
+        // An open file's offsets link only backwards, so walk from the run's end back to `seq`.
         let all: Vec<u32> = writer.backwards(run).take((run.count - skipped) as usize).collect();
         Ok(all.into_iter().rev().take(most).collect())
     }
@@ -232,6 +235,7 @@ impl<'a, F: Files> Segment<'a, F> {
         }
         let mut found = Vec::new();
         let bucket = self.layout.buckets_at() + self.layout.bucket(hash);
+        // A bucket ends where the next begins. Each of its entries is two words: a hash and an offset.
         for entry in self.word(bucket)?..self.word(bucket + 1)?.min(self.layout.count) {
             let at = self.layout.ids_at() + 2 * entry;
             if self.word(at)? == hash {

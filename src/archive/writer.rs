@@ -98,8 +98,11 @@ impl Writer {
 
     /// No less than the size of the closed file, with one more record of this length.
     fn size_with(&self, len: usize, parts: usize) -> u64 {
+        // A transaction takes two words for its id, and a third covers its share of the offsets and buckets. Each part
+        // takes one word, and each new part may begin a run.
         let words =
             3 * (self.ids.len() + 1) + self.parts.len() + parts + RUN_WORDS as usize * (self.runs.len() + parts);
+        // The last two terms cover the checksums of the pages, and the trailer.
         u64::from(self.len) + (len + 4 * words + words / 32 + 64) as u64
     }
 

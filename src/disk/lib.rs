@@ -144,6 +144,7 @@ impl DirectFile {
         if !self.is_direct_refused && (is_aligned || whole_sectors >= UNALIGNED_DIRECT_MIN) {
             self.write_direct(whole_sectors)?;
         }
+        // Whatever no direct write has taken goes through the cache, which needs no alignment.
         if !self.pending.is_empty() {
             self.set_route(Route::Cached)?;
             self.write(self.pending.clone())?;
@@ -166,7 +167,8 @@ impl DirectFile {
         Ok(())
     }
 
-    /// A partly written sector stays in the buffer, so that the next direct write can begin with it.
+    /// Removes the sectors that are written in full from the buffer. A partly written one stays, so that the next
+    /// direct write can begin with it.
     fn drop_written_sectors(&mut self) {
         let dropped = self.pending.start / SECTOR * SECTOR;
         if let Some(buffer) = &mut self.buffer {

@@ -77,5 +77,6 @@ impl Contents {
 
 /// The incarnations and the rows in a checkpoint's first record.
 pub(super) fn split_head(body: &[u8]) -> (&[u8], &[u8]) {
+    // The first byte counts the incarnations, which take eight bytes each.
     body.split_first().and_then(|(&count, rest)| rest.split_at_checked(8 * usize::from(count))).unwrap_or_default()
 }

@@ -125,9 +125,11 @@ impl Dir {
         let open = || {
             let top = if_exists(open_directory(path, 0))?;
             let mut dir = Self::with(path, top, OFlag::O_RDONLY)?;
+            // Without a subdirectory `segments`, the files are looked for in `path` itself.
             if let (None, Some(top)) = (&dir.segments, &dir.top) {
                 dir.segments = Some((top.try_clone()?, path.to_owned()));
             }
+            // A server locks the directory above `segments`.
             let locked = if path.ends_with(SEGMENTS) { parent(path) } else { path };
             let is_held = |top: File| matches!(top.try_lock_shared(), Err(TryLockError::WouldBlock));
             Ok((dir, open_directory(locked, 0).is_ok_and(is_held)))
@@ -194,6 +196,7 @@ impl Dir {
         self.segments.as_ref().map(|(segments, _)| segments).ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
+    /// Makes the file with this number the current one. The previous one is flushed, and hands on its buffer.
     fn file(&mut self, number: u64) -> io::Result<&mut Current> {
         if let Some(current) = self.current.take_if(|current| current.number == number) {
             return Ok(self.current.insert(current));
@@ -226,7 +229,7 @@ impl Dir {
         }
     }
 
-    /// An unused name, after the time.
+    /// An unused name of the form `aside-YYYYMMDD-HHMMSS`, with a number after it if that is taken.
     fn aside_name(&self) -> String {
         let time: String = utc(clock::realtime()).chars().filter(char::is_ascii_digit).take(14).collect();
         let first = format!("{ASIDE}{}-{}", &time[..8], &time[8..]);
@@ -267,6 +270,7 @@ impl Volume for Dir {
                 Err(_) => return None,
             };
             let hole = lseek(file, data, Whence::SeekHole).ok()?;
+            // A file system whose answers do not advance would keep this loop going for ever.
             if hole <= end {
                 return None;
             }

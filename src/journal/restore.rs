@@ -24,6 +24,7 @@ impl<S: Storage> Journal<S> {
         let is_damaged = self.found.damage.is_some();
         // `read` refuses a damaged journal, but a restore wants what precedes the damage.
         self.found.damage = None;
+        // A file's header has the server's id, which counts from 1.
         let server = self.found().server.and_then(|id| ServerId::from_index((id as usize).checked_sub(1)?));
         let (Some(server), Some(_)) = (server, self.found().checkpoint) else { return Ok(None) };
         let mut failure = None;

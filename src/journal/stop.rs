@@ -120,6 +120,8 @@ impl Stopping {
         let is_twin = mark.journal == self.read.journal;
         let other_ts = if is_twin { contents.max_ts } else { contents.delivered_ts };
         let has_more = other_ts > self.max_ts;
+        // Another process has written more to this journal than this one has read. That goes before a vote that this
+        // process has only from its predecessor.
         let is_longer = is_twin && mark.blocks > self.read.blocks && mark.writer != self.synced.writer;
         other.epoch > own.epoch || has_more || (is_longer && !self.is_member)
     }

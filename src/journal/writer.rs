@@ -369,6 +369,8 @@ impl<S: Storage> Writer<S> {
         self.files.create(len.min(GROWTH_MAX).max(least))
     }
 
+    /// Renames the oldest file to be the last, or removes it if enough is left without it. Returns false if that file
+    /// is not released yet.
     fn recycle_first(&mut self) -> io::Result<bool> {
         let files = &mut self.files;
         if files.first >= self.needed_from {

@@ -53,6 +53,7 @@ impl Ledger {
     /// and with each instance that only `branch` continues. Ancestors are never pushed out for them.
     pub fn note_branch(&mut self, branch: Instance, branch_ancestry: &Ancestry) {
         let Some(shared) = self.ancestry.shared_with(branch_ancestry) else { return };
+        // `branch` itself comes first, then its ancestors from the newest, so the oldest are left out if room runs out.
         for cut in branch_ancestry.then(Cut::new(branch, shared, false)).cuts().iter().rev() {
             if !self.ancestry.has(cut.parent) && self.ancestry.cuts().len() < CUTS_MAX {
                 self.ancestry = self.ancestry.with_branch(cut.parent, cut.order.min(shared));

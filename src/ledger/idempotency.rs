@@ -35,6 +35,8 @@ impl Ledger {
     /// Whether the entry being delivered may have a place whose id is forgotten.
     #[inline(always)]
     pub(super) fn may_have_forgotten(&self) -> bool {
+        // More numbers were given since the entry's token than ids are remembered. Without R-ONCE in force, the entry
+        // has no token, and `since` is not its own.
         self.since.behind(self.records.last()) > self.records.ids_len() as u64 && self.records.keeps_ids()
     }
 

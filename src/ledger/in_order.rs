@@ -46,13 +46,15 @@ impl Ledger {
         }
     }
 
-    /// Whether a copy of this request would still be evaluated.
+    /// Whether a copy of this request would still be evaluated: it is above all that the session has seen, or its slot
+    /// is empty. An empty slot does not count for a request that keeps its sender's order, which was overtaken.
     fn is_open(&self, row: u32, request: RequestNo) -> bool {
         self.sessions.is_new(row, request)
             || (!request.is_in_order() && self.sessions.recall(row, request) == RequestOutcome::Open)
     }
 
-    /// R-LATE: whether this place contradicts nothing that another copy of the request gets. `None` while that is open.
+    /// R-LATE: whether the client may be told `order`, the place that an archive has found for its request. `None`
+    /// while the session has not settled the request, so that another copy of it could still get a new number.
     #[must_use]
     pub fn agrees_with_session(
         &self,
@@ -61,14 +63,18 @@ impl Ledger {
         request: RequestNo,
         order: OrderNo,
     ) -> Option<bool> {
+        // A session that is missing, or is another principal's, has settled nothing.
         let row = self.sessions.find(principal, session)?.ok()?;
         if self.is_open(row, request) {
             return None;
         }
         Some(match self.sessions.recall(row, request) {
             RequestOutcome::Answered(remembered) => remembered == order,
-            // Its followers are out of turn for good, so their client must hear of the failure.
+            // A refused copy gets no second place, so the archived one may be told. But if the request keeps its
+            // sender's order, the requests after it are out of turn for good, and the client must hear of the failure.
             RequestOutcome::Refused(..) => !request.is_in_order(),
+            // The session has moved past the request, so no copy is numbered any more. `Open` gets here only for a
+            // request that keeps its sender's order, and was overtaken.
             RequestOutcome::Open | RequestOutcome::TooOld => true,
         })
     }

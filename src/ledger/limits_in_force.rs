@@ -119,6 +119,7 @@ impl Ledger {
         // The youngest session that is barred by `oldest` rather than by the current time to live.
         let youngest = row.oldest.get().checked_sub(1).map(Timestamp::new);
         let is_old = youngest.is_none_or(|created| self.time.since(created) >= self.limits.session_ttl);
+        // `room` exceeds the limits if a table still holds more than a lowered limit allows.
         row.room == self.limits.words() && is_old
     }
 
@@ -161,6 +162,7 @@ impl Ledger {
     fn make_tables(&mut self, capacity: Limits) {
         let least = with_smallest_tables(capacity);
         let data = self.data_capacity();
+        // Tiny tables stand in for a moment, which frees the old ones.
         self.sessions = Sessions::new(&least, self.hasher);
         self.participants = ParticipantTable::new(1, self.hasher);
         self.records = Records::new(1, 64, Spare::None, self.hasher);

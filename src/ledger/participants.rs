@@ -92,6 +92,7 @@ pub(super) const fn level_of(seq: ParticipantSeq) -> Option<usize> {
 
 /// The greatest number up to `seq` that is an anchor of this level; zero if none is.
 pub(super) const fn anchor_below(seq: ParticipantSeq, level: usize) -> u64 {
+    // Anchors of level 0 are the multiples of their stride, and those of level 1 are one more (`level_of`).
     let remainder = level as u64;
     match seq.get().checked_sub(remainder) {
         Some(above) => (above & !(STRIDES[level] - 1)) + remainder,
@@ -367,6 +368,7 @@ impl ParticipantTable {
     /// The others are put in again, line by line, because a search stops at the first line that is not full. No search
     /// leads past the line before the first one, so each participant moves back or stays.
     pub(super) fn forget(&mut self, is_idle: impl Fn(NodeId, OrderNo) -> bool, mut freed: impl FnMut(u16)) {
+        // The pass begins after a line that is not full, and ends with that line.
         let last = self.lines.iter().position(|line| line.seqs[ROWS - 1].get() == 0).expect("a third is always free");
         for step in 1..=self.lines.len() {
             let line = (last + step) & self.mask;
@@ -409,12 +411,14 @@ impl ParticipantTable {
         let mut probe = self.hasher.node(id) as usize & self.mask;
         loop {
             let line = &self.lines[probe];
-            // Without a branch: the row is as good as random, and a wrong guess costs more than the whole search.
+            // This gives 0 if the first id matches, 1 if the second does, and else 2. It has no branch: the row is as
+            // good as random, and a wrong guess costs more than the whole search.
             let row = usize::from(line.ids[0] != id) << usize::from(line.ids[1] != id);
             if line.ids[row] == id && line.seqs[row].get() != 0 {
                 return Some((probe, row));
             }
             core::hint::cold_path();
+            // Only a full line overflows into the next.
             if line.seqs[ROWS - 1].get() == 0 {
                 return None;
             }

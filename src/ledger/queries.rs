@@ -90,6 +90,7 @@ pub fn put_record(page: &mut RecordsWriter<'_>, record: &impl RecordSource, firs
         // Only a record that has a page to itself is split.
         return Some(0);
     }
+    // If nothing fits, the next page begins at `first` again.
     page.push(record, first).map_or(Some(first), |next| (next < total).then_some(next))
 }
 
@@ -210,7 +211,8 @@ impl Ledger {
         (Page { more: next < end, gone_below: from > asked, from, next }, looked + found)
     }
 
-    /// Returns the number after the last that was taken.
+    /// Passes up to `most` transactions of a backlog to `take`, from number `from` on. Returns the number after the
+    /// last that was taken.
     fn scan_backlog(
         &self,
         backlog: &Backlog,
@@ -266,6 +268,8 @@ impl Ledger {
         // An anchor has only the low bits of its order number, so this is the latest number that it can stand for.
         let distance = end.last.low().wrapping_sub(end.anchors[TOP]);
         let anchor = end.last.order().get().saturating_sub(distance.into());
+        // Number 1 is an anchor of the top level. While it is the newest, it shows the start exactly, unless the order
+        // is so long that the low 32 bits could also stand for an earlier number.
         let is_first_number = anchor_below(end.seq, TOP) == 1;
         if is_first_number && u32::try_from(anchor).is_ok() {
             SequenceStart::At(anchor)
@@ -321,6 +325,7 @@ impl Ledger {
         let mut examined = 1;
         // Take the widest strides that do not overshoot, then narrower ones, then single steps.
         for level in (0..LEVELS).rev() {
+            // Enter the chain at this level's newest anchor. If that is below `wanted` or gone, try the next level.
             if !has_anchor {
                 let seq = anchor_below(end.seq, level);
                 examined += 1;

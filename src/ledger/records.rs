@@ -335,6 +335,7 @@ impl Records {
             self.drop_oldest();
             dropped += 1;
         }
+        // This forgets the ids of the dropped records, unless ids outlive their records.
         self.keep_ids(self.keeps_ids);
         dropped
     }
@@ -366,7 +367,8 @@ impl Records {
         self.parts_next = index + 1;
         if index + 1 == len {
             core::hint::cold_path();
-            // The record that is being written began in the lap that ends here.
+            // The record that is being written, `last + 1`, began in the lap that ends here. The next begins the new
+            // lap.
             self.previous_lap = self.present_lap;
             self.present_lap = self.last.next().next();
             self.parts_next = 0;
@@ -443,6 +445,7 @@ impl Records {
     #[inline]
     pub(super) fn parts_from(&self, order: OrderNo) -> Option<impl Iterator<Item = &PartRow>> {
         let count = self.since(order)?.parts;
+        // The newest parts end at `parts_next`. Any that do not fit before it lie at the end of the ring.
         let (newer, older) = self.parts.split_at(self.parts_next);
         let wrapped = count.saturating_sub(newer.len());
         Some(older[older.len() - wrapped..].iter().chain(&newer[newer.len() - (count - wrapped)..]))

@@ -30,6 +30,8 @@ use super::state::verdict::Why;
 
 /// The size in bytes of the tables for this many sessions.
 pub(super) const fn bytes(sessions: usize) -> usize {
+    // Each session has its state and a snapshot's copy, a version, two links, and room for a principal of its own. The
+    // three `u32` are its places in `free`, `keys_free` and `sorted`.
     let row = 2 * size_of::<Kept>() + size_of::<u64>() + 2 * size_of::<Link>() + size_of::<KeyRow>();
     sessions * (row + 3 * size_of::<u32>()) + 2 * index::bytes(sessions) + Tombstones::bytes(sessions)
 }
@@ -42,6 +44,7 @@ const BODY_BITS: u32 = 56;
 const BACKLOGGED: u8 = 64;
 const ORDER_BACKLOGGED: u8 = 63;
 
+/// Decodes the refusal in a slot; `None` if its code is unknown.
 fn why_of(slot: u64) -> Option<Why> {
     let code = u8::try_from((slot & !REFUSED) >> BODY_BITS).ok()?;
     match code {

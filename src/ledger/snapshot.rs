@@ -130,10 +130,12 @@ impl Ledger {
         };
         let ids = self.checks_retries().then(|| head.first.get() - self.ids_from().get());
         let (data, backlogs) = self.keep_data().unzip();
+        // Every record gets the same number of positions, used or not, so a division finds the record at a position.
         let data_rows = if data.is_some() { DATA_ROWS } else { 0 };
         let ids_per_record = ids.unwrap_or(0).div_ceil(wide(self.records.len().max(1)));
         let stride = data_rows + RECORD_ROWS + ids_per_record;
         let required = Some(self.required).filter(|features| *features != Features::NOTHING);
+        // The head is followed by one row each for the required features, data and the count of ids, if in force.
         let heads = 1 + u64::from(required.is_some()) + u64::from(data.is_some()) + u64::from(ids.is_some());
         let records_end = heads + wide(self.records.len()) * stride;
         let participants_end = records_end + wide(self.participants.rows());
@@ -299,6 +301,8 @@ impl Ledger {
                     }
                 }
             }
+            // The ids that earlier records have not carried are those of the last `left` numbers before the first
+            // record.
             let left = ids.saturating_sub(index * ids_per_record);
             for position in wanted(ids_at, ids_per_record.min(left)) {
                 let order = OrderNo::new(head.first.get() - left + (position - ids_at));

@@ -159,6 +159,8 @@ impl Speculation {
         // After `clear`, old records stay here until the next prediction.
         let predicted = if self.entries.is_empty() { Extent::default() } else { self.records.extent() };
         let last = ledger.last_order().get();
+        // So many records will follow the entry's number. The newest are the predicted ones, and the rest is in the
+        // ledger.
         let behind = since.behind(OrderNo::new(last + predicted.records as u64));
         let delivered = match behind.saturating_sub(predicted.records as u64) {
             0 => Some(Extent::default()),
@@ -262,6 +264,7 @@ impl Speculation {
 
     /// Whether a record is for this very body, and will be retained when the entry is delivered.
     fn will_answer(&self, ledger: &Ledger, order: OrderNo, entry: &Entry<'_>) -> bool {
+        // The record stays if the limits have room for it and for all later ones, delivered or predicted.
         let since = self.records.since(order).or_else(|| {
             let delivered = ledger.records.since(order)?;
             Some(delivered.plus(self.records.extent()))

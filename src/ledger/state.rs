@@ -1,4 +1,4 @@
-//! The [`Ledger`] itself: its tables, and the steps that deliver an entry (listed in `mod.rs`).
+//! The [`Ledger`] itself: its tables, and the steps that deliver an entry (listed in `lib.rs`).
 
 use alloc::boxed::Box;
 
@@ -53,7 +53,7 @@ pub struct Counters {
     pub records_dropped: u64,
 }
 
-/// The ledger of one server. `mod.rs` lists what it does with an entry.
+/// The ledger of one server. `lib.rs` lists what it does with an entry.
 #[derive(Debug)]
 pub struct Ledger {
     /// The limits in force, the capacity of the tables, and the limits given at construction.
@@ -406,7 +406,7 @@ impl Ledger {
         }
     }
 
-    /// Steps 1 to 3 of the list in `mod.rs`.
+    /// Steps 1 to 3 of the list in `lib.rs`.
     #[inline(always)]
     fn evaluate<'a>(
         &mut self,
@@ -489,7 +489,7 @@ impl Ledger {
         }
     }
 
-    /// Steps 4 to 6 of the list in `mod.rs`.
+    /// Steps 4 to 6 of the list in `lib.rs`.
     #[inline(always)]
     fn number(
         &mut self,

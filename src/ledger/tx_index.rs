@@ -61,8 +61,8 @@ impl Line {
         self.slots.iter().map(|slot| slot.hash)
     }
 
-    /// Stores the number after `retained.last`, if a slot is stale. Records leave in the order they came, so then the
-    /// last slot is.
+    /// Stores the number after `retained.last` if a slot is stale, and returns whether it has. Records leave in the
+    /// order they came, so only the last slot, which is the oldest, needs a look.
     #[inline(always)]
     fn put(&mut self, hash: u32, retained: Retained) -> bool {
         let has_free_slot = retained.back(self.slots[SLOTS - 1]).is_none();
@@ -148,7 +148,8 @@ impl TxIndex {
         has_tx: impl Fn(OrderNo) -> bool,
     ) -> Option<OrderNo> {
         let line = &self.lines[self.home(hash)];
-        // Nearly every transaction is new, and its own line says so.
+        // Nearly every transaction is new, and its own line says so: nothing that is still retained has overflowed from
+        // it, and no slot has the hash.
         if line.overflowed <= retained.last.wrapping_sub(retained.len) && !search.has(line, hash) {
             return None;
         }
@@ -195,6 +196,7 @@ impl TxIndex {
         prefetch(&self.lines[planned].overflowed);
         // The next line is read too if that one has overflowed.
         prefetch_item(&self.lines, planned.wrapping_add(1));
+        // The interval is a power of two, so this tests for a multiple of it.
         if order & self.sweep_interval.wrapping_sub(1) == 0 {
             self.sweep(order, retained);
         }
@@ -208,6 +210,7 @@ impl TxIndex {
     pub(super) fn restore(&mut self, hash: u32, order: OrderNo, retained: Retained) {
         let mut index = self.home(hash);
         let back = retained.last - order.get();
+        // A line whose last slot is retained is full. Mark each such line, so that searches go on past it.
         while retained.back(self.lines[index].slots[SLOTS - 1]).is_some() {
             self.lines[index].overflowed = self.lines[index].overflowed.max(order.get());
             index = self.after(index);
@@ -219,6 +222,7 @@ impl TxIndex {
         slots[newer] = Slot { hash, order: low(order.get()) };
     }
 
+    /// Inserts the next number into the first line with a stale slot, and marks the full lines on the way for searches.
     #[cold]
     fn overflow(&mut self, hash: u32, retained: Retained) {
         let order = retained.last + 1;

@@ -180,7 +180,8 @@ impl<F: Files> Archives<F> {
     }
 }
 
-/// Files that somebody has compressed, say, would otherwise look like the end of the order.
+/// Warns of archive files that are there only with a further extension, such as `.gz`. They are not read, and their
+/// absence would look like the end of the order.
 fn warn_of_renamed(dir: &Path, notices: Notices) -> Result<(), Error> {
     let mut renamed = entries(dir).map_err(|cause| Error::io(dir.display(), cause))?;
     let is_renamed = |path: &PathBuf| {

@@ -119,6 +119,7 @@ impl Site {
 
     /// The servers that have a state directory here, whether the configuration lists them or not.
     pub(crate) fn local_ids(&self) -> ServerSet {
+        // Without `{id}` in state_dir, all ids give the same directory, which then counts only for the first.
         let is_own =
             |id| id == ServerId::default() || self.config.state_dir(id) != self.config.state_dir(ServerId::default());
         ServerSet::all(SERVERS_MAX).filter(|id| is_own(id) && may_exist(&self.config.state_dir(id)))

@@ -74,6 +74,7 @@ impl Chain {
     /// Judges some pieces, and adds those that are not forked. Of two that contradict only each other, the one that is
     /// nearer to the anchors wins, or else the newer.
     pub fn admit<F: Files>(&mut self, sources: &mut [F], pieces: Vec<Piece>) -> Result<Vec<(Piece, Fit)>, Fault> {
+        // Without anchors, the newest transaction of all pieces says which history is meant.
         if self.marks.is_empty() {
             let newest = pieces.iter().map(|piece| piece.last).max_by_key(|last| (last.ts, last.order));
             self.marks.extend(newest.map(|mark| (mark.order, mark)));

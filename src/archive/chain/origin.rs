@@ -106,6 +106,7 @@ impl Origin {
             return Vec::new();
         }
         assert!(self.starts.len() <= STARTS_MAX, "an origin with {} starts", self.starts.len());
+        // The count of marks ends the head. The first mark is `before`, or zeros if that is unknown.
         let mut block = vec![0; HEAD_LEN - 4];
         block.extend(format::narrow(1 + self.starts.len()).to_le_bytes());
         for mark in [self.before.unwrap_or_default()].iter().chain(&self.starts) {

@@ -109,9 +109,11 @@ impl Piece {
         if let Some(end) = [self.first, self.last].into_iter().find(|end| end.order == order) {
             return Ok(Some(end));
         }
+        // A piece that is read only up to `order` has the wanted transaction as its last.
         let read = if self.read_error.is_some() { Self::salvage } else { Self::read };
         match read(files, self.name, order) {
             Ok(Some(shorter)) if shorter.last.order == order => Ok(Some(shorter.last)),
+            // The transaction may be in the part that could not be read, so it must not pass for absent.
             Ok(Some(Self { read_error: Some(errno), .. })) => {
                 Err(Fault::Io(io::Error::from_raw_os_error(errno)).naming(self.name))
             }

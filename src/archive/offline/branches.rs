@@ -84,6 +84,7 @@ impl<F: Files> Copies<F> {
             branches.push(branch);
 
             rest.sort_by_key(|piece| (piece.last.ts, piece.last.order));
+            // The next branch is made of the pieces that contradict this one, and is described by the earliest fork.
             if standing != Standing::RolledBack
                 && let Some(earliest) = forks.into_iter().min_by_key(|fork| fork.theirs.order)
             {
@@ -93,6 +94,7 @@ impl<F: Files> Copies<F> {
         Ok(branches)
     }
 
+    /// The numbers that a branch lacks: those between its files, and those that a file's name promises in vain.
     fn holes(&mut self, branch: &Branch, chain: &Chain) -> Result<Numbers, Fault> {
         let own = numbers_in(&branch.pieces);
         let last = own.last().unwrap_or_default();

@@ -192,6 +192,7 @@ pub fn cover<'a>(pieces: &'a [Piece], wanted: &Numbers) -> Vec<&'a Piece> {
     let mut candidates: Vec<&Piece> = Vec::new();
     let mut chosen = Vec::new();
     let mut left = wanted.shared_with(&numbers_in(pieces));
+    // Of the pieces that have the newest number still left, take the one that reaches furthest back.
     while let Some(newest) = left.last() {
         while let Some(piece) = lower.pop_if(|piece| piece.last.order >= newest) {
             candidates.push(piece);

@@ -67,7 +67,8 @@ impl<F: Files> Copies<F> {
         for (piece, fork) in forked {
             // A fork beyond all that the lineage vouches for leaves open which branch is meant.
             let may_continue = piece.last.order > last_anchor && !self.contradicts(&lineage.anchors, &piece)?;
-            // Then it is the ledger that is of the branch which a rollback has lost.
+            // If the piece is newer than all of this history, it is the ledger that is of the branch which a rollback
+            // has lost.
             let is_newer = Some(piece.last.ts) > newest_ts;
             if may_continue || is_newer {
                 let first = Rival { fork, files: Vec::new(), undisputed: fork.shared.max(last_anchor) };

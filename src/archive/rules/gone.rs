@@ -91,6 +91,8 @@ pub(crate) fn gone(peers: &[&Witness], asker: Asker, expired_through: u64, patie
     // This server counts too.
     let is_majority_without =
         |archive| 1 + peers.iter().filter(|peer| peer.archive != archive).count() >= majority_of(peers.len() + 1);
+    // Each peer narrows this to what is missing there. `continue` leaves a peer out, as if it had nothing. An empty set
+    // means that the peer may have anything.
     let mut gone = Numbers::from(1..=u64::MAX);
     for peer in peers {
         let is_given_up_after =
@@ -138,8 +140,8 @@ pub(crate) fn is_any_silent(peers: &[&Witness]) -> bool {
     peers.iter().any(|peer| peer.archive == PeerArchive::Silent)
 }
 
-/// Without HOLDING, "full" says that the archive ends at `synced`. Files that are not in use yet may reach further, and
-/// the peer would tell readers that their transactions are gone.
+/// The report for a peer whose release has no HOLDING. To it, "full" says that the archive ends at `synced`. So if
+/// files may reach further, it is told "waiting", or it would tell readers that their transactions are gone.
 #[must_use]
 pub fn without_holding(report: Report, may_hold_through: OrderNo) -> Report {
     let mut hides_files = report.health == Health::Full && may_hold_through > report.synced;

@@ -72,6 +72,7 @@ pub(crate) struct Evidence {
 /// How much one archive has of what cursors need.
 pub(crate) const fn keeping(need: ArchiveNeed, evidence: Evidence) -> Keeping {
     match (evidence.presence, evidence.first_lacking) {
+        // Only a number up to `last_seq` is lost. The ledger still has the later ones.
         (Presence::Gone, Some(seq)) if seq <= need.last_seq => Keeping::Lost,
         (Presence::Unknown, _) | (_, Some(_)) if evidence.expects_more => Keeping::Fetching,
         (Presence::Unknown, _) | (_, Some(_)) => Keeping::Partial,
@@ -97,7 +98,8 @@ pub(super) fn covers(report: Report, other: Report, needed_from: OrderNo) -> boo
     report.health == Health::Working && other.health.is_readable() && reaches_as_far && !can_be_filled
 }
 
-/// A release without HOLDING is judged by how far back its archive reaches, compared with this server's own.
+/// How much the archive of a release without HOLDING has of what cursors need. Its report does not say, so it is judged
+/// by how far back it reaches, compared with this server's own.
 pub(super) fn keeping_of_older(report: Report, own: Option<(Report, Keeping)>, needed_from: OrderNo) -> Keeping {
     if report.health == Health::Off {
         return Keeping::Off;
@@ -106,9 +108,11 @@ pub(super) fn keeping_of_older(report: Report, own: Option<(Report, Keeping)>, n
         return Keeping::Unknown;
     }
     let Some((own, own_keeping)) = own.filter(|(own, _)| own.health.is_readable()) else {
-        // There is nothing to compare it with.
+        // There is nothing to compare it with, so it counts as whole only if it has no hole.
         return if report.from == report.oldest { Keeping::Whole } else { Keeping::Unknown };
     };
+    // `oldest` is where an archive begins, and `from` where its newest hole has ended. Neither matters before
+    // `needed_from`.
     let reaches_as_far = report.oldest <= needed_from.max(own.oldest) && report.from <= needed_from.max(own.from);
     let has_no_hole = report.health == Health::Working && report.from <= needed_from.max(report.oldest);
     match own_keeping {

@@ -107,7 +107,8 @@ pub struct Match {
     pub is_same: bool,
 }
 
-/// `cut` is the end of the parent's order, if the retry asks for its place there.
+/// Says what an archived transaction with a retry's id means for that retry. `cut` is the end of the parent's order, if
+/// the retry asks for its place there.
 #[must_use]
 pub fn judge_match(found: Match, token: Option<OrderNo>, cut: Option<OrderNo>, ledger: InLedger) -> Finding {
     let is_after_token = token.is_none_or(|token| found.order > token);
@@ -145,6 +146,8 @@ pub enum Action {
     Refuse,
 }
 
+/// What to do with a retry after one search of the archive. `is_id_taken` says that this search or an earlier one has
+/// found that another transaction has taken the id.
 #[must_use]
 pub fn judge_retry(finding: Finding, ledger: InLedger, is_id_taken: bool) -> Action {
     match finding {

@@ -121,6 +121,7 @@ impl Suspicions {
             self.0.rotate_right(1);
             self.0[0] = Some(new);
         }
+        // A reader without a cursor that has followed a growing hole for `CHASE_MAX` skips all of it, confirmed or not.
         if gone_before.is_some() && has_chased && asker == Asker::Reader { Some(new.before) } else { gone_before }
     }
 }

@@ -250,6 +250,8 @@ impl Reports {
         }
     }
 
+    /// Goes by the peers' envelopes while no report tells of an archive. Each word counts only for a while after
+    /// joining, so that a report which never comes does not hold up readers for ever.
     fn access_without_report(&self, word: Word) -> Access {
         let Some(joined_at) = self.joined_at else { return Access::Unheard };
         let waited = self.now.since(joined_at);
@@ -283,6 +285,7 @@ impl Reports {
                 synced[server.index()] = Some(report.synced);
             }
         }
+        // `None` sorts first, so counting from the end gives the highest number that so many archives have reached.
         synced.sort_unstable();
         synced[SERVERS_MAX - archives]
     }
@@ -293,6 +296,7 @@ impl Reports {
         let will_have = |report: Report| report.health == Health::Working && report.from <= first;
         let is_lacking =
             |report: Report| report.health == Health::Off || (report.health.is_readable() && !will_have(report));
+        // If no archive is known to lack the numbers, those that are silent or unreadable may still make a majority.
         self.is_majority(will_have) || self.matching(is_lacking).is_empty()
     }
 

@@ -94,6 +94,7 @@ impl<F: Files> Store<F> {
         let (standing, piece) = match self.read_spare(&mut spare, shared) {
             Ok(Some(piece)) => (Standing::Unjudged, Some(piece)),
             Ok(None) => (Standing::Foreign, None),
+            // Somebody has written to it lately, so it is probably a copy that is not finished yet.
             Err(Fault::Damaged(_)) if spare.changed_at.is_some() => (Standing::Arriving, None),
             Err(Fault::Damaged(_)) => (Standing::Damaged, None),
             Err(Fault::Io(cause)) => return Err(cause),
@@ -105,6 +106,8 @@ impl<F: Files> Store<F> {
         Ok(piece)
     }
 
+    /// Reads a spare up to `shared`, the last number that it can have of this history, and notes where it ends. `None`
+    /// if it has no sound transaction up to there. A closed file with less than its name claims is damaged.
     fn read_spare(&mut self, spare: &mut Spare, shared: u64) -> Result<Option<Piece>, Fault> {
         let name = spare.name;
         if spare.has_failed(Failed::Medium)
@@ -173,6 +176,7 @@ impl<F: Files> Store<F> {
     /// may be of its branch too.
     fn doubt_predecessors(&self, verdicts: &mut [(Piece, Fit)]) {
         verdicts.sort_by_key(|(piece, _)| piece.last.order);
+        // Go from the newest back, so that the doubt passes from each file to the one before it.
         for index in (0..verdicts.len()).rev() {
             let next = verdicts[index].0.last.order + 1;
             let mut successors = verdicts[index + 1..].iter().filter(|(piece, _)| piece.has(next)).map(|(_, fit)| *fit);

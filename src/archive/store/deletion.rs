@@ -143,6 +143,7 @@ impl Evidence<'_> {
         let mut loss = 0_u64;
         for file in self.out_of_turn(|_| true).into_iter().chain(self.in_turn(reason, |_, extent| extent.last < before))
         {
+            // Only files that go in turn have this reason. The surplus ones before them lose no transaction.
             if file.reason == reason {
                 loss = loss.saturating_add(file.bytes);
             }
@@ -211,6 +212,7 @@ impl Evidence<'_> {
         match spare.standing {
             Standing::Scrap => true,
             Standing::Unreadable => is_own,
+            // An open file that nobody writes any more goes if it is our own, or has no sound transaction at all.
             _ => spare.name.kind == Kind::Open && !may_grow && (is_own || spare.last_ts == Timestamp::default()),
         }
     }

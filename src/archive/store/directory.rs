@@ -31,6 +31,8 @@ impl<F: Files> Store<F> {
         }
         self.retry_unreadable();
         for name in listed.difference(&known) {
+            // A file that appears after the first listing counts as copied in: it may still grow, and needs proof
+            // (`proof`).
             let changed_at = self.history.is_listed.then_some(self.view.now);
             if self.history.is_listed {
                 self.history.doubts.entry(name.marker()).or_insert(Marker::Unwritten);
@@ -87,6 +89,7 @@ impl<F: Files> Store<F> {
             if bytes < REREAD_BYTES {
                 self.history.spares.put(Spare { standing: Standing::Unjudged, ..spare });
             }
+            // Only these files are read in full because of their failure, so only they count against the limit.
             if spare.has_failed(Failed::Medium) {
                 bytes = bytes.saturating_add(spare.size);
             }

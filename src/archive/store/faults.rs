@@ -64,6 +64,7 @@ impl<F: Files> Store<F> {
         }
     }
 
+    /// Gives up the head after an error of the disk, and sets the time of the next attempt.
     fn stop_writing(&mut self, cause: &io::Error) {
         // If somebody has deleted files or the directory, the disk is sound, and a new listing is all that it takes.
         let has_vanished = cause.kind() == io::ErrorKind::NotFound && self.history.is_listed;
@@ -185,6 +186,7 @@ impl<F: Files> Store<F> {
         Ok(())
     }
 
+    /// Saves what a file shares with this history, and then names it lost, after which nothing is taken from it.
     fn rename_lost(&mut self, spare: Spare, fork: Fork) -> Result<(), Trouble> {
         let shared = Piece::read(&mut self.files, spare.name, fork.shared.min(spare.last));
         if let Some(piece) = shared.map_err(|fault| Trouble::of_read(spare.name, fault))? {

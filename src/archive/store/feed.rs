@@ -16,7 +16,9 @@ use crate::numbers::Numbers;
 const CONTRADICTIONS_KEPT: usize = 64;
 
 impl<F: Files> Store<F> {
+    /// Stores a batch from the ledger. One from before the feed was last restarted is ignored.
     pub(crate) fn append(&mut self, batch: &mut Batch) {
+        // A batch that was sent before the first status has no id yet.
         let id = if batch.id == 0 { self.history.feed.first_id } else { batch.id };
         if id == self.feed_id && self.history.is_listed {
             self.attempt(|store| store.append_fed(batch));
@@ -27,6 +29,8 @@ impl<F: Files> Store<F> {
         self.history.roster.replace(roster);
     }
 
+    /// Stores and syncs transactions from a backlog. Unless all are, it tells the sender by setting the batch's id to
+    /// 0.
     pub(crate) fn backfill(&mut self, batch: &mut Batch) {
         let may_write = batch.id == self.feed_id && !self.has_failed() && self.history.unconfirmed.is_none();
         if !may_write || self.attempt(|store| store.append_backlog(batch)) != Some(Written::All) {
@@ -84,6 +88,7 @@ impl<F: Files> Store<F> {
         }
         self.history.feed.through = self.history.feed.through.max(last);
         if self.history.writing == Writing::Full {
+            // `mark_end` stores this transaction if the server stops while the archive is full.
             batch.encoded(&records[records.len() - 1]).clone_into(&mut self.history.feed.unstored);
         }
         self.note_start(batch, &records)
@@ -143,7 +148,8 @@ impl<F: Files> Store<F> {
         self.close_file(Source::Spare)
     }
 
-    /// Compares each file that has some of these records at the last of them.
+    /// Where the files in use contradict these records from the ledger, if they do. Each file is compared at the last
+    /// record that it has, which vouches for the earlier ones.
     fn find_fork(&mut self, batch: &Batch, records: &[Record]) -> Result<Option<Fork>, Trouble> {
         let mut fork = None;
         let mut shared = 0;
@@ -167,7 +173,8 @@ impl<F: Files> Store<F> {
         Ok(fork.map(|fork| Fork { shared, ..fork }))
     }
 
-    /// The ledger contradicts the files, in a batch that begins with the number `first`.
+    /// Withdraws the files that the ledger has contradicted in a batch that begins with the number `first`. If the fork
+    /// may lie before that batch, it first has the feed begin again further back.
     fn leave_lost_branch(&mut self, mut fork: Fork, first: u64) {
         let feed = &mut self.history.feed;
         fork.shared = fork.shared.max(feed.through.min(first - 1));
@@ -192,6 +199,8 @@ impl<F: Files> Store<F> {
         // A sequence may have begun again in between.
         history.hints.clear();
         history.peers.restart_rounds();
+        // Files that end among the skipped numbers will not be compared with the ledger, so the peers must confirm
+        // them.
         let passed = history.in_use.numbers().within(history.feed.through + 1..=first);
         if let Some(through) = passed.last().filter(|last| *last < first) {
             history.unconfirmed = Some(Unconfirmed { through, since: self.view.now });

@@ -96,8 +96,10 @@ impl<F: Files> Store<F> {
             return Numbers::from(unconfirmed.through..=unconfirmed.through);
         }
         let held = history.in_use.numbers();
+        // An archive that stores nothing now asks for no number after its last, unless a cursor needs it.
         let newest = if history.writing == Writing::Working { u64::MAX } else { held.last().unwrap_or(0) };
         let holes = Numbers::from(self.worth_storing_from()..=newest).without(held);
+        // The ledger brings all from this number on, so no peer is asked for that.
         let fed_from = history.feed.stores_from.max(self.view.retained_from.get());
         holes.with(&self.survey().unknown).within(1..=history.feed.through.min(fed_from - 1))
     }
@@ -124,6 +126,7 @@ impl<F: Files> Store<F> {
         let Some((purpose, question)) = purposes.into_iter().find_map(with_question) else { return };
         self.history.last_purpose = Some(purpose);
         let (first, last) = question.numbers.clone().into_inner();
+        // The neighbours at both ends are fetched too, to compare the peer's history with this one.
         let has_next = self.history.in_use.numbers().contains(last + 1);
         let wanted = Wanted {
             id: self.random.u64(..),
@@ -210,6 +213,7 @@ impl<F: Files> Store<F> {
                 // Nothing shows where in this stretch the histories part. What they share is fetched again.
                 let last = unconfirmed.map_or(*stretch.end(), |unconfirmed| unconfirmed.through);
                 self.withdraw_lost(&(*stretch.start()..=last), Fork { ours: peer_mark, theirs: own, shared: 0 });
+                // The files before the stretch may be of the lost branch too, so they are the next to be confirmed.
                 let before = self.history.in_use.numbers().within(1..=last).last();
                 self.history.unconfirmed = before.map(|through| Unconfirmed { through, since: self.view.now });
             }

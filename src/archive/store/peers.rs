@@ -34,9 +34,11 @@ struct Peer {
 impl Peer {
     /// The hole that comes next in its round.
     fn next_hole(&mut self, missing: &Numbers, now: LocalTime) -> Option<RangeInclusive<u64>> {
+        // Only a peer whose archive is readable is asked.
         self.said.claim()?;
         let open = missing.without(&self.said.lacked());
         self.postponed = self.postponed.shared_with(&open);
+        // The round has passed the oldest open number, so the next begins at the newest again.
         if self.round_through < u64::MAX && open.first().is_none_or(|first| first > self.round_through) {
             self.round_through = u64::MAX;
             self.round_at = if self.postponed.is_empty() { now } else { now.plus(REPEAT_AFTER) };

@@ -32,6 +32,7 @@ impl Evidence {
         // Files of the first release name no predecessor, so they can only be checked to leave no gap.
         let has_no_origin = piece.origin == Origin::default() && piece.read_error.is_none();
         let adjoins = has_no_origin && self.numbers.contains(piece.last.order + 1);
+        // From `watched_from` on, a piece of a lost branch would have contradicted the chain.
         if adjoins || piece.last.order >= self.watched_from {
             return Ok(true);
         }
@@ -98,6 +99,7 @@ impl<F: Files> Store<F> {
         let doubts = &mut self.history.doubts;
         let before = doubts.len();
         doubts.retain(|name, marker| *marker == Marker::Unwritten || listed.contains(name));
+        // A written marker is gone, which is how an operator vouches for its file.
         if doubts.len() < before {
             self.history.spares.judge_again(|standing| standing == Standing::Unproven);
         }

@@ -156,6 +156,7 @@ impl<F: Files> Store<F> {
         }
     }
 
+    /// The readable file at a walk's position, or else the nearest in its direction; `None` if the walk is at its end.
     fn next_file(&self, walk: &Walk) -> Option<FileSpan> {
         let in_use = &self.history.in_use;
         let (oldest, newest) = walk.readable.clone().into_inner();
@@ -198,6 +199,8 @@ impl<F: Files> Store<F> {
     /// walk back has not found yet.
     fn may_begin_after(&self, file: &FileSpan, walk: &Walk, start: SequenceStart) -> bool {
         let SequenceStart::NotAfter(latest) = start else { return false };
+        // The missing start of the sequence lies before what the walk has found, and has at least one transaction if
+        // the walk has found nothing.
         let found_from = walk.oldest.map_or(latest, |oldest| oldest.order);
         let not_found = walk.oldest.map_or(1, |oldest| oldest.seq.saturating_sub(1));
         let holes = Numbers::from(file.last..=found_from).without(self.history.in_use.numbers());
@@ -252,6 +255,7 @@ impl<F: Files> Store<F> {
         Ok(if run.first <= asked { walk.turn_forward() } else { Step::Next })
     }
 
+    /// One step of the walk forward: adds a participant's transactions in one file to the chunk.
     fn read_sequence(
         &mut self,
         participant: NodeId,
@@ -279,6 +283,7 @@ impl<F: Files> Store<F> {
             walk.skipped_before = walk.skipped_before.min(file.first);
         }
 
+        // No transaction is shorter than its head, so no more than these can be wanted.
         let count_max = chunk.ask.bytes.saturating_sub(chunk.bytes.len()) / TRANSACTION_HEAD_LEN + 1;
         let mut last_order = None;
         self.look_into(file.index, |segment, buffer| {
@@ -297,6 +302,7 @@ impl<F: Files> Store<F> {
         Ok(if chunk.found.next == run.end() && chunk.has_room() { Step::Next } else { Step::Done })
     }
 
+    /// Looks for an id in one file. The chunk gets the first match if the walk goes forward, and else the last.
     fn find(&mut self, tx: TxId, file: &FileSpan, chunk: &mut Chunk, walk: &mut Walk) -> Result<Step, Trouble> {
         let wants_first = walk.direction == Direction::Forward;
         if wants_first && file.is_behind_hole {

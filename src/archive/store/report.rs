@@ -125,6 +125,7 @@ impl<F: Files> Store<F> {
         let delivered = history.feed.through.min(self.view.last.get());
         match synced.within(self.readable_from()..=delivered).ranges().next_back() {
             Some(range) => range.into_inner(),
+            // There are none, so the range is empty, and begins after what has expired.
             None => (history.expired_through + 1, history.expired_through.min(delivered)),
         }
     }
@@ -134,7 +135,7 @@ impl<F: Files> Store<F> {
         if Fix::ReportSharedHoles.is_undone() {
             return None;
         }
-        // A peer asks only about this archive.
+        // For this asker, `gone` ignores the other archives, and so gives what this one lacks.
         let lacking = self.gone(Asker::Peer);
         let history = &mut self.history;
         let oldest = history.in_use.numbers().first().unwrap_or(u64::MAX).max(history.expired_through + 1);
@@ -153,6 +154,7 @@ impl<F: Files> Store<F> {
         if is_storing { Retained::WillBeStored } else { Retained::NeededThrough(self.view.freed_seq) }
     }
 
+    /// How much this archive has of what cursors need (R-HELD). It syncs the head first if the answer rests on it.
     fn keeping(&mut self, survey: &Survey) -> Result<Keeping, Trouble> {
         let Some(need) = self.view.need else {
             self.history.sequences.clear();
@@ -161,6 +163,7 @@ impl<F: Files> Store<F> {
         let presence = survey.presence();
         let looked_up = held::to_look_up(need, presence, self.retained());
         let mut relied_on = survey.held.clone();
+        // The lookup goes beyond the survey's end, so the answer rests on all later files too.
         if looked_up.last() > Some(need.last_seq) {
             relied_on.insert(need.last.get() + 1..=u64::MAX);
         }

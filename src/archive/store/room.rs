@@ -32,6 +32,7 @@ impl<F: Files> Store<F> {
         if limit > self.limit_bytes || !self.has_deleted_for_disk {
             self.limit_bytes = limit;
         }
+        // This is the wanted bytes less the free ones, and at least 0. A negative `free` adds to the lack.
         Ok((files * self.file_size()).saturating_add_signed(free.saturating_neg()))
     }
 
@@ -44,6 +45,7 @@ impl<F: Files> Store<F> {
     pub(super) fn worth_storing_from(&self) -> u64 {
         let unexpired = self.history.expired_through + 1;
         let oldest = self.history.in_use.numbers().first().unwrap_or(unexpired);
+        // Reaching back needs room for a file besides the two that `make_room` asks for.
         if self.size_with(3) <= self.limit_bytes { unexpired.min(oldest) } else { oldest }
     }
 

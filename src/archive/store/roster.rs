@@ -27,6 +27,8 @@ impl Roster {
 
     /// Whether the head should be closed for its sake.
     pub(super) fn wants_file(&self, file_size: u64, now: LocalTime) -> bool {
+        // Each early close moves `rested_at` on by one pause, so the time until then shows how much of the burst is
+        // used.
         let is_allowed = self.rested_at.since(now).get() <= (BURST - 1) * PAUSE.get();
         self.is_new && is_allowed && self.for_file(file_size).is_some()
     }

@@ -91,6 +91,8 @@ impl<F: Files> Store<F> {
             // A sequence may have begun again while nothing was stored.
             self.history.hints.clear();
         }
+        // This is the first head since the load. It takes over the starts of the file that it continues, and adds its
+        // own.
         if source == Source::Feed && self.output(source).origin.starts.is_empty() {
             let mut origin = self.origin_of_file_with(before)?;
             origin.note_start(first);

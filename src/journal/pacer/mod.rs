@@ -97,6 +97,7 @@ impl Round {
     /// larger the more of them find the disk idle.
     fn is_worth_pacing(&self) -> bool {
         let idle = self.elapsed.get().saturating_sub(self.busy.get());
+        // Stalls must take 2 % of the round, and the periodic ones a sixteenth as long as the disk was idle.
         self.stalled_permille() >= 20 && self.stalled.get() >= idle / 16
     }
 }
@@ -259,12 +260,14 @@ impl Pacer {
     }
 }
 
-/// Leaves a third of the quota to other writers, and to bursts.
+/// The interval after one that was too short: half as long again. That leaves a third of the quota to other writers,
+/// and to bursts.
 fn grown(too_short: Span, limit: Span) -> Span {
     Span::new(too_short.get() / 2 * 3).min(limit)
 }
 
-/// Stops first just below what was too short. If the quota is still there, it then causes only short stalls.
+/// The interval after a calm round: an eighth shorter. It stops first just below what was too short, so that a quota
+/// which is still there causes only short stalls.
 fn shrunk(interval: Span, too_short: Span) -> Span {
     let next = Span::new(interval.get() / 8 * 7);
     let probe = Span::new(too_short.get() / 32 * 31);

@@ -76,6 +76,7 @@ impl DataState {
         let pool = self.pool_of(None);
         let free = limits.backlog.saturating_sub(narrow(pool.quotas) * CELL);
         let share = free / (16 + pool.backlogs);
+        // `default_quota` divides by 16 again. It also rounds the share to cells, and raises it to the least quota.
         let reduced = DataLimits { backlog: share * 16, ..limits };
         (reduced.default_quota() / CELL) as u64
     }
@@ -186,6 +187,7 @@ impl Ledger {
     #[must_use]
     pub fn archive_need(&self) -> Option<ArchiveNeed> {
         let mut oldest: Option<(&Backlog, &CursorRow)> = None;
+        // From this order number on, each backlog with a cursor in the archive has all its transactions itself.
         let mut in_memory_from = OrderNo::default();
         for backlog in self.data.backlogs.all() {
             let Some(cursor) = self.data.slowest_in_archive(backlog) else { continue };
@@ -198,6 +200,7 @@ impl Ledger {
         let (backlog, cursor) = oldest?;
         Some(ArchiveNeed {
             since: cursor.oldest,
+            // The need ends where those backlogs or the retained records begin, whichever is earlier.
             last: OrderNo::new(in_memory_from.min(self.retained_from()).get().saturating_sub(1)),
             participant: backlog.row.participant(),
             first_seq: cursor.acked.seq + 1,

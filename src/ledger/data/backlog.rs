@@ -97,6 +97,7 @@ impl Backlog {
         match cell.checked_sub(self.lap) {
             Some(ahead) if ahead < quota => ahead,
             Some(ahead) => ahead % quota,
+            // The cell lies before `lap`, so count backwards from the ring's last slot, which holds cell `lap - 1`.
             None => quota - 1 - (self.lap - 1 - cell) % quota,
         }
     }
@@ -115,7 +116,8 @@ impl Backlog {
         iter::successors(Some(self.slot(cell)), move |slot| Some(if slot + 1 == end { start } else { slot + 1 }))
     }
 
-    /// The slots in use, in the order of their addresses.
+    /// The slots in use, in the order of their addresses: first those that have wrapped around, if any, then the older
+    /// ones.
     fn used_slots(&self) -> [Range<usize>; 2] {
         let first = self.slot(self.row.acked.cell);
         let limit = self.start + narrow(self.row.quota);
@@ -242,6 +244,7 @@ impl Backlogs {
         let next = Mark::from_parts(end.seq + 1, end.cell + cells_of(transaction.len()));
         backlog.row.end = next;
         assert!(next.seq == seq && backlog.used() <= quota, "backlog of participant {id}");
+        // Move `lap` to the start of the lap that is being written. No cell changes its slot by that.
         if let Some(lap) = end.cell.checked_sub(backlog.offset(end.cell)) {
             backlog.lap = lap;
         }
@@ -263,6 +266,7 @@ impl Backlogs {
         self.write(index, new_start.cell, old_start.seq, transaction);
     }
 
+    /// Writes a transaction into the cells from number `cell` on, and tags each with its sequence number.
     fn write(&mut self, index: usize, cell: u64, seq: u64, transaction: &[u8]) {
         for (piece, slot) in transaction.chunks(CELL_PAYLOAD).zip(self.all[index].slots(cell)) {
             // The ring is too large for the cache.

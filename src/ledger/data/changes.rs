@@ -138,12 +138,15 @@ impl DataState {
         }
         // A number that has left the backlog has no cell, so it takes that of the backlog's start.
         let through = if seq <= row.acked.seq { updated!(row.acked, seq) } else { Mark::from_parts(seq, command.cell) };
+        // A cursor moves only forwards, by number and by cell, and never past the end. So a late duplicate does
+        // nothing.
         let is_ahead = cursor.acked.seq < seq && cursor.acked.cell.max(row.acked.cell) <= through.cell;
         if !is_ahead || !through.precedes(row.end) {
             return;
         }
         cursor.acked = through;
         cursor.since = now;
+        // An ack within the archives carries the timestamp from which the cursor still needs them.
         if let Some(needed_from) = command.flagged_cell() {
             cursor.oldest = cursor.oldest.max(Timestamp::new(needed_from));
         }
@@ -162,6 +165,7 @@ impl DataState {
         };
         match bytes {
             0 => unchanged(),
+            // This lifts the cap: the backlog keeps its size, and the archives take what does not fit.
             NO_QUOTA if self.service.is_archiving => Quota { is_cap: false, ..unchanged() },
             _ => Quota { cells: bytes.div_ceil(CELL as u64), is_cap: self.has_archive_format },
         }
@@ -226,6 +230,7 @@ impl Ledger {
         let backlog = self.data.backlogs.get(ack.id.participant())?;
         let held_from = self.data.cursors.all[index].acked.max(backlog.row.acked);
         let freed = ack.cell.saturating_sub(held_from.cell);
+        // A flagged ack names no cell, so `freed` means nothing for it.
         let frees_a_quarter = ack.flagged_cell().is_none() && freed >= backlog.row.quota / 4;
         Some((index, frees_a_quarter))
     }
@@ -289,7 +294,8 @@ impl Ledger {
         Ok(Some(Add { quota, after, reach, drop_after }))
     }
 
-    /// How far a backlog must reach back, by at most `room` cells, so that all after a number is kept.
+    /// The sequence number after which a backlog must begin, so that it and the archives keep all after `after`. It may
+    /// grow by `room` cells for that. The archives have the transactions up to the order number `archived`.
     fn reach_for(
         &self,
         participant: Option<NodeId>,
@@ -360,6 +366,7 @@ impl Ledger {
         let Some(add) = self.judge_delivered(command) else { return };
         let participant = command.id.participant();
         let old_backlog = self.data.backlogs.get(participant).copied();
+        // A start inside the existing backlog takes its cell from the command, since delivery may not search cells.
         let mut start_within = None;
         if let Some(Backlog { row, .. }) = old_backlog
             && let Some(after) = add.after

@@ -240,6 +240,7 @@ impl Command {
             ARCHIVES => Self::Archives(*Health::ALL.get(usize::try_from(first).ok()?)?),
             ARCHIVED => {
                 let [changed_at, start, seq, cell, oldest] = words?;
+                // The first word is 1 for the backlog of the whole order (`fields_of_archived`).
                 let participant = (first == 0).then_some(id);
                 let through = Mark::from_parts(seq, cell);
                 let oldest = Timestamp::new(oldest);

@@ -117,6 +117,7 @@ impl Cursors {
         self.revision += 1;
         let leaves = self.all.len();
         self.tree.clear();
+        // The first half is for the inner nodes, with the root at 1. The second has the leaves: each cursor's index.
         self.tree.resize(leaves, 0);
         self.tree.extend((0..u16::MAX).take(leaves));
         for node in (1..leaves).rev() {

@@ -122,6 +122,8 @@ impl DataState {
         }
         // Unless one replica keeps up, dropping another helps nobody, and the participant could lose transactions.
         let has_voters = self.drops_voters && cursors.iter().any(|cursor| votes::is_vote_cursor(cursor.id));
+        // A replica that has reported that it has stopped serves nobody. In a backlog of votes, that report is looked
+        // up for the cursor's replica. In any other, the report is itself a cursor, which must not count.
         let can_serve = |cursor: &CursorRow| {
             if has_voters {
                 self.voter_of(cursor).is_some_and(|voter| self.cursors.get(votes::stopped_cursor(voter.id)).is_none())
@@ -144,7 +146,8 @@ impl DataState {
         }
     }
 
-    /// Whether a cursor has caught up, or has just moved.
+    /// Whether a cursor has caught up, or has just moved. Before the archive's format, moves are not timed, so every
+    /// cursor counts as alive.
     fn shows_life(&self, cursor: &CursorRow, now: Timestamp) -> bool {
         let backlog = self.backlogs.get(cursor.id.participant()).expect("a cursor has a backlog");
         !self.has_archive_format || cursor.acked == backlog.row.end || now.since(cursor.moved_at) < ALIVE
@@ -193,7 +196,7 @@ impl DataState {
         self.drop_from_backlog(index, position, is_in_the_way);
     }
 
-    /// The first replica that has such a vote cursor in this sequence.
+    /// The own cursor of the first replica whose vote cursor in this sequence satisfies `is_such`.
     fn first_voter(&self, sequence: Option<NodeId>, is_such: impl Fn(&CursorRow) -> bool) -> Option<CursorId> {
         let mut cursors = self.cursors.of(sequence).iter().filter(|cursor| is_such(cursor));
         cursors.find_map(|cursor| self.voter_of(cursor)).map(|voter| voter.id)

@@ -58,9 +58,11 @@ impl Ledger {
         let mut first = self.last_order().next();
         let mut parts = 0;
         let mut bytes = 0;
+        // Take in records from the newest backwards, until one more would exceed a limit.
         for entries in 1.. {
             let Some(record) = self.record(OrderNo::new(first.get() - 1)) else { break };
             parts += usize::from(record.total());
+            // Only a record with data has a sender, and takes cells of the ring.
             if record.sender().is_some() {
                 bytes += cells_of(record.data().len()) * CELL;
             }

@@ -23,7 +23,7 @@ pub struct LateAcks {
 }
 
 impl LateAcks {
-    /// Takes the next row.
+    /// Takes the next row, and notes its backlog if the row shows that cells were left out.
     pub fn note(&mut self, row: &Row) {
         let gone = match row {
             Row::Backlog(backlog) => {
@@ -49,6 +49,8 @@ impl LateAcks {
     pub fn record(&self, cursor: &mut CursorRow, acked: u64) {
         let Some(start) = self.gaps.get(&cursor.id.participant()) else { return };
         if acked > start.seq {
+            // A cursor in the archive needs `oldest` as a timestamp. This one has left the archive by now, so it moves
+            // to its backlog's start, which frees that field.
             cursor.acked = if cursor.acked.seq < start.seq { *start } else { cursor.acked };
             cursor.oldest = Timestamp::new(IS_ACK | acked);
         }

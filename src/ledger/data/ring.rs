@@ -115,6 +115,8 @@ impl DataRing {
         self.expire(first, self.limit.saturating_sub(wanted))
     }
 
+    /// Forgets the oldest items until none is of a record before `first`, and at most `cells_max` cells are retained.
+    /// Returns the oldest record that may stay.
     #[inline(always)]
     fn expire(&mut self, mut first: OrderNo, cells_max: usize) -> OrderNo {
         while self.retained > 0 {
@@ -143,12 +145,14 @@ impl DataRing {
         let cells = cells_of(data.len());
         self.retained = self.retained.wrapping_add(cells);
         assert!(self.retained <= self.limit.min(self.cells), "retained data would be overwritten");
+        // Expired items stay readable for a snapshot until the new one needs their cells.
         while self.held.wrapping_add(cells) > self.cells {
             let (order, freed) = self.oldest_of(self.held);
             self.held -= freed;
             self.overwritten = order;
         }
         let end = start.wrapping_add(cells);
+        // An item that runs on into the slack counts as if it had wrapped around.
         self.next = end.checked_sub(self.cells).unwrap_or(end);
         self.held = self.held.wrapping_add(cells);
         let (head, rest) = self.bytes[start.wrapping_mul(CELL)..][..HEAD_LEN + data.len()].split_at_mut(HEAD_LEN);
@@ -178,13 +182,17 @@ impl DataRing {
         Some(self.item(data.cell()?))
     }
 
-    /// The record and the cells of the item that begins `count` cells before the next.
+    /// The oldest item within the newest `count` cells: its order number, and how many cells it takes. An item must
+    /// begin exactly there, as one does for `retained` and `held`.
     #[inline(always)]
     fn oldest_of(&self, count: usize) -> (OrderNo, usize) {
+        // This is `next - count` around the ring, without a division.
         let (cell, wraps) = self.next.overflowing_sub(count);
         let cell = if wraps { cell.wrapping_add(self.cells) } else { cell };
         let head = &self.bytes.as_chunks::<CELL>().0[cell];
+        // A head has the order number in bytes 0..8, the sender in 8..16, and the data's length in 16..18.
         let cells = cells_of(u16::from_le_bytes([head[16], head[17]]).into());
+        // The offset deliberately reaches beyond `head`, to the item that will be the oldest `AHEAD` items later.
         prefetch_item(head, AHEAD * cells * CELL);
         (OrderNo::new(u64::from_le_bytes(head.as_chunks().0[0])), cells)
     }

@@ -156,6 +156,7 @@ impl Ledger {
         }
     }
 
+    /// Creates or resizes the backlog that these cursors of a roster share, and gives it those that it lacks.
     fn adopt_backlog(&mut self, cursors: &[Listed]) {
         let Listed { id, last, quota, is_capped, .. } = cursors[0];
         let participant = id.participant();
@@ -166,7 +167,8 @@ impl Ledger {
         if !self.data.has_archive_format {
             self.require(self.time, Features::AFTER_8CEFF1D);
         }
-        // It had expired, and its sequence begins again.
+        // The roster knows no transaction of the participant. If this ledger does, the participant has expired since,
+        // and its sequence begins again.
         if let Some(participant) = participant
             && last == 0
         {
@@ -177,6 +179,7 @@ impl Ledger {
         let cells = (quota / CELL as u64).max(known.map_or(0, |backlog| backlog.used()));
         let has_cursor_in_archive = known.is_some_and(|backlog| self.data.slowest_in_archive(&backlog).is_some());
         let backlog = self.set_quota(participant, cells);
+        // As in `reach_for`, a backlog with a cursor in the archive does not grow backwards.
         if !has_cursor_in_archive {
             let slowest = cursors.iter().map(|listed| listed.acked).min().unwrap_or(last);
             self.reach_back(backlog, slowest, cells);
@@ -189,6 +192,7 @@ impl Ledger {
         self.data.follow_new_cursors(backlog);
     }
 
+    /// Adds a roster's cursor to the backlog at this index. One that exists keeps its place, and takes only the rule.
     fn adopt_cursor(&mut self, backlog: usize, listed: &Listed) {
         let Listed { id, drop_after, .. } = *listed;
         let data = &mut self.data;

@@ -39,12 +39,15 @@ pub(crate) fn record_data(record: &Record<'_>, piece: u64) -> Option<Row> {
 }
 
 impl Backlogs {
-    /// Copies the rows for a snapshot. Returns how many positions they take with their cells.
+    /// Copies each backlog's row into `kept`, for a snapshot that begins now. Returns how many of the snapshot's
+    /// positions the backlogs take.
     fn keep(&mut self) -> u64 {
+        // The vector is taken out because `all` borrows the whole of `self`. It keeps its memory.
         let mut kept = core::mem::take(&mut self.kept);
         let mut end = 0;
         kept.clear();
         for backlog in self.all() {
+            // One position is for the backlog's own row, and one for each row of its cells. The cells are read later.
             end += 1 + backlog.used().div_ceil(ROW_CELLS);
             kept.push(KeptBacklog { row: backlog.row, end });
         }
@@ -85,11 +88,13 @@ impl Backlogs {
 }
 
 impl DataState {
-    /// Copies the backlogs' rows and the cursors for a snapshot. Returns how many positions they take.
+    /// Copies the backlogs' rows, the cursors and the service time as they are now, since delivery goes on during a
+    /// snapshot. Returns how many of the snapshot's positions they take, in the layout that `kept_row` reads.
     fn keep(&mut self) -> u64 {
         let Self { cursors, backlogs, .. } = self;
         cursors.kept.clear();
         for cursor in &cursors.all {
+            // A backlog's row has no field for its cap, so each of its cursors carries that.
             let cap = backlogs.get(cursor.id.participant()).map(|backlog| backlog.cap).unwrap_or_default();
             cursors.kept.push((*cursor, cap));
         }
@@ -100,6 +105,7 @@ impl DataState {
             // Each backlog implies its one cursor, as older builds expect.
             return backlog_rows;
         }
+        // Before the cursors comes a row with their count and, in the archive's format, one with the service time.
         let heads = 1 + u64::from(self.has_archive_format);
         backlog_rows + heads + cursors.all.len() as u64
     }
@@ -156,7 +162,8 @@ impl Ledger {
                 late_acks::apply(cursor, start);
             }
             if data.is_archived(&backlog) {
-                // They may have been archived, and not acknowledged.
+                // The missing cells may have been archived, and not acknowledged. So the cursors stay where they are,
+                // and the timestamp zero makes the archives keep everything for them.
                 data.leave_to_archive(index, start, Timestamp::default());
             } else {
                 for cursor in data.cursors.of_mut(backlog.row.participant()) {
@@ -199,6 +206,7 @@ fn needed(row: &DataRow) -> DataLimits {
 
 /// Whether a backlog can have been acknowledged up to `gone` since, which may lie beyond the end that it had.
 fn may_be_gone(row: &BacklogRow, gone: Mark) -> bool {
+    // Number and cell must agree on whether `gone` lies before the end.
     row.acked.precedes(gone) && (gone.seq < row.end.seq) == (gone.cell < row.end.cell)
 }
 
@@ -269,6 +277,7 @@ impl DataLoader {
         let backlogs = &mut ledger.data.backlogs;
         let count = backlogs.all().len();
         let room = (backlogs.capacity() / CELL) as u64 - backlogs.quotas();
+        // The previous backlog must have all its cells, and this one must sort after all so far.
         let is_next =
             self.is_filled(backlogs) && backlogs.index(row.participant()) == Err(count) && count < BACKLOG_SLOTS;
         let is_valid = may_be_gone(row, row.gone)

@@ -41,7 +41,7 @@ impl DataState {
         reserved.filter_map(|backlog| Some((votes::service_of(backlog.row.participant()?)?, backlog)))
     }
 
-    /// `None` if a replica of the service has caught up, or if it has no replica.
+    /// The progress of a service's voting replicas; `None` if one of them has caught up, or if there is none.
     fn waiting(&self, service: NodeId) -> Option<Waiting> {
         let last = self.backlogs.get(service)?.row.end.seq;
         // A cursor without votes may be a subscriber's, which says nothing about the calls.
@@ -69,7 +69,8 @@ impl DataState {
         }
     }
 
-    /// The reserved ids are the highest, and only the whole order comes after them.
+    /// What the ids that are reserved for votes have in use. They are the highest, so their backlogs and cursors lie
+    /// together, just before those of the whole order.
     fn reserved_pool(&self) -> Pool {
         let (Ok(first) | Err(first)) = self.backlogs.index(Some(FIRST_SEQUENCE));
         let (Ok(end) | Err(end)) = self.backlogs.index(None);

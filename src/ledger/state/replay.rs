@@ -86,7 +86,8 @@ impl Ledger {
         self.counters.numbered += 1;
     }
 
-    /// A sequence begins again, so its participant had been removed and had expired.
+    /// Forgets a participant, with its backlog and cursors. A restore calls this where a sequence begins again, which
+    /// shows that the participant had been removed and had expired.
     pub(crate) fn forget(&mut self, id: NodeId) {
         if self.participant(id).is_some() {
             self.data.remove_all(Some(id), self.counters.delivered);

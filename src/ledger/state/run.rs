@@ -60,6 +60,7 @@ impl Ledger {
         verdict
     }
 
+    /// Puts data in force if it is not yet, and enlarges the ring if `len` more bytes need that.
     #[cold]
     pub(super) fn grow_for_data(&mut self, len: usize) {
         if self.data_limits().is_none() {
@@ -158,6 +159,7 @@ impl Ledger {
     /// Shortens a tail so that it cannot push its head out of retention before that is answered.
     #[inline]
     pub fn limit_to_retention(&self, head: &Entry<'_>, tail: &mut Tail<'_>) {
+        // The data of so many transactions is retained even if each has the most. The head counts as one of them.
         let with_data = self.data_limits().map_or(usize::MAX, |it| it.retain_data / (cells_of(DATA_MAX) * CELL));
         tail.limit(self.limits.retain_entries.min(with_data).saturating_sub(1));
         // Each participant takes four bytes of the tail, so this bounds their number.

@@ -58,6 +58,7 @@ pub fn run(
     }
     let mut holding = Holding::at(from)?;
     let own = holding.journals.swap_remove(holding.own());
+    // A journal on another disk would not be in the copy.
     if own.journal.found().files == 0 || !own.journal.path().starts_with(from) {
         return Err(Error::no(format!(
             "{} has neither archive files nor a journal; give archive.dir, a state directory, or journal.dir",

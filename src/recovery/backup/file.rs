@@ -46,7 +46,7 @@ pub fn is_file(path: &Path) -> bool {
     is_standard(path) || (path.exists() && !path.is_dir())
 }
 
-/// Shells give such a path for `<(gpg --decrypt FILE)`.
+/// Whether the path leads to a pipe, like the one that a shell gives for `<(gpg --decrypt FILE)`.
 fn is_pipe(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|found| found.file_type().is_fifo())
 }
@@ -147,10 +147,13 @@ fn create_draft(path: &Path) -> io::Result<File> {
         // Unlike `fs::copy`, this needs no `chmod`, which some network file systems refuse.
         match File::options().mode(0o600).write(true).create_new(true).open(path) {
             Ok(draft) if lock_in_place(&draft, path) => return Ok(draft),
+            // Another command has removed the new draft before it was locked.
             Ok(_) => {}
             Err(cause) if cause.kind() == io::ErrorKind::AlreadyExists => match regular::open(path) {
+                // In these two cases, the other command's draft has left the path meanwhile.
                 Ok(other) if !lock_in_place(&other, path) => {}
                 Err(_) if path.symlink_metadata().is_err() => {}
+                // The draft's command has ended without finishing it, or what is there cannot be opened as a file.
                 _ => fs::remove_file(path)?,
             },
             Err(cause) => return Err(cause),
@@ -196,6 +199,7 @@ fn by_descriptor(file: &File) -> PathBuf {
 
 impl<'a> Draft<'a> {
     pub fn new(path: &'a Path, header: &'a Header) -> io::Result<Self> {
+        // `finish` names such a file through /proc, so it is used only if it shows there.
         let unnamed = || File::options().write(true).mode(0o600).custom_flags(libc::O_TMPFILE).open(parent(path));
         let (file, partial) = if is_standard(path) {
             (io::stdout().as_fd().try_clone_to_owned()?.into(), None)

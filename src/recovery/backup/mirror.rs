@@ -80,6 +80,7 @@ impl Plan {
         let mut steps = Vec::new();
         for new in self.copy {
             let room = bytes_max.saturating_sub(source[&new].size);
+            // The last file stays until a new one is there, so that a failure never leaves the copy empty.
             while sizes.len() > 1
                 && sizes.values().sum::<u64>() > room
                 && let Some(old) = doomed.next()
@@ -106,7 +107,7 @@ fn replacement(name: &Name, all: &Listing) -> Option<Name> {
 
 /// Keeps the newest files of both directories that fit into `bytes_max` bytes, and at least one.
 fn plan(source: &Listing, held: &Listing, bytes_max: u64) -> Plan {
-    // What the source's server has set aside stays there.
+    // A file is copied if the copy lacks it, or has a worse one. What the source's server has set aside stays there.
     let is_wanted = |name: &Name| {
         let is_better = |new: &Contents| held.get(name).is_none_or(|old| new.is_better_than(*old));
         name.kind != Kind::Damaged && source.get(name).is_some_and(is_better)
@@ -249,6 +250,7 @@ impl Mirror<'_> {
         Error::io(format!("copying {} to {}", self.from.display(), self.to.display()), cause)
     }
 
+    /// Reads both directories, and plans what to copy and to delete. Fails if the copy would hold two histories.
     fn prepare(&mut self, bytes_max: u64) -> Result<Vec<Step>, Error> {
         // The source is read last, so that its server has little time to change it.
         let (mut both, _) = Archives::among(&[self.to.to_owned()], Depth::Ends, self.notices)?;
@@ -306,6 +308,7 @@ impl Mirror<'_> {
         sync_dir(self.to)
     }
 
+    /// Fails if the flaw is a fork, and says which files to move away.
     fn refuse_fork(&self, flaw: &Flaw, source: &Listing, held: &Listing) -> Result<(), Error> {
         let Flaw::Forked { instance, fork, files } = flaw else { return Ok(()) };
         let to = self.to.display();

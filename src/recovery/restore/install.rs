@@ -130,6 +130,7 @@ impl<'a> Install<'a> {
         Ok(stopped.into_iter().zip(steps).collect())
     }
 
+    /// Warns if a journal of this host goes beyond the successor's cut, or fails if the restore has promised no loss.
     fn check_later_journals(
         &self,
         holdings: Vec<Holding>,
@@ -223,6 +224,8 @@ impl<'a> Install<'a> {
     }
 
     fn receipts(&self, id: ServerId) -> Receipts {
+        // Only a file that stays gets a receipt beside it: not a pipe, and not the one that a restore deletes at its
+        // end.
         let beside = Some(self.file).filter(|file| file.is_file() && !file::is_standard(file) && !self.is_unfinished());
         Receipts::new(&self.site.config, id, self.header.instance, beside)
     }
@@ -254,6 +257,8 @@ impl<'a> Install<'a> {
                 names.join(", ")
             ));
         }
+        // `ordain restore` keeps the successor's file here, so that a repeat can finish. It goes once all servers have
+        // it.
         let kept = unfinished_path(&config.state_dir(ServerId::default()), self.header.instance);
         if !kept.exists() {
             return Ok(installed);

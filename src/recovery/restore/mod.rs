@@ -156,6 +156,8 @@ impl Restore<'_> {
         let is_same = self.request.confirmed.contains(&header.parent)
             && self.out.is_none()
             && self.request.is_lossless == cut.is_lossless;
+        // Sources that reach further ask for more. Those that end earlier count only with --to, since the interrupted
+        // install may have moved the newest away.
         let has_other_cut = |last| last > cut.order || (self.request.to.is_some() && last != cut.order);
         let fits = state.servers() == self.site.servers();
         if is_same && fits && !self.reach_in(header.parent)?.is_some_and(has_other_cut) {

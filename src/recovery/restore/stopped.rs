@@ -154,6 +154,7 @@ impl<'a> Stopped<'a> {
         // A successor's own file may still be needed for the other servers of this host.
         let state_dir = &self.holding.state_dir;
         for (instance, path) in unfinished(state_dir).map_err(|cause| Error::file("state_dir", state_dir, cause))? {
+            // The files of other successors are given up, and an empty one has only kept this server from starting.
             if instance != next.instance || path.metadata().is_ok_and(|metadata| metadata.len() == 0) {
                 fs::remove_file(&path).map_err(|cause| Error::file("state_dir", &path, cause))?;
             }

@@ -168,13 +168,15 @@ fn meant_among(clusters: &[Vec<Backup>], clues: &[&Clue<'_>]) -> Option<usize> {
     if let [only] = candidates[..] { Some(only) } else { None }
 }
 
-/// A successor is newer than its ancestors, although a restore to an earlier point takes its ledger's time back.
+/// The latest backup of an instance that no other continues. Time alone would not do: a restore to an earlier point
+/// takes the successor's time back behind its ancestor's.
 fn newest_of(cluster: &[Backup]) -> &Backup {
     let is_continued = |backup: &Backup| cluster.iter().any(|other| other.lineage.ancestry.has(backup.header.instance));
     cluster.iter().max_by_key(|backup| (!is_continued(backup), backup.time, &backup.path)).expect("it has a backup")
 }
 
-/// After a rollback, the branch with the later timestamps is the newer one, unless its clock ran ahead.
+/// Warns if another backup of `newest`'s instance suggests a rollback. Fails if one contradicts `newest` and was
+/// written later: the branch with the later timestamps is the newer one only if its clock did not run ahead.
 fn check_branches(cluster: &[Backup], newest: &Backup, notices: Notices) -> Result<(), Error> {
     for other in cluster.iter().filter(|other| other.header.instance == newest.header.instance) {
         let is_written_later = other.header.written > newest.header.written;

@@ -102,6 +102,7 @@ impl<F: Files> InheritedArchives<F> {
         ledger.archive_need().map(|need| survey(need, &self.extents(), &Numbers::default())).unwrap_or_default()
     }
 
+    /// The first order number that a cursor in the archive may need, whether a file has it or not.
     fn first_needed(&self, ledger: &Ledger) -> Option<u64> {
         // Also what memory still retains: the successor may have less of it, and no backlog protects that.
         let mut need = ledger.archive_need()?;
@@ -110,6 +111,7 @@ impl<F: Files> InheritedArchives<F> {
         survey.held.with(&survey.unknown).first()
     }
 
+    /// Checks every byte of the pieces that reach the number `first`, and keeps only what is sound of those.
     fn verify_from(&mut self, first: u64) -> Result<(), Error> {
         for piece in std::mem::take(&mut self.pieces) {
             if piece.last.order < first {

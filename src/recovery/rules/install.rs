@@ -238,6 +238,7 @@ impl<S: Storage> Evidence<'_, S> {
         }
     }
 
+    /// Fails if a server of the parent runs, or one of another instance that the operator has said has ended.
     fn check_given_up_are_silent(&self) -> Result<(), Error> {
         for Running { at, instance, .. } in self.running.iter().filter(|server| server.instance != self.header.instance)
         {

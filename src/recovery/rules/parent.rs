@@ -72,7 +72,8 @@ impl<F: Files> Parent<F> {
         self.check_newer_instances(request, choice, start_time, notices)
     }
 
-    /// Archive files may be all that shows a successor which has had no backup yet.
+    /// Fails if the archives have newer files of an instance outside this lineage, or warns if the operator has chosen
+    /// to lose them. Such files may be all that shows a successor which has had no backup yet.
     fn check_newer_instances(
         &mut self,
         request: Request<'_>,

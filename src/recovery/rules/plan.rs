@@ -170,7 +170,8 @@ fn check_majority(recovered: &RecoveredState) -> Result<(), Error> {
     )))
 }
 
-/// A drill has another key, so the cluster that it rehearses does not answer it.
+/// Fails if any server answers, or has its files open. A drill passes: it has another key, so the cluster that it
+/// rehearses does not answer it.
 fn check_is_stopped<S>(host: &Host<S>) -> Result<(), Error> {
     let running: Vec<_> =
         host.running.iter().map(|server| format!("{} (instance {})", server.at, server.instance)).collect();
@@ -220,7 +221,8 @@ fn check_cursor_needs<F: Files>(
     Ok(())
 }
 
-/// No restore takes the lost branch of a rollback unawares. With the archives that were given, the replay has seen to that.
+/// Fails if an archive shows that the ledger is of the lost branch of a rollback. It only warns if loss is allowed and
+/// the operator has given that archive, since the replay has then judged the dispute.
 fn check_lost_branch<F: Files>(
     inherited: &InheritedArchives<F>,
     is_lossless: bool,

@@ -47,6 +47,8 @@ enum Outcome {
     Disputed,
 }
 
+/// Compares a replay that has ended at the number `cut` with the point that was asked for. With a rival branch, it is
+/// good only if both branches would give the same result.
 fn judge(stop: Stop, cut: u64, to: Option<Point>, rival: Option<&Rival>) -> Outcome {
     let is_undisputed = |rival: &Rival| match to {
         Some(Point::Number(last)) => last <= rival.undisputed,
@@ -123,6 +125,7 @@ pub(super) fn continue_to<F: Files>(
     Err(refused(why))
 }
 
+/// Fails if the ledger is past the point already, or if the archives have only files of unrelated instances.
 fn check_start<F: Files>(
     archives: &Archives<F>,
     recovered: &RecoveredState,
@@ -195,6 +198,7 @@ fn unarchived(ledger: &Ledger, in_files: &Numbers) -> Loose {
                 loose.add(transaction, in_files);
                 true
             });
+            // A read that gets no further would be repeated for ever.
             if page.next <= next {
                 break;
             }
