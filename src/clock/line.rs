@@ -32,6 +32,7 @@ pub(super) fn part(length: i64, ppb: i64) -> i64 {
     if let Some(product) = length.checked_mul(ppb) {
         return product / 1_000_000_000;
     }
+    // A result that does not fit saturates, with the sign of the product.
     i64::try_from(i128::from(length) * i128::from(ppb) / BILLION).unwrap_or(if (length < 0) == (ppb < 0) {
         i64::MAX
     } else {
@@ -50,10 +51,10 @@ impl Line {
     #[inline]
     #[must_use]
     pub fn at(&self, here: Reading) -> Timestamp {
-        let gone = here.less(self.here);
-        let slewed = gone.clamp(0, self.slew_for.get().cast_signed());
-        let more = part(gone, self.rate_ppb).saturating_add(part(slewed, self.slew_ppb));
-        Timestamp::new(self.cluster.get().saturating_add_signed(gone.saturating_add(more)))
+        let elapsed = here.less(self.here);
+        let slewed = elapsed.clamp(0, self.slew_for.get().cast_signed());
+        let gained = part(elapsed, self.rate_ppb).saturating_add(part(slewed, self.slew_ppb));
+        Timestamp::new(self.cluster.get().saturating_add_signed(elapsed.saturating_add(gained)))
     }
 
     /// Continues from `here` at a new rate, and slews away `error`, the amount by which the line is ahead.

@@ -22,6 +22,7 @@ pub(super) struct Loss {
 impl Loss {
     /// Records whether a request went unanswered.
     pub(super) fn note(&mut self, is_lost: bool) {
+        // This is the plain mean of the first `SPAN` requests. Each later one has the weight 1 / `SPAN`.
         self.requests = (self.requests + 1).min(SPAN);
         self.ppb += (if is_lost { ALL_PPB } else { 0 } - self.ppb) / self.requests;
     }

@@ -46,18 +46,22 @@ impl Stretch {
         stretch
     }
 
+    /// The oscillator reading that the line gives for a time of the other clock.
     fn on(&self, shown: Timestamp) -> Reading {
-        let gone = shown.get().wrapping_sub(self.shown.get()).cast_signed();
-        let own = gone.saturating_add(part(gone, self.rate_ppb));
-        Reading::new(self.own.get().saturating_add_signed(own))
+        let elapsed = shown.get().wrapping_sub(self.shown.get()).cast_signed();
+        let own_elapsed = elapsed.saturating_add(part(elapsed, self.rate_ppb));
+        Reading::new(self.own.get().saturating_add_signed(own_elapsed))
     }
 
+    /// Widens `low` and `high` so that they cover a sample's deviation from the line.
     fn hold(&mut self, sample: &Look) {
         let on = self.on(sample.shown);
         self.low = self.low.min(sample.before.less(on));
         self.high = self.high.max(sample.after.less(on));
     }
 
+    /// The earliest and latest reading for `stamp`: the line's value, widened by the samples' deviations, the error of
+    /// the rate, and 1 ns for rounding.
     fn date(&self, stamp: Timestamp) -> (Reading, Reading) {
         let on = self.on(stamp);
         let off = part(on.less(self.own), self.error_ppb).saturating_abs().saturating_add(1);
@@ -74,6 +78,7 @@ impl Stretch {
         if rate.saturating_abs() > RATE_MAX_PPB {
             return (self.rate_ppb, WILD_PPB);
         }
+        // Each end of the stretch is known only to the width of its sample.
         let widths = i128::from(self.width) + i128::from(until.after.less(until.before));
         (rate, i64::try_from(widths * BILLION / own.max(1)).unwrap_or(WILD_PPB).min(WILD_PPB))
     }
@@ -89,7 +94,7 @@ pub struct ForeignClock {
 }
 
 impl ForeignClock {
-    /// Adds a sample.
+    /// Adds a sample. It begins a new line if the clock was stepped, or if the present line is old enough.
     pub fn look(&mut self, sample: &Look) {
         self.last = Some(*sample);
         let Some(now) = &mut self.now else {
@@ -98,16 +103,17 @@ impl ForeignClock {
         };
         let low = now.low;
         let high = now.high;
-        let gone = sample.after.since(now.own);
+        let elapsed = sample.after.since(now.own);
         now.hold(sample);
-        let off = low.saturating_sub(now.low).max(now.high.saturating_sub(high));
+        let widened_by = low.saturating_sub(now.low).max(now.high.saturating_sub(high));
         let width = sample.after.less(sample.before);
-        let most = part(gone.get().min(i64::MAX.unsigned_abs()).cast_signed(), RATE_MAX_PPB);
-        let was_set = now.error_ppb < WILD_PPB && off > SET.saturating_add(width).saturating_add(most);
+        let drift_max = part(elapsed.get().min(i64::MAX.unsigned_abs()).cast_signed(), RATE_MAX_PPB);
+        // A step is a deviation that neither the sample's width nor drift explains. It cannot be told at a wild rate.
+        let was_set = now.error_ppb < WILD_PPB && widened_by > SET.saturating_add(width).saturating_add(drift_max);
         self.set += u64::from(was_set);
         // A line through an imprecise sample would be off, so wait a little for one about as precise as the last.
-        let is_close = width <= now.width.saturating_mul(2) || gone.get() >= 4 * STRETCH.get();
-        if was_set || (gone >= STRETCH && is_close) {
+        let may_begin_line = width <= now.width.saturating_mul(2) || elapsed.get() >= 4 * STRETCH.get();
+        if was_set || (elapsed >= STRETCH && may_begin_line) {
             let (rate_ppb, error_ppb) = now.rate(sample);
             self.before = self.now;
             self.now = Some(Stretch::new(sample, rate_ppb, error_ppb));
@@ -136,6 +142,7 @@ impl ForeignClock {
             early = early.min(first);
             late = late.max(last);
         }
+        // No sample covers a time before the older of the two lines.
         (early >= self.before.unwrap_or(now).own).then_some((early, late))
     }
 

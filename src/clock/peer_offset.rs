@@ -55,6 +55,7 @@ impl Drift {
     /// times as fast as the other. Rounded up by less than 1 ppm.
     pub(super) fn of(ppm: u32, mutation: Mutation) -> Self {
         let one = i64::from(ppm) * 1_000;
+        // (1 + r) / (1 - r) - 1 is 2r + 2r^2 / (1 - r).
         Self { pair_ppb: 2 * one + 2 * one * one / (BILLION_PPB - one) + 1, mutation }
     }
 
@@ -80,6 +81,7 @@ struct Interval {
 }
 
 impl Interval {
+    /// The lower and upper bound at `now`, each widened by the possible drift since it was measured.
     fn at(&self, now: Reading, drift: Drift) -> (i64, i64) {
         let age = |at: Reading| Span::new(now.get().abs_diff(at.get()));
         let low = self.low.saturating_sub(drift.over(age(self.low_at)));
@@ -233,7 +235,8 @@ impl PeerOffset {
         self.probation = PROBATION;
     }
 
-    /// Adds an exchange.
+    /// Adds an exchange, and returns how it fits the earlier ones. It becomes a sample for the estimate only if it fits
+    /// and no outlier is pending.
     pub(super) fn take(&mut self, exchange: &Exchange, sampling: Sampling) -> Consistency {
         if !exchange.is_possible(self.drift) {
             return Consistency::Impossible;
@@ -242,6 +245,7 @@ impl PeerOffset {
         let fresh = exchange.interval(self.drift.mutation);
         let outcome = self.narrow(now, fresh, sampling);
         if outcome == Consistency::Fits && self.outlier.is_none() {
+            // A refined exchange replaces the newest sample, so that it does not count twice.
             if sampling == Sampling::Refined && self.len > 0 {
                 self.next = (self.next + SAMPLES - 1) % SAMPLES;
                 self.len -= 1;
@@ -278,16 +282,19 @@ impl PeerOffset {
                 self.outlier = Some((outlier, count));
                 Consistency::Fits
             }
+            // The reading sides with the known interval, so the outlier was wrong.
             (Some(known), None) => {
                 self.known = Some(known);
                 self.outlier = None;
                 Consistency::Fits
             }
+            // It sides with the outlier. A refined reading has been counted already.
             (None, Some(outlier)) => {
                 let count = count + u8::from(sampling == Sampling::New);
                 self.outlier = Some((outlier, count));
                 if count < CONFIRM { Consistency::Inconsistent } else { self.jump(now, known, outlier) }
             }
+            // It agrees with neither. Any of the three may be true, so the bounds must cover them all.
             (None, None) => {
                 self.known = Some(known.hull(&outlier, now, drift));
                 self.outlier = Some((fresh, 1));
@@ -296,6 +303,7 @@ impl PeerOffset {
         }
     }
 
+    /// Starts again from the interval `to`. The size of the jump is the distance between the two midpoints.
     fn jump(&mut self, now: Reading, from: Interval, to: Interval) -> Consistency {
         let (low, high) = from.at(now, self.drift);
         let (to_low, to_high) = to.at(now, self.drift);
@@ -378,7 +386,8 @@ impl Sums {
         self.xy += weight * x * y;
     }
 
-    /// ns per us, in 1e-9: parts in 1e12.
+    /// The slope of the fitted line, in 1e-12. The sums give ns per us, so the result is scaled by 1e9: the numerator
+    /// is multiplied by 1e3, and the denominator divided by 1e6.
     fn slope_ppt(&self) -> i128 {
         // No overflow: weights are below 2^23, so 32 samples with times up to 10 s and offsets up to 17 s leave a
         // margin of a factor of a thousand.

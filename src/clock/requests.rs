@@ -43,6 +43,7 @@ impl Requests {
             request.counts &= counts;
         }
         let expired = self.open[..self.len].partition_point(|request| now.since(request.written) >= RoundTrip::MAX);
+        // If the table is full, the oldest request goes even if it has not expired.
         self.give_up(expired.max(usize::from(self.len == OPEN_MAX)));
         self.open[self.len] = Request { written: now, left: now, counts };
         self.len += 1;
@@ -59,6 +60,7 @@ impl Requests {
     pub(super) fn answered(&mut self, written: Reading) -> Option<Reading> {
         let at = self.find(written)?;
         let left = self.open[at].left;
+        // The earlier requests were overtaken, and end as lost. This one leaves with them, but is no loss.
         self.open[at].counts = false;
         self.give_up(at + 1);
         self.loss.note(false);
@@ -69,6 +71,7 @@ impl Requests {
         self.open[..self.len].iter().rposition(|request| request.written == written)
     }
 
+    /// Removes so many of the oldest requests, and notes a loss for each one that counts.
     fn give_up(&mut self, oldest: usize) {
         for request in &self.open[..oldest] {
             if request.counts {

@@ -51,6 +51,7 @@ pub(super) fn judge(
         }
         return Start::At(if goes_back { shown } else { shown.max(reached) });
     }
+    // No trusted clock shows that time. A wait is worthwhile only for a large step, and if a clock may yet be set.
     let is_small_step = shown.get().abs_diff(reached.get()) <= SMALL_STEP.get();
     if is_small_step || !clocks.has_doubted_one() {
         return Start::At(shown.max(reached));

@@ -90,6 +90,7 @@ impl WallClocks {
         match missing {
             Missing::Awaited => None,
             Missing::Overdue => self.reached_by_majority(),
+            // Without a majority the earliest clock is taken, since a start that is too early is easier to put right.
             Missing::NeverTold => self.reached_by_majority().or(Some(self.times[0])),
         }
     }

@@ -145,7 +145,8 @@ impl Server {
         if let Some(archive) = &mut self.archive {
             archive.step(&|| {});
         }
-        let again = self.roles.take_turns(&mut self.host, false).expect("nobody has stopped it");
+        let more_input = false;
+        let again = self.roles.take_turns(&mut self.host, more_input).expect("nobody has stopped it");
         let output: &mut StepOutput = self.roles.tap().expect("that is its tap");
         if !output.journal.is_empty() {
             self.writer.write(&output.journal).expect("the disk is sound");

@@ -151,7 +151,8 @@ impl Network {
             }
             let mut delay = link.delay_ns + rng.u64(0..=link.jitter_ns);
             if chance(rng, self.late_ppm) {
-                // A tail that halves with every doubling of the delay.
+                // The delay doubles 1 to 8 times, each count half as likely as the one before. A byte has 56 leading
+                // zeros or more.
                 delay <<= 1 + rng.u64(1..256).leading_zeros().min(63).saturating_sub(56);
             }
             if now < link.lag_until {

@@ -144,6 +144,7 @@ impl<W: Into<u32>> Outbox<W> for StepOutput {
     }
 
     fn tail_max(&mut self, delivered: u32) -> usize {
+        // The head of the run takes one entry of the slice. With a slice of zero the subtraction fails: no limit.
         self.slice.checked_sub(delivered + 1).map_or(usize::MAX, |left| left as usize)
     }
 

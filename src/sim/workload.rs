@@ -129,7 +129,7 @@ impl Workload {
         let longest = data.len().min([40, 250][rng.usize(0..2)]);
         let count = [4, 10, 20, 40][rng.usize(0..4)];
         for index in self.asks.len()..self.asks.len() + count {
-            // Those with a saved token name different numbers, which ends a run.
+            // An odd byte makes `saves_token` false. Saved tokens name different numbers, which would end the run.
             let mut id = tx(rng, index).bytes();
             id[8] |= 1;
             let data = data[..rng.usize(longest.min(1)..=longest)].into();
@@ -200,7 +200,8 @@ impl Workload {
         }
     }
 
-    /// The token to submit a transaction with: half of them have one saved. `None` while `get` has none to save.
+    /// The token to submit a transaction with, or `Some(None)` if it goes without: only half of them have one saved.
+    /// `None` if it must wait, because `get` has no token to save yet.
     pub(super) fn token(&mut self, tx: TxId, get: impl FnOnce() -> Option<RetryToken>) -> Option<Option<RetryToken>> {
         if saves_token(tx) && !self.tokens.contains_key(&tx) {
             self.tokens.insert(tx, Token::Saved(get()?));
@@ -256,6 +257,7 @@ impl Workload {
     /// The retry token with which a request was last sent.
     pub(super) fn last_token(&self, ask: &Ask) -> Option<OrderNo> {
         let is_its = |attempt: &&Attempt| attempt.client == ask.client && attempt.body == ask.body;
+        // Each new process has a higher port.
         self.attempts.values().flatten().filter(is_its).max_by_key(|attempt| attempt.port)?.since
     }
 

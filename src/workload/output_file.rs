@@ -186,6 +186,7 @@ impl Output {
         }
         let mut head = vec![0; HEAD];
         let len = file.read_at(&mut head, 0).map_err(|source| self.failed(source))?;
+        // A head that fills the buffer may have content behind it.
         let is_blank = head[..len].iter().all(u8::is_ascii_whitespace) && len < HEAD;
         if is_blank || self.kind.matches(&head[..len]) {
             Ok(file)

@@ -11,6 +11,7 @@ use crate::mutations::OmittedTerm;
 
 impl Clock {
     /// Bound on the error of the own cluster time at a reading: how far it is from the reference's.
+    /// `None` without cluster time, or without a bound against the followed peer.
     #[must_use]
     pub fn eps(&self, now: Reading) -> Option<Span> {
         self.line?;
@@ -18,6 +19,7 @@ impl Clock {
             Role::Follows(server) => self.error_against(now, server.index())?.max(self.error_against_previous(now)),
             Role::Reference if self.settings.servers == 1 => Span::default(),
             Role::Reference if self.is_undisputed(now) => Span::default(),
+            // Others may follow another reference, so the last known bound holds, widened by the drift since.
             Role::Reference | Role::Free => {
                 let DatedBound { eps, at } = self.carried_bound;
                 Span::new(eps.get().saturating_add(self.apart_after(now.since(at))))
@@ -50,6 +52,7 @@ impl Clock {
         let peer = &self.peers[index];
         let report = peer.report?;
         let (low, high) = peer.offset.bounds(now)?;
+        // The offset is our oscillator minus the peer's, so its upper bound gives the peer's earliest time.
         let at = |apart: i64| report.cluster_after(now.less(report.at).saturating_sub(apart));
         Some((at(high), at(low)))
     }
@@ -80,6 +83,7 @@ impl Clock {
         let stated = report.eps?;
         let age = now.since(report.since);
         let is_reference = report.reference.is_some_and(|server| server.index() == index);
+        // The peer's own error counts too, and has grown since its report. Only a reference that states zero has none.
         let mut peer_error = 0;
         if !is_reference || stated.get() > 0 {
             peer_error = stated.get().saturating_add(self.apart_after(age));
@@ -104,10 +108,13 @@ impl Clock {
         self.drift.over(span).unsigned_abs().saturating_mul(2).saturating_add(rates)
     }
 
+    /// The most by which a line's rate, without slew, differs from its oscillator's, in 1e-9: the drift between two
+    /// oscillators, and as much again for the reference's correction.
     pub(super) fn rate_max(&self) -> i64 {
         2 * self.drift.pair_ppb
     }
 
+    /// The difference between the fastest and the slowest rate of a line, with slew.
     fn bend_ppb(&self) -> i64 {
         2 * (self.rate_max() + SLEW_MAX_PPB)
     }

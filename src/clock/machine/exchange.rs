@@ -158,6 +158,7 @@ impl Clock {
         };
         peer.taken = None;
         let exact = Exchange { t3: got.sent, ..exchange };
+        // The reply cannot have left before it was written.
         if got.sent < exchange.t3 {
             self.counters.refused += 1;
             return;
@@ -182,6 +183,7 @@ impl Clock {
         if is_inconsistent {
             self.peers[index].inconsistent_at = Some(now);
         }
+        // If most peers seem to have jumped at once, this server's own oscillator is the likely cause.
         if is_inconsistent && self.is_trusted() && self.most_are_inconsistent(now) {
             self.distrust(now, Reason::Jumped);
         }

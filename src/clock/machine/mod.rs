@@ -157,6 +157,7 @@ impl Clock {
             return;
         }
         peer.heard = Some(now);
+        // Only an untrusted clock needs a floor. A trusted one reads its line.
         if let Some(sent) = sent.filter(|_| self.distrust.is_some()) {
             self.floor = Some((sent, now));
         }
@@ -308,6 +309,7 @@ impl Clock {
     /// Handles timeouts. Returns true if the caller must send a request to every peer now.
     pub fn turn(&mut self, now: Now) -> bool {
         let here = now.here;
+        // If the oscillator has gone backwards, earlier readings cannot be compared with new ones.
         if here < self.last_turn {
             self.distrust(here, Reason::Backwards);
             for peer in &mut self.peers {
@@ -328,6 +330,7 @@ impl Clock {
         if self.settings.servers == 1 || here < self.ask_at {
             return false;
         }
+        // Trust takes several readings, so an untrusted clock asks more often, unless it is cut off from a majority.
         let is_urgent = !self.is_trusted() && self.hears_majority(here);
         let pause = if is_urgent { UNTRUSTED_INTERVAL.min(self.settings.interval) } else { self.settings.interval };
         self.ask_at = here.plus(pause);
@@ -340,11 +343,14 @@ impl Clock {
         if self.has_new_reading {
             return self.last_turn;
         }
+        // When the followed peer comes to count as down, another must be chosen.
         let silent = match self.role {
             Role::Follows(server) => self.peers[server.index()].heard.map(|at| at.plus(self.live_for())),
             _ => None,
         };
+        // A single server asks nobody, but still corrects its rate.
         let next = if self.settings.servers == 1 { self.last_turn.plus(ADJUST_EVERY) } else { self.ask_at };
+        // The least pause keeps the caller from spinning if the peer's time is already up.
         silent.map_or(next, |silent| silent.max(self.last_turn.plus(Span::millis(1))).min(next))
     }
 }

@@ -21,18 +21,21 @@ impl Clock {
         let peer = &self.peers[index];
         let Some(report) = peer.report else { return false };
         let me = self.settings.me;
-        let tied = self.is_trusted() && self.is_member;
-        let lower = index < me.index() && report.is_member;
+        // A trusted member follows only members with lower ids, which rules out cycles.
+        let is_trusted_member = self.is_trusted() && self.is_member;
+        let is_lower_member = index < me.index() && report.is_member;
         // Do not start following a peer because of a report from before it fell silent.
-        let followed = self.role == ServerId::from_index(index).map_or(Role::Free, Role::Follows);
-        let recent = if followed { self.fresh_for() } else { self.settings.interval.max(self.live_for()) };
+        let is_followed = self.role == ServerId::from_index(index).map_or(Role::Free, Role::Follows);
+        let age_max = if is_followed { self.fresh_for() } else { self.settings.interval.max(self.live_for()) };
+        // The peer must trust its clock, and be the reference or follow a third server. Our readings of it must be
+        // precise.
         self.is_live(now, index)
-            && self.age(now, index, &report) < recent
+            && self.age(now, index, &report) < age_max
             && report.eps.is_some()
             && report.reference != Some(me)
             && report.reference.is_some()
             && !self.suspects(now, index)
-            && (lower || !tied)
+            && (is_lower_member || !is_trusted_member)
             && peer
                 .offset
                 .bounds(now)
@@ -46,7 +49,8 @@ impl Clock {
         odd(index) && 2 * odd_peers <= self.live_peers(now).count()
     }
 
-    /// Decides whom to follow.
+    /// Follows the candidate with the lowest id. Without one, this server may become the reference, or start cluster
+    /// time.
     pub(super) fn choose_role(&mut self, now: Now) {
         let here = now.here;
         let found = self.others().find(|index| self.is_candidate(here, *index));
@@ -94,7 +98,7 @@ impl Clock {
         })
     }
 
-    /// How long ago a peer's report arrived, if it was quick.
+    /// How long ago a peer's report arrived, assuming that its exchange took the shortest recent round trip.
     fn age(&self, now: Reading, index: usize, report: &PeerTime) -> Span {
         now.since(report.since.plus(self.round_trip(index)))
     }
@@ -145,6 +149,7 @@ impl Clock {
 
     /// Whether a majority recently reported following this server, and no other live peer follows a different one.
     fn is_followed_by_all(&self, here: Reading) -> bool {
+        // This server counts as its own follower.
         let mut following = 1;
         let mut all = true;
         for index in self.live_peers(here) {
@@ -152,6 +157,7 @@ impl Clock {
             let trusted = report.is_some_and(|report| report.eps.is_some());
             let follows = report.is_some_and(|report| report.reference == Some(self.settings.me));
             following += usize::from(trusted && follows);
+            // A peer without a fresh report may follow anybody. An untrusted one states no bound, so it does no harm.
             all &= report.is_some() && (follows || !trusted);
         }
         all && following >= majority_of(self.settings.servers)
@@ -197,6 +203,7 @@ impl Clock {
         let must_wait = was_time_known || self.settings.me.index() > 0;
         let settled_at = if must_wait { since.plus(self.known_after()) } else { since };
 
+        // This server is untrusted too.
         let mut untrusted = 1;
         for (index, report) in reports() {
             let is_current = report.since >= settled_at && self.age(here, index, &report) < self.fresh_for();
@@ -220,7 +227,7 @@ impl Clock {
         let waited = here.since(*self.guesser_since.get_or_insert(here));
         let is_learner = |index| self.fresh_report(here, index).is_some_and(|report| !report.is_member);
         let lower = (0..self.settings.me.index()).filter(|index| self.is_live(here, *index) && !is_learner(*index));
-        // One that is heard may be deaf, and so never guess. Each has a head start.
+        // A lower member that is heard may itself hear nobody, and so never guess. Each gets only a head start.
         let wait = Span::new(self.fresh_for().get() * (1 + 4 * lower.count() as u64));
         if waited >= wait && !self.has_time() {
             self.guess = self.starting_time(now, waited).map(|time| (time, here));

@@ -107,10 +107,11 @@ impl Clock {
     fn transit_bounds(&self, here: Reading, index: usize, wall: PeerWall) -> (Span, Span) {
         let estimate = Span::new(self.round_trip(index).get() / 2);
         let Some((low, high)) = self.peers[index].offset.bounds(here) else { return (estimate, estimate) };
+        // The two readings are of different oscillators, so they differ by the transit time plus the offset.
         let apparent = wall.received.less(wall.told.at);
-        let given = |offset: i64| Span::new(apparent.saturating_sub(offset).max(0).unsigned_abs());
-        let longest = given(low);
-        if longest > TRANSIT_MAX { (estimate, estimate) } else { (given(high).min(longest), longest) }
+        let transit_at = |offset: i64| Span::new(apparent.saturating_sub(offset).max(0).unsigned_abs());
+        let longest = transit_at(low);
+        if longest > TRANSIT_MAX { (estimate, estimate) } else { (transit_at(high).min(longest), longest) }
     }
 
     /// The time at which to start cluster time, or `None` to wait for more wall clocks, or for better ones.

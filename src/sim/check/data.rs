@@ -78,6 +78,7 @@ impl Checks {
     fn may_skip(&self, server: usize, ledger: &Ledger, owner: Option<u32>, seq: u64) -> Result<(), Broken> {
         let added_at = |data: &Data| data.registered.get(&owner).map(|it| it.added_at);
         let latest = &self.model.data;
+        // The newest state decides what is still needed, provided that it has the same registration as the server.
         let is_kept = self.data_at(ledger).and_then(added_at) == added_at(latest)
             && latest.registered.get(&owner).is_some_and(|it| seq > it.start);
         hold!(!is_kept, "I31", "server {} has not kept number {seq} of {owner:?} for {:?}", server + 1, latest.cursors);

@@ -149,6 +149,7 @@ impl Checks {
     pub(super) fn promises_held(&self, server: usize, replica: &Replica<Waiter>) -> Result<(), Broken> {
         for stream in replica.streams().iter().filter(|stream| stream.fin().is_none()) {
             let row = self.rows.iter().rfind(|row| row.id == stream.id);
+            // Frames are numbered from 1, so the count of those held is the index of the first that is missing.
             let next = usize::try_from(stream.len().get()).ok();
             let next = row.zip(next).and_then(|(row, next)| row.frames.get(next));
             hold!(

@@ -20,7 +20,8 @@ impl Numbers {
         self.0.contains_key(&tx.bytes())
     }
 
-    /// Checks a number that is given, by an entry for which R-ONCE `is_in_force` or not.
+    /// Notes the number that a transaction gets. A second one is allowed only if its hosts have lost its token, or if
+    /// an older build takes part and R-ONCE is not in force for this entry.
     pub(crate) fn check(&mut self, order: u64, tx: TxId, is_in_force: bool, workload: &Workload) -> Result<(), Broken> {
         if let Some(known) = self.0.insert(tx.bytes(), order) {
             let may_be_twice = !workload.is_idempotent(tx) || (workload.meets_older && !is_in_force);

@@ -317,6 +317,7 @@ impl Checks {
         self.votes(server, replica, output)
     }
 
+    /// Checks one step by what the process is: without a configuration, a learner or an heir, or a member.
     fn step(
         &mut self,
         server: usize,
@@ -324,6 +325,7 @@ impl Checks {
         output: &StepOutput,
         workload: &Workload,
     ) -> Result<(), Broken> {
+        // A new incarnation is a new process, or one that has discarded its state.
         if self.views[server].inc != replica.sender().incarnation {
             let is_new = !self.ended.contains(&replica.sender().incarnation);
             hold!(is_new, "I11", "server {} goes on as a process that has ended", server + 1);
@@ -336,6 +338,7 @@ impl Checks {
             hold!(output.answers.is_empty(), "membership", "server {} answers without a configuration", server + 1);
             return Ok(());
         };
+        // A snapshot makes the ledger jump: the process does not deliver the entries in between.
         let installed = replica.counters().catch_ups + replica.counters().snapshots_taken;
         let has_jumped = self.views[server].installed != installed;
         self.views[server].installed = installed;
@@ -551,6 +554,7 @@ impl Checks {
         let owner = self.rows[row].id.server.index();
         entry.check_origin(workload)?;
         let last = self.model.last();
+        // The entry has only the low bits of the number that it names (R-ONCE). The last number gives the rest.
         self.model.expect(entry.since.map(|since| last.saturating_sub(since.behind(OrderNo::new(last)))));
         let outcome = self.model.deliver(ts, entry.key, &entry.body, entry.leaves);
         if matches!(outcome, Expected::Numbered(_) | Expected::Repeated(_)) {
@@ -639,7 +643,7 @@ impl Checks {
     }
 }
 
-/// Converts a number counted from 1 to an index.
+/// Converts a number counted from 1 to an index. For 0, that index is beyond every list.
 fn index(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX).wrapping_sub(1)
 }

@@ -99,6 +99,8 @@ impl Checks {
         Ok(())
     }
 
+    /// Checks the epochs that a step is the first to install, and a ballot that it has accepted, even if that was not
+    /// sent. Notes the server's ballots for its next step.
     pub(super) fn votes(
         &mut self,
         server: usize,
@@ -127,6 +129,7 @@ impl Checks {
 
     /// The first server to install an epoch has the votes for that.
     fn check_decided(&self, server: usize, next: Epoch) -> Result<(), Broken> {
+        // The first epoch has no earlier one to vote in, and a single server needs no vote but its own.
         let before = next.get().checked_sub(1).and_then(|epoch| self.entered.get(&Epoch::new(epoch)));
         let Some(before) = before.filter(|it| it.majority() > 1) else { return Ok(()) };
         let epoch = before.epoch;
@@ -140,6 +143,7 @@ impl Checks {
             ballots.map(|((_, ballot), voters)| if *ballot >= fence { voters.with(own) } else { *voters }).collect();
         let has_majority = by_ballot.iter().any(|voters| voters.all.len() >= majority);
         hold!(has_majority, "R-LEARN", "server {id} installs epoch {next}, for which no ballot has a majority");
+        // An heir's journal may be old, so a majority that needs heirs takes one more vote, unless that wait is over.
         let is_safe = by_ballot.iter().any(|voters| voters.all.len() > majority || voters.members.len() >= majority)
             || self.votes.trusting.contains(&self.views[server].inc);
         hold!(is_safe, "R-ONE-MORE", "server {id} installs epoch {next} with a bare majority that has heirs");

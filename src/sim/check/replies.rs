@@ -102,8 +102,11 @@ impl Checks {
         let has_cause = match why {
             Refusal::Overloaded | Refusal::NotMember | Refusal::NoQuorum => !refused.is_final,
             Refusal::WindowExceeded => {
+                // Its record is gone, or later requests of its session have pushed it out.
                 let has_left_window =
                     self.model.answer(&key).is_some_and(|order| order < retained_from) || workload.is_overtaken(&key);
+                // It may have a place that is no longer retained, or its id has a place and its sender may lack the
+                // right.
                 let is_late = since.is_some_and(|since| since.get() + 1 < retained_from)
                     || (may_be_forbidden && self.numbers.has(body.tx));
                 (has_left_window || is_late || self.model.was_refused(&key, body.tx, why, 0)) && !refused.is_final

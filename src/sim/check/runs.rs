@@ -31,7 +31,7 @@ impl Checks {
         own.any(|row| row.entries[row.placed..].last().is_some_and(|entry| entry.is_in_tail))
     }
 
-    /// What the streams show at the end.
+    /// Counts the entries in the tails of runs, and the runs that lie beyond the cut of their stream.
     pub(crate) fn runs(&self) -> Tally {
         let mut tally = Tally::default();
         for row in &self.rows {

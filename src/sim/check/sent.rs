@@ -104,6 +104,8 @@ impl Checks {
         Ok(())
     }
 
+    /// Checks a header's acknowledgements, hash and promise. Its sender may acknowledge no more than it holds, nor more
+    /// than it has reported in that epoch (I4).
     fn header(&mut self, server: usize, header: &Header, acks: Acks) -> Result<(), Broken> {
         let Some(configuration) = self.entered.get(&header.epoch).copied() else { return Ok(()) };
         hold!(header.from.index() == server, "I9", "server {} sends a header as {}", server + 1, header.from);

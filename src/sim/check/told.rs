@@ -118,6 +118,7 @@ impl Checks {
     pub(crate) fn told_gone(&self, id: Option<u32>, last: u64, gone: Range<u64>) -> Result<(), Broken> {
         let registered = self.model.data.registered.get(&id);
         let archived = self.model.data.left_to_archives(id);
+        // The gap follows `last` at once, and ends before retention, the backlog and the archives' part begin.
         let is_gone = gone.start == last + 1
             && !gone.is_empty()
             && self.model.order_at(id, gone.end - 1).is_some_and(|order| order < self.model.retained_from())
@@ -164,6 +165,7 @@ impl Checks {
         };
         let held = |data: &Data| data.shown().filter(|(other, _)| is_asked(other)).collect();
         let empty = Data::default();
+        // There is one state after each entry, and the empty one before all. The range only counts how many to take.
         let meanwhile = self.data_states.iter().rev().chain([&empty]).zip(began..=self.model.delivered);
         let mut moments: Vec<_> = meanwhile.map(|(data, _)| held(data)).collect();
         moments.reverse();

@@ -195,6 +195,8 @@ impl Data {
         }
     }
 
+    /// The quota of a backlog for which none is asked: a sixteenth of the limit. With archives a backlog is only a
+    /// buffer, so it gets a smaller share of what is free.
     fn usual_quota(&self, is_archiving: bool) -> u64 {
         let [_, limit] = self.limits.unwrap_or(LEAST);
         let free = limit.saturating_sub(self.registered.values().map(|it| it.quota).sum());
@@ -204,13 +206,15 @@ impl Data {
 }
 
 impl Body {
-    /// What it takes of `retain_data`.
+    /// What it takes of `retain_data`: a head of 18 bytes and its data, in whole cells.
     pub(super) fn retained_bytes(&self) -> u64 {
         if self.data.is_empty() { 0 } else { (18 + self.data.len() as u64).next_multiple_of(CELL) }
     }
 
     /// What it takes of a quota.
     pub(super) fn backlog_bytes(&self) -> u64 {
+        // A transaction has a head of 35 bytes, 12 for each participant, and 8 for the sender of any data. A cell holds
+        // 60 of those bytes beside its tag.
         let data = if self.data.is_empty() { 0 } else { 8 + self.data.len() };
         ((35 + 12 * self.participants.len() + data) as u64).div_ceil(60) * CELL
     }
@@ -312,6 +316,7 @@ impl Model {
             self.data.named_at.get_or_insert(self.delivered);
         }
         let [argument, cell] = words(tx);
+        // A change names the registration that its server has found, in a field that depends on the kind of cursor.
         let added_at = if id.is_named() { argument } else { key.principal };
         match change {
             Change::Add { quota, seen } => self.add(id, quota, seen, None, None),
@@ -334,7 +339,7 @@ impl Model {
         }
     }
 
-    /// Puts features in force.
+    /// Puts the archive's format in force, if the command requires it. The model depends on no other feature.
     pub(super) fn require(&mut self, key: &Key) {
         let data = &mut self.data;
         let extends = ordain_wire::command::required_by(key.session).is_some_and(|it| it.has(Features::AFTER_8CEFF1D));
@@ -345,7 +350,8 @@ impl Model {
         if data.limits.is_none() {
             return;
         }
-        let usual = data.usual_quota(false);
+        let is_archiving = false;
+        let usual = data.usual_quota(is_archiving);
         data.served_at = self.time;
         for registered in data.registered.values_mut() {
             registered.changed_at = self.delivered;
@@ -369,6 +375,8 @@ impl Model {
         }
     }
 
+    /// Notes whether archives relieve the backlogs. If they are full, drops the cursors that need them, where R-DROP
+    /// allows.
     fn set_health(&mut self, health: Health) {
         self.data.is_archiving = health != Health::Off;
         if health != Health::Full {
@@ -385,6 +393,7 @@ impl Model {
 
     /// Frees what a majority has archived of a backlog, unless that has changed since the command was made.
     fn leave_to_archives(&mut self, key: &Key, body: &Body) {
+        // In place of a principal, the command says whether it is about the whole order.
         let participant = (key.principal == 0).then(|| subject(key));
         let [changed_at, start, through, ..] = long_words(body);
         let Some(held) = self.data.registered.get(&participant) else { return };
@@ -610,6 +619,8 @@ impl Model {
             let Some(held) = self.data.registered.get_mut(&participant).filter(|it| it.used + bytes > it.quota) else {
                 continue;
             };
+            // For its first two seconds, a full backlog that may yet get room refuses only as overloaded, so senders
+            // retry.
             let mut is_early = false;
             if self.data.is_extended {
                 let full_since = *held.full_since.get_or_insert(now);

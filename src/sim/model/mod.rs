@@ -34,7 +34,7 @@ impl std::fmt::Debug for Key {
 /// The request numbers of a chain (R-TURN).
 const CHAIN: u64 = 1 << 20;
 
-/// Whether a request keeps its sender's order.
+/// Whether a request keeps its sender's order, which the top byte of its number marks.
 pub(super) const fn is_in_order(key: &Key) -> bool {
     key.request >> 56 == 0xfd
 }
@@ -163,7 +163,8 @@ impl Model {
 
     /// Notes the number that the next entry names.
     pub(super) fn expect(&mut self, since: Option<u64>) {
-        // Ids outlive their records only from one such entry to the next.
+        // While consecutive entries name a number, the last `retain_entries` ids are kept even if their records are
+        // gone. Otherwise an id is forgotten with its record.
         let by_count = self.last().saturating_sub(self.limits.retain_entries as u64).max(self.forgotten);
         self.forgotten = if since.and(self.since).is_some() { by_count } else { self.retained_from() - 1 };
         self.since = since;
@@ -256,6 +257,7 @@ impl Model {
             self.apply_offers();
         }
         let outcome = self.evaluate(ts, key, body, leaves);
+        // A request without a quota ends the count of who has introduced which participant.
         if leaves == 0 && outcome != Expected::Ended {
             self.introduced.clear();
         }
@@ -268,6 +270,7 @@ impl Model {
         outcome
     }
 
+    /// Applies an entry by its kind. Only a request has participants; the other kinds are told apart by their keys.
     fn evaluate(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Expected {
         if data::is_requirement(&key) {
             self.require(&key);
@@ -339,6 +342,7 @@ impl Model {
             return;
         }
         let held = self.sessions.get_mut(&(principal, session)).expect("it was entered");
+        // Below the highest request, only a free slot within the window takes the place, and never for one in order.
         let fills_gap =
             !is_in_order(&key) && request + WINDOW as u64 > held.highest && !held.outcomes.contains_key(&request);
         if request > held.highest || fills_gap {
@@ -347,9 +351,11 @@ impl Model {
         }
     }
 
+    /// Answers a request from what its session remembers. Otherwise judges it anew, and remembers the outcome.
     fn evaluate_in_session(&mut self, ts: u64, key: Key, body: &Body, leaves: u8) -> Expected {
         let Key { principal, session, request } = key;
         let held = &self.sessions[&(principal, session)];
+        // A request in order is too old once a later chain has begun. Any other is once it has left the window.
         let is_old = if is_in_order(&key) {
             request / CHAIN < held.highest / CHAIN
         } else {
@@ -402,6 +408,7 @@ impl Model {
             self.sessions.iter_mut().filter(|((owner, _), held)| !held.ended && (has_share || *owner == principal));
         let oldest = counted.map(|(_, held)| held).min_by_key(|held| (held.last_ts, held.last_position));
         let Some(oldest) = oldest else { return Err(Refusal::SessionsFull) };
+        // A session may be dated a second ahead. Only after that second too is it too old to begin again.
         if ts - oldest.last_ts < self.limits.session_ttl.get() + 1_000_000_000 {
             return Err(Refusal::SessionsFull);
         }

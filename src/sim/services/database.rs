@@ -92,7 +92,8 @@ impl Connection {
         Ok(())
     }
 
-    /// The replica has made its last check by now, so it cannot take the write back if a restore comes.
+    /// Like `pass`, and counts a write that stays frozen across a restore. The replica has made its last check by now,
+    /// so it cannot take the write back.
     fn pass_write(&self, place: Place) -> Result<(), StoreError> {
         let was_restored = self.host.log.borrow().restored_at.is_some();
         let freezes = self.host.log.borrow().freezes_in == Some(place);

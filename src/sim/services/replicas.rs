@@ -239,7 +239,7 @@ impl World {
         applied.flat_map(|call| call.participants.iter().copied()).find(|other| other != shard)
     }
 
-    /// Some replicas stay away for longer than their peers wait for them.
+    /// Draws how long a replica stays away, in ns. Some do so for longer than their peers wait for them.
     fn absence(&mut self) -> u64 {
         let may_be_long = self.plan.has_crashes && !self.log.borrow().is_healed;
         let most = if may_be_long { pick(&mut self.rng, &[5, 20, 20, 400]) } else { 20 };
@@ -271,7 +271,8 @@ impl World {
         self.plan_restart(index);
     }
 
-    /// Then all shards catch up at once, and no peer that is ahead answers in their place.
+    /// Restarts all replicas with empty databases. All shards then catch up at once, and no peer that is ahead answers
+    /// in their place.
     pub(super) fn empty_all_databases(&mut self) {
         for index in 0..self.replicas.len() {
             self.replicas[index].process.kill();

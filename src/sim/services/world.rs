@@ -111,6 +111,7 @@ impl World {
         self.check()
     }
 
+    /// Starts the replicas once the servers are up. Unless they may be late, waits until each has added its cursor.
     pub(super) fn start_replicas(&mut self) -> Result<(), Broken> {
         self.run_until("the servers", |world| world.cluster.is_durable())?;
         let may_be_late = self.plan.has_crashes && self.plan.retention != Retention::Few;
@@ -128,7 +129,8 @@ impl World {
     }
 
     fn caller(&mut self, principal: &str) -> Caller {
-        // Otherwise the checks could not tell of which shard, or of which history, an outcome is.
+        // A caller waits for all results only if the shards share one fate in one history. Otherwise the checks could
+        // not tell of which shard, or of which history, an outcome is.
         let has_one_fate = self.plan.coupling == Coupling::Together && !self.plan.has_restore;
         let wait_for = if has_one_fate && self.rng.bool() { WaitFor::AllResults } else { WaitFor::Result };
         Caller {
@@ -150,7 +152,7 @@ impl World {
         self.add_program(move || caller.call_all(&transfers));
     }
 
-    /// The stand-in for a released replica stores no bookmark.
+    /// The databases that allow fresh reads. The stand-in for a released replica is left out, as it stores no bookmark.
     pub(super) fn databases(&self) -> Vec<Database> {
         let replicas = self.replicas.iter().filter(|replica| replica.health != Health::Released);
         replicas.map(|replica| Database { shard: replica.shard, disk: Rc::clone(&replica.disk) }).collect()
@@ -264,6 +266,7 @@ impl World {
         Ok(())
     }
 
+    /// Whether all callers have ended, and each database has as many calls as its shard's sequence.
     pub(super) fn have_calls_ended(&self) -> bool {
         let has_all =
             |replica: &Replica| replica.disk.borrow().rows.len() >= self.cluster.sequence(replica.shard).count();

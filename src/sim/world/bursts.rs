@@ -30,8 +30,8 @@ pub(super) struct Splits {
     held: Option<Datagram>,
 }
 
-/// A promise splits a run only where timestamps tie. Few schedules have both such clocks and disks, so most of those
-/// have bursts.
+/// Draws whether the operator agrees to runs; `Given` also brings bursts. A promise splits a run only where timestamps
+/// tie. Few schedules have both such clocks and disks, so most of those have bursts.
 pub(super) fn draw_consent(seed: u64, has_ties_and_disks: bool) -> Consent {
     match fastrand::Rng::with_seed(seed ^ !SALT).u32(0..4) {
         0 => Consent::Given,
@@ -63,7 +63,8 @@ impl World {
         self.lasting.is_none() && self.healed_at.is_none_or(|at| self.now < at + LATEST_NS)
     }
 
-    /// Holds back the request that would begin a snapshot, and lets senders have a burst. A repeat replaces it.
+    /// Returns the datagram, unless it is a request that would begin a snapshot and is withheld while senders have a
+    /// burst. A repeat replaces the withheld request.
     pub(super) fn unless_held(&mut self, server: usize, datagram: Datagram) -> Option<Datagram> {
         let is_holding = self.holds_for(server);
         let may_split = self.may_split();
@@ -94,7 +95,8 @@ impl World {
         self.splits.as_ref().is_some_and(|it| it.held.is_some() && it.source.is_some_and(|(at, _)| at == server))
     }
 
-    /// After a server's step, before its datagrams leave.
+    /// After a server's step, before its datagrams leave: hands it the withheld request if it is within a run or the
+    /// wait is over, and may mute it if it has stamped a new run.
     pub(super) fn split_runs(&mut self, server: usize) {
         let may_split = self.may_split();
         let Some(splits) = &mut self.splits else { return };

@@ -82,7 +82,7 @@ impl Conditions {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x6275_7264_656e);
         let is_eligible = matches!(schedule.faults, Faults::All | Faults::Long) && schedule.restarts == 0;
         let is_loaded = is_eligible && random.u32(0..4) == 0;
-        // Sometimes one server alone is slow.
+        // In a third of the draws, `only_slow_server` is a server's index. Otherwise all servers are slow.
         let cost = random.u64(50_000..2_000_000);
         let only_slow_server = random.usize(0..3 * schedule.servers);
         let cost_of = |index| {

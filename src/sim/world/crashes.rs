@@ -47,6 +47,7 @@ impl World {
 
     /// Kills a server, which later restarts without state, if at most f would then be down. A server counts as down
     /// until it is a member again.
+    /// One whose journal keeps its vote may be killed beyond that budget, and one that must serve is never killed.
     pub(super) fn kill(&mut self, server: usize) {
         if self.must_serve(server) {
             return;
@@ -88,6 +89,7 @@ impl World {
             let left = (0..self.servers.len())
                 .filter(|at| *at != server && (self.checks.is_living(*at) || self.is_up(*at)))
                 .count();
+            // No vote is lost with a process that is no member, or whose disk keeps the vote.
             let is_enough =
                 left * 2 > self.servers.len() || !self.checks.is_living(server) || self.keeps_vote(server, Exit::Clean);
             hold!(is_enough, "R-LEAVE", "server {} ends, and {left} members are left", server + 1);

@@ -144,7 +144,8 @@ impl World {
         Ok(())
     }
 
-    /// Whether a server comes back as an older build. With a disk, that would not even read its journal.
+    /// Whether a server comes back as a build without data. That happens only once data is in force at all running
+    /// servers with a configuration, and never with disks, since such a build could not read its journal.
     pub(super) fn draw_downgrade(&mut self) -> bool {
         let mut running = (0..self.servers.len()).filter(|at| !self.servers[*at].dead);
         let is_in_force = self.checks.model.data.limits.is_some()

@@ -108,6 +108,7 @@ impl BlackHoles {
             return Self { is_on, stays, links };
         }
         for link in links.iter_mut().flatten() {
+            // Every link carries 508 bytes, which is the protocol's `BASE_MTU`.
             let carries = if random.bool() { random.usize(508..PAYLOAD_MIN) } else { random.usize(508..1_472) };
             let from = random.u64(0..100_000_000);
             *link = (random.u32(0..4) < in_four).then_some(BlackHole { carries, from });

@@ -70,6 +70,7 @@ impl Distances {
         }
         settings.speaks = Features::ALL;
         settings.beat = Span::millis(10);
+        // In quorum mode, half of the schedules measure the failure timeout. A fixed one grows by up to 3 round trips.
         settings.insurance = match (settings.insurance, random.u64(0..8)) {
             (_, 4..) if schedule.mode == Mode::Quorum => Insurance::Measured,
             (Insurance::Fixed(bound), trips) => Insurance::Fixed(Span::new(bound.get() + drawn.trips(trips % 4))),
@@ -110,7 +111,7 @@ impl Distances {
         count * self.round_trip
     }
 
-    /// Scales a time that was chosen for one rack.
+    /// Scales a time that was chosen for one rack: it is added once more for every 4 ms of the longest round trip.
     pub(super) const fn stretch(self, span_ns: u64) -> u64 {
         span_ns * (1 + self.round_trip / 4_000_000)
     }

@@ -127,6 +127,7 @@ impl World {
     }
 
     /// Whether the smallest offers are in force, or more only because more is in use.
+    /// Nothing is required while data is not in force, or while a server is dead.
     pub(super) fn are_data_limits_settled(&self) -> bool {
         let ledger = self.servers[0].replica.ledger();
         let (Some(data), Some(limits)) = (&self.data, ledger.data_limits()) else { return true };

@@ -48,6 +48,7 @@ pub(super) struct Replays {
 }
 
 impl Replays {
+    /// Whether a schedule has a recorder. If so, plays the start of another schedule, to record an earlier instance.
     pub(super) fn draw(schedule: &Schedule) -> Option<Self> {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x7265_706c);
         if schedule.faults != Faults::All || schedule.servers == 1 || random.u32(0..4) != 0 {
@@ -130,7 +131,8 @@ impl World {
         self.replays = Some(replays);
     }
 
-    /// Checks I10, after a server has read a datagram.
+    /// I10: a process accepts a datagram only once, and only if that was sent to it after its start. No replay makes it
+    /// believe in a restore, or take the recorder for a peer.
     pub(super) fn check_verdict(&mut self, server: usize, datagram: &Datagram, judged: Judged) -> Result<(), Broken> {
         let Judged { verdict, from, postmark } = judged;
         let node = &self.servers[server];

@@ -73,7 +73,8 @@ impl World {
         (SYNCS_PER_CHANGE * changes + SYNCS_PER_REQUEST * slow.open_requests) * self.slowest_sync()
     }
 
-    /// Retries that are much quicker than the disks only cost steps.
+    /// What users add to their pause before a retry after the faults. Retries much quicker than the disks only cost
+    /// steps.
     pub(super) fn retry_delay_for_slow_disks(&self) -> u64 {
         if self.healed_at.is_some() { self.slowest_sync() / 4 } else { 0 }
     }
@@ -87,7 +88,8 @@ impl World {
         self.time_for_slow_disks() / 1_000_000 * self.servers.len().pow(2) as u64
     }
 
-    /// The last of the other faults.
+    /// As the other faults end, kills the server that is to stay away, if the budget allows. The disks are slow from
+    /// now on.
     pub(super) fn crash_beside_slow_disks(&mut self) {
         let Some(slow) = &mut self.slow_disks else { return };
         let server = slow.random.usize(0..self.servers.len());

@@ -38,6 +38,7 @@ impl World {
         if !self.has_ticks() {
             return at;
         }
+        // Steps of three eighths of a tick give eight hosts in a row different phases.
         let phase = host as u64 * TICK_NS * 3 / 8 % TICK_NS;
         let wait = (TICK_NS + phase - at % TICK_NS) % TICK_NS;
         at.saturating_add(wait)

@@ -74,6 +74,7 @@ impl BuiltIn {
         let mut reader = connector.reader(timeout)?;
         let mut participants = Vec::new();
         for &id in ids {
+            // A page beyond the end is empty, but tells the sequence's next number.
             let end = reader.page(Lookup::Participant(id, ParticipantSeq::new(u64::MAX)), 1, &mut Vec::new())?;
             let last = Position::new(reader.instance(), ParticipantSeq::new(end.next.saturating_sub(1)));
             let feed = connector.subscribe(Some(id), last.into())?;

@@ -52,7 +52,7 @@ impl Data {
         match self {
             Self::Made(buffer) => {
                 for chunk in buffer.chunks_mut(STRIDE) {
-                    // The end of an id is what changes.
+                    // A chunk that is shorter than an id gets its last bytes, which differ between transactions.
                     match chunk.first_chunk_mut() {
                         Some(whole) => *whole = tx.bytes(),
                         None => chunk.copy_from_slice(&tx.bytes()[size_of::<TxId>() - chunk.len()..]),

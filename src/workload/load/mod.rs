@@ -490,6 +490,7 @@ impl Generator {
             let ending = if self.tracker.is_some() { Ending::Completion } else { Ending::Answer };
             recorder.sampler = Sampler::new(phase.rate, ending, !seed);
         }
+        // Two cursors go through the same schedule. The requests between them are due, but not yet submitted.
         let mut due = Schedule::new(seed, self.plan.arrival, phase.rate, start);
         let mut submitted = due.clone();
         let pace = if phase.rate >= PACE_RATE_MIN { PACE } else { Span::default() };
@@ -526,6 +527,7 @@ impl Generator {
                 return Ok(self.close(recorder, now, end, &before));
             }
             let next_start = match backlog {
+                // Room comes with a datagram or a timer, and either ends the sleep.
                 Backlog::Blocked => LocalTime::NEVER,
                 Backlog::More => next_turn,
                 Backlog::None if submitted.next() < end => submitted.next().max(next_turn),
@@ -561,8 +563,10 @@ impl Generator {
             let end = recorder.end_at(self.has_failed(), now);
             while (next_start..end).contains(&now) && self.in_flight() < window {
                 let Ok(head) = self.submit(now, now, &mut recorder) else { break };
+                // The requests of a run start together, so there is no run if starts must lie apart.
                 let most = if interval == Span::default() { window.saturating_sub(self.in_flight()) } else { 0 };
                 let behind = self.submit_behind(now, head, most, || Some(now), &mut recorder);
+                // The head counts too.
                 for _ in 0..=behind {
                     recorder.due(now);
                 }
@@ -612,6 +616,7 @@ impl Generator {
         if now < end {
             until = until.min(end);
         }
+        // A timer may fire late. So at low rates the generator wakes `SPIN` before a start, and polls from then on.
         if self.spins || (rate <= SPIN_RATE_MAX && start.since(now) <= SPIN) {
             return self.backend.flush();
         }
@@ -681,7 +686,8 @@ impl Generator {
     fn send(&mut self, now: LocalTime) {
         let Self { machine, backend, plan, names, caller, .. } = self;
         let mut has_narrow_path = false;
-        while backend.narrow_path(u64::MAX).is_some() {
+        let all_sockets = u64::MAX;
+        while backend.narrow_path(all_sockets).is_some() {
             has_narrow_path = true;
         }
         if has_narrow_path {

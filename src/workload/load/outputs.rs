@@ -159,6 +159,7 @@ impl Files {
         }
         let now = clock::monotonic();
         let wall = clock::realtime();
+        // The wall clock is moved to `base`, which may lie on either side of now. One of the two spans is zero.
         let ahead = base.since(now).get();
         let wall = Timestamp::new((wall.get() + ahead).saturating_sub(now.since(base).get()));
         self.base = Some((base, wall));

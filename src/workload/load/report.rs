@@ -177,6 +177,7 @@ impl Recorder {
 
     /// A request got a temporary refusal, and then timed out.
     pub fn said(&mut self, refusal: Refusal) {
+        // The codes of refusals begin at 1.
         self.said[usize::from(refusal.code()) - 1] += 1;
     }
 
@@ -465,6 +466,7 @@ impl Gap {
         self.since = now;
     }
 
+    /// A request has ended. Unless it was answered, the gap goes on while others are outstanding.
     fn ended(&mut self, now: LocalTime) {
         self.longest = self.longest.max(now.since(self.since));
         self.outstanding = self.outstanding.saturating_sub(1);

@@ -38,6 +38,7 @@ impl Samples {
         }
         self.histogram.saturating_record(value);
         self.last = value;
+        // A bucket spans the bits below the value's leading `BITS`.
         self.width = 1 << (u64::BITS - BITS).saturating_sub(value.leading_zeros());
     }
 

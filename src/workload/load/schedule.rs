@@ -79,6 +79,7 @@ impl Schedule {
         self.next_ns += match self.arrival {
             Arrival::Uniform => self.gap_ns,
             Arrival::Poisson => {
+                // This is -ln of a uniform number: ln 2 for each leading zero, and the rest from the table.
                 let bits = self.random.u64(..);
                 (f64::from(bits.leading_zeros()) * LN_2 + LOGARITHMS[usize::from(bits as u8)]) * self.gap_ns
             }

@@ -19,6 +19,7 @@ impl Generator {
         submitted: &mut Schedule,
         recorder: &mut PhaseRecorder,
     ) -> Backlog {
+        // With `stop` false, `end_at` only reads the end of the phase.
         let end = recorder.end_at(false, now).min(due.next());
         let mut left = in_flight_max.saturating_sub(self.machine.in_flight());
         while left > 0 {

@@ -103,6 +103,7 @@ impl Timeline {
             if let Some(slot) = usize::try_from(at.get() / self.width.get()).ok().filter(|slot| *slot < SLOTS) {
                 return slot;
             }
+            // Each pair of slots becomes one, which leaves the upper half empty.
             for slot in 0..SLOTS {
                 self.slots[slot] = self.slots.get(2 * slot..2 * slot + 2).map_or([0; KINDS], sum);
             }

@@ -245,6 +245,7 @@ impl Tracker {
                 recorder.failed(&answer, FAILED, now);
             }
             OutcomeError::Unattended(service) => {
+                // A user's service that has never answered is missing. One that has answered may come back.
                 if !self.has_heard_service && self.built_in.is_none() {
                     self.fail(WorkloadError::Absent(service));
                 }

@@ -61,7 +61,8 @@ impl Source<'_> {
 
     /// A reader that starts at `offset`, independent of other readers.
     pub(super) fn reader(&self, path: &Path, offset: u64) -> Reader<'_> {
-        Reader::new(path, Part { source: self, offset, end: self.len() }).part(offset, true)
+        let is_last = true;
+        Reader::new(path, Part { source: self, offset, end: self.len() }).part(offset, is_last)
     }
 
     /// The offset of the first boundary between requests from this multiple of [`CHUNK_BYTES`] to the next.

@@ -39,7 +39,8 @@ struct Part {
 struct Sequences(Vec<(Option<u32>, u64)>);
 
 impl Sequences {
-    /// Whether the record continues one of them. If not, they begin anew with it.
+    /// Whether the record is the first, or continues one of the sequences. Those that it continues are kept. If there
+    /// are none, its own sequences take their place.
     fn continue_with(&mut self, record: &Record) -> bool {
         let parts = record.parts.iter().map(|part| (Some(part.id), part.seq));
         let all: Vec<_> = parts.chain([(None, record.order)]).collect();

@@ -145,6 +145,7 @@ fn check_gaps(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partici
             format!("participant {id} at 0: sequences begin at 1")
         });
     }
+    // Its earlier transactions need order numbers that no line has: those before `from`, and the gaps since.
     let room_before = index.from.saturating_sub(1).saturating_add(gaps_before(first));
     if first_seq.saturating_sub(1) > room_before {
         checker.violation(Kind::SequenceHole, &[line_of(first)], || {
@@ -173,6 +174,7 @@ fn check_gaps(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partici
                      {unanswered} unanswered requests may have named it"
                 )
             };
+            // Each missing transaction needs a missing order number, whoever has sent it.
             if missing > gaps {
                 checker.violation(Kind::SequenceHole, &both, what);
             } else if missing_total > unanswered {
@@ -196,6 +198,7 @@ fn check_length(checker: &mut Checker<'_>, index: &Index, own: ParticipantRows<'
     if depth == wanted {
         return;
     }
+    // `next` is the order number of the first transaction that the history leaves out.
     let next = number_of(checker.lines, index, own, part.seq.get().saturating_sub(depth + 1));
     let what = || {
         let hint = if depth < wanted { "; if the rest had left retention, say so with --retained" } else { "" };
@@ -208,6 +211,7 @@ fn check_length(checker: &mut Checker<'_>, index: &Index, own: ParticipantRows<'
         Some(next) if next >= index.retained_from => checker.violation(Kind::HistoryLength, &[at], what),
         // Another client's transaction may be of any age.
         None if index.retained_from == 0 => checker.violation_if_alone(Kind::HistoryLength, &[at], what),
+        // That transaction may have left retention.
         _ => {}
     }
 }
@@ -282,6 +286,8 @@ struct Unplaced {
 }
 
 impl Unplaced {
+    /// Reports the first way in which the entry contradicts the lines. If there is none, compares it with other
+    /// histories.
     fn check(&self, checker: &mut Checker<'_>, index: &Index, reported: &mut Reported) {
         let order = self.earlier.order.get();
         let tx = self.earlier.tx;

@@ -319,11 +319,11 @@ impl<'a> Lines<'a> {
             let all: Vec<LineIndex> = self.of_tx(self.entry(first).tx).collect();
             let is_spread = clock_per_trace && all.iter().any(|at| self.entry(*at).trace != self.entry(first).trace);
             let sent = if is_spread { 0 } else { all.iter().map(|at| self.entry(*at).sent_ns).min().unwrap_or(0) };
-            let known = |trace: u16| {
+            let first_answer = |trace: u16| {
                 let ordered = all.iter().map(|at| self.entry(*at)).filter(|entry| entry.end == End::Ordered);
                 ordered.filter(|entry| !clock_per_trace || entry.trace == trace).map(|entry| entry.done_ns).min()
             };
-            let done: Vec<u64> = all.iter().map(|at| known(self.entry(*at).trace).unwrap_or(u64::MAX)).collect();
+            let done: Vec<u64> = all.iter().map(|at| first_answer(self.entry(*at).trace).unwrap_or(u64::MAX)).collect();
             for (at, done) in all.into_iter().zip(done) {
                 let entry = &mut self.entries[at as usize];
                 entry.sent_ns = sent;

@@ -158,6 +158,7 @@ fn lines_missing(lines: &Lines<'_>) -> u64 {
         requests.largest = requests.largest.max(entry.req);
         requests.count += 1;
     }
+    // A request with several lines counts once.
     for again in lines.requests_twice.iter().map(|(_, again)| lines.entry(*again)).filter(|entry| entry.req > 0) {
         sessions[again.session as usize].count -= 1;
     }
@@ -190,6 +191,7 @@ pub(super) fn check_timestamps(checker: &mut Checker<'_>, index: &Index) {
 /// Checks that a transaction answered before another was sent has the smaller number.
 pub(super) fn check_real_time(checker: &mut Checker<'_>, index: &Index, options: Options) {
     let lines = checker.lines;
+    // For each clock: the latest send among the smaller numbers, and its line.
     let mut latest_sent: Vec<Option<(u64, LineIndex)>> = Vec::new();
     for at in &index.order {
         let entry = lines.entry(*at);

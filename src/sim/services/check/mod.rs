@@ -24,12 +24,13 @@ use super::replicas::WRONG;
 use super::world::World;
 use crate::check::{Broken, hold};
 
-/// A wrong result is judged apart.
+/// An outcome in the form of the serial execution. The mark of a wrong result is removed, since that is judged apart.
 fn expected_of(outcome: &Outcome) -> Expected {
     outcome.as_ref().ok().map(|result| result.trim_end_matches(WRONG).to_owned())
 }
 
-/// I54. A vote out of turn does harm only if it also loses a race, which is too rare to wait for.
+/// I54: a replica votes on a call only when all earlier ones have a vote. The operator's veto may come at any time. A
+/// vote out of turn does harm only if it also loses a race, which is too rare to wait for.
 fn check_turns(order: &[Ordered]) -> Result<(), Broken> {
     let mut voted = BTreeSet::new();
     for Message { service, kind, votes_on, .. } in order.iter().filter_map(Message::of) {
@@ -56,6 +57,7 @@ fn check_kept(serial: &Serial<'_>, kept: &Kept, started_at: u64) -> Result<(), B
         let earlier = serial.order.iter().take_while(move |ordered| ordered.at < time);
         earlier.filter_map(Message::of).filter(move |message| message.service == shard)
     };
+    // A replica that has started after a doubt, or any message on the call other than a yes, must wait for a yes.
     if let Some(Message { kind, .. }) = messages_before(started_at).find(|it| it.call == Some(order) && it.kind != 'Y')
     {
         let has_yes = !has_failed && messages_before(kept.at).any(|it| it.kind == 'Y' && it.call >= Some(order));
@@ -68,7 +70,7 @@ fn check_kept(serial: &Serial<'_>, kept: &Kept, started_at: u64) -> Result<(), B
     Ok(())
 }
 
-/// I52, for the operator.
+/// I52: if the operator is told that a call has failed, it has no effects in the serial execution.
 fn check_veto(serial: &Serial<'_>, failed: &FailedByVeto) -> Result<(), Broken> {
     let key = (failed.shard, failed.call);
     // A repeat has no effects, though it has its original's result.
@@ -126,11 +128,11 @@ impl World {
         Ok(())
     }
 
-    /// I50.
+    /// I50: each database has the calls, results and account of the serial execution, and its peers' outcomes.
     fn check_databases(&self, serial: &Serial<'_>) -> Result<(), Broken> {
         for peers in self.replicas.chunks(self.plan.replicas) {
             let shard = peers[0].shard;
-            // The operator sets this only for a difference that a replica has found.
+            // The operator sets `trust_through` only for a difference that a replica has found.
             let trusted = peers.iter().map(|replica| replica.trust_through).max().unwrap_or_default();
             for replica in peers {
                 let cursor = replica.cursor;
@@ -175,7 +177,7 @@ impl World {
         Ok(())
     }
 
-    /// I56.
+    /// I56: no replica doubts a call that its shard declines, unless a faulty one has raised at it.
     fn check_doubts(&self, serial: &Serial<'_>) -> Result<(), Broken> {
         for &(shard, call) in serial.declines.iter().filter(|declined| !self.log.borrow().raised.contains(declined)) {
             let mut messages = serial.order.iter().filter_map(Message::of);
@@ -185,7 +187,8 @@ impl World {
         Ok(())
     }
 
-    /// I52.
+    /// I52: a caller hears only what is synced, and what the serial execution gives, unless a race or a restore excuses
+    /// it.
     fn check_heard(&self, serial: &Serial<'_>, heard: &Heard) -> Result<(), Broken> {
         let Heard { shard, call, outcome, .. } = heard;
         hold!(heard.was_durable, "I52", "call {} is answered with {outcome:?} before any sync", call.0);
@@ -218,7 +221,8 @@ impl World {
         is_at_once && rows.iter().any(|row| row.outcome.is_ok() && self.is_forced(shard, row.call))
     }
 
-    /// I55. Whatever an earlier call or read has shown was delivered, so this makes reads linearizable.
+    /// I55: a fresh read sees a prefix of the serial execution, with every call up to the order number `delivered`.
+    /// Whatever an earlier call or read has shown was delivered, so this makes reads linearizable.
     fn check_fresh_read(&self, serial: &Serial<'_>, read: &FreshRead, delivered: usize) -> Result<(), Broken> {
         let shard = read.shard;
         let sequence = serial.order.iter().filter(|ordered| ordered.participants.contains(&shard));

@@ -37,7 +37,7 @@ pub(super) struct Serial<'a> {
 }
 
 impl Serial<'_> {
-    /// I56.
+    /// I56: false only for a failure whose reason is not among those that are noted for the call at this shard.
     pub(super) fn allows_reason(&self, shard: NodeId, call: CallId, outcome: &Outcome) -> bool {
         match (outcome, self.reasons.get(&(shard, call))) {
             (Err(reason), Some(reasons)) => reasons.contains(reason),
@@ -59,6 +59,7 @@ fn calls_in(order: &[Ordered]) -> impl Iterator<Item = (CallId, Transfer)> {
 fn decided_in(order: &[Ordered]) -> BTreeSet<(NodeId, u64)> {
     let mut decided = BTreeSet::new();
     for Message { service, votes_on, .. } in order.iter().filter_map(Message::of) {
+        // The first vote on a call counts. A later one is void as a whole, even if it covers other calls too.
         let is_void = votes_on.clone().any(|seq| decided.contains(&(service, seq)));
         if !is_void {
             decided.extend(votes_on.map(|seq| (service, seq)));
@@ -81,12 +82,15 @@ impl World {
         Serial { unknown: self.unknown_results(restore), ..self.execute_all(&restore.old_order) }
     }
 
-    /// The databases show only what the new history has decided. If a fault was allowed to fail a call, and the vote
-    /// on it is not before the cut, the old history may have decided otherwise.
+    /// The calls of the old history, each with a shard, whose results the serial execution cannot tell.
     fn unknown_results(&self, restore: &Restore) -> BTreeSet<(NodeId, CallId)> {
+        // The databases show only what the new history has decided. If a fault was allowed to fail a call, and the vote
+        // on it is not before the cut, the old history may have decided otherwise.
         let decided = decided_in(&restore.old_order[..restore.cut]);
+        // Votes name a call by its number in its shard's sequence, so the calls of each shard are counted.
         let mut last_seqs = BTreeMap::new();
-        // Each later result of these shards shows that decision.
+        // The shards that have had such a call. A result depends on all earlier calls, so their later ones are unknown
+        // too.
         let mut affected = BTreeSet::new();
         let mut unknown = BTreeSet::new();
         for (call, transfer) in calls_in(&restore.old_order) {
@@ -94,6 +98,7 @@ impl World {
                 let seq = last_seqs.entry(shard).or_insert(0);
                 *seq += 1;
                 let may_fail = self.may_be_forced(shard, call) || self.is_vetoed_in_name_of(restore, shard, call);
+                // A call that is not sound fails in both histories.
                 let may_go_either_way = transfer.kind_at(shard) == Kind::Sound && may_fail;
                 if may_go_either_way && !decided.contains(&(shard, *seq)) {
                     affected.insert(shard);
@@ -110,7 +115,8 @@ impl World {
         unknown
     }
 
-    /// The operator's veto at one shard is repeated for another that has never run. That may happen in either history.
+    /// Whether the operator has tried to fail a call at any shard, and either history has a veto in this shard's name.
+    /// A veto at one shard is repeated for another that has never run.
     fn is_vetoed_in_name_of(&self, restore: &Restore, shard: NodeId, call: CallId) -> bool {
         let is_wanted = self.log.borrow().vetoed.iter().any(|(_, vetoed)| *vetoed == call);
         let mut messages = restore.old_order.iter().chain(&self.cluster.order).filter_map(Message::of);
@@ -120,6 +126,7 @@ impl World {
     /// Whether a fault was allowed to fail a call at a shard.
     fn may_be_forced(&self, shard: NodeId, call: CallId) -> bool {
         let log = self.log.borrow();
+        // A healthy peer that answers in time overrules a replica that raises.
         let has_healthy_peer = self.plan.replicas > 1 && self.plan.is_calm();
         log.vetoed.contains(&(shard, call)) || (log.raised.contains(&(shard, call)) && !has_healthy_peer)
     }
@@ -130,6 +137,7 @@ impl World {
         log.vetoed.contains(&(shard, call)) || log.raised.contains(&(shard, call))
     }
 
+    /// Whether a fault was allowed to fail a call at a shard, and one of its databases shows that it has failed.
     pub(super) fn is_forced(&self, shard: NodeId, call: CallId) -> bool {
         let mut disks =
             self.replicas.iter().filter(|replica| replica.shard == shard).map(|replica| replica.disk.borrow());
@@ -137,8 +145,10 @@ impl World {
             && disks.any(|disk| disk.rows.iter().any(|row| row.call == call && row.outcome.is_err()))
     }
 
+    /// Adds a call to the serial execution: tries it at each shard, and keeps the effects that the coupling allows.
     fn execute(&self, serial: &mut Serial<'_>, call: CallId, transfer: &Transfer) {
         let first = *serial.first_calls.entry(transfer.tx).or_insert(call);
+        // A repeated id has no effects. It gets its original's results, unless a fault has failed it.
         if first != call {
             serial.tried.push(Tried::Repeat);
             serial.originals.insert(call, first);
@@ -198,6 +208,7 @@ impl World {
         }
     }
 
+    /// Notes which shards decline a call, and which reasons each may give. After a fault any reason is allowed.
     fn note_failures(
         &self,
         serial: &mut Serial<'_>,

@@ -93,6 +93,7 @@ impl BlindSpots {
         self.frozen_at.insert(now);
     }
 
+    /// When a number was first seen to have left retention; 0 if it has not.
     pub(super) fn left_retention_at(&self, order: u64) -> u64 {
         self.retained_from.range(order + 1..).next().map_or(0, |(_, at)| *at)
     }
@@ -100,10 +101,12 @@ impl BlindSpots {
     /// Whether a reader whose process has started at `started_at` may be told that a number is gone, although this
     /// archive has had it since `held_at`.
     pub(super) fn hide(&self, archive: usize, order: u64, held_at: u64, started_at: u64) -> bool {
+        // The answer is no older than the reader's process, nor than the number's exit from retention.
         let told_from = started_at.max(self.left_retention_at(order));
         let OfArchive { off_at, silent_at, .. } = self.by_archive[archive];
         let arrived_at = self.in_transit.get(&order).map(|at| held_at.max(*at));
         let filled_at = self.by_archive[archive].filled_at.get(&order).copied();
+        // The latest change of which servers can learn only by a report. `None` is less than any time.
         let changed_at = off_at.max(arrived_at).max(filled_at);
 
         let is_dropped_by_older = order < self.older_retained_from && self.older_ran_at >= told_from;

@@ -86,6 +86,7 @@ impl World {
             for filled in held.range(..newest.unwrap_or(0)).filter(|order| !before.contains_key(order)) {
                 archives.blind_spots.note_fill(server, *filled, self.now);
             }
+            // A number that this archive has lost is in transit again, unless peers can already know of another copy.
             for lost in before.keys().filter(|order| !held.contains(order)) {
                 let is_reported = |archive: &Archive| archive.reported_from(*lost).is_some_and(|from| from <= self.now);
                 if !archives.by_server.iter().any(is_reported) {
@@ -221,6 +222,7 @@ impl World {
         for (peer, archive) in archives.by_server.iter().enumerate() {
             // A server may have discarded the latest reports as replays.
             let silence_ns = self.now - archive.heard_at[server] + REPORT_NS;
+            // No silence is longer than the schedule so far.
             if peer != server && self.now.min(silence_ns) >= SHORT_PATIENCE.get() {
                 archives.blind_spots.note_silent(peer, self.now);
             }
@@ -260,6 +262,7 @@ impl World {
                 );
                 is_any_exempt |= is_exempt;
             }
+            // For the tally, an answer counts as checked if no archive was exempt for at least one of its numbers.
             is_checked |= !is_any_exempt;
         }
         self.tally.gone_checked += u64::from(is_checked);

@@ -132,6 +132,7 @@ impl Deletions {
         }
     }
 
+    /// Checks that a file which is deleted as surplus is of another history, is scrap, or has synced copies elsewhere.
     fn judge_surplus(&self, name: Name, reason: Reason, numbers: &Numbers, files: &Memory) -> Result<(), Broken> {
         match reason {
             Reason::OtherHistory => {
@@ -152,6 +153,7 @@ impl Deletions {
         Ok(())
     }
 
+    /// Checks that a file which is deleted for age, size or a full disk is the oldest, and that this reason holds.
     fn judge_oldest(&self, name: Name, reason: Reason, files: &Memory) -> Result<(), Broken> {
         let Round { free, bytes, surplus, for_disk, is_after_deletion_for_disk } = self.round;
         if reason == Reason::Age {
@@ -178,6 +180,7 @@ impl Deletions {
         }
         if reason == Reason::Disk {
             hold!(free < 2 * file_size.cast_signed(), "I43", "{name} is deleted, but the disk has {free} bytes free");
+            // An archive gives up at most a quarter of its bytes for the disk, and only if that leaves some room.
             let can_help = free + (surplus + bytes / 4).cast_signed() > 0;
             hold!(
                 can_help && for_disk <= bytes / 4,

@@ -317,6 +317,7 @@ impl World {
             let at = self.now + random.u64(1..archive.slowest_ns);
             self.enqueue(at, Event::Archive(ArchiveEvent::Work(server)));
         }
+        // Backlogs have left more to the archives, so a majority must have synced that.
         if has_news { self.check_archives() } else { Ok(()) }
     }
 

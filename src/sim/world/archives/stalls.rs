@@ -39,8 +39,8 @@ impl World {
         self.tally.archive_stalls += 1;
     }
 
-    /// I45, after a step of a server. A copy that an archive has fetched is exempt, since the server may have heard from it
-    /// before the fetch, and from its source after that has lost the number. So is all that I40 exempts.
+    /// I45: a hole that a server newly reports is past retention, and no archive has a number of it, unless I40 exempts
+    /// that.
     pub(super) fn check_reported_hole(&mut self, server: usize) -> Result<(), Broken> {
         let process = &self.servers[server];
         let Some(archives) = &mut self.archives else { return Ok(()) };
@@ -53,6 +53,8 @@ impl World {
         hold!(hole.last < retained_from, "I45", "server {} reports {hole:?}, which is still retained", server + 1);
         for (holder, archive) in archives.by_server.iter().enumerate().filter(|(_, archive)| !archive.is_hidden) {
             for (&order, &held_at) in archive.held.range(hole.first..=hole.last) {
+                // A copy that an archive has fetched is exempt too. The server may have heard from that archive before
+                // the fetch, and from the source only after the source had lost the number.
                 let is_exempt = held_at >= archives.blind_spots.left_retention_at(order)
                     || archive.loss.is_some()
                     || archives.blind_spots.hide(holder, order, held_at, process.started_at);

@@ -74,7 +74,7 @@ impl Disasters {
                 };
                 copy.read(name, &mut note).expect("the disk is sound");
             }
-            // It cannot know that a rollback has taken a number back until that is given again.
+            // An archive cannot know that a rollback has taken a number back until that number is given again.
             all.into_values().filter(|it| it.order.get() <= self.order.len() as u64).collect::<Vec<_>>()
         };
         let all: Vec<_> = self.archives[..self.servers.len()].iter().map(held).collect();
@@ -102,6 +102,8 @@ impl Disasters {
         self.check_server(index)
     }
 
+    /// Compares a server's new records with the order, or extends the order by them (I7). Checks that it frees only
+    /// what was applied, and reports a rollback only if there was one (I30).
     fn check_server(&mut self, index: usize) -> Result<(), Broken> {
         let Server { roles, checked, .. } = &mut self.servers[index];
         // A restore that replays the first data retains little of it, until the servers' limits come into force.

@@ -155,7 +155,7 @@ impl Disasters {
         Ok(())
     }
 
-    /// Returns how long it sleeps.
+    /// Applies one batch, or undoes what the participant is told is lost. Returns how long it sleeps.
     fn step_participant(&mut self, participant: &mut Participant) -> Result<u64, Broken> {
         let saved = participant.applied.last().map_or(Bookmark::START, |(_, bookmark)| *bookmark);
         let feed = participant.feed.get_or_insert_with(|| {
@@ -193,6 +193,7 @@ impl Disasters {
                 participant.feed = None;
                 return Ok(0);
             }
+            // No cut is told, so it undoes one transaction and tries again.
             Err(SubscriptionError::OtherInstance { .. }) if self.has_branches => {
                 OrderNo::new(participant.landmarks().last().map_or(0, |last| last.order.get() - 1))
             }
@@ -262,6 +263,8 @@ impl Disasters {
         landmark.is_none_or(|landmark| sequence(&self.order, None).any(|own| own == landmark))
     }
 
+    /// I30: a place agrees with the sender's earlier ones, and a loss is told only after a disaster that can cause it.
+    /// After a loss, the sender goes on in the running instance.
     fn on_result(&mut self, sender: &mut Sender, Sent { tx, result, .. }: &Sent) -> Result<(), Broken> {
         let was_rolled_back = self.tally.rollbacks > 0;
         let running = match result {

@@ -222,11 +222,14 @@ impl World {
         self.disk(server).map_or(Instance::NONE, |disk| disk.state.remembered)
     }
 
-    /// Whoever had stopped is back by now, and stops and upgrades may be waiting for the repair in turn.
+    /// Whether half of the time after the faults has passed, so that a repair waits for a majority no longer. Whoever
+    /// had stopped is back by then, and stops and upgrades may be waiting for the repair in turn.
     fn is_repair_overdue(&self) -> bool {
         self.healed_at.is_some_and(|at| self.now > at + self.distances.liveness() / 2)
     }
 
+    /// How long a bare majority with heirs waits for one more server; `None` without disks, or for no limit. Where
+    /// journals may be set back, it has no limit until the faults end.
     pub(super) fn patience(&self) -> Option<Span> {
         let disks = self.disks.as_ref()?;
         // Long enough for every server to take part, once all are reachable. Peers follow a move after a second.
@@ -405,6 +408,7 @@ impl World {
         let has_disk = disk.unmounted.as_ref().is_none_or(Unmounted::has_stand_in);
         if self.checks.is_living(server) && is_back && !process.is_doomed && has_disk {
             disk.holds_vote = true;
+            // With the journal off, files that were set back still lie until they are removed.
             disk.lies = disk.lies && !process.is_on && disk.files.clone().list().is_ok_and(|files| !files.is_empty());
         }
     }
@@ -569,6 +573,7 @@ impl World {
         let is_far = disks.is_far;
         let has_lies = disks.has_lies;
         let unmounts = disks.has_mounts && !disks.has_lies && random.bool();
+        // While an accident of mounts lasts, disks have no other fault.
         let mut has_mount_accident = disks.unmounted() > 0;
         if unmounts && !has_mount_accident {
             has_mount_accident = self.unmount(server, &mut random);

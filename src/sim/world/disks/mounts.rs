@@ -83,6 +83,7 @@ impl World {
                 Kind::Unreadable => disk.files.set_unreadable(true),
                 Kind::Swapped => disk.files = neighbours_files,
                 Kind::Restored => {
+                    // Only a whole backup of the same journal is put back. Without one, the disk is empty.
                     let id = |files: &Memory| mark_of(files).map(|mark| mark.journal);
                     let copy = disk.backup.take();
                     if let Some(copy) = &copy {
@@ -151,6 +152,7 @@ impl World {
             let Some(disk) = self.disks.as_mut().map(|disks| &mut disks.by_server[server]) else { break };
             disk.holds_vote = keeps_vote;
             let asides = disk.files.asides().expect("listing does not fail");
+            // The journal that came back must have survived the stop, in its place or moved aside.
             let is_kept = asides.iter().chain([&disk.files]).any(|files| mark_of(files) == before);
             hold!(
                 before.is_none() || is_kept,

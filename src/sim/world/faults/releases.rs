@@ -132,6 +132,7 @@ impl Releases {
     }
 }
 
+/// The newest feature that a reader of this frame needs, of those that are told apart here.
 fn needed_for(frame: &FrameView<'_>) -> Features {
     if has_runs(frame.bytes()) {
         Features::RUNS

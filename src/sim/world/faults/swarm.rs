@@ -30,7 +30,7 @@ pub(crate) enum Fault {
 pub(crate) struct Swarm(u32);
 
 impl Swarm {
-    /// Turns on about half of the faults, three quarters, or seven eighths. The network loses the others.
+    /// Turns on about half of the faults, three quarters, or seven eighths. Tells the network which of its own are on.
     pub(crate) fn draw(schedule: &Schedule, network: &mut Network) -> Self {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x73_7761_726d);
         let mut swarm = Self(0);

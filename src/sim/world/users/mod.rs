@@ -168,6 +168,7 @@ impl World {
     /// How many times too fast a user's clock runs.
     fn draw_clock_speed(&mut self, program: &Program) -> u64 {
         let is_slow = self.distances.are_drawn() || self.slow_disks.is_some();
+        // Clocks are true where answers take long, and in one of 17 other schedules.
         if is_slow || self.schedule.seed % 17 == 3 {
             return 1;
         }
@@ -194,7 +195,8 @@ impl World {
         self.schedule.faults != Faults::None && self.healed_at.is_none() && self.rng.u32(0..one_in) == 0
     }
 
-    /// The same for a fault that may strike in any step. With ticks, a user takes about half as many.
+    /// Like `is_unlucky`, for a fault that may strike in any step. With ticks, a user takes about half as many steps,
+    /// so the chance doubles.
     fn is_unlucky_in_step(&mut self, one_in: u32) -> bool {
         self.is_unlucky(if self.has_ticks() { one_in / 2 } else { one_in })
     }
@@ -325,7 +327,7 @@ impl World {
             else {
                 return Err(Broken { rule: "wire", what: format!("a client sends {bytes:?} to {to}") });
             };
-            // A PROOF is no such message.
+            // A PROOF does not parse as messages to a server, so an error is no violation.
             let mut messages = parse_to_server(body, envelope.session);
             while let Ok(messages) = &mut messages
                 && let Some((session, content)) = messages.next()

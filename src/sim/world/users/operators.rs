@@ -153,7 +153,8 @@ impl World {
         operator.began = self.checks.model.delivered;
         operator.tries += 1;
         process.host.suspend = Some(suspend);
-        // A reader that may choose always begins with the first server.
+        // A reader that may choose always begins with the first server. So the first attempt goes to a random one, with
+        // a timeout, since that server may be down.
         let server = ServerId::from_index(self.rng.usize(0..self.servers.len())).filter(|_| operator.tries == 1);
         let timeout = if server.is_some() { Span::millis(30 * process.speed) } else { NO_TIMEOUT };
         let reader = process.host.run(|| Reader::open_with(&process.connector, server, timeout));
@@ -176,6 +177,7 @@ impl World {
         };
         operator.is_done = next == Next::Finish;
         operator.running = None;
+        // No datagram is sent to port 0, so late replies are dropped.
         process.port = 0;
         self.tally.operator_calls += 1;
         Ok(if operator.is_done { u64::MAX } else { self.now + self.retry_pause(operator.tries) })

@@ -56,6 +56,7 @@ fn ticket(model: &Model, role: Role, order: u64) -> Ticket {
     Ticket::new((order, ts, tx), 0, [PARTICIPANT.get()])
 }
 
+/// The text that a responder gives. It is padded with dots to 128 bytes times `number`, so that lengths vary.
 fn outcome(role: Role, order: u64, number: u8) -> String {
     format!("{:.<1$}", format!("{role:?} {order} {number}"), usize::from(number) * 128)
 }
@@ -112,6 +113,8 @@ impl World {
         Ok(process.when(due).min(if asks { self.now + LOOK_EVERY_NS } else { u64::MAX }))
     }
 
+    /// Asks for the `wanted` outcomes, checks those that have come (I33), and answers questions. Returns when it is
+    /// next due.
     fn run_party(&mut self, party: &mut Party, wanted: Vec<(u64, u8)>) -> Result<ordain_types::LocalTime, Broken> {
         let model = &self.checks.model;
         let role = party.role;
@@ -141,6 +144,7 @@ impl World {
                 (Ok(None), _) | (Err(_), Role::Asker | Role::WithoutRight) => return Ok(outcomes.due()),
                 (Err(error), _) => return Err(Broken { rule: "I33", what: format!("a responder is told: {error}") }),
             };
+            // A true replica has no outcome for a number that only the other history has.
             if order != BEYOND || role != Role::Replica {
                 let given = outcomes.give(&ticket(model, role, order), number, outcome(role, order, number).as_bytes());
                 hold!(given.is_ok(), "I33", "{role:?} cannot give outcome {number} of {order}: {given:?}");

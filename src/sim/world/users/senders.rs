@@ -107,7 +107,7 @@ pub(in crate::world) fn name_of(client: usize) -> String {
     format!("sender-{client}")
 }
 
-/// What an attempt says of itself must be true, however much the client doubts earlier ones.
+/// Reduces an error to that of the latest attempt, which must be true however much the client doubts earlier ones.
 fn of_latest_attempt(mut sent: Sent) -> Sent {
     sent.result = sent.result.map_err(SendError::into_latest);
     sent
@@ -269,6 +269,7 @@ impl World {
                 self.workload.note_due(*at);
             }
         }
+        // `from` is where the search in `due` goes on. An arm that sets it back has the same request tried again.
         let mut from = (0, 0);
         while let Some(&(when, index)) = due.range(from..).next()
             && when <= self.now
@@ -395,6 +396,7 @@ impl World {
         let Some(mut call) = sender.calls.remove(&sent.tx).filter(is_same_call) else {
             return Err(Broken { rule: "I19", what: format!("nobody waits for {sent:?}") });
         };
+        // A request that is not done is submitted again below, unless its sender gives up the rest.
         let is_done = match &sent.result {
             Ok(place) if place.provisional => {
                 hold!(call.provisional.is_none(), "I19", "{sent:?} is reported twice");

@@ -116,7 +116,7 @@ impl World {
             self.start_subscriber(process, subscriber);
             return Ok(self.now);
         };
-        // Only a new process is certain to have heard of its registration.
+        // Only a new process is certain to have heard of its registration, so an unsure one is ended sooner.
         let is_unsure =
             subscriber.may_be_unregistered && self.checks.model.data.cursors.contains_key(&subscriber.cursor);
         let most = self.rng.usize(1..=32);

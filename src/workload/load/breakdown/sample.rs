@@ -70,6 +70,7 @@ pub(super) struct Sample {
 impl Sample {
     pub(super) fn new(seen: &Observed) -> Self {
         let mut sample = Self { due: seen.due, first_server: seen.first_server, ..Self::default() };
+        // The times are forced into their natural order, so that the parts add up to the whole.
         let submitted = seen.submitted.max(seen.due);
         let sent = seen.sent.max(submitted);
         let read = seen.read.max(sent);
@@ -86,6 +87,7 @@ impl Sample {
             sample.add(Part::NotSplit, arrived.since(sent));
             return sample;
         };
+        // The server echoes when the attempt that it has answered was sent.
         let attempt = LocalTime::new(timing.echo).clamp(sent, arrived);
         sample.add(if seen.was_overloaded { Part::Backpressure } else { Part::Retries }, attempt.since(sent));
         sample.add_attempt(arrived.since(attempt), &timing);

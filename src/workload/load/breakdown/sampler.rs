@@ -116,7 +116,9 @@ impl Sampler {
 
     #[cold]
     fn begin(&mut self, now: LocalTime, due: LocalTime, user: u64) {
+        // The mean of this draw is `one_in - 1`, so one request in `one_in` is timed.
         self.countdown = self.random.u64(..2 * self.one_in - 1);
+        // Only the part of the blockage between `due` and `now` has delayed this request.
         let overlap = |blockage: Blockage| blockage.until.min(now).since(blockage.since.max(due));
         self.open.insert(user, Open::Unanswered { due, blocked: self.blockage.map(overlap).unwrap_or_default() });
     }
@@ -170,6 +172,7 @@ impl Sampler {
         self.open.remove(&user);
     }
 
+    /// Reservoir sampling: once the list is full, each sample so far has the same chance to be in it.
     fn keep(&mut self, sample: Sample) {
         self.taken += 1;
         if self.samples.len() < SAMPLES_MAX {
