@@ -328,9 +328,9 @@ fn revert(host: &Host, stages: &Stages) -> Result<ExitCode, Error> {
             }
             lines.push(match undone {
                 Undone::Restored => format!("{stage}: {subject} is {was} again"),
-                Undone::Foreign(now) => {
-                    let now =
-                        now.as_deref().map_or("absent", |text| if text.contains('\n') { "changed" } else { text });
+                Undone::Foreign(None) => format!("{stage}: {subject} no longer exists: left so; it was {was}"),
+                Undone::Foreign(Some(now)) => {
+                    let now = if now.contains('\n') { "changed" } else { now };
                     format!("{stage}: {subject} is {now}, which somebody else has set since: left so; it was {was}")
                 }
                 Undone::Refused(cause) => {

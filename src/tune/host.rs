@@ -71,6 +71,17 @@ impl Host {
         self.path(path).exists()
     }
 
+    /// Whether the kernel no longer has what a setting belonged to. A reboot can renumber interrupts and rename devices.
+    pub(super) fn has_lost(&self, knob: &Knob) -> bool {
+        match knob {
+            Knob::Kernel(path) => !self.has(path),
+            Knob::File(_) => false,
+            Knob::Rings(_) | Knob::Coalescing(_) | Knob::Stamps(_) => {
+                self.get(knob).is_err_and(|error| error.raw_os_error() == Some(libc::ENODEV))
+            }
+        }
+    }
+
     /// The names in a directory, sorted.
     #[must_use]
     pub fn list(&self, dir: &str) -> Vec<String> {

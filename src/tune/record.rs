@@ -30,6 +30,9 @@ pub struct Change {
 impl Change {
     /// Restores the old value, unless somebody else has set another one since.
     fn undo(&self, host: &Host) -> io::Result<Undone> {
+        if host.has_lost(&self.knob) {
+            return Ok(Undone::Foreign(None));
+        }
         let now = host.get(&self.knob)?;
         if now == self.before {
             // A reboot has restored it, or the change was saved and never made.
@@ -76,7 +79,7 @@ pub enum RecordError {
 pub enum Undone {
     /// The old value is restored.
     Restored,
-    /// Somebody else has set another value since, which is kept.
+    /// Somebody else has set another value since, which is kept. `None` if the setting no longer exists.
     Foreign(Option<String>),
     /// The system refuses; it is tried again by the next revert.
     Refused(io::Error),

@@ -212,7 +212,7 @@ impl Checker<'_> {
         if self.host.has("/sys/fs/cgroup/cpu/cpu.rt_runtime_us") {
             return true;
         }
-        let config = self.host.read(&format!("/boot/config-{}", self.kernel_release()));
+        let config = self.host.get(&Knob::File(format!("/boot/config-{}", self.kernel_release()))).ok().flatten();
         config.is_some_and(|config| config.contains("CONFIG_RT_GROUP_SCHED=y"))
     }
 
@@ -258,7 +258,7 @@ impl Checker<'_> {
     }
 
     fn is_guest(&self) -> bool {
-        self.host.read("/proc/cpuinfo").is_some_and(|text| text.contains(" hypervisor"))
+        self.host.text("/proc/cpuinfo").contains(" hypervisor")
     }
 
     /// In a guest, waking a halted processor involves the hypervisor. Polling for a while before halting avoids that.
@@ -406,7 +406,7 @@ impl Checker<'_> {
             self.note_impossible("boot", "isolated processors", &why);
         }
         let wanted = self.boot_parameters();
-        let command_line = self.host.read("/proc/cmdline").unwrap_or_default();
+        let command_line = self.host.text("/proc/cmdline");
         let parameters: Vec<&str> = wanted.iter().map(|(parameter, _)| parameter.as_str()).collect();
         let has_grub = self.host.has("/etc/default/grub.d") || self.host.has("/etc/default/grub");
         let fix =
@@ -465,7 +465,7 @@ mod tests {
             ("proc/sys/net/core/wmem_max".to_owned(), "212992\n"),
             ("proc/sys/kernel/osrelease".to_owned(), "6.1.0-13-amd64\n"),
             ("proc/sys/kernel/sched_rt_runtime_us".to_owned(), "950000\n"),
-            ("proc/cmdline".to_owned(), "quiet nohz_full=2-3\n"),
+            ("proc/cmdline".to_owned(), "quiet ivrs_ioapic[4]=00:14.0 nohz_full=2-3\n"),
             ("proc/cpuinfo".to_owned(), "flags : fpu hypervisor\n"),
             ("proc/irq/24/smp_affinity_list".to_owned(), "0-3\n"),
             ("proc/irq/24/virtio0/x".to_owned(), ""),
@@ -549,6 +549,20 @@ mod tests {
             .revert(&host, |_| true, |change, undone| assert!(matches!(undone, Undone::Restored), "{change:?}"))
             .unwrap();
         assert_eq!(all(dir.path()), before);
+        assert_eq!(Record::load(&host).unwrap(), None);
+    }
+
+    #[test]
+    fn a_revert_forgets_an_interrupt_that_no_longer_exists() {
+        let dir = tempfile::tempdir().unwrap();
+        let host = host(dir.path(), &[]);
+        let mut record = apply(&host, &Profile::find("dedicated").unwrap());
+        fs::remove_dir_all(dir.path().join("proc/irq/24")).unwrap();
+        let mut absent = 0;
+        record
+            .revert(&host, |_| true, |_, undone| absent += u32::from(matches!(undone, Undone::Foreign(None))))
+            .unwrap();
+        assert_eq!(absent, 1);
         assert_eq!(Record::load(&host).unwrap(), None);
     }
 
