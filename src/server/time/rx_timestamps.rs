@@ -72,6 +72,8 @@ pub struct Stamps {
     status: Device,
     /// The newest stamp of the device.
     newest: Timestamp,
+    /// That stamp, if the datagram that is being handled has brought it.
+    just_aged: Option<Timestamp>,
     refused: u64,
 }
 
@@ -85,7 +87,16 @@ impl Stamps {
         };
         let wall = ForeignClock::default();
         let device_clock = ForeignClock::default();
-        let mut made = Self { wall, fault, device, device_clock, status, newest: Timestamp::default(), refused: 0 };
+        let mut made = Self {
+            wall,
+            fault,
+            device,
+            device_clock,
+            status,
+            newest: Timestamp::default(),
+            just_aged: None,
+            refused: 0,
+        };
         made.sample_wall();
         made
     }
@@ -144,6 +155,7 @@ impl Stamps {
     /// Roughly how long ago a datagram arrived. For measuring delays; no clock bound depends on it.
     #[must_use]
     pub fn age(&mut self, stamps: ReceiveStamps, now: Reading) -> Span {
+        self.just_aged = stamps.device.filter(|stamp| *stamp > self.newest);
         self.newest = self.newest.max(stamps.device.unwrap_or_default());
         let dated = stamps.kernel.and_then(|stamp| self.wall.date(self.faulty(stamp, now)));
         dated.map_or(Span::default(), |(_, late)| now.since(late))
@@ -166,7 +178,9 @@ impl Stamps {
         let stamp = stamp?;
         let kernel = kernel?;
         self.device.as_ref()?;
-        let is_new = stamp > self.newest || self.newest.get() == 0;
+        // A server asks for the age of every datagram first, so the newest stamp may be this one's own.
+        let is_new = stamp > self.newest || self.just_aged == Some(stamp);
+        self.just_aged = None;
         let is_first = self.device_clock.looked().is_none();
         self.newest = stamp;
         self.sample_device();
@@ -279,6 +293,25 @@ mod tests {
         assert!(stamps.device().1 >= refused + 3, "{:?}", stamps.device());
         let (now, came) = stamps.came(ReceiveStamps { kernel: None, device: by_device() });
         assert_eq!(now, came, "nothing to hold it against");
+    }
+
+    /// The two calls are in the order in which a server makes them.
+    #[test]
+    fn a_stamp_of_the_device_is_used_after_its_age_was_asked_but_only_once() {
+        let mut stamps = Stamps::new((0, None), Ok(DeviceClock::played_by(libc::CLOCK_MONOTONIC)));
+        let mut is_used = |received| {
+            let _age = stamps.age(received, clock::oscillator());
+            stamps.came(received);
+            stamps.device().0 == Device::Used
+        };
+        let mut used = 0;
+        for _ in 0..200 {
+            let device = Some(Timestamp::new(clock::monotonic().get()));
+            let received = ReceiveStamps { kernel: Some(wall_now()), device };
+            used += u64::from(is_used(received));
+            assert!(!is_used(received), "a second datagram has the same stamp");
+        }
+        assert!(used > 150, "{used}");
     }
 
     #[test]
