@@ -213,6 +213,8 @@ pub enum Fix {
     ShortenDatagrams,
     /// A subscription keeps the shortest pages, if only those have got through.
     KeepShortestPages,
+    /// It does not keep them after it has asked for one only to hear what is gone.
+    ShortenOnlyForGone,
     /// A reader tries every server with every size of page.
     VaryPageSizes,
     /// A server relays only outcomes of transactions that its order has.
@@ -243,6 +245,10 @@ pub enum Fix {
     LimitReads,
     /// Late retries may have only a quarter of the chunks read at once.
     LimitRetryReads,
+    /// They have that quarter however many readers wait.
+    ReserveRetryReads,
+    /// Subscribers and requests that wait for the archive ask for chunks in turn.
+    AlternateReads,
     /// A peer's fetch is not served from the backlog of the whole order.
     HideBacklogFromPeers,
     /// A number is gone only if the other archives lack it too.
@@ -261,6 +267,10 @@ pub enum Fix {
     OutlastRestart,
     /// To a reader without a cursor, an archive that is turned off is empty.
     CountOffAsEmpty,
+    /// A server without an archive calls nothing gone until it knows whether its peers have one.
+    AwaitWordOfPeers,
+    /// Nor does it refuse a cursor for what is gone, if a peer says that there is an archive.
+    HeedWordForCursors,
     /// An archive asks its peers for a hole that the feed has passed, also within retention.
     FetchPassedHoles,
     /// An archive still deletes old files while its server is set aside.

@@ -39,6 +39,19 @@ pub enum Access {
     Unheard,
 }
 
+impl Access {
+    /// An archive stores before the ledger knows of it, so only the word of the peers rules one out.
+    #[must_use]
+    #[inline]
+    pub fn may_any_be_on(self) -> bool {
+        match self {
+            Self::AllOff => false,
+            Self::Unheard if Fix::AwaitWordOfPeers.is_undone() => false,
+            Self::Here | Self::NotHere | Self::Unheard => true,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct Heard {
     pub report: Report,

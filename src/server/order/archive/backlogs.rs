@@ -3,7 +3,8 @@
 //! **Why every server does.** No server is special, and a command that comes second does nothing.
 //! **Why only on first use.** The archive's format keeps older builds out, so it waits for the first cursor.
 
-use ordain_archive::rules::reports::Reliance;
+use ordain_archive::rules::reports::{Access, Reliance};
+use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::InArchive;
 use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::Now;
@@ -91,7 +92,12 @@ impl Order {
     pub(in crate::order) fn prepare_for_cursors(&mut self, now: Now) -> Result<(), Declined> {
         let replica = &mut self.replica;
         let peers = &self.archive.peers;
-        let is_wanted = self.out.feed.is_some() || peers.is_any_on() || replica.is_founded_with_archive_format();
+        // A peer's envelopes tell of its archive before any report does.
+        let mut has_peer_archive = peers.is_any_on() || self.readers.cache().access() == Access::NotHere;
+        if Fix::HeedWordForCursors.is_undone() {
+            has_peer_archive = peers.is_any_on();
+        }
+        let is_wanted = self.out.feed.is_some() || has_peer_archive || replica.is_founded_with_archive_format();
         if !replica.ledger().has_archive_format() {
             let required = if is_wanted { replica.require_archive_format(now) } else { Ok(()) };
             return if required == Err(Declined::NotNow) { required } else { Ok(()) };

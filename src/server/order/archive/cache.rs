@@ -1,7 +1,7 @@
 //! Lets readers go on where the ledger ends: holds the chunks that the archive's thread has read, and asks for more.
 //!
-//! **Limits**: [`Buffers::count`] chunks. Clients wait while half of them are being read, and late retries while a
-//! quarter are theirs. A first read is short, and each read ahead is twice as long.
+//! **Limits**: [`Buffers::count`] chunks. Readers wait while half of them are being read for readers or peers, and late
+//! retries while a quarter are theirs. A first read is short, and each read ahead is twice as long.
 //! **Not here**: what a reader is told of a transaction that is not found (`ordain_archive::rules::miss`).
 
 use ordain_archive::holdings::Presence;
@@ -88,6 +88,10 @@ impl Cache {
         !self.slots.is_empty()
     }
 
+    pub(super) const fn access(&self) -> Access {
+        self.access
+    }
+
     pub(super) fn clear(&mut self) {
         self.slots.iter_mut().for_each(Slot::forget);
     }
@@ -110,7 +114,7 @@ impl Cache {
     }
 
     #[inline]
-    pub(super) const fn has_queued_reads(&self) -> bool {
+    pub(in crate::order) const fn has_queued_reads(&self) -> bool {
         self.has_queued_reads
     }
 
@@ -137,8 +141,7 @@ impl Cache {
     /// Whether only an archive can have the first transaction of a lookup.
     #[inline]
     pub(crate) fn is_concerned(&self, ledger: &Ledger, lookup: Lookup) -> bool {
-        let is_any_on = matches!(self.access, Access::Here | Access::NotHere);
-        (is_any_on || ledger.has_archive_format()) && ledger.is_past_retention(lookup)
+        (self.access.may_any_be_on() || ledger.has_archive_format()) && ledger.is_past_retention(lookup)
     }
 
     /// Like [`Ledger::read`], but goes on into the archive. What the page skips is gone.
@@ -345,21 +348,22 @@ impl Cache {
         if self.now < self.kept_for_peer_until {
             return false;
         }
+        // Late retries and other reads each have a share. In a common queue, those that ask first would take every turn.
+        let is_retry = |read: &Ask| read.after.is_some();
         let reads = self.slots.iter().filter_map(Slot::in_flight);
-        // The thread reads one at a time. A longer queue would only evict the chunks that are still being served.
-        let mut is_queue_full = 2 * reads.clone().count() >= self.slots.len();
-        if Fix::LimitReads.is_undone() {
-            is_queue_full = false;
+        let mut ahead = reads.clone().filter(|read| is_retry(read) == is_retry(&ask)).count();
+        if Fix::ReserveRetryReads.is_undone() {
+            ahead = reads.count();
         }
-        if is_queue_full {
-            return false;
+        // The thread reads one at a time. A longer queue would only evict the chunks that are still being served.
+        let mut share = if is_retry(&ask) { self.slots.len().div_ceil(4) } else { self.slots.len().div_ceil(2) };
+        if Fix::LimitReads.is_undone() {
+            share = self.slots.len();
         }
         if Fix::LimitRetryReads.is_undone() {
-            return true;
+            share = self.slots.len().div_ceil(2);
         }
-        // Late retries ask at every poll, so they would take every turn.
-        let is_retry = |read: &Ask| read.after.is_some();
-        !is_retry(&ask) || 4 * reads.filter(is_retry).count() < self.slots.len()
+        ahead < share
     }
 
     fn queue_read(&mut self, ask: Ask, purpose: Purpose) {
@@ -419,7 +423,7 @@ mod tests {
             ..Ask::new(Lookup::Tx(TxId::new([number; 16])), Asker::Reader, 0)
         };
         assert_eq!(in_flight_after_many(&retry), 2);
-        assert_eq!(in_flight_after_many(&|number| read(number, Asker::Reader)), 4);
+        assert_eq!(in_flight_after_many(&|number| read(number, Asker::Reader)), 2 + 4);
         assert_eq!(in_flight_after_many(&|number| read(number, Asker::Peer)), 8);
         assert_eq!(cache.counters.refused_reads, 3 * 99 - 8);
     }

@@ -30,7 +30,7 @@ pub(super) mod slot;
 use std::time::Duration;
 
 use ordain_archive::chain::Mark;
-use ordain_archive::rules::reports::{Access, Heard, Reports};
+use ordain_archive::rules::reports::{Heard, Reports};
 use ordain_archive::rules::stall::{Pace, SYNC_AT_QUARTERS, Stall, is_majority_slow};
 use ordain_archive::{Exchange, Job, Link, Status, View};
 use ordain_os::simulated::Fix;
@@ -325,7 +325,7 @@ impl Order {
         let access = peers.access(self.replica.ledger().is_archiving(), word);
         self.readers.cache().note(access, &self.replica);
         if self.out.feed.is_none() {
-            self.out.late = (access == Access::NotHere).then(LateRetries::without_archive);
+            self.out.late = access.may_any_be_on().then(LateRetries::without_archive);
         }
     }
 

@@ -19,6 +19,7 @@
 //! **Not here**: finding records (`protocol::ledger`), the messages (`wire::records`, `wire::data::read`).
 use ordain_engine::link::Outlet;
 use ordain_engine::ring::Consumer;
+use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::Ledger;
 use ordain_types::{Instance, LocalTime, Refusal, RequestNo, Span};
 use ordain_wire::body_max;
@@ -209,6 +210,8 @@ pub(crate) struct Readers {
     standing: Standing,
     /// Until when readers count as active: some have queried, or were sent something.
     active_until: LocalTime,
+    /// The subscribers that wait for a chunk ask for one before the requests do.
+    subscribers_ask_first: bool,
     load: Load,
     counters: ReadCounters,
 }
@@ -228,6 +231,7 @@ impl Readers {
             parked: Parked::new(),
             standing: Standing::default(),
             active_until: LocalTime::default(),
+            subscribers_ask_first: false,
             load: Load::default(),
             counters: ReadCounters::default(),
         }
@@ -284,12 +288,29 @@ impl Readers {
         }
         self.pager.cache.now = now;
         let pages = self.table.note_deliveries(source.ledger).max(PAGES_A_TURN);
+        let had_queued_reads = self.pager.cache.has_queued_reads();
+        let (sent_first, _) = if self.subscribers_ask_first { self.push(source, now, pages) } else { (0, now) };
         let (taken, take_at) = if self.has_requests() { self.take(source, now) } else { (0, LocalTime::NEVER) };
         let (sent, send_at) = self.push(source, now, pages);
-        if taken + sent > 0 {
+        self.alternate_at_disk(had_queued_reads);
+        let handled = sent_first + taken + sent;
+        if handled > 0 {
             self.pager.flush();
         }
-        (taken + sent, take_at.min(send_at))
+        (handled, take_at.min(send_at))
+    }
+
+    /// At a busy disk, whoever asks first gets each read that becomes possible. So while a subscriber waits, subscribers
+    /// and requests change places after each turn in which they have begun a read.
+    fn alternate_at_disk(&mut self, had_queued_reads: bool) {
+        if Fix::AlternateReads.is_undone() {
+            return;
+        }
+        if !self.pager.has_blocked {
+            self.subscribers_ask_first = false;
+        } else if self.pager.cache.has_queued_reads() && !had_queued_reads {
+            self.subscribers_ask_first = !self.subscribers_ask_first;
+        }
     }
 
     /// Handles a few requests. Returns their number, and when to go on.

@@ -267,10 +267,15 @@ impl Cluster {
         }
     }
 
-    /// Starts a server that was stopped, and waits until its archive has reported.
-    pub(super) fn start(&mut self, server: usize) {
+    /// Starts a server that was stopped, and waits until it is a member.
+    pub(super) fn rejoin(&mut self, server: usize) {
         self.boot(server);
         self.run_until("the server to rejoin", |it| it.roles(server).is_member());
+    }
+
+    /// The same, and waits until its archive has reported.
+    pub(super) fn start(&mut self, server: usize) {
+        self.rejoin(server);
         self.run(300 * MS);
     }
 

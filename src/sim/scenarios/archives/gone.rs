@@ -1,15 +1,17 @@
 //! R-GONE: a reader is never told that a transaction is gone while an archive has it, and is told if none has.
+use ordain_client::{CursorOptions, QueryError, Registry, RegistryError};
 use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::DataLimits;
 use ordain_protocol::mutations::Mutation;
-use ordain_types::Span;
+use ordain_types::{ParticipantSeq, Span};
 use ordain_wire::Features;
 use ordain_wire::archive::{ArchiveMessage, Health};
 use ordain_wire::client::ToClient;
+use ordain_wire::data::cursor::CursorId;
 
 use super::cluster::{AMPLE, Cluster, FULL, OFF, SECOND, SHORT, Setup, id};
 use super::needs_fix;
-use super::users::{End, PARTICIPANT, Told};
+use super::users::{DATA, End, PARTICIPANT, Told, open_reader};
 use crate::check::{Broken, hold};
 use crate::journaled::MS;
 use crate::script::{A, B, C};
@@ -353,6 +355,71 @@ fn a_full_disk_leaves_no_lasting_hole_within_retention() {
         let archived = cluster.archived(A);
         let missing: Vec<_> = (1..=last).filter(|number| !archived.contains(number)).collect();
         hold!(missing.is_empty(), "I39", "A still lacks {missing:?}");
+        Ok(())
+    });
+}
+
+/// Only A has an archive, and its release tells that only by reports.
+const ONLY_OLDER_ARCHIVES: Setup = Setup { first_speaks: Features::OF_0F955E9, ..Setup::of(&[AMPLE, OFF, OFF]) };
+
+/// Leaves number 1 and its id to A's archive. C and then B restart, and get no report. B has only just joined.
+fn rejoin_without_reports(cluster: &mut Cluster) {
+    cluster.send(2 * PAST_RETENTION);
+    cluster.lose(|datagram| datagram.for_archive().is_some());
+    cluster.stop(C);
+    cluster.start(C);
+    cluster.stop(B);
+    cluster.rejoin(B);
+    assert!(cluster.archived(A).contains(&1) && !cluster.roles(B).ledger().has_archive_format());
+}
+
+#[test]
+fn a_server_that_has_just_joined_calls_nothing_gone_before_the_word_of_its_peers() {
+    needs_fix(Fix::AwaitWordOfPeers, "told Gone", ONLY_OLDER_ARCHIVES, |cluster| {
+        rejoin_without_reports(cluster);
+        let told = cluster.read(B, 1);
+        hold!(told == Told::AskElsewhere, "R-GONE", "a reader is told {told:?} of what A has");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_server_that_has_just_joined_ends_no_late_retry_before_the_word_of_its_peers() {
+    needs_fix(Fix::AwaitWordOfPeers, "can no longer tell", ONLY_OLDER_ARCHIVES, |cluster| {
+        let tx = cluster.new_tx();
+        let token = cluster.token();
+        let place = cluster.attempt(tx, DATA, None).result.unwrap();
+        rejoin_without_reports(cluster);
+        // At first, the retry reaches only B.
+        cluster.lose(|datagram| match datagram.to {
+            Endpoint::ForClients(to) => to != B && datagram.bytes.len() > DATA.len(),
+            _ => datagram.for_archive().is_some(),
+        });
+        let retry = cluster.begin_attempt(tx, DATA, Some(token));
+        cluster.run(80 * MS);
+        cluster.lose(|datagram| datagram.to == Endpoint::ForClients(C));
+        let told = cluster.join(&retry).result.map_err(|error| error.to_string());
+        hold!(told == Ok(place), "R-LATE", "the retry of {place} is told {told:?}");
+        Ok(())
+    });
+}
+
+/// C has restarted, and knows of the archives only from its peers' envelopes.
+#[test]
+fn the_first_cursor_is_not_refused_as_gone_by_a_server_without_reports() {
+    needs_fix(Fix::HeedWordForCursors, "is told", Setup::of(&[AMPLE, AMPLE, OFF]), |cluster| {
+        cluster.send(2 * PAST_RETENTION);
+        cluster.lose(|datagram| datagram.for_archive().is_some() && datagram.is_of_server(C));
+        cluster.stop(C);
+        cluster.start(C);
+        assert!(!cluster.roles(C).ledger().has_archive_format());
+        let told = cluster.call(|connector| {
+            let cursor = CursorId::new(Some(PARTICIPANT), "late").unwrap();
+            let options = CursorOptions::default().with_after(ParticipantSeq::new(0));
+            Registry::from(open_reader(connector, C)).add_cursor(cursor, options)
+        });
+        let is_sent_elsewhere = matches!(told, Err(RegistryError::Query(QueryError::NotMember(_))));
+        hold!(is_sent_elsewhere, "R-GONE", "the operator is told {told:?}");
         Ok(())
     });
 }

@@ -189,6 +189,60 @@ fn late_retries_at_a_slow_disk_leave_a_turn_to_readers() {
     });
 }
 
+/// Readers have two of the four chunks, and four more readers wait. The retry's is the third read all the same.
+#[test]
+fn readers_at_a_slow_disk_leave_a_turn_to_late_retries() {
+    needs_fix(Fix::ReserveRetryReads, "behind", Setup::of(&[AMPLE]), |cluster| {
+        cluster.send(5);
+        let token = cluster.token();
+        cluster.send(200);
+        cluster.machines[A].is_disk_stalled = true;
+        let readers = [1, 30, 60, 90, 120, 150].map(|number| cluster.begin_read(A, number));
+        cluster.run(2 * MS);
+        let tx = cluster.new_tx();
+        let retry = cluster.begin_attempt(tx, DATA, Some(token));
+        cluster.run(3 * MS);
+        for _ in 0..3 {
+            cluster.step_disk(A);
+        }
+        let is_served = retry.is_done();
+
+        cluster.machines[A].is_disk_stalled = false;
+        cluster.join(&retry).result.unwrap();
+        for reader in &readers {
+            assert_eq!(cluster.join(reader), Told::Transaction);
+        }
+        hold!(is_served, "stuck", "the retry waits behind more than two readers");
+        Ok(())
+    });
+}
+
+/// The subscriber has begun, and needs some fifteen chunks. Two new readers come for each read that the disk does.
+#[test]
+fn readers_at_a_slow_disk_leave_turns_to_a_subscriber() {
+    needs_fix(Fix::AlternateReads, "gets no turn", Setup::of(&[AMPLE]), |cluster| {
+        let last = cluster.send(200);
+        cluster.machines[A].is_disk_stalled = true;
+        let subscriber = cluster.begin_follow(A, cluster.before(1), Span::millis(50));
+        cluster.run(2 * MS);
+        cluster.step_disk(A);
+        let mut readers = Vec::new();
+        for turn in 0..80 {
+            readers.push(cluster.begin_read(A, 1 + turn * 37 % 170));
+            readers.push(cluster.begin_read(A, 1 + turn * 59 % 170));
+            cluster.step_disk(A);
+        }
+
+        cluster.machines[A].is_disk_stalled = false;
+        for reader in &readers {
+            assert_eq!(cluster.join(reader), Told::Transaction);
+        }
+        let end = cluster.join(&subscriber);
+        hold!(end == End::SilenceAfter(last), "stuck", "the subscriber gets no turn: {end:?}");
+        Ok(())
+    });
+}
+
 /// A and B lose the same file, and B can fetch it only from A. A gets it while its denial is on the way, so B asks
 /// again at once.
 #[test]
