@@ -53,6 +53,8 @@ pub(super) struct Attachment {
     pub(super) granted: u64,
     /// Restarts since the last page that was taken.
     pub(super) restarts: u8,
+    /// A READ has said since then that transactions are gone, so the next page must fit any path.
+    pub(super) expects_gone: bool,
     /// A sample of the round trip may have been an outage, so the next exact one replaces the estimate.
     has_timed_outage: bool,
     pub(super) size: SizeLimit,
@@ -75,6 +77,7 @@ impl Attachment {
             spent: 0,
             granted: 0,
             restarts: 0,
+            expects_gone: false,
             has_timed_outage: false,
             size: SizeLimit::default(),
             lead: None,

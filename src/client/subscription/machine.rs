@@ -426,11 +426,8 @@ impl Machine {
         current.tries = current.tries.saturating_add(1);
         self.quiet = Span::new(4 * self.quiet.get()).min(RENEW_EVERY);
         current.size.expire(now);
-        Outgoing {
-            server: current.server,
-            reply_max: self.reply_max(self.current.restarts),
-            message: Message::Subscribe(subscribe),
-        }
+        let failures = if current.expects_gone { FAILURES_FOR_SHORTEST } else { current.restarts };
+        Outgoing { server: current.server, reply_max: self.reply_max(failures), message: Message::Subscribe(subscribe) }
     }
 
     /// Disowns the pages in flight. The next SUBSCRIBE starts a new run from the frontier.
@@ -604,7 +601,10 @@ impl Machine {
         if self.stream.repair_due() != LocalTime::NEVER {
             self.stream.rewind();
             self.on_long_gap(now);
-            self.current.restarts = self.current.restarts.max(FAILURES_FOR_SHORTEST);
+            self.current.expects_gone = true;
+            if Fix::ShortenOnlyForGone.is_undone() {
+                self.current.restarts = FAILURES_FOR_SHORTEST;
+            }
         }
     }
 
@@ -681,6 +681,7 @@ impl Machine {
             self.current.size.step_down(TO_SMALLEST, now);
         }
         self.current.restarts = 0;
+        self.current.expects_gone = false;
         self.current
             .size
             .on_delivered(OVERHEAD + HEAD_LEN + Transactions::HEAD_LEN + page.bytes.len(), self.payload_max);

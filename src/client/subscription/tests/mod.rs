@@ -220,6 +220,35 @@ fn shortest_pages_are_kept_once_only_they_have_got_through() {
 }
 
 #[test]
+fn a_repair_that_is_told_gone_does_not_keep_pages_short() {
+    let gets_long_pages = || {
+        let mut world = World::new(1, at(0), 3);
+        world.run(100 * MS);
+        // One page is lost, and its transaction is gone only while the READ for it is served.
+        world.path_max = 0;
+        world.end += 1;
+        world.pass(world.now + US, false);
+        world.path_max = usize::MAX;
+        world.states = [State::RetainsFrom(world.end); 3];
+        world.pass(world.now + 5 * MS, false);
+        world.call().unwrap();
+        world.pass(world.now + world.round_trip, false);
+        world.states = [State::Up; 3];
+        world.catch_up();
+        world.run(1_000 * MS);
+
+        world.path_max = 600;
+        world.too_long = 0;
+        world.end += 100;
+        world.catch_up();
+        world.too_long > 0
+    };
+    assert!(gets_long_pages());
+    Fix::undo(Mutated::new(Fix::ShortenOnlyForGone));
+    assert!(!gets_long_pages());
+}
+
+#[test]
 fn narrow_path_does_not_hide_that_transactions_are_gone() {
     for (path_max, count) in [600, 1_195, 1_231, 1_471].into_iter().flat_map(|path| (20..60).map(move |n| (path, n))) {
         let mut world = World::new(1, at(1), count);
