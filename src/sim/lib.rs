@@ -178,7 +178,7 @@
 //! | S161 | a new member has heard only the predecessors of a majority | `membership::instance_loss` | `scenarios` |
 //! | S162 | a snapshot's source restarts before its first reply | R-SNAP | `scenarios` |
 //! | S163 | a learner that ran without its disk has ended when heirs take over | R-HEIR | `scenarios` |
-//! | S164 | D falls while a takeover timer runs | R-WAIT | `scenarios` |
+//! | S164 | D falls, or the owner's disk stalls, while a takeover timer runs | R-WAIT | `scenarios` |
 //! | S165 | a single server is promoted without a stream | R-HEIR | `scenarios` |
 //! | S166 | a session is ended before the ledger's time has reached its creation | R-DEDUP | `scenarios` |
 //! | S167 | two servers turn deaf, suspect all others, and die | R-LEAD | `scenarios` |

@@ -264,6 +264,12 @@ pub enum RemovedRule {
     /// R-DROP-VOTER: a vote cursor is dropped without its replica (S290).
     #[doc(hidden)]
     DropVotesAlone,
+    /// R-WAIT: the ballot of an owner whose disk has stalled is given up only on timeout (S164).
+    #[doc(hidden)]
+    AwaitStalledOwner,
+    /// The timer of a path stays due while its peer cannot be probed.
+    #[doc(hidden)]
+    KeepProbeDue,
 }
 
 /// Which rule, if any, is removed in a server.

@@ -82,8 +82,7 @@ impl Outlook {
     pub(crate) fn turn(&self) -> Turn {
         let Some(need) = self.need() else { return Turn::Wait };
         let me = self.voter.quorum.me();
-        let first = self.line().into_iter().min_by_key(|server| self.rank(*server));
-        match first.filter(|first| *first != me && !self.all_heirs().contains(*first)) {
+        match self.first_in_line().filter(|first| *first != me && !self.all_heirs().contains(*first)) {
             Some(first) if need == Need::Suspicion => Turn::Follow(first),
             _ if !self.can_lead() => Turn::Wait,
             _ => match (need, self.servers_ahead()) {
@@ -103,6 +102,15 @@ impl Outlook {
         }
         let has_owner = matches!(self.promised, Promised::To(owner) if !self.is_suspected(owner));
         usize::from(has_owner) + line.filter(|server| self.rank(server) < self.rank(me)).len()
+    }
+
+    /// R-WAIT: whether the promised ballot's owner cannot vote because of its disk, and this server is next in line.
+    pub(crate) fn is_next_after_stalled_owner(&self) -> bool {
+        if self.voter.mutation.is(RemovedRule::AwaitStalledOwner) {
+            return false;
+        }
+        let has_stalled = matches!(self.promised, Promised::To(owner) if self.no_vote.contains(owner));
+        has_stalled && self.first_in_line() == Some(self.voter.quorum.me())
     }
 
     /// This server, and the members and heirs whose votes it can expect.
@@ -180,6 +188,10 @@ impl Outlook {
             let is_fit = if server == me { self.can_lead() } else { !suspects(me, server) && !suspects(server, me) };
             is_fit && !self.is_suspected(server)
         })
+    }
+
+    fn first_in_line(&self) -> Option<ServerId> {
+        self.line().into_iter().min_by_key(|server| self.rank(*server))
     }
 
     /// Members that write and keep up go first. Otherwise the order is that of the next ballots, so it rotates.

@@ -438,6 +438,11 @@ impl Change {
         self.led != 0 && self.led == self.promised
     }
 
+    /// Whether this process has led any ballot of this change.
+    pub(crate) const fn has_led(&self) -> bool {
+        self.led != 0
+    }
+
     /// Leads this server's smallest ballot above all that it has seen. An heir's first is higher by `skip`.
     pub(super) fn lead(&mut self, now: LocalTime, voter: Voter, reason: Reason, skip: impl FnOnce() -> u32) {
         let mut above = self.highest_seen;

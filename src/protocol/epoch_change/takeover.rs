@@ -6,7 +6,8 @@
 //! only with ballots that fail among the same servers, so a partition or an outage leaves no long timeout behind.
 //!
 //! A server waits only for the disks of the servers that it is in touch with. It takes over from an owner that is
-//! syncing only if its own disk is four times quicker, or the owner has stalled.
+//! syncing only if its own disk is four times quicker, or the owner has stalled. After a stall, the next server in line
+//! needs no timeout for its first ballot.
 use ordain_types::{LocalTime, ServerSet, Span};
 
 /// With journals, every timeout doubles the next up to this. Beyond it, only a ballot that is given up does.

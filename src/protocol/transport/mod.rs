@@ -27,6 +27,7 @@ use self::round_trip::{PING_LEN, RoundTrips, RttChange};
 use super::interface::io::{Sender, To};
 use super::interface::settings::Settings;
 use super::membership::features::PeerFeatures;
+use super::mutations::{Mutation, RemovedRule};
 use super::quorum::Quorum;
 
 pub mod anti_replay;
@@ -76,6 +77,7 @@ pub(crate) struct Transport {
     reassembly: Reassembly,
     round_trips: RoundTrips,
     scratch: Box<[u8]>,
+    mutation: Mutation,
 }
 
 impl Transport {
@@ -98,6 +100,7 @@ impl Transport {
             reassembly: Reassembly::new(settings.servers, body_max(PAYLOAD_MAX)),
             round_trips: RoundTrips::new(quorum),
             scratch: vec![0; settings.body_max].into_boxed_slice(),
+            mutation: settings.mutation(),
         }
     }
 
@@ -230,6 +233,10 @@ impl Transport {
     /// Runs the timers of one path. Returns the probes to send there. Call it for each server, then [`Self::end_poll`].
     pub(crate) fn poll(&mut self, now: LocalTime, peer: ServerId, features: &PeerFeatures) -> Option<Round> {
         if !self.is_supported_by(peer, features) {
+            // Its timer may be left from an earlier process. One that stayed due would keep this server from sleeping.
+            if !self.mutation.is(RemovedRule::KeepProbeDue) {
+                self.paths[peer.index()].postpone(now);
+            }
             return None;
         }
         let path = &mut self.paths[peer.index()];

@@ -163,6 +163,13 @@ impl PathMtu {
         }
     }
 
+    /// Puts off the probes that are due, since the peer could not answer them.
+    pub(super) fn postpone(&mut self, now: LocalTime) {
+        if now >= self.due {
+            self.due = now.plus(CHECK_INTERVAL);
+        }
+    }
+
     /// The next probes, if they are due.
     pub fn round(&mut self, now: LocalTime) -> Option<Round> {
         if now < self.due {

@@ -1,14 +1,14 @@
 //! Faults that random schedules have found (S161 and on), each with its fix and without. A seed would not guard them: it
 //! plays another schedule as soon as the simulator or the protocol changes.
-use ordain_protocol::journal::Options;
+use ordain_protocol::journal::{Health, Options};
 use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::{Event, Insurance};
 use ordain_types::{Principal, Refusal, SessionId, Span, Timestamp, TxId};
-use ordain_wire::Features;
 use ordain_wire::path::PathMessage;
 use ordain_wire::peer::PeerMessage;
+use ordain_wire::{Features, StateFlags};
 
-use super::durable::{IMPATIENT, LONG, ON, all, ask, cluster, is_accept, order_all, try_order};
+use super::durable::{IMPATIENT, LONG, ON, all, ask, cluster, health, is_accept, order_all, try_order};
 use crate::script::{A, B, C, D, Datagram, E, Sim};
 
 #[track_caller]
@@ -81,6 +81,50 @@ fn s164_a_takeover_comes_sooner_once_d_has_fallen() {
     });
 }
 
+/// A leads the change for two heirs, and its disk hangs. D is long, as it is when A's links are slow too.
+#[test]
+fn s164_a_takeover_from_a_stalled_owner_waits_for_no_timeout() {
+    holds_only_with(RemovedRule::AwaitStalledOwner, |removed| {
+        let mut sim = cluster(3, IMPATIENT, removed);
+        sim.disks[A].is_frozen = true;
+        for server in [B, C] {
+            sim.reboot(server);
+        }
+        sim.set_failure_timeout(Span::secs(1));
+        sim.begin_change(A);
+        sim.run_until(all, |sim| health(sim, A) == Health::Stalled);
+        assert!(sim.epoch(B) == 0 && sim.replicas[B].fence() == sim.replicas[A].fence());
+        sim.run(Span::millis(100), all);
+        sim.epoch(B) > 0
+    });
+}
+
+/// The disk of each new owner hangs for 1.5 s, which counts as a stall, but is less than the timeout.
+#[test]
+fn s164_a_change_ends_although_each_owner_stalls_in_turn() {
+    let mut sim = cluster(5, ON, None);
+    sim.set_failure_timeout(Span::secs(1));
+    for disk in &mut sim.disks {
+        disk.sync_time = Span::millis(5);
+    }
+    sim.begin_change(A);
+    let mut ballots = [0; 5];
+    let mut thaws_at = [0; 5];
+    while sim.epoch(A) == 0 {
+        for server in [A, B, C, D, E] {
+            let led = sim.replicas[server].counters().ballots;
+            if led > ballots[server] {
+                ballots[server] = led;
+                thaws_at[server] = sim.local + Span::millis(1_500).get();
+            }
+            sim.disks[server].is_frozen = sim.local < thaws_at[server];
+        }
+        assert!(ballots.iter().all(|led| *led <= 1), "the lead goes round: {ballots:?}");
+        sim.step(all);
+    }
+    assert_eq!(ballots, [1; 5]);
+}
+
 /// After a power cut, A leads, and restarts before it has a report. No takeover timer expires.
 #[test]
 fn s240_heirs_go_on_beside_one_that_keeps_restarting() {
@@ -89,6 +133,8 @@ fn s240_heirs_go_on_beside_one_that_keeps_restarting() {
         let arrives = |datagram: &Datagram| {
             datagram.to != A || !datagram.has(|message| matches!(message, PeerMessage::Report(_)))
         };
+        // A new process cannot vote until it has synced. The others must not depend on hearing that.
+        sim.unsaid = StateFlags::NO_VOTE;
         sim.cut_power();
         for _ in 0..2 {
             sim.run(Span::millis(20), arrives);
@@ -412,4 +458,19 @@ fn s272_a_silent_coordinator_does_not_cost_its_voters_their_seats() {
     sim.run(Span::secs(6), |it| it.from != A && it.to != A);
     sim.run(Span::secs(1), all);
     assert!(sim.replicas.iter().all(|it| it.is_member() && !it.is_lost()));
+}
+
+/// B restarts, and does not get A's probes. While A waits for their replies, B is replaced by a release without probes.
+#[test]
+fn a_server_sleeps_although_a_peer_can_no_longer_be_probed() {
+    holds_only_with(RemovedRule::KeepProbeDue, |removed| {
+        let mut sim = Sim::fresh_with(3, removed, 0, Features::ALL).form();
+        sim.restart(B);
+        sim.run(Span::millis(5), |datagram| datagram.to != B);
+        sim.features = Features::ALL.without(Features::PATHS);
+        sim.restart(B);
+        sim.run(LONG, all);
+        sim.turn(A);
+        sim.wake_at[A] > sim.local
+    });
 }

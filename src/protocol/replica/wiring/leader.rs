@@ -50,6 +50,9 @@ impl<W: Copy> Replica<W> {
             }
             Turn::TakeOverNow => self.promise_own_ballot(now, self.state.change.reason()),
             Turn::TakeOverOnTimeout if has_timed_out => self.take_over_after_timeout(now),
+            Turn::TakeOverOnTimeout if self.may_skip_timeout(&outlook) => {
+                self.promise_own_ballot(now, self.state.change.reason());
+            }
             Turn::TakeOverOnTimeout | Turn::Wait if has_promised => self.extend_ballot(now.local),
             // Without a ballot there is no timer to run.
             Turn::TakeOverOnTimeout | Turn::Wait => return LocalTime::NEVER,
@@ -74,6 +77,12 @@ impl<W: Copy> Replica<W> {
         }
         self.state.change.takeover.leave_line();
         now
+    }
+
+    /// R-WAIT: whether to take over from a stalled owner now. Its own delays may have made the timeout seconds long.
+    fn may_skip_timeout(&self, outlook: &Outlook) -> bool {
+        // Each server does so once. If every owner stalls in turn, only the growing timeouts end the change.
+        outlook.is_next_after_stalled_owner() && !self.waits_for_disks() && !self.state.change.has_led()
     }
 
     fn take_over_after_timeout(&mut self, now: Now) {
@@ -165,7 +174,12 @@ impl<W: Copy> Replica<W> {
             return false;
         }
         let has_timed_out = change.takeover.poll(now.local);
-        has_timed_out && change.takeover.awaited().is_empty() && self.are_votes_synced()
+        has_timed_out && !self.waits_for_disks()
+    }
+
+    /// Whether a higher ballot would outdate a needed vote that is being synced.
+    fn waits_for_disks(&self) -> bool {
+        !self.state.change.takeover.awaited().is_empty() || !self.are_votes_synced()
     }
 
     /// Records whose disks the ballot waits for. No server takes over meanwhile.
