@@ -493,7 +493,7 @@ const WORD_BUDGETS: &[(&str, usize)] = &[
     ("operate/upgrading.md", 710),
     ("reference/archive-format.md", 790),
     ("reference/backup-format.md", 430),
-    ("reference/changelog.md", 3_770),
+    ("reference/changelog.md", 3_850),
     ("reference/figures.md", 3_000),
     ("reference/forwards.md", 680),
     ("reference/guarantees.md", 350),
