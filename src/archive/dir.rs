@@ -165,7 +165,7 @@ impl Dir {
         }
     }
 
-    /// The same for the files that a killed process has left open.
+    /// Gives back the unused room that was set aside for the files that a killed process has left open.
     fn release_old_reserves(&self, names: &[Name]) {
         let flags = nix::libc::O_NONBLOCK | nix::libc::O_NOFOLLOW;
         for name in names.iter().filter(|name| name.kind == Kind::Open) {
@@ -323,6 +323,7 @@ impl Files for Dir {
             [found.blocks(), found.blocks_available()].map(|blocks| blocks.saturating_mul(found.fragment_size()));
         // The disk counts the room that is set aside as used, but the archive can still fill it.
         let free = i64::try_from(free.saturating_add(self.unused_reserve())).unwrap_or(i64::MAX);
+        // A twentieth of the disk, up to `LEFT_FREE_MAX`, is left to the journal and the logs.
         // Some file systems do not say how large they are.
         Ok(if all == 0 { i64::MAX } else { free.saturating_sub_unsigned(LEFT_FREE_MAX.min(all / 20)) })
     }

@@ -54,6 +54,7 @@ impl<'a, F: Files> Segment<'a, F> {
         let offset = u32::try_from(size - TRAILER_LEN as u64).map_err(|_| self.damaged())?;
         let mut bytes = Vec::new();
         self.read(offset, TRAILER_LEN, &mut bytes)?;
+        // The trailer is sealed with the inverted salt, so that it cannot pass for a transaction.
         let trailer = format::unseal(!self.name.salt, offset, &bytes).ok_or(self.damaged())?;
         let layout = Layout {
             end: format::word(trailer, 0),
@@ -99,6 +100,7 @@ impl<'a, F: Files> Segment<'a, F> {
         Ok(format::word(&self.page, 1 + index % PAGE_WORDS))
     }
 
+    /// Reads and checks a page of the index, which follows the transactions, unless it is in `self.page` already.
     fn load_page(&mut self, number: usize) -> Result<(), Fault> {
         if self.page_number == Some(number) {
             return Ok(());
@@ -108,6 +110,7 @@ impl<'a, F: Files> Segment<'a, F> {
         let mut page = std::mem::take(&mut self.page);
         self.page_number = None;
         self.read(offset, format::CHECK_LEN + 4 * words, &mut page)?;
+        // The index is sealed with the inverted salt, so that it cannot pass for a transaction.
         format::unseal(!self.name.salt, offset, &page).ok_or(self.damaged())?;
         self.page = page;
         self.page_number = Some(number);

@@ -111,6 +111,7 @@ impl Link {
     /// Lets the thread write all, close its file and end. Waits for that, but no longer than `timeout`.
     pub fn finish(mut self, timeout: Duration) {
         let running = self.running.take();
+        // The thread ends when it finds its ring of jobs abandoned.
         drop(self);
         if let Some(Running { thread, ended }) = running {
             thread.unpark();
@@ -141,7 +142,8 @@ impl<F: Files> Worker<F> {
         self.step_with(wake, &|_| {})
     }
 
-    /// The same, but `alter` may change each view first. A simulation makes the clocks wrong with it.
+    /// Does the waiting jobs and one slice of a read, and returns whether there was work. `alter` may change each view
+    /// first. A simulation makes the clocks wrong with it.
     pub fn step_with(&mut self, wake: &dyn Fn(), alter: &dyn Fn(&mut View)) -> bool {
         let has_work = self.has_work();
         for _ in 0..self.jobs.slots() {

@@ -107,7 +107,7 @@ pub fn measures(before: &[Log], after: &[Log]) -> Vec<Measure> {
     measures_and_left_out(before, after).0
 }
 
-/// The same, and the other percentiles.
+/// The percentiles that are available in all runs of both sides, and those that some run lacks.
 #[must_use]
 pub fn measures_and_left_out(before: &[Log], after: &[Log]) -> (Vec<Measure>, Vec<LeftOut>) {
     let all = || before.iter().chain(after);

@@ -102,13 +102,15 @@ impl Stopping {
         mark == self.read || is_written
     }
 
-    /// Whether a journal that this process does not own goes before its vote.
+    /// Whether a journal that this process does not own must stay in place, because it is another server's, or may be
+    /// newer than the state to be saved. `own` is the instance and epoch in which that state votes.
     fn yields_to(&self, journal: &Journal<impl Volume>, own: Vote) -> bool {
         let found = journal.found();
         let mark = journal.mark();
         if found.server.is_some_and(|server| server != u32::from(self.me.id())) {
             return true;
         }
+        // A journal that is damaged, or has no vote, gives way to a state that has one.
         let Some(other) = mark.vote.filter(|_| found.damage.is_none()) else { return false };
         if other.instance != own.instance {
             // A restore may have installed a successor meanwhile. The instance file says which of the two counts.

@@ -169,6 +169,8 @@ impl Ledger {
         (Page { more: next < end, gone_below: from > asked, from, next }, count + 1)
     }
 
+    /// Passes up to `most` transactions of a participant to `take`, as `scan_backlog` does, from number `asked` or the
+    /// oldest that is left. Returns the page's range, and the cost of the walk along the records.
     fn scan_sequence(
         &self,
         id: NodeId,
@@ -181,6 +183,7 @@ impl Ledger {
             return (Page { more: false, gone_below: false, from: asked, next: end }, 0);
         }
         let backlog = self.data.backlogs.get(id);
+        // This is the first number from `asked` on that the backlog has, or `end` if it has none.
         let kept_from = backlog.map_or(end, |backlog| backlog.row.gone.seq.saturating_add(1).clamp(asked, end));
         // A backlog can be read forwards, so it is preferred to a walk along the records.
         if let Some(backlog) = backlog
@@ -213,6 +216,7 @@ impl Ledger {
 
     /// Passes up to `most` transactions of a backlog to `take`, from number `from` on. Returns the number after the
     /// last that was taken.
+    /// `take` is also told whether a transaction has the number `asked`, and returns whether it has taken it.
     fn scan_backlog(
         &self,
         backlog: &Backlog,
@@ -234,8 +238,8 @@ impl Ledger {
         next
     }
 
-    /// Whether the first transaction of a lookup has its place, and is neither retained nor in a backlog. For an id,
-    /// whether it may have.
+    /// Whether the first transaction of a lookup was ordered, but is neither retained nor in a backlog any more. A
+    /// transaction id that is not found counts as such once any record was dropped, since it may have been there.
     #[must_use]
     pub fn is_past_retention(&self, lookup: Lookup) -> bool {
         let (participant, number) = match lookup {

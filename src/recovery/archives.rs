@@ -97,7 +97,7 @@ impl Archives {
         }
     }
 
-    /// The same for each directory directly under one.
+    /// Calls `add_found` for each directory directly under `parent`. A failure is only a warning.
     pub(crate) fn add_found_under(&mut self, parent: &Path, notices: Notices) {
         match dirs_under(parent) {
             Ok(dirs) => {

@@ -184,7 +184,7 @@ impl Seal<'_> {
         self.with_serial(buf, envelope, reply_max, 0, body_len)
     }
 
-    /// The same, with a [serial number](super::serial).
+    /// Seals a client's datagram as `for_server` does, with a [serial number](super::serial). Returns its length.
     #[doc(hidden)]
     pub fn with_serial(
         &self,

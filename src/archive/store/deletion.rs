@@ -115,6 +115,7 @@ pub(super) fn looks_old(
 pub(super) fn possible_extent(spare: &Spare, view: &View, history: &History) -> Extent {
     let name = spare.name;
     let shared = view.shared_with(name.instance);
+    // A spare is a file that is not in use. A closed one has its end in its name; an open one must be read for that.
     let is_read = spare.is_dispensable() || spare.last_ts != Timestamp::default();
     let (last, last_ts) = if name.has_index() {
         (name.last.min(shared), name.ts)
@@ -206,7 +207,8 @@ impl Evidence<'_> {
     /// Whether a surplus spare goes at once. Others stay until they are old or in the way, for an operator to look at.
     fn is_useless(self, spare: &Spare) -> bool {
         let now = self.view.now;
-        // A lost file, and a parent's that goes on past the cut, have what no other file has.
+        // A lost file, and a parent's that goes on past the cut, have what no other file has. So they do not count as
+        // our own, and stay for the operator.
         let is_own = spare.name.instance == self.view.instance && spare.name.kind != Kind::Lost;
         let may_grow = spare.changed_at.is_some_and(|at| now.since(at) < COPY_STALL_MAX);
         match spare.standing {

@@ -62,7 +62,7 @@ impl<F: Files> Store<F> {
         }
     }
 
-    /// Ends the fetch that is done, and begins the next.
+    /// Ends the fetch that is done, accepts unconfirmed files that no peer can check, and begins the next fetch.
     pub(super) fn poll_fetch(&mut self) -> Result<(), Trouble> {
         if let Some(fetch) = &self.history.fetch {
             let Some(end) = self.view.fetched.filter(|end| end.id == fetch.wanted.id) else { return Ok(()) };
@@ -72,7 +72,7 @@ impl<F: Files> Store<F> {
             let peers = &self.history.peers;
             let waits = is_any_silent(&peers.witnesses()) && self.view.now.since(unconfirmed.since) < CONFIRM_WAIT;
             if !waits && !peers.may_yield(&self.worth_asking()) {
-                // Nobody can tell, and nothing speaks against them.
+                // No peer is left to compare the unconfirmed files with, and nothing speaks against them.
                 self.confirm();
             }
         }
@@ -154,10 +154,12 @@ impl<F: Files> Store<F> {
         Ok(())
     }
 
+    /// Compares a peer's batch with this history. Then searches it, or stores what was asked for and is new.
     fn append_fetched(&mut self, batch: &mut Batch) -> Result<(), Trouble> {
         let records = batch.records();
         let held = self.history.in_use.numbers().clone();
-        // Of consecutive transactions, the last vouches for the others.
+        // Of consecutive transactions, the last vouches for the others. Only one that is held here can be compared, so
+        // a run also ends at the edge of the held numbers.
         let is_same_run = |one: u64, next: u64| one + 1 == next && held.contains(one) == held.contains(next);
         let mut received = Numbers::default();
         for run in records.chunk_by(|one, next| is_same_run(one.order, next.order)) {

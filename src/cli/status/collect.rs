@@ -278,8 +278,8 @@ fn collect_cluster(config: &Config, cluster: &Result<Connector, Error>) -> Serve
     ServerReports { servers, is_cluster: true, unread }
 }
 
-/// The report of a server whose stats file does not show it live, from its `answer` and what was `found` in the file.
-/// A file that cannot be read is added to `unread`, unless it is only missing or denied.
+/// The report of a server whose stats file does not show it live, from its `answer` and what was `found` in the file. A
+/// file that cannot be read is added to `unread`, unless it is only missing or denied, or the server has replied.
 fn combine(answer: Report, found: Result<Report, ReadError>, file: &Path, unread: &mut Vec<Error>) -> Report {
     // A server that replies is running, so its file is held up by the disk, or is of an earlier incarnation.
     if answer.running.is_some() || answer.not_told == Some("older_version") {

@@ -73,11 +73,13 @@ impl Sides {
         }
     }
 
+    /// Notes that a server is too old to read RELAY. Once a majority is, all open questions fail.
     pub(super) fn on_older(&mut self, server: ServerId) {
         self.older.insert(server);
         if self.is_majority(self.older) {
             self.questions.fail_all(|| OutcomeError::Unsupported);
-            // Only a responder keeps hearing all servers, and so learns of their upgrade.
+            // Only a responder keeps hearing all servers, and so learns of their upgrade. A mere asker forgets which
+            // were too old, so that its next question finds out anew.
             if self.responder.is_none() {
                 self.older = ServerSet::EMPTY;
             }

@@ -34,6 +34,8 @@ impl Tags {
         }
     }
 
+    /// Derives a server's tag from the instance that it runs; the first instance has the tag 0. If the tag changes, the
+    /// one before is kept too.
     pub(super) fn note(&mut self, server: ServerId, instance: Instance) {
         self.begin_in(instance);
         if Fix::TagQuestions.is_undone() {

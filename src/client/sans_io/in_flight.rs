@@ -387,6 +387,7 @@ impl Pool {
     /// Copies the data of the request in this slot: at most [`DATA_MAX`] bytes.
     pub(super) fn set_data(&mut self, slot: u32, data: &[u8]) {
         if self.data.is_empty() {
+            // Each power of two has a region with that many bytes a slot. All fit in twice the size of the largest.
             self.data = vec![0; 2 * self.flights.len() * DATA_MAX.next_power_of_two()].into_boxed_slice();
         }
         let start = self.data_at(slot, data.len());

@@ -84,7 +84,7 @@ impl Connector {
         self.service_with_watcher(cursor, store, move |text| warnings.say(text))
     }
 
-    /// The same, with a handler of its own for the warnings of the thread that watches long calls.
+    /// Like `service`, with a handler of its own for the warnings of the thread that watches long calls.
     #[doc(hidden)]
     pub fn service_with_watcher<S: Store>(
         &self,

@@ -242,6 +242,8 @@ fn bytes(digits: &str) -> Option<Vec<u8>> {
 
 impl fmt::Display for Record {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // `Record::parse` reads this: the ticket, the result, and the verdict if there is one. The last two are in
+        // hexadecimal, after `+` for a value or `!` for the reason of a failure.
         write!(f, "r1 {}", self.ticket)?;
         for outcome in [self.result()].into_iter().chain(self.verdict.as_deref().map(Ok)) {
             f.write_str(if outcome.is_ok() { " +" } else { " !" })?;

@@ -30,6 +30,7 @@ pub(super) struct Mark {
 }
 
 /// Each event of the logs once, in the order of the time axis.
+/// `zeros` has each log's origin: the time that is drawn at 0 seconds.
 pub(super) fn of(logs: &[(String, Log)], zeros: &[Timestamp]) -> Vec<Mark> {
     let first_with_rows = logs.iter().zip(zeros).find(|((_, log), _)| !log.series.is_empty());
     // Logs with the same origin are of one run, which has the name of the first.

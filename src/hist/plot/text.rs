@@ -61,6 +61,7 @@ pub(super) fn pixels(text: &str) -> i32 {
     text.chars().map(width).fold(0, i32::saturating_add)
 }
 
+/// The first characters of `text` that fit into `left` pixels beside an ellipsis, which replaces the rest.
 fn fitted(text: impl Iterator<Item = char>, mut left: i32) -> Vec<char> {
     let mut kept = Vec::new();
     for next in text {

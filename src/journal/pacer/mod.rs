@@ -120,8 +120,10 @@ enum Stall {
 }
 
 impl Beat {
+    /// Records a stall, and classifies it. It is periodic if the gap since the last stall is like the gap before.
     fn note(&mut self, took: Span, ended: LocalTime) -> Stall {
         let gap = ended.since(self.ended);
+        // A far shorter stall soon after a long one is noise between two beats, and must not break the rhythm.
         if HIDES * took.get() <= self.took.get() && gap.get() <= HIDES * self.took.get() {
             return Stall::Hidden;
         }
@@ -240,6 +242,7 @@ impl Pacer {
         let round_min = if is_at_limit { LAST_ROUND_MIN } else { ROUND_MIN };
         if round.stalled >= STALLED_TO_GROW && round.elapsed >= round_min {
             let has_halved_stalls = 2 * round.stalled_permille() <= pace.unpaced_permille;
+            // If even the longest interval does not halve the stalls, their cause is no quota, and pacing only delays.
             if is_at_limit && !has_halved_stalls {
                 let until = now.plus(self.next_rest);
                 self.next_rest = Span::new(2 * self.next_rest.get()).min(REST_MAX);

@@ -46,6 +46,7 @@ impl DataState {
         let last = self.backlogs.get(service)?.row.end.seq;
         // A cursor without votes may be a subscriber's, which says nothing about the calls.
         let is_voter = |cursor: &&CursorRow| votes::vote_cursor(cursor.id).is_some_and(|id| self.find(id).is_some());
+        // The progress is the sum of the replicas' positions, so it changes whenever one of them advances.
         let mut progress = None::<u64>;
         for replica in self.cursors.of(Some(service)).iter().filter(is_voter) {
             if replica.acked.seq == last {

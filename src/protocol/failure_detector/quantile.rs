@@ -158,7 +158,8 @@ impl Tail {
         }
         let [start] = delays.exceeded_by(&[count]);
         let mean = delays.excess(start) / count;
-        // This is mean * (1 + 2 / sqrt(count)), with the root and the result in 65,536ths.
+        // The mean is raised by two standard errors, to be an upper bound: mean * (1 + 2 / sqrt(count)). The root and
+        // the result are in 65,536ths.
         let root = (count << 32).isqrt().max(1);
         Some(Self { from, start, mean: u128::from(mean) * (65_536 + u128::from((2_u64 << 32) / root)) })
     }

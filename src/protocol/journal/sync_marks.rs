@@ -82,11 +82,13 @@ impl SyncMarks {
 
     /// Moves both estimates towards the wait for one sync, each as far as it may move in one step.
     fn sample_wait(&mut self, waited: Span) {
+        // `sync_time` stands for the longest recent wait, so it rises quickly, and falls only by a sixteenth a sync.
         let sync_time = self.sync_time.get();
         let most = (2 * sync_time + SYNC_TIME_STEP.get()).min(SYNC_TIME_MAX.get());
         let least = sync_time - sync_time / 16;
         self.sync_time = Span::new(waited.get().min(most).max(least));
 
+        // `recent_wait` sets the mark for a stall. It may halve, so that a long freeze does not hide the next.
         let recent_wait = self.recent_wait.get();
         let most = 2 * recent_wait + RECENT_WAIT_STEP.get();
         let least = recent_wait / 2;

@@ -81,9 +81,11 @@ struct Walk {
 }
 
 impl Walk {
+    /// Records a transaction. The first that does not continue its participants' sequences is kept as `first_splice`.
     fn note(&mut self, transaction: &TransactionView<'_>) {
         let order = transaction.order.get();
         if self.seen.last() != Some(order - 1) {
+            // The missing transactions may have advanced any sequence, so nothing is compared across a hole.
             self.sequences.clear();
         }
         self.seen.insert(order..=order);

@@ -55,7 +55,8 @@ impl InheritedArchives {
         })
     }
 
-    /// The operator or an interrupted command may have copied them there, and the originals may be wiped next.
+    /// Syncs the files that cursors need and that `dir` has already. The operator or an interrupted command may have
+    /// copied them there without a sync, and the originals may be wiped next.
     fn sync_needed_in(&self, dir: &Path) -> io::Result<()> {
         let mut present = self.pieces_in(dir);
         present.retain(|piece| !self.needed().shared_with(&numbers_in([*piece])).is_empty());

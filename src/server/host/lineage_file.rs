@@ -173,7 +173,7 @@ impl Contents {
         format!("{TITLE}check {}\n{fields}", digest(&fields))
     }
 
-    /// There are none if the file is missing, damaged, or no regular file.
+    /// The file's contents; `None` if it is missing, damaged, or no regular file.
     fn read(path: &Path) -> io::Result<Option<Self>> {
         let mut text = String::new();
         match regular::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text)) {
@@ -188,6 +188,7 @@ impl Contents {
     }
 
     fn parse(text: &str) -> Option<Self> {
+        // After the title and the digest, each line has a field's name and its value.
         let mut values = text.lines().skip(2).filter_map(|line| Some(line.split_once(' ')?.1));
         let mut number = || u64::from_str_radix(values.next()?, 16).ok();
         let server = number()?;

@@ -68,8 +68,10 @@ impl Guard {
     }
 
     /// Puts new rights in force once that is safe, and then returns the old ones.
+    /// `admitted` counts all requests that were admitted so far.
     pub(crate) fn change(&mut self, now: LocalTime, admitted: u64) -> Option<Arc<Rights>> {
         self.incoming.pop_batch(1, |slot| {
+            // New rights wait while copies of the last forbidden request may be in flight, or one could be admitted.
             self.next = slot.take().map(|new| (new, self.copies_until));
         });
         let (new, _) = self.next.take_if(|(_, in_force_at)| now >= *in_force_at)?;
@@ -112,6 +114,7 @@ impl Guard {
         self.forbidden |= bit(principal);
         // If the next rights allow the request, a copy of it could be admitted after the refusal.
         let is_granted_soon = self.next.as_ref().is_some_and(|(next, _)| is_granted_by(next));
+        // And a request from before the last change that is still in flight may be an attempt at the same transaction.
         !is_granted_soon && self.admitted_before.is_none()
     }
 }

@@ -27,7 +27,8 @@ pub(crate) struct RightsReload {
     to_order: Option<Outlet<Option<Arc<Rights>>>>,
 }
 
-/// Reads the file again. One that is cut short, or from before the lists, must not open the cluster.
+/// Reads the configuration again. Fails if a list of rights would change by falling back to its default: a file that is
+/// cut short, or from before the lists, must not open the cluster.
 pub(crate) fn read(before: &Config) -> Result<Config, String> {
     let after = Config::load(before.path(), &before.overrides).map_err(|faults| faults.to_string())?;
     for ((_, old), (_, new)) in Right::rows(before).zip(Right::rows(&after)) {

@@ -251,6 +251,7 @@ const fn is_about_catching_up(event: &Event) -> bool {
     match event {
         // An operator must hear of a restored machine or an outdated journal in any case.
         Event::GaveUp { why: SnapshotReason::Restored { .. } | SnapshotReason::SetBack { .. } } => false,
+        // With `is_second`, two processes run as one server, which is an error even in a lost instance.
         Event::NotNamed { .. } | Event::GaveUp { .. } | Event::PeerNotNamed { is_second: false, .. } => true,
         _ => false,
     }

@@ -63,6 +63,7 @@ impl Checks {
     pub(crate) fn told_no_place(&mut self, keys: &[Key], error: &SendError, workload: &Workload) -> Result<(), Broken> {
         // The ledger remembers one outcome for a request number, so nothing is promised to two clients that share it.
         let is_own = |key: &&Key| workload.attempts(key).len() == 1;
+        // `RequestDiffers` has a cause only if two requests were sent under one key.
         let is_wrong = match error {
             SendError::Order(OrderError::RequestDiffers) => keys.iter().all(|key| is_own(&key)),
             SendError::Order(

@@ -438,6 +438,7 @@ fn a_doubt_does_not_wait_for_ever_for_an_earlier_shard() {
     });
 }
 
+/// The two replicas of a seller give different prices. Only with `rule` do all that commit use the same one.
 fn assert_one_price_needs(rule: Fix) {
     assert_needed_among(two_shards(2), &[sell::<10>, sell::<99>, pay, pay], rule, "two prices", |world| {
         world.advance_to(world.cluster.now + 100 * MS)?;

@@ -49,7 +49,7 @@ pub(super) struct Distances {
 }
 
 impl Distances {
-    /// Whether a schedule has distances. If so, adapts its network, settings and requests.
+    /// Draws a schedule's distances, and adapts its network, settings and requests. Returns the default if it has none.
     pub(super) fn draw(
         schedule: &Schedule,
         is_upgrade: bool,

@@ -50,6 +50,7 @@ struct Standstill {
 }
 
 impl Standstill {
+    /// Reads the call that `service` must apply next, and the votes on it, to find out what the call waits for.
     fn read(
         connector: &Connector,
         listing: &Listing,
@@ -73,6 +74,7 @@ impl Standstill {
         let awaited = match observer.decision(call, furthest.last)? {
             Decision::Open => {
                 let votes = observer.tally.other_votes(call);
+                // The service may need the verdict of another participant that has neither voted nor finished the call.
                 let is_undecided = |(id, seq): &(NodeId, ParticipantSeq)| {
                     let has_voted = votes.iter().any(|vote| vote.service == *id);
                     *id != service && !has_voted && listing.next_call(*id).is_some_and(|next| next <= *seq)
@@ -159,7 +161,8 @@ fn watch(registry: &mut Registry, mut listing: Listing) -> Result<(Vec<NodeId>, 
     Ok((unmoved.into_keys().collect(), listing))
 }
 
-/// The suspects of which no replica listens. A server says so when it is asked for their results.
+/// The services that may cause a standstill, and of which no replica listens. A server says so when it is asked for
+/// their results.
 fn find_absent(connector: &Connector, standstills: &[Standstill]) -> Result<BTreeSet<NodeId>, OutcomeError> {
     let mut asker = connector.outcomes(None)?;
     let mut open_questions = 0;

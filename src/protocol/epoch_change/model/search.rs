@@ -122,7 +122,7 @@ impl State {
         inputs
     }
 
-    /// `None` if the input changes nothing.
+    /// The state after server `me` has handled `input`; `None` if the input changes nothing.
     fn after(&self, table: &mut Table, me: ServerId, input: Input) -> Option<Self> {
         let before = self.cluster.servers[me.index()];
         let (id, _) = table.step(before, input);
@@ -155,6 +155,8 @@ impl State {
         Some(next)
     }
 
+    /// Checks that all servers decide one configuration, even across a restart. If a majority has acknowledged the
+    /// model's one frame, that configuration must keep it, and open no stream before its timestamp, `STAMP`.
     fn is_safe(&self, table: &Table) -> Result<(), Violation> {
         let mut decided =
             self.cluster.servers[..table.bounds.servers].iter().filter_map(|id| table.server(*id).decided());

@@ -134,6 +134,7 @@ impl Plans {
         effects: Effects,
         raised: Option<&Exception>,
     ) -> Sql<Run> {
+        // A run that is only about rows leaves its plans for the next. `were_left` says that the previous run did so.
         let were_left = std::mem::replace(&mut self.are_left, effects == Effects::Rows);
         let were_renewed = std::mem::take(&mut self.are_renewed_for_call);
         // This run may have changed a setting, and then used a plan of the last run with constants read under the old.
