@@ -105,6 +105,7 @@ impl Workload {
             if let Some(other) = rng.choice(&self.asks)
                 && super::net::chance(rng, self.odd_ppm)
             {
+                // A few requests reuse an earlier id: a third with its participants, and the rest with their own.
                 body.tx = other.body.tx;
                 if rng.u32(0..3) == 0 {
                     body.participants.clone_from(&other.body.participants);

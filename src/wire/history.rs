@@ -69,6 +69,7 @@ impl Landmark {
         if text.len() != 30 || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
             return None;
         }
+        // The order number has 14 hexadecimal digits, and the stamp the other 16.
         let order = u64::from_str_radix(&text[..14], 16).ok()?;
         let stamp = u64::from_str_radix(&text[14..], 16).ok()?;
         Some(Self { order: OrderNo::new(order), stamp })

@@ -94,11 +94,13 @@ impl<F: Files> Copies<F> {
         Ok(branches)
     }
 
-    /// The numbers that a branch lacks: those between its files, and those that a file's name promises in vain.
+    /// The order numbers that a branch lacks: gaps between its files, a gap between an ancestor's files and its own,
+    /// and those in the range of a file's name that no file yields. `chain` is made of the branch's pieces.
     fn holes(&mut self, branch: &Branch, chain: &Chain) -> Result<Numbers, Fault> {
         let own = numbers_in(&branch.pieces);
         let last = own.last().unwrap_or_default();
         let mut held = own.clone();
+        // The numbers that a file should have by its name, but that cannot be read from it.
         let mut promised = Numbers::default();
         for file in self.files.iter().filter(|file| file.name.kind != Kind::Lost) {
             if file.name.instance == branch.instance {
@@ -106,15 +108,16 @@ impl<F: Files> Copies<F> {
                 promised = promised.with(&Numbers::from(file.name.first..=file.name.last).without(&sound));
                 continue;
             }
-            // A successor goes on with its ancestors' files, so those fill its holes, and may leave one before it.
+            // Another instance may be an ancestor, with whose files a successor goes on. So such a file counts as held
+            // up to where it forks from this branch, or else up to the branch's end.
             let Some(piece) = file.piece.as_ref().filter(|piece| piece.first.order < last) else { continue };
-            let shared = match chain.judge(&mut self.sources, piece)? {
+            let shared_through = match chain.judge(&mut self.sources, piece)? {
                 Fit::Forked(fork) => fork.shared,
                 Fit::Proven | Fit::Unproven => last,
             };
-            held = held.with(&numbers_in([piece]).within(0..=shared));
+            held = held.with(&numbers_in([piece]).within(0..=shared_through));
         }
-        // Holes among an ancestor's files are that instance's.
+        // Gaps count from the last number that an ancestor has before this branch. Earlier ones are the ancestor's.
         let first = own.first().unwrap_or_default();
         let start = held.within(0..=first.saturating_sub(1)).last().unwrap_or(first);
         Ok(Numbers::from(start..=last).with(&promised).without(&held))

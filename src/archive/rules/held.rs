@@ -48,10 +48,11 @@ pub(crate) fn to_look_up(need: ArchiveNeed, presence: Presence, retained: Retain
         Retained::NeededThrough(freed) => freed.max(need.last_seq),
     };
     match presence {
-        // The survey ends where the ledger begins.
+        // The survey has found all up to `last_seq`, so only later numbers remain. The range may be empty.
         Presence::Held => (need.first_seq.max(need.last_seq + 1)..=last).into(),
         // A hole that all archives share is usual after they were full. It may have only what no cursor needs.
         Presence::Gone => (need.first_seq..=last).into(),
+        // `keeping` finds such an archive incomplete, whatever a lookup would show.
         Presence::Unknown => Numbers::default(),
     }
 }
@@ -86,13 +87,14 @@ pub(super) fn spans_need(report: Report, needed_from: OrderNo) -> bool {
     report.health == Health::Working && report.oldest <= needed_from
 }
 
-/// Whether an archive stores the order, and another shows nothing from `needed_from` on that it lacks.
+/// Whether the archive of `report` works, and `other` shows no number from `needed_from` on that it lacks. Always true
+/// if `other` is off, and otherwise false if `other` cannot be read.
 pub(super) fn covers(report: Report, other: Report, needed_from: OrderNo) -> bool {
     if other.health == Health::Off {
         return true;
     }
     let reaches_as_far = report.oldest <= needed_from.max(other.oldest);
-    // An archive fills its newest hole first, from the end.
+    // An archive has synced all of `from..=synced`. It fills its newest hole first, backwards from just before `from`.
     let hole_end = OrderNo::new(report.from.get().saturating_sub(1));
     let can_be_filled = hole_end >= needed_from && (other.from..=other.synced).contains(&hole_end);
     report.health == Health::Working && other.health.is_readable() && reaches_as_far && !can_be_filled

@@ -69,6 +69,7 @@ fn share(to: NodeId, threads: u32, total: u32) -> Result<u32> {
     };
     thread::scope(|scope| {
         let all: Vec<_> = (0..threads).map(|_| scope.spawn(send)).collect();
+        // The result is the fewest requests that any one thread has sent.
         all.into_iter().try_fold(total, |fewest, one| Ok(fewest.min(one.join().expect("no panic")?)))
     })
 }

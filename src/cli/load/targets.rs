@@ -25,6 +25,7 @@ impl FromStr for Share {
         match number.filter(|percent| (0.0..=100.0).contains(percent)) {
             // Taken as percent, 0.99 would let nearly any run pass.
             Some(share) if share > 0.0 && share <= 1.0 && !text.ends_with('%') => {
+                // This is the share in percent, rounded to seven decimals to hide floating-point noise.
                 Err(format!("write {}% if that is meant, or {text}%", (share * 1e9).round() / 1e7))
             }
             Some(percent) => Ok(Self(percent)),

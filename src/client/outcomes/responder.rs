@@ -178,7 +178,9 @@ impl Responder {
         }
     }
 
+    /// Answers a question from the kept outcomes. Otherwise keeps it for the program, as far as there is room.
     pub(super) fn on_question(&mut self, now: LocalTime, server: ServerId, question: &Relay<'_>, outbox: &mut Outbox) {
+        // In `bytes`, the server names a participant that the asker may read, if there is one.
         let Relay { subject, asker, bytes, .. } = *question;
         let waiter =
             Waiter { server, subject, readable: Participants::new(bytes).get(0), expires: now.plus(WAITER_TTL) };

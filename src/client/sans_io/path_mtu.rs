@@ -77,9 +77,11 @@ impl SizeLimit {
 
     /// Records that a datagram of `bytes` got through; `full` is the configured size.
     pub(crate) fn on_delivered(&mut self, bytes: usize, full: usize) {
+        // Only a datagram near the limit for first attempts shows that this size works.
         if bytes + NEAR > self.limit(full, false) {
             self.misses = 0;
             if self.level == 0 {
+                // The largest size works, so the next drop begins with the shortest backoff.
                 self.backoff = Span::default();
             }
         }

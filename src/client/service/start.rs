@@ -142,11 +142,14 @@ impl Start {
         Ok(())
     }
 
+    /// Checks `together` against the store, once a server has accepted the bookmark. The next step checks the basis,
+    /// which is the last vote that a commit rests on. A store without a basis joins at once.
     fn after_bookmark(&mut self, settings: &Settings) -> Result<Next, ServeError> {
         settings.together.check_partners(&self.progress.notes.partners).map_err(ServeError::Together)?;
         let is_trusted = settings.trust_through >= self.progress.bookmark.landmark.order;
         if let Some(position) = &mut self.progress.votes {
-            // Release 0.1.3 also notes the time of a call that has failed for a mismatch. Only the operator can tell.
+            // `together_at` is the last commit with other shards, but release 0.1.3 also notes a call that has failed
+            // for a mismatch. With `trust_through` and no shards, the operator says that there was no such commit.
             if settings.together.shards.is_empty() && is_trusted {
                 position.together_at = Timestamp::default();
             }
@@ -207,6 +210,7 @@ votes.bookmark().landmark.order));
         Ok(Next::Later(Step::Join(now.plus(JOIN_EVERY))))
     }
 
+    /// Begins to search the votes for the checkpoint from which this replica goes on.
     fn begin_search(&self, settings: &Settings, membership: Box<Membership>) -> Result<Next, ServeError> {
         let applied = self.progress.bookmark.into();
         let cursor = &membership.cursor;
@@ -324,6 +328,7 @@ fn or_begin_again(next: Result<Next, ServeError>) -> Result<Next, ServeError> {
     }
 }
 
+/// Whether the error may be temporary, so that another attempt is worthwhile.
 const fn may_pass(error: &RegistryError) -> bool {
     use QueryError::{InstanceChanged, NotMember, Overloaded, Unreachable};
     matches!(

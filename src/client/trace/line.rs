@@ -286,9 +286,10 @@ impl Writer {
     fn keep_whole_lines(&mut self) {
         // Only a regular file has a length and can be truncated.
         let Ok(len) = self.file.metadata().map(|found| found.len()) else { return };
+        // `whole` is the file's length before the failed write, so the rest came from the buffer.
         let written = usize::try_from(len.saturating_sub(self.whole)).unwrap_or(0).min(self.buffer.len());
-        let lines = self.buffer[..written].iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
-        self.whole += lines as u64;
+        let whole_lines_len = self.buffer[..written].iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
+        self.whole += whole_lines_len as u64;
         // The caller reports the failed write, which says more than a failure here.
         drop(self.file.set_len(self.whole));
         self.buffer.clear();

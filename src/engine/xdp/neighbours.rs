@@ -91,7 +91,8 @@ impl Neighbours {
         });
     }
 
-    /// `None` if this datagram must take the ordinary socket.
+    /// The cached next hop to `to`; `None` if this datagram must take the ordinary socket. Asks the thread to look the
+    /// hop up when that is due.
     pub(super) fn next_hop(&mut self, now: LocalTime, source: Option<IpAddr>, mut to: SocketAddr) -> Option<&Hop> {
         let port = to.port();
         to.set_port(0);
@@ -116,6 +117,8 @@ impl Neighbours {
             // This datagram takes the ordinary socket, so that the kernel keeps the neighbour resolved.
             return None;
         }
+        // Only the kernel applies IPsec policies and routing rules. So the hop is not used if they have changed since
+        // the lookup, or if one covers this port.
         let is_fresh = now < entry.expires && entry.changes == self.shared.changes();
         if !is_fresh || entry.covered.is_some_and(|ports| ports.has(port)) {
             return None;

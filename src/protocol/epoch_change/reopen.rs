@@ -37,6 +37,7 @@ impl Backoff {
         // Only time that has really passed is doubled. So a back-off that was cut short, because the order needed the
         // server, does not grow.
         let doubled = (2 * self.wait.get().min(passed)).max(self.wait.get());
+        // The wait halves with each `HALF_LIFE` since the last opening. A `u64` shifts by at most 63.
         let halvings = (passed / HALF_LIFE.get()).min(63);
         let wait = doubled.clamp(BACKOFF_MIN.get(), BACKOFF_MAX.get()) >> halvings;
         self.wait = if wait < BACKOFF_MIN.get() { Span::default() } else { Span::new(wait) };
@@ -69,6 +70,7 @@ impl Reopen {
             return None;
         }
         let Backoff { closed_at, wait, .. } = self.backoff[server.index()];
+        // Without enough writers the order waits for this server anyway, so it gets its stream without a back-off.
         let mut is_needed = !roster.has_enough_writers();
         if mutation.is(RemovedRule::BackOffAlways) {
             is_needed = false;

@@ -75,11 +75,12 @@ impl Takeover {
         self.too_short = self.timeout;
     }
 
-    /// Records who is heard, and whose disks are awaited. Returns true if the timer must start anew: the disks are
-    /// done, or a long back-off was earned among other servers.
+    /// Records who is heard, and whose disks are awaited. Returns true if the timer must start anew: the last awaited
+    /// disk is done, or the set of heard servers has changed, which ends a back-off beyond `WITH_DISKS`.
     pub(crate) fn observe(&mut self, heard: ServerSet, awaited: ServerSet) -> bool {
         let mut drops_long_backoff = false;
         if heard != self.heard {
+            // With disks, `start` waits at least twice `too_short`, the timeout of the last ballot that was given up.
             drops_long_backoff = 2 * self.too_short.get() > WITH_DISKS.get();
             self.heard = heard;
             self.too_short = Span::default();

@@ -175,6 +175,7 @@ impl FrameRing {
         if self.is_empty() {
             return (len <= self.bytes.len()).then_some(0);
         }
+        // Each frame also needs a slot in `frames`, however many bytes are free.
         if self.last.get() - self.first.get() + 1 >= self.frames.len() as u64 {
             return None;
         }

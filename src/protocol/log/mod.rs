@@ -615,6 +615,7 @@ impl Streams {
                 held.skip_to(position, now);
             }
         }
+        // Streams that were opened after this server's epoch are new here. Without an epoch, all are.
         for position in positions.iter().filter(|position| Some(position.stream.opened) > own_epoch) {
             self.begin_from_snapshot(position);
         }

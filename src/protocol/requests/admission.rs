@@ -405,7 +405,8 @@ impl<W: Copy> Replica<W> {
         self.append_control_data(now, key, tx, &[])
     }
 
-    /// The same for a command, which may have data.
+    /// Stamps a control entry that may have data, such as a command. Returns false if this server stamps nothing now,
+    /// has no quorum or no room, or has this key in flight already.
     pub(crate) fn append_control_data(&mut self, now: Now, key: RequestKey, tx: TxId, data: &[u8]) -> bool {
         let has_room = !self.streams.has_backlog() && !self.in_flight.is_full();
         let is_ready = self.is_staying() && !self.steps_aside() && has_room && self.has_quorum(now);

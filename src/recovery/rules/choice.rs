@@ -89,7 +89,8 @@ pub struct Configured<'a> {
     pub addresses: &'a [SocketAddr],
 }
 
-/// There must be a backup. The archives lose the files of the other clusters that have one.
+/// Chooses the cluster that is meant, its newest backup, and the backup from which a restore to `to` starts. `backups`
+/// must not be empty. From then on, `archives` ignores the instances of the backups that were left out.
 pub fn choose<F: Files>(
     backups: Vec<Backup>,
     Configured { keys, addresses }: Configured<'_>,
@@ -156,7 +157,8 @@ fn clusters_of(backups: Vec<Backup>) -> Vec<Vec<Backup>> {
 /// Whether a backup looks like one of the cluster that the operator means.
 type Clue<'a> = dyn Fn(&Header) -> bool + 'a;
 
-/// The one cluster that the clues leave, of which the strongest comes first.
+/// The index of the only cluster that is left after each clue has narrowed the choice; `None` if several are left. The
+/// strongest clue comes first. A clue that fits none of the remaining clusters is skipped.
 fn meant_among(clusters: &[Vec<Backup>], clues: &[&Clue<'_>]) -> Option<usize> {
     let mut candidates: Vec<usize> = (0..clusters.len()).collect();
     for clue in clues {

@@ -142,7 +142,8 @@ impl<S: Storage> Evidence<'_, S> {
         self.answer_of(id).is_some_and(|server| server.has_state) || self.holdings.iter().any(is_here)
     }
 
-    /// The step of a server that can rely on no other.
+    /// The step of a server, without fetching from others. The first state is a vote, so this objects if the server may
+    /// have had it before, or if a file that could show that cannot be read.
     fn step_alone(&self, target: &Target<'_, S>) -> Result<Step, Objection> {
         if !self.all().contains(target.id) {
             return Ok(Step::Retire);

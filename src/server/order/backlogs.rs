@@ -145,9 +145,11 @@ impl Order {
         may_have_appended
     }
 
-    /// Advances the readers that have asked past the end. Returns whether it has appended a barrier for them.
+    /// Advances the readers that have asked past the end of a sequence. Only a barrier shows that this server does not
+    /// merely lag. Returns whether it has appended one for them.
     fn poll_past_the_end(&mut self, now: Now) -> bool {
         let supported = self.replica.supports_data(now);
+        // While a member is too old to read a barrier, the readers wait for none.
         let barriers = (supported != Err(Declined::Unsupported)).then(|| self.replica.barriers());
         let is_needed = self.readers.past_the_end().poll(barriers);
         if !is_needed || supported.is_err() || !self.may_number() {

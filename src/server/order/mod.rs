@@ -650,6 +650,7 @@ impl Order {
         if is_unlisted && self.out.waiting.len() > reply && self.out.to_unknown.is_none() {
             self.out.to_unknown = Some(outbox::Redirect { index: reply, socket: got.socket, to: got.from });
         }
+        // The sender is a second process with the id of a running server, so it is told that it is kept out.
         if self.out.is_second_process {
             self.out.is_second_process = false;
             self.out.send_exclusion(self.replica.sender(), peer, got.socket, got.from);

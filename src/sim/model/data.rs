@@ -334,6 +334,7 @@ impl Model {
                     self.tally.registrations += 1;
                 }
             }
+            // A cell in this range says that the server has found `seq` in the backlog.
             Change::Ack { seq } => self.ack(id, added_at, seq.get(), (1..BEFORE).contains(&cell)),
             other => panic!("the model lacks {other:?}"),
         }
@@ -360,11 +361,13 @@ impl Model {
         }
     }
 
+    /// Applies HEALTH, ARCHIVED or PLACE. They count only once the archive's format is in force.
     fn command_of_archives(&mut self, key: &Key, body: &Body) {
         if !self.data.is_extended {
             return;
         }
         match kind_of(key) {
+            // In place of a principal, the command has the index of the archives' health.
             kind::HEALTH => self.set_health(Health::ALL[usize::try_from(key.principal).unwrap_or_default()]),
             kind::ARCHIVED => self.leave_to_archives(key, body),
             _ => {
@@ -417,6 +420,7 @@ impl Model {
         let last = self.last_seq(participant);
         let records = (0..=self.last()).rev().map_while(|order| Some((order, &self.record(order)?.body)));
         let own = records.filter(move |(_, body)| participant.is_none_or(|id| body.participants.contains(&id)));
+        // Going backwards, each record of the sequence makes a suffix that is one longer, and adds its bytes.
         let longer = (0..last).rev().zip(own).scan(0, |bytes, (after, (order, body))| {
             *bytes += body.backlog_bytes();
             Some(Suffix { after, bytes: *bytes, is_retained: order >= self.retained_from() })
@@ -560,12 +564,14 @@ impl Model {
 
     /// Moves a cursor forward to `seq`. `is_in_backlog` says whether the server that was asked found that number there.
     fn ack(&mut self, id: CursorId, added_at: u64, seq: u64, is_in_backlog: bool) {
+        // A late acknowledgement must neither move a cursor back, nor move one that was added anew since.
         let Some(&held) = self.data.cursors.get(&id).filter(|it| it.added_at == added_at && it.acked < seq) else {
             return;
         };
         let participant = owner(&id);
         let now = self.time - self.data.paused;
         let start = self.data.registered[&participant].start;
+        // The backlog in memory begins after `start`, so only a later number must have been found in it.
         if seq > start && !is_in_backlog {
             return;
         }
@@ -619,16 +625,16 @@ impl Model {
             let Some(held) = self.data.registered.get_mut(&participant).filter(|it| it.used + bytes > it.quota) else {
                 continue;
             };
-            // For its first two seconds, a full backlog that may yet get room refuses only as overloaded, so senders
-            // retry.
+            // Once the archive's format is in force (`is_extended`), a full backlog that may yet get room refuses only
+            // as overloaded for its first two seconds, so senders retry.
             let mut is_early = false;
             if self.data.is_extended {
                 let full_since = *held.full_since.get_or_insert(now);
                 is_early = now - full_since < 2 * SECOND;
             }
-            let waits = is_early && self.data.is_archiving && !held.is_capped;
+            let awaits_archives = is_early && self.data.is_archiving && !held.is_capped;
             let quota = held.quota;
-            let room = if waits { Room::Pending } else { self.drop_cursors(participant, |it| it.used + bytes > quota) };
+            let room = if awaits_archives { Room::Pending } else { self.drop_cursors(participant, |it| it.used + bytes > quota) };
             match room {
                 Room::Made => {}
                 Room::Pending if is_early => return Some(Expected::Refused(Refusal::Overloaded)),

@@ -87,6 +87,7 @@ fn id(tx: char) -> TxId {
     TxId::new([u8::try_from(tx).unwrap(); 16])
 }
 
+/// Retries a transaction while it is among the 8 retained, and again once it is forgotten. Returns the last reply.
 fn s70(removed: Option<RemovedRule>) -> Result<u64, Refusal> {
     let mut trial = Trial::new(FEW, removed);
     assert_eq!(trial.ask(A, 'x', Some(0)), Ok(1));

@@ -137,6 +137,7 @@ impl Timed {
     fn run(&mut self, until: u64) {
         loop {
             let arrival = self.flying.first_key_value().map(|((at, _), _)| *at);
+            // `wake_at` is in the replicas' local time, which is ahead of `self.now` by this much.
             let base = 10_000 * MS;
             let wakes = self.sim.wake_at.iter().enumerate();
             let (wake, server) =

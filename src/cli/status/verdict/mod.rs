@@ -110,7 +110,9 @@ impl Verdict {
         (!self.line.starts_with(NOT_KNOWN)).then(|| self.line.starts_with("orders"))
     }
 
+    /// The verdict if the cluster is not seen to order: either it does not, or that is not known.
     fn of_outage(servers: &[Report]) -> Self {
+        // A silent server may work, out of this host's reach. A majority of such servers could order unseen.
         let unknown = servers.iter().filter(|server| !is_live(server) && !Absence::of(server).is_certain()).count();
         if unknown < majority_of(servers.len()) {
             return Self { status: Status::Unreachable, line: format!("does not order: {}", outage::why_not(servers)) };

@@ -95,6 +95,7 @@ impl Machine {
             self.opening.pop_front();
             let row = self.sessions.get_mut(session);
             row.opens_at = next(row.opens_at, self.config.servers);
+            // `NEVER` marks a retry that is queued, and not sent yet.
             row.state = State::Opening(LocalTime::NEVER);
             self.queue_open(session);
             self.prune_opening();
@@ -140,6 +141,7 @@ impl Machine {
 
     /// Handles an OPENED. `last` is the latest order number, if the server reports it.
     pub(super) fn on_opened(&mut self, now: LocalTime, opened: &OpenedSession, last: Option<OrderNo>) {
+        // A probe is an OPEN that asks only for the latest order number.
         if LatestOrder::is_probe(opened.nonce) {
             return self.latest.on_reply(now, opened.nonce, last);
         }

@@ -109,7 +109,7 @@ impl FreshWait {
         }
     }
 
-    /// Takes the store's bookmark.
+    /// Takes the store's bookmark, and decides whether to read it again, or to ask the servers (`Phase::Borrow`).
     #[doc(hidden)]
     pub fn on_bookmark(&mut self, bookmark: Bookmark) -> Result<(), FreshError> {
         let applied = bookmark.position_in(Some(self.service))?.seq;
@@ -117,6 +117,7 @@ impl FreshWait {
         self.bookmark = bookmark;
         if let Some(target) = self.target.filter(|target| applied < target.seq) {
             self.obstacle = Some(Obstacle::Behind { applied, needed: target.seq });
+            // Read the store again, but ask the servers now and then: a restore may have lost the calls that it lacks.
             self.phase = if now < self.ask_at { Phase::Read(self.after_pause(now)) } else { Phase::Borrow(now) };
             return Ok(());
         }
@@ -134,7 +135,8 @@ impl FreshWait {
         self.phase = Phase::Read(self.after_pause(clock::monotonic()));
     }
 
-    /// Takes the store's position among the votes.
+    /// Takes the store's position among the votes, after a restore. Fails if the restore has lost the last vote on
+    /// which the store rests. Otherwise the servers are asked again, with the bookmark moved to the running instance.
     #[doc(hidden)]
     pub fn on_votes(&mut self, text: &str) -> Result<(), FreshError> {
         let Phase::CheckVotes { running, ref ancestry } = self.phase else { return Ok(()) };
@@ -168,6 +170,7 @@ impl FreshWait {
         let due = match &self.phase {
             Phase::Read(at) | Phase::Borrow(at) => *at,
             Phase::Ask(_, question) => question.send_at,
+            // A time in the past means at once.
             Phase::CheckVotes { .. } | Phase::Done => self.begun_at,
         };
         due.min(self.deadline)

@@ -100,7 +100,9 @@ impl<W: Copy> Replica<W> {
         self.send_message(To::One(to), out, |body| offer.put(body));
     }
 
+    /// As a member, records the settings that a peer offers, and replies with its own if the peer wants them.
     pub(crate) fn on_offer(&mut self, from: Sender, offer: &Offer, out: &mut impl Outbox<W>) {
+        // An offer counts only for the incarnation that it names, which makes a replay harmless.
         if offer.inc == from.incarnation && self.is_member() {
             self.state.settings_exchange.on_offer(from, &offer.terms);
             if offer.wanted != 0 {

@@ -142,7 +142,8 @@ impl std::fmt::Debug for Disks {
 }
 
 impl Disks {
-    /// Whether a schedule has disks. Few upgrades from before the journal do, since they spare most faults of disks.
+    /// Draws a schedule's disks; `None` if it has none. Few upgrades from before the journal have disks, since they
+    /// spare most faults of disks.
     pub(super) fn draw(schedule: &Schedule, is_upgrade: bool, is_far: bool) -> Option<Self> {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ SALT);
         let is_production = schedule.faults == Faults::Production;
@@ -152,7 +153,8 @@ impl Disks {
         }
         let usual = [50_000, 500_000, USUAL_SYNC_MAX_NS][random.usize(0..3)];
         let disk = |_| Disk { slowest_ns: if random.u32(0..12) == 0 { 20_000_000 } else { usual }, ..Disk::default() };
-        // Slow disks would take hundreds of syncs through a tiny ring. And a server stays away, so journals are trusted.
+        // Slow disks get the largest ring, since a tiny one would take hundreds of syncs. They also get no journals
+        // that are set back or unmounted: a server stays away in those schedules, so journals are trusted.
         let is_slow = SlowDisks::draw(schedule).is_some();
         Some(Self {
             by_server: (0..schedule.servers).map(disk).collect(),
@@ -212,6 +214,7 @@ impl World {
 
     /// Whether a server's vote survives the end of its process. An older build saves nothing, and counts no heirs.
     pub(super) fn keeps_vote(&self, server: usize, exit: Exit) -> bool {
+        // With the journal off, only a clean stop saves the state.
         let keeps = |process: &Process| if process.is_on { process.is_in_journal } else { exit == Exit::Clean };
         self.disk(server).is_some_and(|disk| disk.holds_vote && keeps(&disk.process))
             && self.servers.iter().all(|it| it.dead || knows_journals(it))
@@ -401,11 +404,13 @@ impl World {
         let status = node.replica.journal_status(node.clock.read(self.now).local);
         let health = status.health;
         process.was_synced |= health == Health::Synced;
-        // A server whose disk is out asks to join without waiting for it.
+        // Until its first sync, a process stays safe only while it rewrites its journal. A server whose disk is out
+        // asks to join without waiting for it.
         process.is_in_journal = process.was_synced || (process.is_in_journal && health == Health::Rewriting);
         // A server that has lost its vote is back once the epoch that names it is synced.
         let is_back = !process.is_on || status.durable.contains(node.replica.sender().server);
         let has_disk = disk.unmounted.as_ref().is_none_or(Unmounted::has_stand_in);
+        // A vote does not count on a disk that is set to fail (`is_doomed`), or where no state can be kept.
         if self.checks.is_living(server) && is_back && !process.is_doomed && has_disk {
             disk.holds_vote = true;
             // With the journal off, files that were set back still lie until they are removed.
@@ -664,8 +669,8 @@ impl World {
         self.tally.disk_failures += 1;
     }
 
-    /// Kills a server, and deletes its journal, sets it back or damages it. Only one journal lies at a time. Others may
-    /// lose their power at the same moment, so that the order needs the spoilt one.
+    /// Kills a server, and deletes its journal, or makes it lie: sets it back, and perhaps damages it. Only one lies at
+    /// a time. Other servers may lose their power at the same moment, so that the order needs the spoilt one.
     fn spoil_journal(&mut self, server: usize, random: &mut fastrand::Rng) {
         if !self.can_spare(server) {
             return;
