@@ -310,6 +310,8 @@ impl<F: Fn()> Worker<F> {
         Ok(written as u64)
     }
 
+    /// The thread's loop while the journal is off. Any record is then a `Discard`, so it is not read: the files are
+    /// removed, and the record is reported as synced.
     fn discard(&mut self, storage: &mut impl Storage) -> io::Result<()> {
         let mut synced = 0;
         loop {

@@ -93,7 +93,7 @@ impl Ledger {
         self.required
     }
 
-    /// Delivers a command that adds to them.
+    /// Delivers a command that adds `features` to those that every server must support, and turns on their rules.
     pub fn require(&mut self, ts: Timestamp, features: Features) {
         self.begin_control_entry(ts);
         self.required = self.required.with(features);
@@ -126,6 +126,7 @@ impl Ledger {
     /// The limits that a snapshot's receiver needs before the first ledger row.
     #[must_use]
     pub fn limits_row(&self) -> LimitsRow {
+        // After a limit was lowered, a table may still hold more than it allows, and the receiver needs room for that.
         let held = Limits {
             retain_entries: self.records.len(),
             retain_parts: self.records.parts_len(),

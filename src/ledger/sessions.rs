@@ -280,6 +280,7 @@ impl Sessions {
     /// A row as it was when the snapshot began, if there was a session in it: the session and both halves of its
     /// window.
     pub(super) fn row(&self, index: usize) -> Option<(SessionRow, Slots)> {
+        // `keeping` is the number of the snapshot in progress, or 0. A row that has changed since has a copy in `kept`.
         let is_kept = self.versions[index] == self.keeping && self.keeping != 0;
         let (row, window) = if is_kept { self.kept[index] } else { (self.rows[index], self.windows[index]) };
         let (halves, _) = window.as_chunks::<HALF>();
@@ -288,7 +289,7 @@ impl Sessions {
         used.then_some((saved, halves[1]))
     }
 
-    /// Restores a session from a snapshot. Returns `None` if it already exists or the table is full.
+    /// Restores a session from a snapshot. Returns `None` if it already exists, is invalid, or the table is full.
     pub(super) fn restore(&mut self, saved: &SessionRow) -> Option<u32> {
         let SessionRow { id, principal, last_used, touched, highest, slots } = *saved;
         if self.find(principal, id).is_some() {

@@ -143,6 +143,8 @@ impl Controls {
     pub fn push(&mut self, level: libc::c_int, kind: libc::c_int, body: &[u8]) {
         const HEAD: usize = size_of::<libc::cmsghdr>();
         let message = &mut self.bytes[self.len..][..HEAD + body.len()];
+        // A `cmsghdr` has a length of 8 bytes, then a level and a type of 4 each. The next message is aligned to 8
+        // bytes.
         message[..8].copy_from_slice(&((HEAD + body.len()) as u64).to_ne_bytes());
         message[8..12].copy_from_slice(&level.to_ne_bytes());
         message[12..HEAD].copy_from_slice(&kind.to_ne_bytes());

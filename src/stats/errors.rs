@@ -121,6 +121,8 @@ impl Slot {
 
 /// Decodes the words of a slot. The lengths come from another process and, like all of the file, are not trusted.
 fn noted(count: u64, first_ns: u64, last_ns: u64, lens: u64, text: &[u8]) -> Noted {
+    // `text` holds the key and then the message. The low half of `lens` is the key's length, the high half the
+    // message's.
     let len = |bits: u64| usize::try_from(bits & 0xFFFF_FFFF).unwrap_or(0).min(TEXT_MAX);
     let key_len = len(lens);
     let end = (key_len + len(lens >> 32)).min(TEXT_MAX);

@@ -126,6 +126,7 @@ pub fn page_at(snapshot: &Snapshot, now_ns: u64) -> String {
         let mut last_full_help = String::new();
         for metric in &block.metrics {
             let help = help(&metric.entry, &mut last_full_help);
+            // A server that is catching up omits the growing gauges, or old entries would look like new ones.
             if !is_left_out(block, &metric.entry) && (takes_part || !GROWING.contains(&metric.entry.name.as_str())) {
                 add_metric(block, metric, help, &mut page);
             }

@@ -31,8 +31,9 @@ pub(crate) fn is_near(used: u64, limit: u64) -> bool {
 pub fn retention_settings(gauge: impl Fn(&str) -> Option<u64>) -> &'static str {
     let data = gauge("data_retained_bytes").zip(gauge("data_limit_bytes").filter(|limit| *limit > 0));
     match data {
-        // If records reach back less far than ids, they were dropped early, for lack of room for data or for parts.
+        // Records reach back as far as ids, so none was dropped early.
         _ if gauge("retention_ns") == gauge("id_retention_ns") => "ledger.retain_entries and ledger.retain_parts",
+        // Otherwise records were dropped before their ids, for lack of room for data or for parts.
         Some((used, limit)) if is_near(used, limit) => "ledger.retain_data",
         _ => "ledger.retain_parts",
     }

@@ -260,6 +260,7 @@ impl FrameWriter {
     pub fn finish<'a>(&mut self, buf: &'a mut [u8]) -> FrameView<'a> {
         assert!(self.count > 0, "a frame without entries");
         let count = core::mem::take(&mut self.count);
+        // The top bit of the quota's byte says that the frame may have runs.
         let quota = self.quota | (u8::from(self.has_runs) * MARK);
         let mut f = Fields::new(&mut buf[..FRAME_HEAD_LEN]);
         f.field(self.stream.server).field(quota).field(count).field(self.stream.opened);

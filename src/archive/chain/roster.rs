@@ -34,6 +34,7 @@ pub(crate) fn read(files: &mut impl Files, name: Name, origin: &Origin) -> Resul
     }
     block.resize(HEAD_LEN + len, 0);
     files.read(&name, offset.into(), &mut block)?;
+    // The block is sealed with the inverted salt, so that it never passes for a record.
     let is_sound = format::unseal(!name.salt, offset, &block).is_some();
     Ok(is_sound.then(|| block[HEAD_LEN..].to_vec()))
 }

@@ -43,6 +43,7 @@ pub enum Miss {
     ReadFromLedger,
 }
 
+/// Where a reader goes on whose number is missing here. It skips only numbers that are known to be gone.
 #[must_use]
 pub fn judge_miss(lack: Lack) -> Miss {
     if lack.presence != Presence::Gone || lack.resumes <= lack.asked {
@@ -96,8 +97,9 @@ impl Default for Suspicions {
 }
 
 impl Suspicions {
-    /// Before which number a "gone" for `asked` holds, if the peers have seen so many entries. If it does not hold yet,
-    /// this notes the `new` suspicion, unless an earlier one covers that number.
+    /// Returns the number before which all from `asked` on is gone, or `None` until the peers, who have seen
+    /// `peers_seen` entries, confirm it. An unconfirmed `new` is noted if there is room, and no earlier one covers
+    /// `asked`.
     pub fn confirm(&mut self, new: Suspicion, asked: u64, asker: Asker, peers_seen: u64) -> Option<u64> {
         let is_confirmed = |suspicion: &Suspicion| suspicion.delivered <= peers_seen;
         if is_confirmed(&new) {

@@ -343,6 +343,7 @@ fn search(
     Ok(result)
 }
 
+/// The exit status. `missed` says that a target was missed, an output file has failed, or the instance has changed.
 fn status(result: &LoadResult, missed: bool, interrupted: bool) -> Status {
     let report = &result.report;
     if report.is_unanswered() {

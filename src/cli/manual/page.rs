@@ -103,6 +103,7 @@ fn synopsis(page: &mut Roff, command: &Command) {
 
 fn option(page: &mut Roff, arg: &Arg) {
     let help = arg.get_long_help().or(arg.get_help()).map(ToString::to_string).unwrap_or_default();
+    // A help text may end with a default of its own. That is split off, and shown like those that clap knows.
     let (help, default) = help.strip_suffix(']').and_then(|help| help.split_once(" [default: ")).unwrap_or((&help, ""));
     let short = arg.get_short().into_iter().flat_map(|short| [bold(format!("-{short}")), roman(", ")]);
     page.control("TP", []).text(short.chain(typed(arg)).collect::<Vec<_>>()).text([roman(help)]);
@@ -135,6 +136,7 @@ fn example(page: &mut Roff, line: &str) {
 fn paragraph(page: &mut Roff, text: &str) {
     page.control("PP", []);
     for line in text.lines() {
+        // A line that is indented by exactly two spaces is a row of a table: a term, two spaces, and its meaning.
         let table_row = line.strip_prefix("  ").filter(|row| !row.starts_with(' '));
         match table_row.map(|row| row.split_once("  ").unwrap_or((row, ""))) {
             Some((term, "")) => page.control("TP", []).text([bold(term)]),

@@ -45,6 +45,7 @@ pub(super) fn run(
 fn print(report: &Report, seed: u64, ms: u64, after: AfterViolation, as_json: bool) -> Result<(), Error> {
     let Report { coverage, findings, .. } = report;
     let violations = rate::violations(findings, after);
+    // If a panic has stopped the run, the JSON object describes that schedule alone.
     let (seed, schedules) = match rate::seed_of_panic(findings, after) {
         Some(seed) if as_json => (seed, 1),
         _ => (seed, coverage.schedules + violations),

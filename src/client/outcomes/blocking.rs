@@ -253,11 +253,13 @@ impl Outcomes {
         self.flush();
     }
 
-    /// The messages name participants, so they wait until a server has said whether to encrypt. A responder hears the
-    /// servers whenever it has something to answer.
+    /// Sends the queued messages. They name participants, so unless a server has said whether to encrypt, they wait,
+    /// and the servers are greeted instead.
     pub(crate) fn flush(&mut self) {
         let now = clock::monotonic();
         let has_news = std::mem::take(&mut self.sides.outbox.has_news);
+        // Consent to clear text expires, except for a responder: it hears the servers whenever it has something to
+        // answer.
         let is_current = |at| self.link.is_encrypted() || self.sides.responder.is_some() || now.since(at) < CLEAR_TTL;
         if self.heard.is_some_and(is_current) {
             self.link.send_relays(&mut self.out, &mut self.sides.outbox, now);

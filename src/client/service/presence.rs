@@ -80,6 +80,8 @@ fn answer(responder: &mut Outcomes, unsettled: &Unsettled) -> Result<(), Outcome
     Ok(())
 }
 
+/// The thread's loop. While a turn of the replica lasts `BUSY_AFTER` or longer, a responder of this thread answers
+/// callers in its place. It also warns of a function that runs for long.
 fn watch(settings: &Settings, activity: &Activity, unsettled: &Unsettled, woken: &UnixStream) -> io::Result<()> {
     let mut stand_in = None;
     let mut warnings = Warnings::default();

@@ -99,6 +99,7 @@ impl Search {
             return;
         }
         self.rounds = self.rounds.saturating_add(1);
+        // Only rounds in which a majority is behind use up its time to catch up. With 0, a reply of any age counts.
         if self.is_majority_behind_since(0) {
             self.rounds_behind = self.rounds_behind.saturating_add(1);
             let recent = self.rounds_behind.saturating_sub(ROUNDS_TO_REPEAT);

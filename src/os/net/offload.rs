@@ -41,6 +41,7 @@ impl Segments {
     /// Adds a datagram if it can join, and says whether it has.
     #[inline]
     pub const fn add(&mut self, len: usize) -> bool {
+        // The kernel cuts a batch into segments of one length. Only the last may be shorter, so that closes the batch.
         let joins = self.is_open && len <= self.len && self.count < SEGMENTS_MAX && self.bytes + len <= BYTES_MAX;
         if joins {
             self.count += 1;

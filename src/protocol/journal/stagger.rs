@@ -53,6 +53,7 @@ impl Turn {
     /// The next step of a server that wants to write a checkpoint.
     pub(super) fn next(self, claims: Claims<'_>) -> Self {
         let Claims { quorum, peers, voters, .. } = claims;
+        // A peer is free if it neither claims a turn nor writes a checkpoint.
         let free = voters.filter(|peer| !peers[peer.index()].flags.has(StateFlags::CHECKPOINT));
         match self {
             Self::Unclaimed if claims.suffice(free) => Self::Claimed(claims.last_sent),
@@ -64,7 +65,7 @@ impl Turn {
                 } else if claims.suffice(have_seen_claim) {
                     Self::Taken
                 } else if claims.suffice(free | higher_ids) {
-                    // Those that are in the way will withdraw for this server.
+                    // Claimants with higher ids withdraw for this server, so it keeps its claim and waits.
                     self
                 } else {
                     Self::Unclaimed

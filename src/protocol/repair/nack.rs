@@ -138,6 +138,7 @@ impl AskTimer {
         // First ask only the writer, if it was heard since the entry arrived. Later ask all peers, because the writer
         // may be unreachable from here.
         let is_heard = view.peers[writer.index()].heard >= Some(entry.accepted);
+        // R-QUIET: the peers have not timed an entry that `was_quiet`, so all must learn at once that it is late.
         let asks_writer_alone = !needs_promise || (self.tries == 0 && is_heard && !entry.was_quiet);
         Some(if asks_writer_alone && writer != view.quorum.me() { To::One(writer) } else { To::Others })
     }

@@ -70,7 +70,8 @@ impl<W: Copy> Replica<W> {
         self.commands.knows_archive = knows;
     }
 
-    /// What a peer has last said of that. `None` if it was not heard, or if its release does not say.
+    /// Whether a peer has last said that it has an archive, or the report of one. `None` if it was not heard, or if its
+    /// release has archives but does not say.
     #[must_use]
     pub fn knows_archive(&self, peer: ServerId) -> Option<bool> {
         if self.speaks_of_holdings(peer) {
@@ -234,6 +235,7 @@ impl<W: Copy> Replica<W> {
         if let Some(agrees) = self.ledger.agrees_with_session(principal, session, request, order) {
             return Ok(agrees);
         }
+        // A request that keeps its sender's order may have a place only once the one before it has one.
         if request.is_in_order() {
             if request.predecessor().is_some_and(|before| !self.ledger.has_place(principal, session, before)) {
                 return Err(Declined::Stale);

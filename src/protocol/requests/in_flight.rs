@@ -175,6 +175,7 @@ impl<W: Copy> InFlight<W> {
         slot.checked_sub(self.slots.len()).unwrap_or(slot)
     }
 
+    /// The bucket of `index` for a key. `GROUP` consecutive requests of a session share a hash, and the last is cached.
     #[inline(always)]
     fn bucket(&mut self, key: &RequestKey) -> usize {
         let group = RequestKey { request: RequestNo::new(key.request.get() / GROUP), ..*key };
@@ -225,6 +226,7 @@ impl<W: Copy> InFlight<W> {
         self.search(bucket, key)
     }
 
+    /// The position of `key` in the queue, counted from the oldest request. `bucket` must be the key's own.
     #[inline(always)]
     fn search(&self, bucket: usize, key: &RequestKey) -> Option<usize> {
         let mut ticket = self.index[bucket];
@@ -365,6 +367,7 @@ impl<W: Copy> InFlight<W> {
     /// Removes the oldest, and more of its run, up to `most` in all. Returns its key, their number and their row.
     #[inline(always)]
     pub(crate) fn pop_run(&mut self, most: u32) -> Option<(RequestKey, u32, &Waiting<W>)> {
+        // A run shares one row, which lies with its last request. So the oldest's key is counted back from the row's.
         let followers = self.slots[self.head].followers;
         let slot = self.after_head(followers as usize);
         let count = most.min(followers + 1);

@@ -308,7 +308,8 @@ impl SnapshotReceiver {
             *self.ranges.round_trip() = RttEstimator::new(initial_rto.max(RETRY_MIN));
         }
         let heard_at = *transfer.heard_at.get_or_insert(now.local);
-        // The order may be waiting for a server with state. Before the first row, another source costs it nothing.
+        // The order may be waiting for a server with state (`lag` is set). Before the first row, a change of source
+        // loses nothing, so such a server does not wait for `SILENCE`.
         let least = if transfer.lag.is_some() && !transfer.has_begun() { Span::default() } else { SILENCE };
         let timeout = least.max(Span::new(self.ranges.round_trip().timeout(0).get() * SILENT_TIMEOUTS));
         now.heard >= heard_at.plus(timeout)

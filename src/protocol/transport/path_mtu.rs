@@ -247,6 +247,7 @@ impl PathMtu {
         self.due = self.raise_at;
     }
 
+    /// Handles a check whose short probe was answered but whose long one was not, for the `misses`th time in a row.
     fn on_miss(&mut self, misses: u32, now: LocalTime) {
         self.is_in_flight = false;
         if misses < MISSES_MAX {
@@ -292,6 +293,8 @@ impl PathMtu {
                 }
             }
         }
+        // The short probe goes last. Its reply shows that the peer is reachable, and that the others have had their
+        // time.
         push(BASE_MTU);
         sizes
     }

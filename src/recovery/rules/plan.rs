@@ -206,7 +206,7 @@ fn check_later_archive<F: Files>(
     Ok(())
 }
 
-/// The same for transactions that cursors need, and that no source has.
+/// If cursors need transactions that no source has, a restore that promises to lose nothing fails, and any other warns.
 fn check_cursor_needs<F: Files>(
     inherited: &InheritedArchives<F>,
     is_lossless: bool,

@@ -70,6 +70,7 @@ impl Packet {
 
     /// Lowers the size limit to what the client's path carries. Every message fits the smallest possible limit.
     fn narrow(&mut self, limit: u16) {
+        // Zero means that the client has no limit.
         if limit == 0 {
             return;
         }
@@ -291,7 +292,7 @@ impl Packets {
         }
     }
 
-    /// The same for the one message of a run's answers, which is split where a datagram ends.
+    /// Adds the answers of a run to their client's datagram. Passes that to `send` whenever it is full.
     pub(super) fn add_run(
         &mut self,
         reply: &Reply,

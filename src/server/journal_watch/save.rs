@@ -118,6 +118,7 @@ impl Keeper {
             if let Err(why) = closed {
                 stats.warn("journal_not_closed", &format!("{why}. {TAIL_LOST}"));
             }
+            // A journal that is being rewritten has a gap or is new, so it lacks the state until its next checkpoint.
             let is_whole = replica.journal_status(clock::monotonic()).health != Health::Rewriting;
             (if is_whole { OnDisk::State } else { OnDisk::NoState }, self.synced())
         } else if replica.configuration().is_none() {

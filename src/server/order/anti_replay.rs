@@ -113,6 +113,7 @@ impl Order {
 
     fn queue_check(&mut self, socket: SocketId, to: SocketAddr, reply: &Reply) {
         let out = &mut self.out;
+        // Anybody who replays datagrams can cause replies, so those to unknown addresses get only half of the queue.
         let most = if out.peers[reply.to.index()] == Some(to) { REPLIES_MAX } else { REPLIES_MAX / 2 };
         if self.replies.queue.len() >= most {
             out.metrics.checks_dropped.add(1);

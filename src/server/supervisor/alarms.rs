@@ -202,6 +202,8 @@ impl Alarms {
         let Some(archive) = Archive::read(|name| metrics.gauge(name, 0)) else { return };
         self.check_all_archives(&archive, stats);
         let warning = archive.warning();
+        // Trouble has an alarm of its own, so that it is logged even if the archive was already warned of as filling
+        // up.
         for (lasting, is_on) in self.archive.iter_mut().zip([warning.is_some(), archive.is_trouble()]) {
             match (lasting.update(Some(is_on), now, WARNING_GRACE), &warning) {
                 (Change::Begun, Some(text)) => {

@@ -60,7 +60,7 @@ impl Sealer {
         body_len >= AES_BODY_MIN && self.cipher(to).is_some() && is_read && sender.supports(Features::AFTER_8CEFF1D)
     }
 
-    /// Writes the envelope of such a datagram, and returns its length. It must pass [`finish`] before it is sent.
+    /// Writes the envelope of an AEGIS datagram, and returns its length. It must pass [`finish`] before it is sent.
     pub(crate) fn begin_aegis(
         clock: &ClockView,
         marker: &mut Marker,

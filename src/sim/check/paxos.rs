@@ -76,14 +76,14 @@ impl Checks {
         let Votes { voters, blank, proposed, .. } = &mut self.votes;
         proposed.insert((epoch, ballot), digest);
         let earlier = || voters.range((epoch, 0)..(epoch, ballot));
-        // A value that only its proposer has accepted may never have been sent.
+        // A value that only its proposer has accepted may never have been sent, so an unknown one may equal this one.
         let is_new = earlier().all(|(round, _)| proposed.get(round).is_some_and(|other| *other != digest));
-        // Its own report is not sent either. An heir may have lost a value that was not synced.
-        let has_none = earlier().all(|(_, voters)| (voters.all & proposer.members).is_empty());
+        // The proposer sends no report, so its votes tell. An heir's do not count: it may have lost an unsynced value.
+        let proposer_has_none = earlier().all(|(_, voters)| (voters.all & proposer.members).is_empty());
         let reported = blank.get(&(epoch, ballot)).copied().unwrap_or_default();
-        let blank = if has_none { reported | proposer.all } else { reported };
-        let is_free = self.entered.get(&epoch).is_none_or(|it| blank.len() >= it.majority());
-        hold!(!is_new || is_free, "R-CHOOSE", "server {} proposes a new value; only {blank:?} have none", server + 1);
+        let blank = if proposer_has_none { reported | proposer.all } else { reported };
+        let majority_has_none = self.entered.get(&epoch).is_none_or(|it| blank.len() >= it.majority());
+        hold!(!is_new || majority_has_none, "R-CHOOSE", "server {} proposes a new value; only {blank:?} have none", server + 1);
         Ok(())
     }
 

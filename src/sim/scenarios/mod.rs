@@ -313,7 +313,7 @@ fn i9_counted_they_decide_what_no_majority_holds() {
     assert_eq!(foreign_acknowledgements(Some(RemovedRule::CountForeignAcks)).order(C), "c");
 }
 
-/// S27 without its change. Request 7 is stamped at A, and retried at B before B knows of it. Returns what all deliver.
+/// S27 without its change. Request 7 is stamped at A, and retried at B before B knows of it. Returns the cluster.
 fn s27(removed: Option<RemovedRule>) -> Sim {
     let mut sim = Sim::formed(3, removed);
     sim.clocks = vec![2_000, 2_001, 1_000];

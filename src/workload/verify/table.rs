@@ -202,10 +202,12 @@ impl<'a> Lines<'a> {
 
     /// Notes the line number and the data of the line `at`, whose trace begins with the line `start`.
     fn note_position(&mut self, at: LineIndex, start: LineIndex, position: LinePosition) {
+        // Line numbers count from 1, and blank or continued lines shift them. Only changes of the shift are stored.
         let by = position.number - u64::from(at - start) - 1;
         if self.shifts.last().is_none_or(|last| last.by != by) {
             self.shifts.push(Shift { from: at, by });
         }
+        // `data` ends at the last line that has any, so traces without data take no memory for it.
         if position.extra.data != DataHash::default() {
             self.data.resize(at as usize, DataHash::default());
             self.data.push(position.extra.data);

@@ -102,6 +102,7 @@ impl Machine {
         };
         probe.retry_at = now.plus(backoff(config.notice_min, probe.attempts));
         latest.nonce = Some(probe.nonce);
+        // Probing ends once no request wants the number any more.
         latest.probe = (now < latest.wanted_until).then_some(probe);
     }
 

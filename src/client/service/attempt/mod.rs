@@ -287,7 +287,8 @@ impl Turn<'_> {
         self.keep_at_once(record)
     }
 
-    /// The first look at a call that is open.
+    /// Finds this replica's own result for a call that no vote has decided: a no, or else what the function gives. A
+    /// success is kept at once if R-AT-ONCE allows it, and is otherwise held until the vote.
     fn find_local_result(&mut self) -> Result<Next, ServeError> {
         if let Some(rejection) = self.find_mismatch() {
             return Ok(self.adopt(LocalResult::No(rejection)));
@@ -347,6 +348,7 @@ impl Turn<'_> {
         self.batch.keep(self.program.store(), &self.call, record, self.attempt.id)
     }
 
+    /// Keeps a call's effects without waiting for a vote. The audit compares them with the votes afterwards.
     fn keep_at_once(&mut self, record: Record) -> Result<Next, ServeError> {
         let effect = self.effect_of(&record);
         if let Err(failure) = self.keep(record) {
@@ -405,6 +407,8 @@ impl Turn<'_> {
         ServeError::Differs { order: self.call.order, how }
     }
 
+    /// Handles a call that has failed here although the vote on it is yes. This replica then differs, and stops. If the
+    /// operator has excused the call (R-TRUST), it is finished without effects instead.
     fn raised_despite_yes(&mut self, reason: String) -> Result<Next, ServeError> {
         let mut is_excused = self.is_trusted();
         if Fix::StopDespiteYes.is_undone() {
@@ -458,7 +462,8 @@ impl Turn<'_> {
         (is_known_to_all && !has_expired && is_decided_as_one).then_some(original)
     }
 
-    /// R-ID-ONCE: allows for a replica of 0.1.2, which would apply the repeat, until the service is seen to have none.
+    /// R-ID-ONCE: decides whether a call that repeats an id is rejected. A replica of 0.1.2 does not vote, and would
+    /// apply the repeat. While the service may have one, this replica applies it too, so that they stay alike.
     fn judge_repeat(&mut self, original: StoredId) -> Result<Repeat, ServeError> {
         if self.batch.progress.notes.all_store_ids {
             return Ok(Repeat::Rejected);

@@ -247,6 +247,7 @@ impl AsyncClient {
             SendError::Submit(SubmitError::Full) => error,
             _ => lock(&self.shared.client).in_context(tx, error),
         })?;
+        // If this future is dropped while it waits, the guard has the client keep the token for a retry.
         let mut abandoned = Abandoned { client: &self.shared.client, tx, watch: Some(watch) };
         let result = result.await;
         abandoned.watch = None;

@@ -81,6 +81,7 @@ impl<W: Copy> Replica<W> {
         self.is_member() && (self.quorum.servers() == 1 || self.all_stop())
     }
 
+    /// Whether the whole cluster is stopping, so that no server needs to stay for the others.
     fn all_stop(&self) -> bool {
         let vacant = self.configuration().map_or(ServerSet::EMPTY, Configuration::vacant);
         // A vacant server cannot announce a stop. It is left out, unless a process has applied to run as it.

@@ -96,8 +96,8 @@ impl Cache {
         self.slots.iter_mut().for_each(Slot::forget);
     }
 
-    /// The archive has got transactions that it lacked. Peers take each later denial for one of this new revision, and
-    /// do not ask again.
+    /// Drops the cached answers that deny a peer a transaction, since the archive has got some that it lacked. A peer
+    /// would take a stale denial for one of the archive's new revision, and not ask again.
     pub(super) fn forget_denials(&mut self) {
         if Fix::ForgetLackAtRevision.is_undone() {
             return;
@@ -160,7 +160,8 @@ impl Cache {
         Ok(ledger.read(lookup, most, each))
     }
 
-    /// The same for another archive. What the page skips is only lacking here.
+    /// Reads the whole order from `number` on, for a peer's archive. What the page skips is only lacking here, not
+    /// gone.
     pub(super) fn read_for_peer(
         &mut self,
         ledger: &Ledger,
@@ -174,10 +175,11 @@ impl Cache {
             return Ok(ledger.read(position.lookup(), most, each));
         }
         let page = self.read_archived(ledger, position, Asker::Peer, most, each)?;
+        // If the archive has nothing for it, an empty page sends the peer on to where the ledger begins.
         Ok(page.unwrap_or(Page { more: true, gone_below: true, from: retained, next: retained }))
     }
 
-    /// `None` if the ledger has the answer.
+    /// Answers a client's lookup from the archive. `None` if the ledger must answer instead.
     fn read_for_client(
         &mut self,
         ledger: &Ledger,
@@ -199,7 +201,8 @@ impl Cache {
         Ok(None)
     }
 
-    /// `None` if all before the ledger is gone.
+    /// Passes archived transactions from `position` on to `each`, and returns their page. `None` if all from there up
+    /// to the ledger's first one is gone, so that the reader goes on in the ledger.
     fn read_archived(
         &mut self,
         ledger: &Ledger,
@@ -274,7 +277,7 @@ impl Cache {
         }
     }
 
-    /// Looks for the first place of an id after a number, or else for its last.
+    /// Searches the archive for an id's first place after the number `after`, or without one for its last place.
     pub(super) fn find(&mut self, ledger: &Ledger, tx: TxId, after: Option<OrderNo>) -> Result<Search<'_>, Unread> {
         match self.access {
             Access::Here => {}
@@ -284,10 +287,13 @@ impl Cache {
         let index = self.answer_to(Ask { after, ..Ask::new(Lookup::Tx(tx), Asker::Reader, 0) })?;
         let chunk = self.slots[index].loaded().expect("it has answered");
         let Found { presence, through, peers_seen, .. } = chunk.found;
+        // A "gone" needs the peers' confirmation for the number at which the search has stopped. A last place could be
+        // at any number, so 0 is asked for, which every suspicion of this id covers.
         let (sought, asked) = if after.is_some() { (Sought::AnyId, through.get() + 1) } else { (Sought::Id(tx), 0) };
         let suspicion =
             Suspicion { sought, before: chunk.retained_from.get(), delivered: ledger.delivered(), at: self.now };
         match presence {
+            // The archive holds all numbers that were searched, and none of them has the id.
             Presence::Held if chunk.bytes.is_empty() => Ok(Search::Absent { through }),
             Presence::Held => Ok(Search::Found(&chunk.bytes)),
             Presence::Gone if self.suspicions.confirm(suspicion, asked, Asker::Reader, peers_seen).is_some() => {
@@ -314,6 +320,8 @@ impl Cache {
         Unread::Elsewhere
     }
 
+    /// Builds the read for the archive's thread. An id that has expired gets its numbers again, so a participant's read
+    /// says where the current sequence has begun, if that is known exactly or the id may have expired.
     fn ask_for(&self, ledger: &Ledger, position: Position, asker: Asker, bytes: usize) -> Ask {
         let ask = Ask::new(position.lookup(), asker, bytes.min(self.chunk_bytes));
         match position.participant.map(|id| ledger.sequence_start(id)) {
@@ -366,11 +374,13 @@ impl Cache {
         ahead < share
     }
 
+    /// Queues a read in the slot that is cheapest to reuse. Without a turn or a slot, the read is dropped.
     fn queue_read(&mut self, ask: Ask, purpose: Purpose) {
         let is_awaited_by_peer = ask.asker == Asker::Peer && purpose == Purpose::Awaited;
         let has_turn = is_awaited_by_peer || self.has_turn(ask);
         let reusable = self.slots.iter_mut().filter_map(|slot| Some((slot.cost_of_reuse(purpose, self.now)?, slot)));
         let cheapest = if has_turn { reusable.min_by_key(|(cost, _)| *cost) } else { None };
+        // If a peer finds no slot, other reads pause for a while, so that its retry finds one.
         if is_awaited_by_peer {
             self.kept_for_peer_until =
                 if cheapest.is_some() { LocalTime::default() } else { self.now.plus(KEPT_FOR_PEER) };
@@ -383,7 +393,8 @@ impl Cache {
         }
     }
 
-    /// Once a reader is past the middle of a chunk that it has asked for, it is likely to go on.
+    /// Queues the first missing one of the `AHEAD` chunks after that in slot `index`. If the reader has asked for that
+    /// chunk itself, this waits until it is half read: only then is the reader likely to go on.
     fn read_ahead(&mut self, ledger: &Ledger, mut index: usize, position: Position, asker: Asker) {
         if self.slots[index].purpose == Purpose::Awaited && !self.slots[index].is_half_read() {
             return;

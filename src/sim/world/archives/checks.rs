@@ -159,7 +159,8 @@ impl World {
         model.data.registered.keys().flat_map(of_sequence).collect()
     }
 
-    /// Checks that a majority has synced each of those numbers, or is excused for it.
+    /// Checks that a majority of the archives has synced, or is excused for, each number that only they hold for a
+    /// cursor.
     fn check_needed(
         &self,
         rule: &'static str,

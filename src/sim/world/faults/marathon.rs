@@ -69,7 +69,7 @@ impl World {
         self.tally.marathons = 1;
     }
 
-    /// Draws the number after which the order begins.
+    /// Lets some orders begin just below 2^32 or 2^48, so that their numbers can cross that boundary during the run.
     pub(crate) fn draw_origin(&mut self) {
         let mut random = fastrand::Rng::with_seed(self.schedule.seed ^ 0x6f72_6967_696e);
         if self.schedule.restarts == 0 && random.u32(0..8) == 0 {

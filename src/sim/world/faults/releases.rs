@@ -67,6 +67,7 @@ impl Releases {
     pub(crate) fn draw(random: &mut fastrand::Rng, servers: usize, oldest: Oldest) -> Self {
         let present = BUILDS.len() - 1;
         let oldest = match oldest {
+            // Draws beyond the list mean the present build, so many schedules have no older one.
             Oldest::Any => random.usize(0..12).min(present),
             Oldest::WithArchives if random.u32(0..4) == 0 => {
                 let with_archives = BUILDS.iter().position(|build| build.has(Features::AFTER_8CEFF1D));
@@ -101,8 +102,8 @@ impl Releases {
         self.of(server)
     }
 
-    /// Checks that a server can read the body of a datagram. Returns false if it drops it: a sender takes a member that
-    /// it has never heard for dead, and does not withhold HELD from it.
+    /// Fails if `body` has a message that the build of `server` cannot read. HELD from a sender that has never heard
+    /// this server, and so takes it for dead, is excused: the result is then false, and the datagram is dropped.
     fn check_readable(&self, server: usize, body: &[u8]) -> Result<bool, Broken> {
         let build = self.builds[server];
         let is_unknown_wall = !build.has(Features::AFTER_0F955E9) && Wall::of(body).is_some();
@@ -137,6 +138,7 @@ fn needed_for(frame: &FrameView<'_>) -> Features {
     if has_runs(frame.bytes()) {
         Features::RUNS
     } else if frame.bytes().len() != FRAME_HEAD_LEN + frame.entries().map(|entry| entry.len()).sum::<usize>() {
+        // The frame is longer than its plain entries, so they carry more, such as retry tokens.
         Features::ONCE
     } else if id_share(frame.bytes()) != IdShare::ALL {
         Features::QUOTA

@@ -122,6 +122,7 @@ impl Session {
 
     /// They are dropped after a migration, and by some drivers after a rollback.
     fn prepare_missing(&self, host: &mut dyn Host) -> Sql<()> {
+        // Each call must find the statements that the program had prepared, so dropped ones are prepared again.
         let present = host.query("SELECT name FROM pg_prepared_statements")?.concat();
         for Prepared { command, .. } in self.prepared.iter().filter(|prepared| !present.contains(&prepared.name)) {
             // The migration may have dropped its table. Then only the calls that execute it are to fail.

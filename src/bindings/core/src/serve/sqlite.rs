@@ -165,6 +165,8 @@ impl Dialect for Sqlite {
             self.reset_counters(host)?;
         }
         self.are_counters_reset = false;
+        // Savepoints are costly, so after a long streak without failures, calls get none of their own. They share one,
+        // whose loss shows if a function has committed.
         self.has_savepoint = !self.streak.is_long();
         if self.has_savepoint {
             self.end_calls(host)?;
@@ -183,6 +185,7 @@ impl Dialect for Sqlite {
         if !self.defers_keys(host)? {
             return Ok(());
         }
+        // SQLite checks deferred foreign keys only at a commit, so look for rows that would fail it.
         if host.query(BROKEN_KEYS)?.iter().any(|row| !self.broken_before.contains(row)) {
             return Err(Exception::found("FOREIGN KEY constraint failed"));
         }
@@ -208,6 +211,7 @@ impl Dialect for Sqlite {
 
     fn keep(&mut self, host: &mut dyn Host) -> Sql<Kept> {
         if self.defers_keys(host)? {
+            // SQLite checks deferred foreign keys only at a commit.
             return Ok(Kept::IfItCommits);
         }
         if self.has_savepoint {
@@ -223,6 +227,7 @@ impl Dialect for Sqlite {
     fn undo(&mut self, host: &mut dyn Host) -> Sql<Undo> {
         self.streak.end();
         if !self.has_savepoint {
+            // Without a savepoint of its own, the call can be undone only with its whole batch.
             self.streak.note_lost_batch();
             return Ok(Undo::NeedsRollback);
         }
