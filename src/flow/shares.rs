@@ -182,6 +182,7 @@ impl Shares {
         if row == FREE { Share::default() } else { Share { row, cost: Cost::ONE } }
     }
 
+    /// Finds a principal's row, or gives it a free one. If none is free, it gets the shared row, `REST`.
     fn look_up(&mut self, principal: Principal) -> Share {
         let slot = self.slot(principal);
         if self.index[slot] != FREE {
@@ -211,7 +212,7 @@ impl Shares {
     #[inline(always)]
     pub(super) fn charge(&mut self, share: Share, count: u32) {
         let row = &mut self.rows[usize::from(share.row)];
-        // No row has more than all rows together.
+        // No row has more than all rows together, so only the total needs a check for overflow.
         self.recent += share.cost.get() * ONE * count;
         row.recent = row.recent.wrapping_add(share.cost.get() * ONE * count);
         if share.cost != Cost::ONE {

@@ -99,6 +99,7 @@ impl Writer {
         let len = u32::try_from(compressed.len()).map_err(io::Error::other)?;
         let bytes = [&COMPRESSED.to_be_bytes(), &len.to_be_bytes(), &compressed[..]].concat();
         let tag = tag.map(|tag| format!("Tag={tag},")).unwrap_or_default();
+        // `decimal` takes thousandths, so the times are written in seconds, and the maximum in milliseconds.
         let start = decimal(start.get() / 1_000_000);
         let length = decimal(length.get() / 1_000_000);
         // Both lines go in one write, so that no row is left without its losses.
@@ -168,6 +169,7 @@ impl Writer {
         Ok(())
     }
 
+    /// Writes the line. After a failure, cuts the file back to its `whole` bytes, so that no partial line stays.
     fn append(&mut self) -> io::Result<()> {
         if let Err(error) = self.file.write_all(self.line.as_bytes()) {
             // A pipe or a device cannot be truncated. That is harmless, because nobody reads it again.

@@ -15,7 +15,8 @@ use ordain_wire::frame::Since;
 use super::state::Ledger;
 
 impl Ledger {
-    /// Notes the number that the next entry names, whatever that entry is for.
+    /// Notes the order number that the next entry names as from before its first attempt (R-ONCE). Ids outlive their
+    /// records only while entries name one: older builds name none, and keep no such ids.
     #[inline(always)]
     pub fn expect(&mut self, since: Option<Since>) {
         if let Some(since) = since {
@@ -85,7 +86,8 @@ impl Ledger {
         self.records.first_id()
     }
 
-    /// The timestamps of the oldest record and of the oldest id; `None` while all of them are there.
+    /// The timestamps of the oldest record and of the oldest id. Each is `None` until one of its kind has been dropped,
+    /// or if none is held.
     #[must_use]
     pub fn oldest(&self) -> [Option<Timestamp>; 2] {
         [self.retained_from(), self.ids_from()].map(|first| {

@@ -553,6 +553,7 @@ impl SnapshotLoader {
         const NO_FIT: SnapshotError = SnapshotError::DoesNotFit("record");
         let is_same_record =
             self.record.is_none_or(|begun| (begun.ts, begun.tx, begun.total) == (row.ts, row.tx, row.total));
+        // A row must go on where the last one ended, and no record may follow the last that the head announced.
         if !is_same_record || usize::from(row.from) != self.parts || ledger.records.last() == head.last {
             return Err(NO_FIT);
         }

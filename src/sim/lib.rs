@@ -662,12 +662,13 @@ impl fmt::Display for Violation {
         let Schedule { seed, servers, .. } = schedule;
         let when = if broken.rule == runs::ASSERTION { String::new() } else { format!(" after {at_ns} ns") };
         writeln!(f, "{} violated{when} (seed {seed}, {servers} servers):", broken.rule)?;
-        let most = (SCREEN_CHARS / broken.what.lines().count().max(1)).min(SCREEN_CHARS / 3);
+        // The lines share one screen, and none takes more than a third of it.
+        let chars_max = (SCREEN_CHARS / broken.what.lines().count().max(1)).min(SCREEN_CHARS / 3);
         let mut is_cut = false;
         for line in broken.what.lines() {
-            let rest = if line.chars().count() > most { " .." } else { "" };
+            let rest = if line.chars().count() > chars_max { " .." } else { "" };
             is_cut |= !rest.is_empty();
-            writeln!(f, "  {line:.most$}{rest}")?;
+            writeln!(f, "  {line:.chars_max$}{rest}")?;
         }
         write!(f, "replay: {}{}", self.replay(), if is_cut { "   # with --json, no line is cut" } else { "" })
     }

@@ -114,15 +114,21 @@ impl Origin {
             block.extend(mark.ts.get().to_le_bytes());
             block.extend(mark.hash.to_le_bytes());
         }
+        // The block lies at offset `HEADER_LEN`. With the inverted salt, it never passes for a transaction.
         format::seal(!name.salt, HEADER_LEN, &mut block);
         block
     }
 
+    /// Reads the origin from `bytes`, which follow the file's header; `None` if they do not begin with a sound block.
     fn decode(name: &Name, bytes: &[u8]) -> Option<Self> {
+        // The block's own head ends with the count of marks.
         let count = u32::from_le_bytes(*bytes.get(..HEAD_LEN)?.last_chunk()?) as usize;
         let block = bytes.get(..count.checked_mul(MARK_LEN)?.checked_add(HEAD_LEN)?)?;
+        // The checksum covers the block's offset in the file, which is `HEADER_LEN`. The salt is inverted, so that an
+        // origin never passes for a transaction.
         format::unseal(!name.salt, HEADER_LEN, block)?;
         let mut marks = block[HEAD_LEN..].as_chunks().0.iter().map(Mark::decode);
+        // The first mark is `before`, or zeros if that is unknown.
         let before = marks.next().filter(|mark| mark.order > 0);
         Some(Self { before, starts: marks.collect() })
     }

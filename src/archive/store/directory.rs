@@ -46,13 +46,15 @@ impl<F: Files> Store<F> {
         Ok(())
     }
 
+    /// Forgets the files that have left the directory. The numbers of those that were in use or unreadable count as
+    /// lost.
     fn forget_vanished<'a>(&mut self, names: impl Iterator<Item = &'a Name>) {
         let mut lost = Numbers::default();
         for name in names {
             if self.history.in_use.iter().any(|file| file.name == *name) {
                 self.withdraw(*name, Standing::Unreadable);
             }
-            // A reader may have found it missing first. Nobody misses the other spares.
+            // A file in use is an unreadable spare by now: it was withdrawn above, or when a reader missed it.
             let spare = self.history.spares.remove(name);
             if let Some(spare) = spare.filter(|spare| spare.standing == Standing::Unreadable) {
                 lost.insert(name.first..=spare.last.min(self.view.last.get()));
@@ -96,7 +98,8 @@ impl<F: Files> Store<F> {
         }
     }
 
-    /// Has a spare judged again if there is a reason.
+    /// Updates the size of a spare, which is a file that is not in use. Has it judged again if its size has changed, or
+    /// if it is still being copied in.
     fn watch_spare(&mut self, spare: Spare) {
         let now = self.view.now;
         let size = self.files.size(&spare.name).unwrap_or(spare.size);

@@ -53,6 +53,7 @@ impl<F: Files> Store<F> {
             self.attempt(Self::expire);
             self.attempt(Self::check_one_file);
         }
+        // After the first listing, or when writing works again, the ledger must pass on what the files lack.
         if !was_listed || (!was_storing && self.history.writing == Writing::Working) {
             self.restart_feed();
         }
@@ -83,9 +84,11 @@ impl<F: Files> Store<F> {
         Ok(())
     }
 
+    /// Lets an archive that was full write again once there is room, and retries a failed disk when that is due.
     fn resume_writing(&mut self) -> Result<(), Trouble> {
         match self.history.writing {
             Writing::Full => {
+                // Only files before the given number may be deleted, so `u64::MAX` sets no such bound.
                 if self.make_room(u64::MAX)? {
                     self.history.writing = Writing::Working;
                 }
@@ -96,9 +99,11 @@ impl<F: Files> Store<F> {
         Ok(())
     }
 
-    /// Finds damage where nobody reads, while the peers still have the transactions.
+    /// Verifies the next file in turn, if one is due. That finds damage where nobody reads, while the peers still have
+    /// the transactions.
     fn check_one_file(&mut self) -> Result<(), Trouble> {
         let in_use = &self.history.in_use;
+        // The checks are spread over `CHECK_ALL_WITHIN`. An archive of few files goes at the pace of one of 64.
         let pause = Span::new(CHECK_ALL_WITHIN.get() / in_use.len().max(64) as u64).max(Span::secs(1));
         let check_at = *self.check_at.get_or_insert(self.view.now.plus(pause));
         if self.view.now < check_at || in_use.is_empty() {

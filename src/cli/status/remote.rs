@@ -78,6 +78,7 @@ fn exchange(cluster: &Cluster, server: SocketAddr, refused: &mut Option<RefusedS
     for most in SIZES {
         let size = route::path_payload_max(server).unwrap_or(full).clamp(PAYLOAD_MIN, full).min(most);
         let Some((report, len)) = ask(size)? else { continue };
+        // An answer is no longer than its request. If it nearly fills a short one, rows may be missing.
         let may_be_cut_off = size < full && len + ROW_MAX > size;
         if !may_be_cut_off {
             return Ok(report);

@@ -82,7 +82,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     } else {
         for seen in &updates {
             let seen = seen?;
-            out::text(format_args!("{}\n", plain(&seen, false)))?;
+            let with_details = false;
+            out::text(format_args!("{}\n", plain(&seen, with_details)))?;
         }
     }
     Ok(ExitCode::SUCCESS)

@@ -105,8 +105,8 @@ impl Sessions {
         self.first = RequestNo::FIRST_IN_ORDER;
     }
 
-    /// The next number of that session, or with `is_broken` the first of its next chain. Such a number has no
-    /// predecessor to wait for at the servers, so it waits here until nothing is in flight.
+    /// The next request number of a client that keeps its order; `None` if it must wait. With `is_broken`, it begins a
+    /// new chain. The servers let a chain's first request wait for no other, so it waits here until none is in flight.
     #[inline]
     pub(super) fn next_in_order(&mut self, is_broken: bool) -> Option<RequestNo> {
         let row = self.get_mut(ONLY_SESSION);
@@ -192,6 +192,7 @@ impl Sessions {
         Some((session, RequestNo::new(self.get(session).next)))
     }
 
+    /// A session with room in its window: the current one, or else the next in the queue. Full ones leave the queue.
     #[inline(never)]
     fn next_ready(&mut self) -> Option<u32> {
         loop {
@@ -347,7 +348,7 @@ impl Sessions {
         self.renewable(session)
     }
 
-    /// Whether a lost session has no request left, and forgets its id if so.
+    /// If a session is lost and has no request left, forgets its id, marks it to be opened again, and returns true.
     #[inline(always)]
     pub(super) fn renewable(&mut self, session: u32) -> bool {
         let row = self.get_mut(session);

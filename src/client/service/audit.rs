@@ -118,7 +118,8 @@ impl Audit {
         Ok(())
     }
 
-    /// Compares the oldest `count` calls, with which the yes ends.
+    /// Fails if the oldest `count` unsettled calls, which are the last that a yes covers, differ from that yes: one has
+    /// failed here, or their digest is another.
     fn compare_with_yes(&self, count: usize, successes: Successes) -> Result<(), ServeError> {
         let mut sum = Digest::EMPTY;
         for (call, effect) in self.unsettled.range(..count) {
@@ -130,7 +131,7 @@ impl Audit {
             }
             sum = sum.plus(effect.digest().unwrap_or(Digest::EMPTY));
         }
-        // After a start, the yes may begin with calls whose results have expired.
+        // After a start, the yes may begin with calls whose results have expired. Then the sums cannot be compared.
         let is_whole = self.unsettled[0].0.seq == successes.first;
         match difference(sum, successes.digest) {
             _ if Fix::CompareDigests.is_undone() => Ok(()),
@@ -170,6 +171,8 @@ fn difference(own: Digest, voted: Digest) -> Option<Difference> {
     (own.outputs != voted.outputs).then_some(Difference::OtherResults)
 }
 
+/// Fails if this replica has applied a call that the votes reject. A rejected or declined call has no effects, and an
+/// answered one may be the repeat that the no says it is.
 fn compare_with_no(call: CallNo, effect: &Effect, rejection: &Rejection) -> Result<(), ServeError> {
     let agrees = match (effect, rejection) {
         (Effect::Rejected(_), _) | (Effect::Answered(_), Rejection::Repeats(_)) => true,

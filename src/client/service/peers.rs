@@ -130,10 +130,10 @@ impl Peers {
         self.listed.iter()
     }
 
-    /// Whether it is certain that no peer but these would answer a doubt.
+    /// Whether it is certain that every awaited peer is among the `doubters`, so that none is left to answer a doubt.
     pub(super) fn has_none_but(&mut self, doubters: &[&str], now: LocalTime) -> Result<bool, ServeError> {
         let all_doubt = |peers: &Self| peers.awaited().all(|peer| doubters.contains(&peer.cursor.name()));
-        // One may have started since the last listing.
+        // Another peer may have started since the last listing.
         if all_doubt(self) && now >= self.alone_until {
             if self.refresh()?.is_none() {
                 return Ok(false);
@@ -151,17 +151,17 @@ impl Peers {
         self.iter().filter(|peer| (peer.votes || self.last_timeout.is_none()) && !self.is_late(peer))
     }
 
-    /// Whether a peer has yet to apply the call at which the replica has last waited for it in vain.
+    /// Whether a peer was to blame for this replica's last timeout, and has still not acknowledged that call.
     pub(super) fn is_late(&self, peer: &Peer) -> bool {
         if Fix::SkipLatePeers.is_undone() {
             return false;
         }
         let Some(timeout) = &self.last_timeout else { return false };
-        let mut was_present = timeout.present.iter().any(|name| name == peer.cursor.name());
+        let mut was_blameless = timeout.present.iter().any(|name| name == peer.cursor.name());
         if Fix::AwaitDoubters.is_undone() {
-            was_present = false;
+            was_blameless = false;
         }
-        peer.acked < timeout.call && !was_present
+        peer.acked < timeout.call && !was_blameless
     }
 
     /// Notes that the wait at `call` has run out, through no fault of the replicas that are `present`.

@@ -30,6 +30,7 @@ impl Together {
         if !shards.is_empty() && !shards.contains(&own) {
             return Err(format!("`together` lacks this replica's own participant, {own}; {ADVICE}"));
         }
+        // A shard that lists only itself commits alone, as with an empty list.
         if shards.len() == 1 {
             shards.clear();
         }

@@ -190,6 +190,7 @@ impl Message {
         let service = votes::voter(participants.iter().copied(), data)?;
         let mut shards: Vec<_> = participants.iter().copied().filter_map(votes::service_of).collect();
         shards.sort_unstable();
+        // The list is only for several shards that commit together.
         if shards.len() == 1 {
             shards.clear();
         }

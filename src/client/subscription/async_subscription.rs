@@ -161,6 +161,7 @@ impl AsyncSubscription {
         let mut shared = lock(&self.shared);
         let result = change(&mut shared);
         if shared.subscription.machine.due() < shared.sleeps_until {
+            // Nothing is due before time 0, so later changes do not wake the thread again before its turn.
             shared.sleeps_until = LocalTime::default();
             self.thread.wake();
         }

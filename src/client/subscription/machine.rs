@@ -128,6 +128,7 @@ impl Machine {
         let Config { participant, position, may_skip, servers, payload_max, buffer, seed } = *config;
         let pick = |random: u8| servers.into_iter().cycle().nth(random.into()).unwrap_or_default();
         let [first, probed, ..] = seed.to_le_bytes();
+        // Without an instance, `Down` starts a search among the servers, whose majority then names one.
         let health = if position.instance == Instance::NONE { Health::Down } else { Health::Unknown };
         let window_max = WINDOW_MIN.max(buffer as u64);
         Self {
@@ -279,7 +280,8 @@ impl Machine {
         matches!(self.current.health, Health::Poor | Health::Down)
     }
 
-    /// Counts the time since the last call, except that by which the caller is late. Call it before anything else.
+    /// Adds the time since the last call to the spans that the subscriber has waited in vain. Time past `due` is the
+    /// caller's delay, and does not count against a server. Call it before anything else.
     pub(super) fn advance(&mut self, now: LocalTime) {
         if self.lost.is_some() {
             return;
@@ -305,15 +307,18 @@ impl Machine {
         self.subscribe_due().min(self.search.due(self.is_searching())).min(served).min(lead)
     }
 
+    /// When the next SUBSCRIBE is due: to grant credit, to retry, or to check on a quiet server. Time 0 means at once.
     fn subscribe_due(&self) -> LocalTime {
         let current = &self.current;
         if self.instance == Instance::NONE || (current.health == Health::Down && !current.must_ask) {
             return LocalTime::NEVER;
         }
+        // New credit is worth a datagram once it comes to half a window.
         let has_new_credit = current.spent + self.credit() >= current.granted + self.window / 2;
         if current.must_ask || has_new_credit {
             return LocalTime::default();
         }
+        // The last SUBSCRIBE is still unanswered.
         if let Some(tries) = current.tries.checked_sub(1) {
             return current.asked.plus(current.round_trip.timeout(tries));
         }
@@ -417,6 +422,7 @@ impl Machine {
             .to(self.current.server)
     }
 
+    /// Builds a SUBSCRIBE, and notes it as sent.
     fn subscribe(&mut self, now: LocalTime) -> Outgoing {
         let subscribe = self.subscription();
         let current = &mut self.current;
@@ -424,8 +430,10 @@ impl Machine {
         current.must_ask = false;
         current.asked = now;
         current.tries = current.tries.saturating_add(1);
+        // The longer a sequence is idle, the more rarely its server is asked whether it is alive.
         self.quiet = Span::new(4 * self.quiet.get()).min(RENEW_EVERY);
         current.size.expire(now);
+        // Failures shorten the pages. Only a first page tells what is gone, so that one must fit any path.
         let failures = if current.expects_gone { FAILURES_FOR_SHORTEST } else { current.restarts };
         Outgoing { server: current.server, reply_max: self.reply_max(failures), message: Message::Subscribe(subscribe) }
     }
@@ -492,6 +500,8 @@ impl Machine {
         let ancestry = history.ancestry();
         let is_own = running == self.instance;
         let (seq, landmark) = self.stream.seen();
+        // The own instance matters only if it has lost what was seen, and another only if it descends from the own. A
+        // reply about another landmark is outdated.
         let is_news = if is_own { fit == Fit::Lost } else { ancestry.has(self.instance) };
         if history.head.asked != landmark || !is_news {
             return;
@@ -505,6 +515,7 @@ impl Machine {
             return;
         }
         match fit {
+            // Nothing that was seen is known to be lost, so the subscription goes on in the successor.
             Fit::Held | Fit::Ahead => {
                 self.instance = running;
                 self.ancestors = ancestry;
@@ -576,6 +587,7 @@ impl Machine {
         Some(if is_behind || page.stalled || page.draining { Health::Poor } else { Health::Good })
     }
 
+    /// Handles another server's reply to a probe, and moves there if it would serve better than the current one.
     fn on_probe_reply(&mut self, now: LocalTime, server: ServerId, page: &Transactions<'_>) {
         let Some(health) = self.judge(server, page) else { return };
         if self.search.is_avoided(server, now) {
@@ -585,12 +597,14 @@ impl Machine {
         if (health == Health::Good && self.is_searching()) || is_last_resort {
             self.move_to(server, now);
         } else if self.server().is_some() && page.end > self.current.end && self.current.lead.is_none() {
+            // The other server is ahead. The subscription moves there unless the current one catches up in time.
             let until = now.plus(LAG_MAX).plus(self.current.round_trip.timeout(0));
             self.current.lead = Some(Lead { server, end: page.end, until });
             self.current.must_ask = true;
         }
     }
 
+    /// Handles the current server's reply to a READ. It fills a gap, unless it says that transactions are gone.
     fn on_repair(&mut self, now: LocalTime, page: &Transactions<'_>) {
         if !page.gone_below {
             self.fill(now, page);
@@ -675,6 +689,7 @@ impl Machine {
         }
     }
 
+    /// Updates the credit, the page size and the timers after the stream has accepted a page.
     fn on_taken(&mut self, now: LocalTime, page: &Transactions<'_>, follows_gap: bool) {
         self.current.spent = page.spent;
         if self.needs_shortest_pages(page) {
@@ -691,6 +706,7 @@ impl Machine {
         if follows_gap || !page.bytes.is_empty() {
             self.quiet = QUIET_MIN;
         }
+        // Only the start may be skipped. Once a transaction has come, a skip would leave a hole.
         self.may_skip &= self.stream.waiting() == 0;
     }
 

@@ -263,6 +263,7 @@ impl Backlogs {
             backlog.row.gone = new_start;
         }
         backlog.row.acked = new_start;
+        // A mark has the number of the transaction before it, so the old start names the one that is put in.
         self.write(index, new_start.cell, old_start.seq, transaction);
     }
 
@@ -293,6 +294,7 @@ impl Backlogs {
         let mean_cells = (high - low).checked_div(end.seq - gone.seq).unwrap_or(0);
         let guess = low + mean_cells * (seq - gone.seq);
         let mut guesses = [guess, guess.wrapping_sub(1)].into_iter();
+        // Search for the first cell of a later transaction. Each cell begins with a tag of its sequence number.
         while low < high {
             let middle = guesses.find(|guess| (low..high).contains(guess)).unwrap_or(low + (high - low) / 2);
             let found = u32::from_le_bytes(self.arena[backlog.slot(middle)].as_chunks().0[0]);

@@ -206,6 +206,7 @@ impl Ledger {
             // The cursor can start in the archives. What follows them may be too much for the backlog, but only until
             // they have synced it, so the client should ask again.
             let add = self.judge_add(id, change, Some(through), limits).map_err(|_| Declined::NotNow)?;
+            // With the flag, `cell` carries the last archived order number, and `added_at` the start's timestamp.
             let command = CursorChange { id, change, added_at: ts.get(), cell: CursorChange::FLAG | through.get() };
             return Ok(add.map(|_| command));
         }
@@ -222,7 +223,8 @@ impl Ledger {
         Ok(Some(command))
     }
 
-    /// For an ack: the index of its cursor, and whether it frees a quarter of the quota.
+    /// For an ack: the index of its cursor, and whether it moves that cursor past a quarter of the quota or more.
+    /// `None` for another command, or if the cursor does not exist.
     #[must_use]
     pub fn weigh_ack(&self, command: Command) -> Option<(usize, bool)> {
         let ack = command.change().filter(|it| matches!(it.change, Change::Ack { .. }))?;
@@ -230,7 +232,7 @@ impl Ledger {
         let backlog = self.data.backlogs.get(ack.id.participant())?;
         let held_from = self.data.cursors.all[index].acked.max(backlog.row.acked);
         let freed = ack.cell.saturating_sub(held_from.cell);
-        // A flagged ack names no cell, so `freed` means nothing for it.
+        // An ack within the archives has a timestamp in place of its cell, so `freed` means nothing for it.
         let frees_a_quarter = ack.flagged_cell().is_none() && freed >= backlog.row.quota / 4;
         Some((index, frees_a_quarter))
     }
@@ -475,7 +477,8 @@ impl Ledger {
         }
     }
 
-    /// Puts the retained transactions after a number before a backlog, as long as that has at most `cells_max` cells.
+    /// Extends a backlog backwards with the retained transactions after sequence number `after`, newest first. Stops
+    /// before it would use more than `cells_max` cells.
     pub(super) fn reach_back(&mut self, index: usize, after: u64, cells_max: u64) {
         let row = self.data.backlogs.all()[index].row;
         let mut buf = [0; TRANSACTION_MAX];

@@ -142,7 +142,7 @@ impl From<CursorChange> for Command {
 }
 
 impl Command {
-    /// What it changes for a client.
+    /// The change of a cursor that this command makes; `None` if it is no add, remove or ack.
     pub(super) fn change(self) -> Option<CursorChange> {
         match self {
             Self::Offer { .. } | Self::Archives(_) | Self::Archived(_) | Self::Placed(..) | Self::Listens(_) => None,
@@ -217,6 +217,8 @@ impl Command {
     /// The command of an entry; `None` if it is invalid.
     #[must_use]
     pub fn of(entry: &Entry<'_>, data: &[u8]) -> Option<Self> {
+        // This undoes `pack`. The nonce has the kind in its high half, and a server or participant in its low half. The
+        // principal and the transaction id carry three words, whose meaning depends on the kind.
         let subject = u32::try_from(entry.session.nonce & u64::from(u32::MAX)).ok()?;
         let id = NodeId::new(subject);
         let first = entry.principal.get();

@@ -106,13 +106,14 @@ impl DataOffers<'_> {
         }
         let mut limits = self.smallest_known();
         if self.members.into_iter().any(|server| self.of(server).is_none()) {
-            // Nothing rises without that member. At first it is trusted with the smallest default.
+            // A member's offer is unknown, so no limit may rise. If none is in force, assume the smallest default.
             limits = limits.with(in_force.unwrap_or(DataLimits::LAPTOP), usize::min);
         }
         if let Some(in_force) = in_force
             && limits.retain_data < self.ledger.data_retained()
         {
-            // One host's setting drops no records. A host that is down may be waiting for a lower limit.
+            // One host's low offer must not drop records, so the limit falls only to the largest offer of those
+            // that are up. A host that is down does not count: it may be waiting for a lower limit.
             limits.retain_data = in_force.retain_data.min(self.reduce(up, usize::max).retain_data);
         }
         // The backlog must hold the quotas that have been granted.
@@ -229,6 +230,7 @@ impl SettingsExchange {
             self.pending = None;
             return None;
         }
+        // The servers wait in the order of their ids, so that usually only one appends.
         let due = match self.pending {
             Some(pending) if pending.limits == agreed => pending.due,
             _ => now.plus(Span::new(STAGGER.get() * me.index() as u64)),
@@ -271,7 +273,8 @@ impl SettingsExchange {
         Some((mismatch, mismatch_reason(view.settings, mismatch.index, both_exchange && is_bootstrap)))
     }
 
-    /// An older build rejects datagrams longer than its own, so its settings must match those of every member.
+    /// The first difference between an older sender's `terms` and another member's offer. An older build rejects
+    /// datagrams longer than its own, so even the settings that may otherwise differ freely must match.
     fn mismatch_with_members(
         &self,
         sender: ServerId,

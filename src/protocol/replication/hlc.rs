@@ -148,6 +148,8 @@ impl PeerClocks {
         let valid_offset = |estimate: Estimate| estimate.offset_if_valid(received).unwrap_or(UNKNOWN);
         let mut offsets = self.estimates.map(|estimate| estimate.map_or(UNKNOWN, valid_offset));
         offsets[..servers].sort_unstable();
+        // At most f clocks are wrong. If this server's is one, the f-th furthest ahead of the peers' clocks is no
+        // further ahead than a right one, so it is the cap. With fewer than f known, there is none.
         let wrong_clocks_max = (servers / 2).max(1);
         let limit = offsets[servers - wrong_clocks_max];
         self.limit = (limit != UNKNOWN).then_some(limit);

@@ -94,9 +94,8 @@ impl Lagging {
         }
     }
 
-    /// R-ROOM: `peer` has delivered no more than this server. If it holds a frame that does not fit here, its
-    /// `ledger.frames` is larger, and the ring doubles. So none grows beyond twice what a peer has.
-    /// Returns how many have grown.
+    /// R-ROOM: doubles each ring in which a frame from `peer` has found no room, if there is memory. Returns how many.
+    /// The peer has delivered no more than this server, so its ring is larger, and none grows beyond twice its size.
     pub(super) fn match_rings_of(
         &mut self,
         peer: ServerId,

@@ -78,7 +78,8 @@ impl<A: Copy + Eq> Addresses<A> {
             known.address_heard = now;
         }
         let is_silent = known.heard == LocalTime::default() || now.since(known.heard) >= SILENT;
-        // An older build sets every send time to zero until it knows cluster time.
+        // A datagram is old if its process has sent one at that time or later. Two times of zero prove nothing:
+        // an older build sets every send time to zero until it knows cluster time.
         let is_old = known.last_incarnation == process
             && (sent < known.last_sent || (sent == known.last_sent && sent != Timestamp::default()));
         // While the member is heard, only its newest datagram moves it, so a replay from elsewhere cannot. Once it is

@@ -235,7 +235,7 @@ impl<'a> Draft<'a> {
             Some(partial) => partial.persist_noclobber(self.path).map_err(|failed| failed.error)?,
             None => linkat(AT_FDCWD, &by_descriptor(&self.file), AT_FDCWD, self.path, AtFlags::AT_SYMLINK_FOLLOW)?,
         }
-        // The count of links is the file's, and the name the directory's.
+        // Naming the file has changed both its count of links and its directory, so both are synced.
         self.file.sync_all()?;
         File::open(parent(self.path))?.sync_all()
     }

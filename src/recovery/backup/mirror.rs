@@ -173,7 +173,8 @@ pub struct Mirrored {
     pub flaws: Vec<Flaw>,
 }
 
-/// `config` is this host's, if it has one that can be read.
+/// Copies the archive in `from` to `to`, keeping the newest files that fit into `most` bytes. Nothing is deleted for
+/// room if `to` is a server's archive. `config` is this host's, if it has one that can be read.
 pub(super) fn run(
     from: &Path,
     to: &Path,
@@ -367,6 +368,7 @@ impl Mirror<'_> {
                 // The next attempt plans anew.
                 Step::Delete(_) if pass == Pass::Overtaken => {}
                 Step::Delete(name) => {
+                    // The new files must survive a power cut before an old one is given up for them.
                     sync_dir(self.to)?;
                     fs::remove_file(self.to.join(name.to_string()))?;
                     self.deleted += 1;
@@ -402,7 +404,8 @@ impl Mirror<'_> {
         Ok(())
     }
 
-    /// Deletes what has been replaced, and judges the rest.
+    /// Deletes each open or damaged file whose closed replacement is at least as good. Returns the counts of the run,
+    /// and the size and the flaws of the copy.
     fn conclude(&self) -> Result<Mirrored, Error> {
         let (mut copy, _) = Archives::among(&[self.to.to_owned()], Depth::Ends, self.notices)?;
         let branches = copy.read(|copies| copies.branches())?;

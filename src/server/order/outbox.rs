@@ -285,6 +285,7 @@ impl Outbox<Waiter> for Out {
     #[inline]
     fn merged_tail(&mut self, stream: StreamId, head: Timestamp, count: u32) {
         self.slice.add(count);
+        // Only tests and the simulator slow a server. The timestamps of a tail follow its head's, 1 ns apart.
         if self.slow > Span::default() {
             for steps in 1..=count {
                 self.slow_down(stream, head.plus(Span::new(steps.into())));

@@ -98,6 +98,7 @@ impl Sources {
         now: LocalTime,
     ) {
         let index = peer.index();
+        // An older release cannot reassemble our fragments, so the kernel must be allowed to fragment for it.
         let is_older = !features.has(Features::PATHS);
         if is_older != self.older.contains(peer) {
             self.older = if is_older { self.older.with(peer) } else { self.older.without(peer) };
@@ -107,6 +108,7 @@ impl Sources {
             return;
         }
         let source = &mut self.by_peer[index];
+        // Send from the address that the peer sends to, but only once it has stopped using the present one.
         if source.socket != socket && source.is_ipv4 == from.is_ipv4() && !source.is_in_use(now) {
             source.socket = socket;
             self.is_changed = true;

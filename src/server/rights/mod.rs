@@ -122,6 +122,8 @@ impl Rights {
     /// outcomes.
     fn digest(&self, right: Right) -> u64 {
         let digest = self.to(right).digest();
+        // The responders differ from those who may act only where `act.allowed` inherits: from `read.allowed` for
+        // acting, but from the local principal alone for outcomes.
         if right != Right::Act || self.responders == *self.to(right) {
             digest
         } else if self.responders == Allowed::only_local() {

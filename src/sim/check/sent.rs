@@ -82,6 +82,7 @@ impl Checks {
             self.reports_no_value(server, report.epoch, report.ballot);
         }
         let view = &mut self.views[server];
+        // The epoch's first report is kept, so that `header` can check later acknowledgements against it.
         if view.reported.is_none_or(|(epoch, _)| epoch != report.epoch) {
             let mut lens = [0; ROWS_MAX];
             for (to, len) in lens.iter_mut().zip(report.lens.as_slice()) {

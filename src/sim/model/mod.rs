@@ -316,6 +316,8 @@ impl Model {
         let known = self.sessions.get(&(principal, session));
         let too_old = created <= ts && ts - created >= self.limits.session_ttl.get();
         let too_new = created.saturating_sub(ts) > 1_000_000_000;
+        // A known session serves until it has ended. A new one must be younger than its time to live, and dated at most
+        // a second ahead.
         if known.map_or(too_old || too_new, |held| held.ended) {
             return Err(Refusal::SessionUnknown);
         }
@@ -400,12 +402,13 @@ impl Model {
     /// At a limit, evicts the least recently used session that counts against it, unless that is still in use.
     fn make_room_for_session(&mut self, principal: u64, ts: u64) -> Result<(), Refusal> {
         let own = self.sessions.iter().filter(|((owner, _), held)| *owner == principal && !held.ended).count();
-        let has_share = own < self.limits.sessions_per_key;
-        if has_share && self.sessions() < self.limits.sessions {
+        let is_below_key_limit = own < self.limits.sessions_per_key;
+        if is_below_key_limit && self.sessions() < self.limits.sessions {
             return Ok(());
         }
+        // A principal at its own limit must give up a session of its own. Otherwise the table is full, and any will do.
         let counted =
-            self.sessions.iter_mut().filter(|((owner, _), held)| !held.ended && (has_share || *owner == principal));
+            self.sessions.iter_mut().filter(|((owner, _), held)| !held.ended && (is_below_key_limit || *owner == principal));
         let oldest = counted.map(|(_, held)| held).min_by_key(|held| (held.last_ts, held.last_position));
         let Some(oldest) = oldest else { return Err(Refusal::SessionsFull) };
         // A session may be dated a second ahead. Only after that second too is it too old to begin again.

@@ -105,6 +105,7 @@ impl Connection {
         Ok(())
     }
 
+    /// Writes a commit into the open tables. For the checks, it logs the calls, and the rows up to each new decline.
     fn write(&mut self, commit: &Commit<'_>) {
         let earlier = self.open.rows.iter().map(|row| row.call);
         let written = commit.records.iter().map(|(ts, record)| (record.order(), *ts));

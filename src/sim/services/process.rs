@@ -136,6 +136,8 @@ impl<T> Process<T> {
         }
         match result {
             CoroutineResult::Yield(until) => {
+                // `until` is on the host's clock, which starts at `BOOT_NS` and runs `SPEED` times as fast as the
+                // cluster's.
                 self.wake_at = until.get().saturating_sub(BOOT_NS).div_ceil(SPEED).max(cluster.now + WAKE_NS);
                 Step::Waits
             }

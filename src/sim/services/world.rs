@@ -121,6 +121,7 @@ impl World {
         }
         self.run_until("the replicas to start", |world| {
             let has_started = |replica: &Replica| {
+                // A replica that votes has started once it has its vote cursor. A `Released` one does not vote.
                 let cursor = votes::vote_cursor(replica.cursor).filter(|_| replica.health != Health::Released);
                 world.cluster.ledger().is_some_and(|ledger| ledger.backlog(cursor.unwrap_or(replica.cursor)).is_some())
             };

@@ -21,10 +21,12 @@ impl Timed {
         let began = self.now;
         let first = self.asked.len();
         self.took.clear();
+        // An answer counts once its latency fits into the time since the first new request.
         while !self.took.iter().any(|(_, took)| self.now - took >= self.asked[first].0) {
             if self.now - began > 20_000 * MS {
                 return None;
             }
+            // This asks once, and then runs for a pause that grows with the outage.
             self.load(servers, (self.now - began).clamp(200 * US, 50 * MS), 1);
             for server in servers.iter() {
                 self.ask(*server);
@@ -79,12 +81,13 @@ fn s60_if_it_forgets_who_it_is_nothing_is_ordered_any_more() {
 fn s21(removed: Option<RemovedRule>) -> bool {
     let mut timed = Timed::settled(3, removed);
     timed.sim.set_failure_timeout(Span::millis(100));
+    // Datagrams of more than 200 bytes are dropped, which lets promises through, but not the frames.
     timed.longest[A][C] = 200;
     timed.longest[B][C] = 200;
     timed.load(&[A, B], MS, 400 * MS);
     timed.lose(A);
     let fence = |timed: &Timed| timed.sim.replicas[C].fence();
-    // A first ballot would be promised again at once.
+    // Wait for a later ballot. A first one would be promised again at once, which would hide a lost fence.
     timed.load_until(&[B], |timed| fence(timed) >= 6);
     timed.longest[B][C] = usize::MAX;
     while timed.sim.epoch(C) == 0 {

@@ -36,6 +36,8 @@ impl Endpoint {
         ([127, kind, high, low], port).into()
     }
 
+    /// The reverse of `address`: the IP is 127, the kind, and two bytes of the index. A peer's port is its moves plus
+    /// 1.
     pub(crate) fn at(address: SocketAddr) -> Self {
         let [_, kind, high, low] = if let IpAddr::V4(ip) = address.ip() { ip.octets() } else { [0; 4] };
         let index = u16::from_le_bytes([low, high]).into();
@@ -97,12 +99,13 @@ pub(super) struct BlackHoles {
 }
 
 impl BlackHoles {
+    /// Draws the links that silently drop long datagrams. With `stays`, they may outlast the other faults.
     pub(super) fn draw(schedule: &Schedule) -> Self {
         let mut random = fastrand::Rng::with_seed(schedule.seed ^ 0x686f_6c65);
         let is_eligible = matches!(schedule.faults, Faults::All | Faults::Long) && schedule.restarts == 0;
         let is_on = is_eligible && random.u32(0..4) == 0;
         let stays = random.u32(0..4) > 0;
-        let in_four = random.u32(1..5);
+        let holes_per_four_links = random.u32(1..5);
         let mut links = [[None; SERVERS_MAX]; SERVERS_MAX];
         if !is_on {
             return Self { is_on, stays, links };
@@ -111,7 +114,7 @@ impl BlackHoles {
             // Every link carries 508 bytes, which is the protocol's `BASE_MTU`.
             let carries = if random.bool() { random.usize(508..PAYLOAD_MIN) } else { random.usize(508..1_472) };
             let from = random.u64(0..100_000_000);
-            *link = (random.u32(0..4) < in_four).then_some(BlackHole { carries, from });
+            *link = (random.u32(0..4) < holes_per_four_links).then_some(BlackHole { carries, from });
         }
         Self { is_on, stays, links }
     }

@@ -603,6 +603,7 @@ fn draw_failure_timeout(rng: &mut fastrand::Rng, schedule: &Schedule) -> Insuran
     }
     let choices = match schedule.faults {
         Faults::None | Faults::Loss => return Insurance::Off,
+        // This leaves out the first two, which are so short that live servers are suspected all the time.
         Faults::Crash => 2..FAILURE_TIMEOUTS.len(),
         Faults::All | Faults::Long | Faults::Far | Faults::Production => 0..FAILURE_TIMEOUTS.len(),
     };

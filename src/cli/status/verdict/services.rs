@@ -15,7 +15,8 @@ pub(crate) enum ServiceTrouble {
     Warns,
 }
 
-/// A warning, or as an error a fault.
+/// What is wrong with the services, as one text; `None` if nothing is. `trouble` says whether that text is returned as
+/// a warning or as an error.
 pub(super) fn judge(servers: &[Report], trouble: ServiceTrouble) -> Result<Option<String>, String> {
     // Causes come before their effects.
     let mut found = Vec::new();

@@ -200,6 +200,7 @@ impl Driver {
         offered
     }
 
+    /// Submits a request with its earliest retry token; `None` while there is no token yet, or no room.
     fn offer(&self, client: &mut Client, request: &Request) -> Result<Option<Handle>, SendError> {
         let &Request { tx, token, ref participants, depth, ref data, deadline, .. } = request;
         client.check_not_out_of_turn(tx)?;
@@ -212,6 +213,7 @@ impl Driver {
         let Some(handle) = client.submit_by(&ask, data, Some(token), deadline)? else { return Ok(None) };
         let is_abandoned = request.reply.submitted(token);
         if is_abandoned {
+            // No task is left to take the token, so the client keeps it for a retry.
             client.keep_token(tx, token);
         }
         client.extend_wait(handle, data, request.wait_for);

@@ -52,7 +52,8 @@ impl<W: Copy> Replica<W> {
         }
         if self.state.configuration.is_some() {
             // The instance has just formed, so this turn goes on as that of a member.
-            return self.begin_turn(now, false, out);
+            let more_input = false;
+            return self.begin_turn(now, more_input, out);
         }
         if now.local >= self.state.bootstrap.hello_due() {
             self.state.bootstrap.send_hello_at(now.local.plus(ASK_EVERY));
@@ -92,6 +93,7 @@ impl<W: Copy> Replica<W> {
         }
     }
 
+    /// Handles PLEDGE. The coordinator counts it as a vote if it names the present incarnations of both ends.
     pub(crate) fn on_pledge(&mut self, now: Now, from: Sender, pledge: &Pledge, out: &mut impl Outbox<W>) {
         self.note_stateless(now, from, out);
         if self.refuses_settings(now, from, &pledge.terms, out) || self.state.configuration.is_some() {

@@ -62,7 +62,8 @@ impl Order {
         }
     }
 
-    /// Answers a FETCH with up to `BURST` datagrams. Fails if not even the first transaction can be read.
+    /// Answers a FETCH with up to `BURST` datagrams. A known lack is an answer too. Fails, with nothing sent, if the
+    /// first transaction can neither be read now nor is known to be lacking.
     fn send_burst(&mut self, peer: ServerId, fetch: Fetch) -> Result<(), Unread> {
         // If nothing of the last burst has arrived, the path may drop long datagrams.
         let is_repeated = self.archive.serving[peer.index()].served_from == fetch.from;
@@ -105,6 +106,7 @@ impl Order {
     fn read_portion(&mut self, from: Cursor, last: u64, bytes: &mut [u8]) -> Result<Portion, Unread> {
         let mut len = 0;
         let mut offset = from.offset;
+        // `fill` returns whether the transaction has fitted to its end. If not, `offset` is where it goes on.
         let mut fill = |transaction: &[u8]| {
             let rest = transaction.get(usize::from(offset)..).unwrap_or_default();
             let count = rest.len().min(bytes.len() - len);

@@ -40,12 +40,14 @@ impl PastTheEnd {
         Self { questions: VecDeque::with_capacity(QUESTIONS), secret: RandomState::new(), has_waiting: false }
     }
 
-    /// Notes a question. Returns whether no server had got as far as `from` when this reader first asked for it.
+    /// Notes that a reader asks for `from`, which is past the end here. Returns whether a barrier has shown that no
+    /// server had got that far when the reader first asked.
     #[cold]
     pub(super) fn is_certain(&mut self, reader: &Reply, from: u64) -> bool {
         let key = self.secret.hash_one((reader.address, reader.principal, reader.session, from));
         match self.questions.iter_mut().find(|(known, _)| *known == key) {
             Some((_, State::Certain)) => return true,
+            // A busy reader is often a little ahead, so only a second question for one position costs a barrier.
             Some((_, state @ State::AskedOnce)) => {
                 *state = State::NeedsBarrier;
                 self.has_waiting = true;

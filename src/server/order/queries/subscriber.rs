@@ -151,8 +151,10 @@ impl Subscriber {
         message: &Subscribe,
         now: LocalTime,
     ) -> Self {
+        // Only the sequence is compared, so the position is set to 0.
         let lookup = message.lookup().at(0);
         let continued = known.filter(|known| known.id == message.id && known.lookup == lookup);
+        // A new subscription has had no page that could be lost, so no tail probes are due.
         let kind = continued
             .map_or(Kind::Transactions { spent: message.spent, probes: TAIL_PROBES.len() }, |known| known.kind);
         // A renewal that was overtaken must not take credit back.
@@ -209,9 +211,12 @@ impl Subscriber {
     pub(super) fn due(&self) -> LocalTime {
         let page = match (self.waiting(), self.kind) {
             _ if self.awaits_reply => self.sent,
+            // Until its address is proved, a subscriber gets only one page for each request.
             _ if !self.has_slot() => LocalTime::NEVER,
+            // Nothing can be sent. A few empty pages follow, which show the subscriber if the last one was lost.
             (0, Kind::Transactions { probes, .. }) if probes < TAIL_PROBES.len() => self.sent.plus(TAIL_PROBES[probes]),
             (0, _) => LocalTime::NEVER,
+            // A full page goes at once, and a partial one waits for more records.
             (waiting, _) if waiting >= self.full => self.sent,
             _ => self.sent.max(self.paced),
         };

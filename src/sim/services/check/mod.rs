@@ -41,7 +41,8 @@ fn check_turns(order: &[Ordered]) -> Result<(), Broken> {
     Ok(())
 }
 
-/// I51, apart from lost calls. The replica has read the votes from before `started_at`.
+/// I51: a call that a replica has applied is of this history, and is not one that must fail at all its shards. The
+/// replica has read the votes from before `started_at`, and must have heeded them. Lost calls are not checked here.
 fn check_kept(serial: &Serial<'_>, kept: &Kept, started_at: u64) -> Result<(), Broken> {
     let Kept { shard, call, .. } = *kept;
     let order = call.0;
@@ -233,6 +234,7 @@ impl World {
             hold!(next == Some(row.call), "I55", "a fresh read of shard {shard} sees call {order}, which is lost");
             let outcome = &row.outcome;
             let expected = &serial.results[&(shard, row.call)];
+            // Another outcome is excused if the replica's yes was overtaken, or if a restore has lost the decision.
             let is_right = expected_of(outcome) == *expected
                 || self.follows_lost_race(serial, shard, &read.rows[..=index])
                 || serial.unknown.contains(&(shard, row.call));

@@ -146,6 +146,7 @@ impl Disasters {
         for (to, bytes) in user.host.sent.drain(..) {
             self.send(Endpoint::User(at, user.port), to, &bytes);
         }
+        // Now and then a user crashes, or goes away for a while when the servers are stopped.
         match self.rng.u32(0..200) {
             0 if !self.is_healed => user.kill(self.now),
             1..10 if self.servers.is_empty() => user.away_until = self.now + self.rng.u64(0..500 * MS),

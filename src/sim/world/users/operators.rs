@@ -134,6 +134,7 @@ impl World {
             (3, 1 | 2) => Call::List,
             (3, 3 | 4) => Call::Page(lookup),
             (3, _) => Call::Read(lookup),
+            // For an add, the drawn number picks the quota: none given, no cap, or a size around the minimum.
             (_, quota @ 0..5) if self.checks.has_archives => {
                 Call::Add(id.into(), updated!(CursorOptions::default(), quota = (quota == 0).then_some(NO_QUOTA)))
             }

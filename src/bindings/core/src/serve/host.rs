@@ -39,6 +39,7 @@ impl Statement {
             text.push_str(piece);
             match values.next() {
                 Some(Value::Number(number)) => text.push_str(&number.to_string()),
+                // A text value has no quotes, so it needs no escaping.
                 Some(Value::Text(value)) => text.extend(["'", value, "'"]),
                 None => {}
             }

@@ -121,6 +121,7 @@ impl Keys {
         if let Some(filter) = &mut slice.filter {
             filter.add(key);
             if filter.is_full() {
+                // Lookups in this slice query the table until `build_filters` makes a new filter.
                 slice.filter = None;
             }
         }
