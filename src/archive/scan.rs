@@ -96,7 +96,8 @@ impl Scan {
         Ok(())
     }
 
-    /// Reads what it can of the window. The rest holds no record whose checksum is right.
+    /// Reads the window page by page, and skips bad pages, up to `BAD_PAGES_MAX`. What stays unread fails its
+    /// checksums.
     fn fill_by_pages(&mut self, files: &mut impl Files) {
         let mut start = 0;
         while start < self.window.len() && self.bad_pages < BAD_PAGES_MAX {

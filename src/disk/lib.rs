@@ -140,6 +140,7 @@ impl DirectFile {
             return Ok(());
         }
         let whole_sectors = self.pending.end / SECTOR * SECTOR;
+        // Unaligned bytes need the cache anyway, so a direct write besides pays only if it is long.
         let is_aligned = self.pending == (0..whole_sectors);
         if !self.is_direct_refused && (is_aligned || whole_sectors >= UNALIGNED_DIRECT_MIN) {
             self.write_direct(whole_sectors)?;

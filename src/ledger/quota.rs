@@ -43,7 +43,8 @@ impl Quota {
         !self.rows.is_empty()
     }
 
-    /// Starts or stops counting, as the share of the next entry says. Returns true if it dropped counts.
+    /// Starts or stops counting, as the next entry's share says: `IdShare::ALL` means no quota. Returns true if it
+    /// dropped counts.
     #[inline]
     pub(super) fn follow(&mut self, share: IdShare) -> bool {
         let drops = share == IdShare::ALL && self.rows.iter().any(|row| row.ids > 0);

@@ -192,6 +192,7 @@ impl TxIndex {
     #[inline(always)]
     pub(super) fn insert(&mut self, hash: u32, retained: Retained) {
         let order = retained.last + 1;
+        // `warm_at` may have planned a line to prefetch at this number. That affects only speed.
         let planned = core::mem::take(&mut self.planned[low(order) as usize % PLANNED]) as usize;
         prefetch(&self.lines[planned].overflowed);
         // The next line is read too if that one has overflowed.
@@ -242,6 +243,7 @@ impl TxIndex {
     fn sweep(&mut self, order: u64, retained: Retained) {
         let lines = self.lines.len() as u64;
         let index = usize::try_from(order / self.sweep_interval % lines).expect("below the number of lines");
+        // A slot has only 32 bits of its number, so one that stayed stale for long would look retained again.
         for slot in &mut self.lines[index].slots {
             if retained.back(*slot).is_none() {
                 *slot = retained.stale();

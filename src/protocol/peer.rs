@@ -140,7 +140,8 @@ impl Peers {
         among.filter(|server| self.by_server[server.index()].status.leaves)
     }
 
-    /// A peer says that it leaves. If the change that closes its stream has overtaken that word, it has left already.
+    /// Handles a peer's word that it leaves. Returns `Event::Left`, once, if its stream is closed already: the change
+    /// that closed it has then overtaken the word.
     #[cold]
     pub(crate) fn on_leaving(&mut self, server: ServerId, installed: &Configuration) -> Option<Event> {
         let is_listed = installed.rows().iter().any(|row| row.stream.server == server);

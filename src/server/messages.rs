@@ -260,7 +260,8 @@ impl RequestSlot {
         self.tail_end = self.len;
     }
 
-    /// Copies the data behind the participants, and lets `tail` fill the rest. That returns its requests and bytes.
+    /// Copies the first request's data behind its participants. `tail` writes the run's other requests into the space
+    /// that is left, and returns their count and their length in bytes.
     #[inline(always)]
     #[expect(clippy::cast_possible_truncation, reason = "both fit a slot")]
     pub(crate) fn set_run(&mut self, data: &[u8], tail: impl FnOnce(&mut [u8]) -> (usize, usize)) {

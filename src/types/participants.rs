@@ -122,9 +122,10 @@ impl<'a> Participants<'a> {
         let mut seen = [0_u64; 8];
         for (index, id) in self.0.iter().enumerate() {
             let plain = u32::from_le_bytes(*id);
-            let top = u64::from(plain).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 55;
-            let word = &mut seen[top as usize >> 6];
-            let bit = 1_u64 << (top & 63);
+            // This is Fibonacci hashing to 9 bits: the upper three pick the word, and the lower six the bit.
+            let hash = u64::from(plain).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 55;
+            let word = &mut seen[hash as usize >> 6];
+            let bit = 1_u64 << (hash & 63);
             if *word & bit != 0 && self.0[..index].contains(id) {
                 return Err(ParticipantsError::Twice(NodeId::new(plain)));
             }

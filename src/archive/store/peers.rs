@@ -32,7 +32,7 @@ struct Peer {
 }
 
 impl Peer {
-    /// The hole that comes next in its round.
+    /// The missing numbers to ask this peer for next. A round goes through the holes from the newest to the oldest.
     fn next_hole(&mut self, missing: &Numbers, now: LocalTime) -> Option<RangeInclusive<u64>> {
         // Only a peer whose archive is readable is asked.
         self.said.claim()?;

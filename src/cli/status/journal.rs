@@ -177,9 +177,9 @@ fn survives(server: &Report) -> bool {
 pub(super) fn lines(servers: &[Report]) -> String {
     if !servers.iter().any(is_on) {
         // The journal is called off only if a member reports, and no server knows of a peer with a current journal.
-        let is_off = servers.iter().filter_map(of_live).any(|journal| journal.survives_power_cut.is_some());
-        let is_known = servers.iter().filter_map(of_live).all(|journal| journal.durable.is_empty());
-        return if is_off && is_known { format!("journal {OFF}\n") } else { String::new() };
+        let has_member_reported = servers.iter().filter_map(of_live).any(|journal| journal.survives_power_cut.is_some());
+        let has_no_current_journal = servers.iter().filter_map(of_live).all(|journal| journal.durable.is_empty());
+        return if has_member_reported && has_no_current_journal { format!("journal {OFF}\n") } else { String::new() };
     }
     let line = |[id, state, bytes, ms, p50, p99]: [String; 6]| {
         format!("{id:<6} {state:<9} {bytes:>14} {ms:>11} {p50:>13} {p99:>13}\n")

@@ -117,11 +117,13 @@ impl Subscriber<'_> {
         Ok(())
     }
 
-    /// Asks each server once more. One that answers a query has no room for another subscriber, or was downgraded.
+    /// Ends a silent subscription, and tries a query. If that is answered, the server was downgraded, and pages take
+    /// over; or it has no room for another subscriber, which is an error.
     fn on_silence(&mut self) -> Result<(), QueryError> {
         self.feed = None;
         let timeout = self.reader.timeout;
         let reader = &mut *self.reader;
+        // This is just long enough to ask each server once.
         reader.timeout = timeout.min(Span::new(reader.server_timeout().get() * reader.cluster().servers.len() as u64));
         let page = reader.page(Lookup::Order(self.next), 1, &mut Vec::new());
         reader.timeout = timeout;

@@ -89,7 +89,7 @@ impl Attachment {
         // A page with bytes may have been pushed before the SUBSCRIBE arrived. The answer to a repeated one only bounds
         // the round trip. It counts if the subscriber is idle, or renewals would flood a slow server.
         let is_sample = page.bytes.is_empty() && (self.tries == 1 || (self.tries > 1 && !page.more));
-        // The estimate holds the length of an outage, so the first clean sample replaces it.
+        // If the estimate includes the length of an outage, the first sample without a retry replaces it.
         if is_sample && self.tries == 1 && self.has_timed_outage {
             self.has_timed_outage = false;
             self.round_trip = RttEstimator::new(INITIAL_TIMEOUT);

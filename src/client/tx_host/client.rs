@@ -399,6 +399,7 @@ impl Client {
                 return Ok(done);
             }
             if clock::monotonic() >= deadline {
+                // This ends the request, so the next pass finds its result.
                 self.give_up(handle);
             } else {
                 self.turn(deadline)?;
@@ -609,7 +610,8 @@ impl Client {
         Ok(taken >= RECEIVE_BATCH)
     }
 
-    /// Without a session nothing is submitted, so no request would ever time out and tell why.
+    /// Warns if the client has long had no session. Nothing is submitted then, so no request would time out and tell
+    /// why.
     fn report_silence(&mut self, now: LocalTime) {
         if self.is_ready() {
             self.unserved = Span::default();

@@ -148,6 +148,7 @@ impl Netlink {
         self.write(kind, REQUEST, fixed, attributes)?;
         let len = self.socket.read(&mut self.buffer)?;
         let body = self.buffer[..len].get(HEADER..).unwrap_or_default();
+        // The kind is at byte 4 of the header. The body of ERROR begins with a negated errno.
         if u16_at(&self.buffer, 4) == Some(ERROR) {
             return Err(io::Error::from_raw_os_error(number(body).unwrap_or(0).cast_signed().wrapping_neg()));
         }

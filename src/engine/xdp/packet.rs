@@ -56,12 +56,14 @@ fn parse_ipv4(ip: &[u8]) -> Option<Packet<'_>> {
 
 #[inline]
 fn parse_ipv6(ip: &[u8], device: u32) -> Option<Packet<'_>> {
+    // The header has the payload's length at byte 4, the source at 8, and the destination at 24.
     let payload_len = usize::from(number(ip, 4)?);
     let udp = ip.get(IPV6..IPV6 + payload_len)?;
     let source = Ipv6Addr::from(array::<16>(ip, 8)?);
     if source.to_ipv4_mapped().is_some() {
         return None;
     }
+    // A link-local address has a meaning only together with its device.
     let zone = if source.is_unicast_link_local() { device } else { 0 };
     let port = number(udp, 0)?;
     Some(Packet { from: SocketAddrV6::new(source, port, 0, zone).into(), to: array::<16>(ip, 24)?.into(), udp })

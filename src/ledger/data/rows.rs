@@ -55,7 +55,7 @@ impl Backlogs {
         end
     }
 
-    /// The row at one of these positions.
+    /// The row at one of the positions that `keep` has counted; `None` past the last backlog.
     fn kept_row(&self, position: u64) -> Option<Row> {
         let index = self.kept.partition_point(|kept| kept.end <= position);
         let KeptBacklog { row, end } = *self.kept.get(index)?;
@@ -68,13 +68,15 @@ impl Backlogs {
         Some(Row::Cells(self.cells_row(&row, first_cell)))
     }
 
-    /// One row of a kept backlog's cells, without those that were freed since the snapshot began.
+    /// The row of a backlog's cells from `first_cell` on. `kept` is the backlog as it was when the snapshot began.
+    /// Cells that were freed since are left out, and the row says up to where.
     fn cells_row(&self, kept: &BacklogRow, first_cell: u64) -> CellsRow {
         let mut bytes = Piece::default();
         let Some(live) = self.get(kept.participant()).filter(|live| live.row.added_at == kept.added_at) else {
+            // The backlog was removed meanwhile. One that was added at another position is a new one.
             return CellsRow::from_parts(ALL_GONE, bytes);
         };
-        // A new cursor may have made the backlog begin earlier.
+        // The snapshot's backlog begins at `kept.acked`, even if a new cursor has made the live one begin earlier.
         let mut gone = live.row.gone.max(kept.acked);
         if self.mutation.is(RemovedRule::SnapshotOfFreedCells) {
             gone = kept.gone;
@@ -157,6 +159,7 @@ impl Ledger {
         let data = &mut self.data;
         for index in 0..data.backlogs.all().len() {
             let backlog = data.backlogs.all()[index];
+            // The backlog now begins at its first readable cell. `gone` lies past the end if it is `ALL_GONE`.
             let start = backlog.row.gone.min(backlog.row.end);
             for cursor in data.cursors.of_mut(backlog.row.participant()) {
                 late_acks::apply(cursor, start);
@@ -241,6 +244,7 @@ impl Default for DataLoader {
 }
 
 impl DataLoader {
+    /// Loads the row with the offers, and reserves the memory for data; `None` if that row has come before.
     pub(crate) fn begin(&mut self, ledger: &mut Ledger, row: &DataRow) -> Option<()> {
         if self.row.is_some() {
             return None;
@@ -305,7 +309,8 @@ impl DataLoader {
         Some(())
     }
 
-    /// The cursors that follow replace those that the backlogs came with.
+    /// Loads the count of the cursors that follow. They replace the unnamed ones that the backlogs came with. `None` if
+    /// the row comes before the offers or a second time, or if there are too many.
     pub(crate) fn cursors(&mut self, ledger: &mut Ledger, count: u64, dropped: u64) -> Option<()> {
         let cursors = &mut ledger.data.cursors;
         if self.row.is_none() || cursors.are_named || narrow(count) > CURSOR_SLOTS {
@@ -326,6 +331,7 @@ impl DataLoader {
         Some(())
     }
 
+    /// Loads the next cursor; `None` if none is due, it is out of order, or it does not fit its backlog.
     pub(crate) fn cursor(&mut self, ledger: &mut Ledger, row: &CursorRow, cap: Option<Cap>) -> Option<()> {
         // Cursors come with their backlog's cap exactly if the archive's format is in force.
         if self.cursors == 0 || cap.is_some() != ledger.data.has_archive_format {
@@ -351,6 +357,7 @@ impl DataLoader {
         Some(())
     }
 
+    /// Loads the next cells of the backlog that came last; `None` if it has all of them, or the row does not fit it.
     pub(crate) fn cells(&mut self, ledger: &mut Ledger, row: &CellsRow) -> Option<()> {
         let backlogs = &mut ledger.data.backlogs;
         if self.is_filled(backlogs) {

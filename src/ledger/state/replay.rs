@@ -25,6 +25,7 @@ impl Ledger {
             return false;
         }
         for (id, seq) in archived.parts() {
+            // Number 1 begins a sequence, so an earlier use of this id must have been forgotten since the backup.
             if seq.get() == 1 {
                 self.forget(id);
             }

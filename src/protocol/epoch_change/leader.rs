@@ -79,10 +79,12 @@ pub(crate) struct Outlook {
 }
 
 impl Outlook {
+    /// What this server does about the next ballot.
     pub(crate) fn turn(&self) -> Turn {
         let Some(need) = self.need() else { return Turn::Wait };
         let me = self.voter.quorum.me();
-        match self.first_in_line().filter(|first| *first != me && !self.all_heirs().contains(*first)) {
+        let first_if_other_member = self.first_in_line().filter(|first| *first != me && !self.all_heirs().contains(*first));
+        match first_if_other_member {
             Some(first) if need == Need::Suspicion => Turn::Follow(first),
             _ if !self.can_lead() => Turn::Wait,
             _ => match (need, self.servers_ahead()) {
@@ -98,6 +100,7 @@ impl Outlook {
         let line = self.line();
         let me = self.voter.quorum.me();
         if !line.contains(me) {
+            // A server that is not in line comes after all others.
             return self.voter.quorum.servers();
         }
         let has_owner = matches!(self.promised, Promised::To(owner) if !self.is_suspected(owner));
@@ -131,8 +134,10 @@ impl Outlook {
         let quorum = self.voter.quorum;
         let ready = self.in_touch() - syncing - self.no_vote;
         if !quorum.is_majority(ready) {
+            // No majority can vote without them.
             syncing
         } else if suffice(quorum, ready, self.all_heirs()) || trusts_journals {
+            // The ready ones suffice, or have stopped waiting for one more. Only the leader's own disk counts.
             syncing & ServerSet::of(quorum.me())
         } else {
             // A disk that never answers must not keep a bare majority from beginning its wait (R-ONE-MORE).
@@ -152,6 +157,7 @@ impl Outlook {
         if with_me { peers.with(self.voter.quorum.me()) } else { peers }
     }
 
+    /// The most urgent reason for a ballot; `None` if this server has none.
     fn need(&self) -> Option<Need> {
         let quorum = self.voter.quorum;
         let mut voting_members = self.members() - self.behind - self.no_vote;
@@ -160,6 +166,7 @@ impl Outlook {
         }
         let needs_heirs = !quorum.is_majority(voting_members) && !self.all_heirs().is_empty();
         if self.voter.is_heir && !needs_heirs {
+            // The members are a majority by themselves, and will promote this heir like any learner.
             None
         } else if self.promised != Promised::Nothing {
             Some(Need::Unfinished)
@@ -183,7 +190,8 @@ impl Outlook {
     /// The servers that this one expects to lead in their turn. If it is not among them, its turn comes after all.
     fn line(&self) -> ServerSet {
         let me = self.voter.quorum.me();
-        let suspects = |a: ServerId, b: ServerId| self.suspects[a.index()].contains(b) && !self.all_heirs().contains(b);
+        // A suspicion of an heir's server is meant for its predecessor, so it does not count.
+        let suspects = |accuser: ServerId, accused: ServerId| self.suspects[accuser.index()].contains(accused) && !self.all_heirs().contains(accused);
         (self.in_touch() - self.no_vote).filter(|server| {
             let is_fit = if server == me { self.can_lead() } else { !suspects(me, server) && !suspects(server, me) };
             is_fit && !self.is_suspected(server)

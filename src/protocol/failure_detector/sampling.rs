@@ -218,6 +218,8 @@ impl DelaySampler {
         link.eta = Span::new(u64::from(header.eta_ns));
         let distrusted_before = link.distrusts_its_clock;
         link.distrusts_its_clock = !header.flags.clock_ok;
+        // A delay is measured with both clocks, so both must be trusted. When the peer begins to distrust its own, the
+        // earlier samples are in doubt too.
         if !header.flags.clock_ok {
             if !distrusted_before {
                 self.bound.restart_link(from);
@@ -308,8 +310,9 @@ impl DelaySampler {
     ) -> bool {
         let eta = writers.into_iter().map(|server| self.links[server.index()].eta).fold(eta, Span::max);
         // Entries also wait for links between other servers. A measured eta is at most two round trips and a beat.
-        let theirs = if settings.delays.eta.is_some() { 0 } else { eta.get().saturating_sub(settings.beat.get()) };
-        self.bound.set_round_trip(round_trip.max(Span::new(theirs / 2)));
+        // A configured one says nothing about round trips.
+        let two_round_trips = if settings.delays.eta.is_some() { 0 } else { eta.get().saturating_sub(settings.beat.get()) };
+        self.bound.set_round_trip(round_trip.max(Span::new(two_round_trips / 2)));
         let d_before = self.terms.d;
         self.terms = self.bound.parts(writers.bits(), eta, now);
         self.terms.d < d_before

@@ -137,6 +137,7 @@ impl<W: Copy> Replica<W> {
             if let Some(next) = stream.store.held(stream.head_frame().next()) {
                 let next_frame = bytes.get(next.range()).unwrap_or_default();
                 self.ledger.warm_later_frame(next_frame);
+                // This loads the bytes behind the next frame, where the one after it probably lies.
                 prefetch_bytes(next_frame, next_frame.len(), next_frame.len());
             }
         }

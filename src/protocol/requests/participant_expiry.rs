@@ -25,7 +25,8 @@ impl ParticipantExpiry {
         self.is_short |= why == Refusal::ParticipantsFull;
     }
 
-    /// Takes the next step if it is due. Returns the number up to which to forget, if there is a need.
+    /// Samples the `last` order number if that is due. If this server is short of ids, returns the number of a `ttl`
+    /// ago: participants that no later record names may be forgotten.
     pub(crate) fn poll(&mut self, now: LocalTime, ttl: Span, last: OrderNo) -> Option<OrderNo> {
         if now >= self.step_at {
             self.samples.rotate_left(1);

@@ -109,6 +109,7 @@ impl Successor {
     }
 }
 
+/// The rows of a snapshot of the ledger, in pieces of at most `SLICE_BYTES`.
 fn slices(ledger: &mut Ledger) -> Vec<Vec<u8>> {
     let snapshot = ledger.begin_snapshot();
     let mut all = Vec::new();

@@ -209,6 +209,8 @@ impl InstanceFile {
 
     /// What a start would read, if it may use the directory. Takes no lock, and creates nothing.
     pub(crate) fn peek(dir: &Path, id: ServerId, keyring: &Keyring) -> Result<Remembered, InstanceFileError> {
+        // A start creates what is missing, so the nearest path that exists must be writable. With `/.` appended, the
+        // check also fails if that is no directory.
         let nearest = dir.ancestors().find(|at| at.symlink_metadata().is_ok()).unwrap_or(Path::new("."));
         access(&nearest.join("."), AccessFlags::W_OK).map_err(|errno| failed(dir, dir, errno.into()))?;
         let lock = dir.join("lock");

@@ -317,14 +317,15 @@ impl Ingress {
         self.refusals.push((reply, Refused { request, retry_after_us, reason, is_final: !overloaded, detail }));
     }
 
-    /// Notes in a datagram's connection that its requests are passed on now.
+    /// Notes in a datagram's connection that its requests are passed on now. Returns its packet number, and whether
+    /// those of a later datagram may have gone first.
     #[inline(always)]
     fn note_arrival(&mut self, session: SessionId, body: &[u8], from: &Reply) -> Arrival {
         let Some(packet) = wire_connection::Packet::of(session, body) else { return Arrival::default() };
         let caller = Caller { address: from.address, principal: from.principal };
         let is_overtaken = match self.addresses.connection(caller, self.now) {
             Some(window) => window.pass_on(packet),
-            // The connection is forgotten, so nothing shows that it was not.
+            // The connection is forgotten, so nothing rules out that the datagram was overtaken.
             None => true,
         };
         Arrival { packet: packet.short_number(), is_overtaken }
@@ -530,6 +531,7 @@ impl Ingress {
         if word != 0 && self.stop_word().wrapping_sub(word) < STOP_WORD_TTL.get() {
             self.stop.request_with_all();
         }
+        // The reply confirms the stop, or else brings a fresh word. So a STOP with the word 0 only asks for one.
         self.stop_sender = Some(reply);
     }
 

@@ -42,8 +42,7 @@ pub(crate) fn note_old(principal: Principal, now: LocalTime, metrics: &Ingress) 
     metrics.old_key_datagrams.add(1);
 }
 
-/// Publishes the principals that any ingress has heard last with an old key. A use before `since` was of an earlier
-/// one.
+/// Publishes the principals that have most recently used the old key. Uses before `since` were of an earlier old key.
 pub(crate) fn merge(ingresses: &[View<Ingress>], since: LocalTime, now: LocalTime, supervisor: &Supervisor) {
     let mut users = Vec::new();
     for ingress in ingresses {
@@ -54,6 +53,7 @@ pub(crate) fn merge(ingresses: &[View<Ingress>], since: LocalTime, now: LocalTim
     users.sort_unstable_by_key(|(_, used)| Reverse(*used));
     let mut seen = BTreeSet::new();
     users.retain(|(user, _)| seen.insert(*user));
+    // Unused rows show the principal 0, with no idle time.
     users.resize(OLD_KEY_USERS, (0, now.get()));
     for (at, (user, used)) in users.into_iter().enumerate() {
         supervisor.old_key_user[at].set(user);

@@ -44,7 +44,8 @@ pub(super) struct Published {
 }
 
 impl Order {
-    /// Publishes the metrics, unless they are recent and the server's standing is the same. Returns when to call again.
+    /// Publishes the metrics, unless they are recent, the order can still spare any one server, and no stop is
+    /// requested. Returns when to call again: `NEVER` once they are up to date.
     #[inline]
     pub(super) fn publish_when_due(&mut self, engine: EngineNow, now: Now) -> LocalTime {
         let is_steady = self.published.is_safe && self.replica.is_safe_to_stop() && !self.stop.is_requested();
@@ -231,7 +232,8 @@ impl Order {
     fn publish_dropped_cursors(&mut self) {
         let ledger = self.replica.ledger();
         let out = &mut self.out;
-        // The metric also records how many were named so far. If none is left to name, it takes the ledger's total.
+        // `cursors_dropped` is also the count of those logged so far. If none is left to log, it takes the ledger's
+        // total.
         let (mut logged, _) = ledger.dropped_cursors();
         let unlogged = ledger.dropped_after(out.metrics.cursors_dropped.get());
         for (count, last) in unlogged.take(DROPPED_AT_ONCE) {
@@ -277,6 +279,7 @@ fn state(replica: &Replica<Waiter>, is_stopping: bool) -> State {
     } else if replica.not_named().is_some() || replica.is_heir() {
         State::Learner
     } else if !replica.is_member() {
+        // A process that is named and yet no member still lacks the bases of its configuration.
         if replica.is_in_configuration() { State::Fenced } else { State::NoQuorum }
     } else if is_stopping {
         State::Draining

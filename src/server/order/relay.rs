@@ -76,8 +76,9 @@ impl Routes {
         start..end
     }
 
-    /// Adds or renews a route.
+    /// Adds or renews a route. Fails if the table is full, or the principal has half of its rows already.
     fn note(&mut self, now: LocalTime, participant: Option<NodeId>, to: Waiter, own: Asker) -> Result<(), Full> {
+        // By this nonce in its own messages, a client says that it reads all verbs.
         let is_extended = own.nonce == Asker::EXTENDED.nonce;
         let route = Route { participant, to, since: now, expires: now.plus(TTL), is_extended };
         match self.find(route.key()) {
@@ -150,10 +151,11 @@ impl Relays {
         responders.iter().any(|route| now.since(route.since) >= STEADY_AFTER)
     }
 
-    /// Remembers an outcome. Returns whether another has lately passed for the same subject.
+    /// Remembers an outcome's digest. Returns whether a different outcome has lately passed for the same subject.
     fn note_outcome(&mut self, outcome: &Relay<'_>) -> bool {
         let hasher = BuildHasherDefault::<DefaultHasher>::new();
         let piece = Piece::read(outcome.bytes).ok().filter(|_| outcome.verb == Verb::Piece);
+        // Each piece carries the digest of the whole outcome.
         let digest = piece.map_or_else(|| hasher.hash_one(outcome.bytes), |piece| piece.digest);
         let new = Passed { subject: hasher.hash_one(outcome.subject), outcome: digest };
         let index = usize::try_from(new.subject % COMPARED as u64).unwrap_or(0);
@@ -274,6 +276,7 @@ impl Out {
         is_passed
     }
 
+    /// Passes a responder's answer to its asker, unless the route is gone or the asker cannot read the verb.
     fn pass_answer(&mut self, answer: Relay<'_>) {
         let is_outcome = matches!(answer.verb, Verb::Outcome | Verb::Piece);
         if is_outcome {

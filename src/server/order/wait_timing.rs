@@ -97,6 +97,7 @@ impl Waits {
         let open = || replica.streams().iter().enumerate().filter(|(_, stream)| stream.fin().is_none());
         let Some((row, own)) = open().find(|(_, stream)| stream.id.server == me) else { return };
         let (Some(head), Some(acks)) = (own.head(), replica.acks()) else { return };
+        // Own entries wait for two things: that a majority holds their frame, and for all other streams' promises.
         if let Some(frame) = own.store.held(acks.decided(row)) {
             self.fronts.held.reach(frame.last_ts, now, head);
         }

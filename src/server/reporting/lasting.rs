@@ -18,7 +18,8 @@ pub(crate) enum Change {
 }
 
 impl Lasting {
-    /// `is_there` is `None` if the condition cannot be evaluated now. That resets it without reporting an end.
+    /// Returns `Begun` once the condition has lasted for `grace`, and `Over` when it ends after that. `is_there` is
+    /// `None` if the condition cannot be evaluated now. That resets it without reporting an end.
     pub(crate) fn update(&mut self, is_there: Option<bool>, now: LocalTime, grace: Span) -> Change {
         if is_there != Some(true) {
             let since = self.since.take();

@@ -73,6 +73,7 @@ impl LatencyLogs {
         let row = Histogram::new_with_bounds(1, VALUE_MAX, 2).ok()?;
         (disk > 0).then(|| Self {
             path: dir.join(format!("server-{id}.hlog")),
+            // The log shares the space with the one that was put aside.
             full: disk as u64 / 2,
             stages: ["ring", "order", "majority", "promise", "answer"].map(stage),
             row,
@@ -193,6 +194,7 @@ fn counted(metrics: &RoleMetrics, tag: &str) -> Vec<u64> {
         "order" => buckets(&metrics.order.order_ns),
         "majority" => buckets(&metrics.order.majority_wait_ns),
         "promise" => buckets(&metrics.order.promise_wait_ns),
+        // The stage "answer" is measured by each ingress.
         _ => metrics.ingresses.iter().fold(vec![0; BUCKETS], |mut sum, ingress| {
             for (sum, more) in sum.iter_mut().zip(buckets(&ingress.answer_wait_ns)) {
                 *sum += more;

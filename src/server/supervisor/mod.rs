@@ -281,6 +281,7 @@ impl Progress {
             return;
         }
         match server.keep() {
+            // The server has no instance to save yet.
             Ok(false) => {}
             Ok(true) => {
                 if self.logged_unsaved {

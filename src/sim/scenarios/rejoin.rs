@@ -103,12 +103,12 @@ fn s39(removed: Option<RemovedRule>, held: usize) -> (Sim, String) {
     let (mut sim, unheard, frames) = carried_at_b(removed);
     // B alone hears A', until A' has its ledger.
     let with_b = |datagram: &Datagram| [(A, B), (B, A)].contains(&(datagram.from, datagram.to));
-    let of_old = |datagram: &Datagram| datagram.to == A && is_of(datagram, A);
+    let is_old_stream_to_a = |datagram: &Datagram| datagram.to == A && is_of(datagram, A);
     for _ in 0..20 {
         if sim.has_ledger(A) {
             break;
         }
-        sim.settle_if(|datagram| with_b(datagram) && !of_old(datagram));
+        sim.settle_if(|datagram| with_b(datagram) && !is_old_stream_to_a(datagram));
     }
     assert_eq!(sim.replicas[A].ledger().delivered(), 0);
     let sender = sim.replicas[B].sender();
@@ -127,14 +127,14 @@ fn s39(removed: Option<RemovedRule>, held: usize) -> (Sim, String) {
         while !sim.queue.is_empty() {
             let datagram = sim.queue.remove(0);
             let is_deaf = datagram.to == A && sim.order(A).contains('d');
-            if !unheard(&datagram) && !of_old(&datagram) && !is_deaf {
+            if !unheard(&datagram) && !is_old_stream_to_a(&datagram) && !is_deaf {
                 sim.deliver(&datagram);
             }
         }
     }
     assert_eq!(sim.order(C), "abcd");
-    let then = sim.order(A).to_owned();
-    (sim, then)
+    let delivered_at_a = sim.order(A).to_owned();
+    (sim, delivered_at_a)
 }
 
 /// With all links working, A' (which may have had to rejoin) reaches the same state as the others.

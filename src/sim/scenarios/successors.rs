@@ -75,7 +75,8 @@ fn one_journal_yields_only_what_it_shows_as_delivered() {
     assert_eq!(recovered_state(&sim, &[A]).ledger().last_order().get(), 2);
 }
 
-/// Returns how often the last answer was in no journal's ledger.
+/// Checks after each new answer that a lossless restore from a random majority's journals keeps all answered places.
+/// Returns how often an answer was in none of those journals' ledgers.
 fn cut_at_random_moments(seed: u64) -> u32 {
     let mut rng = fastrand::Rng::with_seed(seed);
     let mut rescued = 0;
@@ -85,6 +86,7 @@ fn cut_at_random_moments(seed: u64) -> u32 {
     for request in 1..=40 {
         let server = rng.usize(..servers.len());
         match rng.u8(..12) {
+            // The index past the last server isolates nobody.
             0 => isolated = rng.usize(..=servers.len()),
             1 => sim.reboot(server),
             _ => ask(&mut sim, server, request),

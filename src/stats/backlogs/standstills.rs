@@ -30,7 +30,7 @@ pub struct Standstill {
 }
 
 impl Standstill {
-    /// Those that a server names, from its gauges by name and element.
+    /// The standstills that a server has published. `gauge` looks up a value by the gauge's name and row.
     pub fn read(gauge: impl Fn(&str, usize) -> Option<u64>) -> Vec<Self> {
         let mut found: Vec<Self> = Vec::new();
         for row in 0..STANDSTILLS_NAMED {
@@ -79,7 +79,7 @@ impl Default for Standstills {
 }
 
 impl Standstills {
-    /// Takes a look at the services that have calls to apply, which come by id.
+    /// Updates how long each service with calls to apply has stood still. `services` must be sorted by id.
     pub fn observe(&mut self, now: LocalTime, services: impl Iterator<Item = Waiting>) {
         let elapsed = now.since(self.looked_at).min(GAP_MAX);
         self.looked_at = now;

@@ -202,6 +202,7 @@ impl<'a> Relay<'a> {
         let len = r.rest().len().min(BYTES_MAX);
         // Take only what the verb allows, so that `end` reports anything more.
         let allowed = match verb {
+            // A question carries participant ids, of four bytes each.
             Ask => len - len % 4,
             Outcome => len,
             Verb::Piece => {

@@ -606,6 +606,7 @@ impl Generator {
 
     /// Sleeps until there is work, or only flushes if work is due now or very soon.
     fn sleep(&mut self, now: LocalTime, start: LocalTime, end: LocalTime, progress: LocalTime, rate: f64) {
+        // `start` is that of the next request, `end` that of the phase, and `progress` the time of the next report.
         let mut until = start.min(self.machine.deadline()).min(progress);
         if let Some(tracker) = &self.tracker {
             until = until.min(tracker.deadline());

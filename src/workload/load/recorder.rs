@@ -199,6 +199,7 @@ impl PhaseRecorder {
 
     #[inline(always)]
     fn done(&mut self, now: LocalTime, done: &Completion<'_>) {
+        // `user` holds the time at which the request was due, and the flag `MEASURED`.
         let due = LocalTime::new(done.user & !MEASURED);
         if let End::Ordered(view) = done.end {
             self.recorder.number(view.head().order);

@@ -146,11 +146,11 @@ impl Machine {
         }
         // R-RIGHTS: a server that forbids the latest attempt has admitted no earlier one, and never will.
         let latest = *self.pool.repeated_in(slot, server);
-        let mut is_for_all = packet.is_some_and(|packet| self.connections[server.index()].answers(packet, latest));
+        let mut forbids_all_attempts = packet.is_some_and(|packet| self.connections[server.index()].answers(packet, latest));
         if Fix::DoubtRefusalOfRetry.is_undone() {
-            is_for_all = true;
+            forbids_all_attempts = true;
         }
-        if is_for_all {
+        if forbids_all_attempts {
             self.pool.get_mut(slot).retried.remove(server);
         }
         if self.is_follower(slot) {
@@ -227,6 +227,8 @@ impl Machine {
             Some(Cause::InOrderUnsupported) => true,
             Some(Cause::DataUnsupported) => {
                 let reads_data = |server| self.auth.has_read_data(server);
+                // A server that reads data itself refuses for the cluster. An older one does so only if no server is
+                // known to read data.
                 reads_data(server) || !self.round_robin(server).any(reads_data)
             }
             _ => false,
@@ -288,6 +290,7 @@ impl Machine {
         if !is_older && !verdict.is_of_unavailable_server() {
             return None;
         }
+        // After a refusal by an older release, only a server that reads data and is not silent is worth a try.
         let may_help = |server: ServerId| {
             !is_older || (self.auth.has_read_data(server) && self.health[server.index()].silent_since.is_none())
         };

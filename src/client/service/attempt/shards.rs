@@ -52,17 +52,19 @@ impl Turn<'_> {
         if Fix::KeepVerdictsOutOfIds.is_undone() {
             self.attempt.id = with_verdict(self.attempt.id, shard, None);
         }
+        // There is nothing left to wait for. Without a local result, the function is to run again.
         Ok(self.adopt(LocalResult::None))
     }
 
-    /// R-DECLINE: the function has succeeded here. Nobody else can notice that a peer has declined the call by mistake.
+    /// R-DECLINE: warns if a peer has declined a call that has succeeded here. Nobody else can notice that mistake.
     pub(super) fn warn_of_decline_by_peer(&self) {
-        let Some((_, own)) = self.voter.as_ref().and_then(|voter| voter.tally.own_vote(self.attempt.number)) else {
+        let Some((_, service_vote)) = self.voter.as_ref().and_then(|voter| voter.tally.own_vote(self.attempt.number)) else {
             return;
         };
-        let Err(Rejection::Failed { reason, .. }) = &own.says else { return };
-        let is_passed_on = self.other_votes().iter().any(|vote| vote.says == own.says);
-        if let Some(text) = decline::text_of(reason).filter(|_| !own.shards.is_empty() && !is_passed_on) {
+        let Err(Rejection::Failed { reason, .. }) = &service_vote.says else { return };
+        // If another shard's vote says the same, the peer may only have passed that on.
+        let is_passed_on = self.other_votes().iter().any(|vote| vote.says == service_vote.says);
+        if let Some(text) = decline::text_of(reason).filter(|_| !service_vote.shards.is_empty() && !is_passed_on) {
             self.settings.warn(format_args!(
                 "transaction {} has succeeded here, but a peer has declined it first ({text}), so it has no effect. The \
                  two differ: compare their functions and databases, and rebuild the wrong one from the other",
@@ -90,6 +92,8 @@ impl Turn<'_> {
         votes.iter().filter(|vote| self.attempt.shards.contains(&vote.service)).find_map(|vote| vote.says.clone().err())
     }
 
+    /// Waits for a shard's vote. After `ASK_SHARD_AFTER`, asks whether the shard has finished the call without voting.
+    /// If so, orders its result as a witness, which stands for its vote.
     pub(super) fn await_shard(&mut self, shard: NodeId) -> Result<Next, ServeError> {
         if clock::monotonic().since(self.attempt.begun_at) >= ASK_SHARD_AFTER
             && let Some(result) = self.answers.ask(&self.call, shard, RESULT)?

@@ -211,19 +211,20 @@ impl Server {
     /// The steps of `Replica::run_paxos`, and then R-ENTER.
     fn turn(&mut self, bounds: Bounds) {
         let voter = self.voter(bounds);
-        let own = self.report(bounds);
+        let own_report = self.report(bounds);
         let has_frame = self.has_frame;
+        // The model has one frame. A value that keeps it can be accepted or installed only with that frame.
         let holds = |value: &Configuration| has_frame || !bounds.keeps_frame(value);
         let change = &mut self.change;
         if change.needs_value()
-            && let Some(reporters) = change.count_reports(voter, &own).filter(|it| change.suffices(voter, *it))
+            && let Some(reporters) = change.count_reports(voter, &own_report).filter(|it| change.suffices(voter, *it))
         {
             let mut wishes = Wishes::default();
             for heir in reporters & change.heirs() {
                 wishes.admit[heir.index()] = HEIR;
             }
-            let new = || choose(&bounds.first(), &change.reports_by_role(), &wishes, self.me.index(), voter.mutation);
-            let value = change.highest_reported_value(voter.mutation).or_else(new).unwrap();
+            let new_value = || choose(&bounds.first(), &change.reports_by_role(), &wishes, self.me.index(), voter.mutation);
+            let value = change.highest_reported_value(voter.mutation).or_else(new_value).unwrap();
             change.choose(self.me, value);
         }
         change.try_accept(NOW, voter, holds, |_| true);
@@ -339,6 +340,7 @@ impl Table {
         self.servers[id as usize].1
     }
 
+    /// The id of this state. A new state is stored together with the datagram that a server sends in it.
     pub(super) fn add(&mut self, server: Server) -> Id {
         let mut key = Key::default();
         server.hash(&mut key);

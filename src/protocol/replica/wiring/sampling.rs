@@ -175,6 +175,7 @@ impl<W: Copy> Replica<W> {
             arrival,
             deadline: Span::new(self.deadline().get().saturating_add(self.settings.eps.get())),
             held: now.local.since(arrival.at),
+            // An untrusted clock is given as zero, so that no entry gets an age from it.
             clock: if self.delays.trusts_clock(now) { now.clock } else { Timestamp::default() },
             was_delayed: !is_own && self.delayed_acks.covers(arrival.at),
         }
@@ -198,6 +199,7 @@ impl<W: Copy> Replica<W> {
         self.counters.completions += count;
         self.counters.over_d += count * u64::from(took > timing.deadline);
         self.counters.judged += count * u64::from(misses.is_in_force());
+        // The `case2` counters are those of deadline misses.
         if misses.is_late(age) {
             let stamped = LocalTime::new(now.local.get().saturating_sub(age.get()));
             if let Some(miss) = misses.delivered(stamped, timing.arrival) {

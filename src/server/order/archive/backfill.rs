@@ -44,6 +44,7 @@ impl Task {
 
     /// Fills a batch from a number of the sequence on, and notes where to go on.
     fn fill(&mut self, batch: &mut Batch, number: u64, ledger: &Ledger) {
+        // Each run of consecutive order numbers becomes a file, so a batch takes at most `RUNS` of them.
         let mut runs = 0;
         let mut last_order = 0;
         let page = ledger.read(Position { participant: self.backlog.of, number }.lookup(), usize::MAX, |bytes| {
@@ -78,7 +79,7 @@ impl Backfill {
 
     pub(super) fn take_back(&mut self, mut batch: Batch) {
         if batch.id == 0 {
-            // Not all of it was stored, so the task begins again.
+            // The thread clears the id if it has not stored all of the batch. The task then begins again.
             self.task = None;
         }
         batch.clear();
@@ -116,6 +117,7 @@ impl Backfill {
                 next: Some(backlog.seq),
             });
         }
+        // Until the archive has seen as many entries as the task, it might delete what it gets.
         if let Some(task) = &mut self.task
             && status.seen >= task.seen
             && let Some(number) = task.next

@@ -194,11 +194,12 @@ enum Progress {
 }
 
 impl Order {
+    /// Tries to settle the first `AT_ONCE` waiting retries. One whose time is up ends without a reply.
     pub(super) fn answer_late_retries(&mut self, now: Now) {
         if !self.out.has_late_retries() {
             return;
         }
-        // While it is away, no request is held a second time.
+        // While `out.late` is taken out, a retry that is submitted below cannot be made to wait a second time.
         let Some(mut late) = self.out.late.take() else { return };
         self.readers.cache().now = now.local;
         self.out.instance = self.replica.instance();
@@ -294,17 +295,24 @@ fn answer(
     match replica.confirm_place(now, retry.key(), place.order, &mut retry.entries) {
         Ok(true) => out.answer_from_archive(retry, place),
         Err(Declined::NotNow) => return Progress::Waits,
-        Err(Declined::Stale) => replica.refuse_late(retry.key(), retry.waiter, false, out),
+        Err(Declined::Stale) => {
+            // The request is out of turn.
+            let contents_differ = false;
+            replica.refuse_late(retry.key(), retry.waiter, contents_differ, out);
+        }
+        // The session disagrees with this place, or cannot be told of it. So the ledger decides.
         Ok(false) | Err(_) => return submit(replica, now, retry, out),
     }
     Progress::Settled
 }
 
+/// Refuses a retry whose id the archive has with other contents.
 fn refuse(replica: &mut Replica<Waiter>, now: Now, retry: &Waiting, out: &mut Out) -> Progress {
     // Until older builds are kept out, R-ONCE may be suspended, and another copy numbered.
     match replica.require_archive_format(now) {
         Ok(()) => {
-            replica.refuse_late(retry.key(), retry.waiter, true, out);
+            let contents_differ = true;
+            replica.refuse_late(retry.key(), retry.waiter, contents_differ, out);
             Progress::Settled
         }
         Err(Declined::NotNow) => Progress::Waits,

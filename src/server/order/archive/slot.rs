@@ -176,6 +176,7 @@ impl Slot {
         let Some(own) = self.in_flight() else { return false };
         match Position::of(own.lookup).zip(Position::of(wanted.lookup)) {
             Some((own, wanted)) => {
+                // A number before the start of the read wraps around, and so is not near.
                 own.participant == wanted.participant && wanted.number.wrapping_sub(own.number) < NEAR
             }
             None => self.is_for(wanted),
@@ -219,6 +220,7 @@ impl Slot {
     /// number after the last.
     pub(super) fn serve(&mut self, numbers: Range<u64>, each: &mut dyn FnMut(&[u8]) -> bool) -> u64 {
         let Some(chunk) = &self.chunk else { return numbers.start };
+        // Transactions differ in length, so an earlier one can be found only from the chunk's start.
         if self.next_number > numbers.start {
             self.next_number = chunk.found.from;
             self.next_offset = 0;

@@ -152,7 +152,7 @@ impl Pager {
             if part == 0 {
                 return;
             }
-            // No query can ask for the second half by itself.
+            // No query can ask for the rest of a record alone, so an unvalidated address may use the reserve for it.
             to.trust = to.trust.max(Trust::Reserve);
         }
     }

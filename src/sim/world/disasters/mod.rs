@@ -192,6 +192,7 @@ impl Disasters {
         self.ended.push(self.order.clone());
         self.pause(110 * MS..300 * MS)?;
         let parents = self.parents.take();
+        // Three in five are restores. `parents` has the hosts and the order before the last disaster, if that was one.
         let disks = match (self.rng.u32(0..5), parents) {
             (0..=2, Some((mut old, order))) if self.rng.bool() => {
                 // The operator restores the parent again.

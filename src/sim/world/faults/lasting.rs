@@ -66,7 +66,8 @@ pub(crate) struct Lasting {
 }
 
 impl World {
-    /// The other faults have ended. Slow disks have a server that stays away already.
+    /// Decides whether a minority stays broken, now that the other faults have ended. A schedule with slow disks is
+    /// left out, since it has a server that stays away already.
     pub(crate) fn draw_lasting_faults(&mut self) {
         let mut random = fastrand::Rng::with_seed(self.schedule.seed ^ 0x6c61_7374);
         let is_eligible = self.schedule.faults.come_back() && self.servers.len() > 1 && self.slow_disks.is_none();
@@ -91,12 +92,15 @@ impl World {
         self.lasting.as_ref().is_some_and(|it| it.defects.iter().all(|(broken, _)| *broken != server))
     }
 
+    /// Takes the next step: breaks a minority, adds a request once all are answered, or heals after `PROBES` of those.
+    /// Fails if a request is overdue, unless it has waited for a broken server's archive.
     pub(crate) fn prolong_faults(&mut self) -> Result<(), Broken> {
         let Some(mut lasting) = self.lasting.take() else { return Ok(()) };
         let mut running = self.servers.iter().filter(|it| !it.dead);
         if running.any(|it| it.replica.journal_status(LocalTime::default()).waits_for_one_more.is_some()) {
             lasting.waited_at = self.now;
         }
+        // A bare majority that has waited for one more server gets that much more time (R-ONE-MORE).
         let has_waited = lasting.waited_at >= lasting.since;
         let patience = if has_waited { self.patience().unwrap_or_default().get() } else { 0 };
         let is_overdue = |since| self.now > self.deadline(since) + patience;

@@ -63,6 +63,7 @@ const NOT_UNDONE: &str = "SELECT format(warning, oid::regclass) FROM (SELECT oid
 /// `concat` hides the column from the planner, which would try the pattern on each value in its statistics. That takes
 /// over a millisecond, and each batch that follows a `DISCARD PLANS` plans this query anew.
 fn stateful_schema_query() -> String {
+    // Objects that users create have oids from 16384 on.
     format!(
         "SELECT 1 FROM pg_constraint WHERE oid >= 16384 AND condeferred \
          UNION ALL SELECT 1 FROM pg_class WHERE pg_my_temp_schema() <> 0 AND relnamespace = pg_my_temp_schema() \
@@ -188,9 +189,9 @@ impl Postgres {
         let steps = [CHECK_CONSTRAINTS, &self.session.settings.restore(), CLOSE_CURSORS, RELEASE, FORGET_NUMBERS];
         let found = self.reset_session_after(host, &steps.join("; "))?;
         self.plans.on_kept(found.catalog_changes);
-        // It may have been a migration.
+        // The call may have been a migration, so the schema's own code may now do anything.
         self.schema = Effects::Any;
-        // The call can no longer be undone alone.
+        // Its savepoint is released, so the call can no longer be undone alone, and an error here is fatal.
         self.sequences = Sequences::read_if(host, found.has_sequences).map_err(Exception::fatal)?;
         Ok(())
     }
@@ -240,7 +241,8 @@ fn one_row<const N: usize>(host: &mut dyn Host, query: &str) -> Sql<[String; N]>
 
 impl Dialect for Postgres {
     fn recover(&mut self, host: &mut dyn Host) -> Sql<()> {
-        // Release 0.1.2 moves the bookmark without them. After a return from it, the stored positions are too old.
+        // The sequences' stored positions count only for the bookmark with which they were stored. Release 0.1.2 moves
+        // the bookmark without them, so they are too old after that release has run.
         let stored = format!("SELECT sequences FROM ordain_state WHERE sequences_at = {BOOKMARK}");
         self.stored_sequences = host.value(&stored)?.unwrap_or_default();
         self.sequences = Sequences::read(host)?;
