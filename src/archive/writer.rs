@@ -140,6 +140,7 @@ impl Writer {
         self.ids.push(Id { hash: format::hash_of(self.name.salt, transaction.tx), offset });
         for (participant, seq) in transaction.parts() {
             let run = self.runs.entry(participant.get()).or_default();
+            // A run has consecutive sequence numbers, and only a participant's latest run is indexed.
             if run.end() != seq.get() {
                 *run = Run { first: seq.get(), ..Run::default() };
             }
@@ -206,6 +207,7 @@ impl Writer {
     fn index_runs(&self, runs: Vec<(u32, Run)>, words: &mut Vec<u32>) {
         let mut first_part = 0;
         for &(id, Run { first, count, .. }) in &runs {
+            // The first sequence number has 64 bits, so it takes two words.
             let bytes = first.to_le_bytes();
             words.extend([id, format::word(&bytes, 0), format::word(&bytes, 1), first_part, count]);
             first_part += count;
@@ -226,6 +228,7 @@ impl Writer {
             let start = bytes.len();
             bytes.extend([0; CHECK_LEN]);
             bytes.extend(page.iter().flat_map(|word| word.to_le_bytes()));
+            // The salt is inverted so that no page of the index passes for a transaction.
             format::seal(!self.name.salt, self.len + narrow(start), &mut bytes[start..]);
         }
         files.append(&self.name, &bytes)?;

@@ -86,7 +86,7 @@ impl Lookup {
         if self.is_done() { Self::Done(self.result()) } else { self }
     }
 
-    /// Does not wait.
+    /// The addresses found. It does not wait: a lookup that still runs counts as timed out.
     fn result(self) -> Found {
         match self {
             Self::Done(found) => found,
@@ -169,10 +169,11 @@ impl Names {
         if !self.is_following() {
             return cluster.bind_address(server);
         }
-        let has = |is_ipv4| self.servers.iter().any(|server| server.host.in_family(is_ipv4).is_some());
+        let has_family = |is_ipv4| self.servers.iter().any(|server| server.host.in_family(is_ipv4).is_some());
         // Connecting sends nothing. It fails where IPv6 sockets cannot reach IPv4.
         let probe = |socket: UdpSocket| socket.connect((Ipv4Addr::LOCALHOST.to_ipv6_mapped(), 1));
-        self.is_dual_stack = has(true) && has(false) && UdpSocket::bind(unspecified(false)).and_then(probe).is_ok();
+        // If the servers have addresses of both families, one IPv6 socket serves all, where the host allows that.
+        self.is_dual_stack = has_family(true) && has_family(false) && UdpSocket::bind(unspecified(false)).and_then(probe).is_ok();
         unspecified(server.is_ipv4() && !self.is_dual_stack)
     }
 
@@ -216,7 +217,8 @@ impl Names {
             self.look_up_at = now.plus(LOOK_UP_EVERY);
             for Server { host, lookup, .. } in &mut self.servers {
                 if lookup.is_none() {
-                    **lookup = Some(Lookup::start(host, true));
+                    let has_threads = true;
+                    **lookup = Some(Lookup::start(host, has_threads));
                 }
             }
         }
@@ -300,6 +302,7 @@ impl Names {
 
 impl Drop for Names {
     fn drop(&mut self) {
+        // Lookups cannot be cancelled. Their threads are joined if they end soon, and are otherwise left to run.
         let until = clock::monotonic().plus(CLOSE_WAIT);
         for lookup in self.servers.iter_mut().filter_map(|server| server.lookup.take()) {
             while !lookup.is_done() && clock::monotonic() < until {

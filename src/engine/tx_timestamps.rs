@@ -78,7 +78,7 @@ impl TxTimestampSocket {
         self.send_from(None, to, data)
     }
 
-    /// The same from `source`, an address of this host.
+    /// Sends a datagram from `source`, an address of this host. Returns its sequence number, or `None` if that failed.
     pub fn send_from(&mut self, source: Option<IpAddr>, to: SocketAddr, data: &[u8]) -> Option<u32> {
         let mut sent = route::send(&self.socket, source, to, data);
         if net::spare::is_full(&sent) && self.replace().is_ok() {

@@ -57,6 +57,7 @@ pub(super) fn histogram(field: &str, deserializer: &mut Deserializer) -> Result<
     let bytes = from_base64(field)?;
     let mut rest = bytes.as_slice();
     let cookie = word(&mut rest)?;
+    // The cookie of a version's compressed form is one more than that of its plain form.
     let is_compressed = [V0 + 1, V1 + 1, V2 + 1].contains(&(cookie & !WORD_BITS));
     let v2 = if is_compressed {
         let len = word(&mut rest)?;

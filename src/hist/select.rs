@@ -44,6 +44,7 @@ impl Source {
         let mut reader = if file.metadata().map_err(fail)?.is_file() {
             Reader::unpacking(path, input)?
         } else {
+            // A pipe can be read only once, so a copy is kept for the later passes.
             file = tee::copy().map_err(fail)?;
             Reader::unpacking(path, Tee { input, copy: file.try_clone().map_err(fail)? })?
         };
@@ -159,16 +160,17 @@ impl Selection {
         })
     }
 
+    /// Gives each source the filter for `--from`, `--to` and `--tag`. `zeros` has the time from which each counts.
     fn choose(&self, sources: &mut [Source], zeros: &[Timestamp]) -> Result<(), String> {
         if let Some(tag) = self.tags.iter().find(|tag| !sources.iter().flat_map(Source::tags).any(|has| has == *tag)) {
             return Err(format!("--tag {tag}: no row has this tag"));
         }
         let dated = sources.iter().filter_map(Source::extent).filter(|extent| is_dated(extent.start));
-        let all = dated.reduce(|one, two| one.start.min(two.start)..one.end.max(two.end));
+        let dated_extent = dated.reduce(|one, two| one.start.min(two.start)..one.end.max(two.end));
         let tags = self.tags.iter().map(|tag| Some(tag.clone()).filter(|tag| tag != UNTAGGED));
         for (source, zero) in sources.iter_mut().zip(zeros) {
             let at = |flag: &str, time: Option<Time>, after| {
-                time.map(|time| time.at(*zero, all.as_ref(), after).map_err(|why| format!("{flag} {why}"))).transpose()
+                time.map(|time| time.at(*zero, dated_extent.as_ref(), after).map_err(|why| format!("{flag} {why}"))).transpose()
             };
             let from = at("--from", self.from, None)?;
             let to = at("--to", self.to, from)?;

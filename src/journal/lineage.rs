@@ -37,12 +37,14 @@ pub(super) struct Writers {
 }
 
 impl Writers {
+    /// Notes the incarnations that have written the journal, and its latest configuration, as a record shows them.
     #[inline]
     pub(super) fn note(&mut self, Record { kind, body }: Record<'_>) {
         let (incarnations, rest) = match kind {
             Kind::Start => (body, &[][..]),
             Kind::Install => (&[][..], body),
             Kind::Checkpoint | Kind::CheckpointAfterGap => {
+                // A checkpoint's head lists the writer and its predecessors anew.
                 self.incarnations.clear();
                 super::contents::split_head(body)
             }
@@ -77,6 +79,7 @@ impl Lineage {
     #[inline]
     pub fn follow(before: Option<Self>, mark: Mark) -> Option<Self> {
         let Mark { journal, blocks, vote: Some(vote), .. } = mark else { return before };
+        // The parent is the journal whose place this one has taken, or 0. A `journal` of 0 is in memory only.
         let parent = match before {
             // Only a journal on disk takes another's place, and only within one instance.
             Some(before) if before.vote.instance != vote.instance || journal == 0 => 0,

@@ -242,7 +242,8 @@ impl ParticipantTable {
         part
     }
 
-    /// The same for a whole list. Changes nothing, and returns `None`, unless all of it have rows.
+    /// Gives each participant its next sequence number for the record `order`, and writes the results to `parts`.
+    /// Changes nothing, and returns `None`, unless all of them have rows.
     #[inline(always)]
     pub(super) fn advance_known<const N: usize>(
         &mut self,
@@ -317,6 +318,7 @@ impl ParticipantTable {
 
     /// Restores a participant from a snapshot. Returns false if it already exists or the table is full.
     pub(super) fn restore(&mut self, id: NodeId, end: SequenceEnd) -> bool {
+        // The sequence number 0 marks a free row, so no participant can have it.
         if end.seq.get() == 0 || self.find(id) != NEW {
             return false;
         }

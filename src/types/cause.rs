@@ -42,6 +42,7 @@ impl Cause {
     #[must_use]
     pub const fn detail(self) -> u8 {
         match self {
+            // The details 1 to 64 name a participant of the request, so the whole order has the next.
             Self::Backlogged(index) => index.saturating_add(1),
             Self::OrderBacklogged => 65,
             Self::Forbidden => 9,

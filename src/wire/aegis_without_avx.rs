@@ -16,7 +16,7 @@ const RATE: usize = 32;
 const C0: Block = 0x0001_0102_0305_080d_1522_3759_90e9_7962_u128.to_be_bytes();
 const C1: Block = 0xdb3d_1855_6dc2_2ff1_2011_3142_73b5_28dd_u128.to_be_bytes();
 
-/// Whether this processor is one of those.
+/// Whether this is an x86 processor that has AES instructions but no AVX.
 #[inline]
 pub(super) fn is_needed() -> bool {
     #[cfg(any(target_arch = "x86", target_arch = "x86_64"))]
@@ -80,6 +80,7 @@ pub(super) fn decrypt(
 struct State([Block; 8]);
 
 impl State {
+    /// The step Init of the AEGIS specification, which fixes the order of the blocks and the ten rounds.
     fn new(key: Block, nonce: Block) -> Self {
         let keyed = |block| xor(key, block);
         let mut state = Self([keyed(nonce), C1, C0, C1, keyed(nonce), keyed(C0), keyed(C1), keyed(C0)]);
@@ -131,6 +132,7 @@ impl State {
         }
     }
 
+    /// Computes the 128-bit tag, by the step Finalize of the AEGIS specification.
     /// `second_len` is the length of the encrypted text, or for the MAC that of the tag.
     fn tag(mut self, absorbed_len: usize, second_len: usize) -> Block {
         let bits = |len: usize| 8 * len as u128;

@@ -183,6 +183,7 @@ impl Chain {
         if let Some(mark) = self.marks.get(&order) {
             return Ok(Some(*mark));
         }
+        // Pieces are keyed by their last numbers. One that has `order` ends at most `widest` after it.
         for piece in self.pieces.range(order..=order.saturating_add(self.widest)).flat_map(|(_, pieces)| pieces) {
             if let Some(mark) = piece.mark_at(&mut sources[piece.source], order)? {
                 return Ok(Some(mark));

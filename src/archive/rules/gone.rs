@@ -63,7 +63,7 @@ impl Witness {
         &self.denied
     }
 
-    /// What it lacked when it was last heard.
+    /// The numbers that this peer's archive lacked when it was last heard.
     pub(crate) fn lacked(&self) -> Numbers {
         let mut lacked = self.denied.clone();
         if let Some(claim) = self.last_claim {
@@ -123,11 +123,14 @@ pub(crate) fn seen(peers: &[&Witness]) -> u64 {
 }
 
 /// The fewest entries seen by a peer that may yet store some of the numbers up to `last`, which it is taken to lack.
+/// It is `u64::MAX` if there is no such peer.
 pub(crate) fn seen_by_doubted(peers: &[&Witness], asker: Asker, last: u64) -> u64 {
     match asker {
+        // What a peer is told does not depend on the other peers' archives.
         Asker::Peer => u64::MAX,
         Asker::Reader if Fix::BoundWordOfFull.is_undone() => u64::MAX,
         Asker::Reader => {
+            // An archive is taken to lack all after its newest number, but may store again at any moment.
             let full = peers.iter().filter_map(|peer| peer.claim()).filter(|claim| claim.holding.newest.get() < last);
             full.map(|claim| claim.seen).min().unwrap_or(u64::MAX)
         }

@@ -60,6 +60,7 @@ impl Pace {
     }
 }
 
+/// Judges by the archive that has synced most, since it is enough that one keeps up.
 fn judge_pace(mut archives: impl Iterator<Item = Progress> + Clone, quarters_after: impl Fn(OrderNo) -> usize) -> Pace {
     let synced = archives.clone().map(|archive| archive.report.synced).max().unwrap_or_default();
     if quarters_after(synced) < WAIT_AT_QUARTERS {

@@ -54,6 +54,7 @@ impl<F: Files> Store<F> {
             let trouble = |fault| Trouble::of_read(piece.name, fault);
             let fit = evidence.chain.judge(slice::from_mut(&mut self.files), &piece).map_err(trouble)?;
             let needs_proof = self.history.doubts.contains_key(&piece.name.marker());
+            // A contradicted piece is decided too, but must not become evidence for others.
             if matches!(fit, Fit::Forked(_)) {
                 decided.push(piece);
             } else if !needs_proof || evidence.proves(&mut self.files, &piece).map_err(trouble)? {
@@ -67,6 +68,7 @@ impl<F: Files> Store<F> {
         Ok(decided)
     }
 
+    /// Collects what copied pieces are compared with: the ledger, the files in use, and this server's known starts.
     fn evidence(&mut self, pieces: &[Piece]) -> Result<Evidence, Trouble> {
         let retained_from = self.view.retained_from.get();
         let mut starts = self.output(Source::Feed).origin.starts.clone();
@@ -78,6 +80,7 @@ impl<F: Files> Store<F> {
         Ok(Evidence {
             chain: self.chain_around(pieces)?,
             numbers: self.history.in_use.numbers().with(&(retained_from..=self.view.last.get()).into()),
+            // A rollback comes with a start, so from the oldest known start on, none can have gone unnoticed.
             watched_from: starts.iter().map(|start| start.order).fold(retained_from, u64::min),
         })
     }

@@ -77,6 +77,7 @@ impl<F: Files> Store<F> {
     }
 
     /// Makes room for so many files within `archive.size`. Returns whether there is room.
+    /// Only files that end before the number `before` may lose their transactions for it.
     fn keep_size(&mut self, files: u64, before: u64) -> Result<bool, Trouble> {
         // A second round takes the place of files that could not be deleted.
         while let excess @ 1.. = self.size_with(files).saturating_sub(self.limits.size) {
@@ -87,12 +88,14 @@ impl<F: Files> Store<F> {
         Ok(true)
     }
 
-    /// The same on the disk.
+    /// Makes room for so many files on the disk. Returns whether there is room.
+    /// Only files that end before the number `before` may lose their transactions for it.
     pub(super) fn free_disk(&mut self, files: u64, before: u64) -> Result<bool, Trouble> {
         let lacking = self.measure_disk(files)?;
         if lacking == 0 {
             return Ok(true);
         }
+        // A little more is freed if possible, since other programs go on writing.
         let margin = self.file_size() / 2;
         let shortage = Shortage { lacking, margin, archive: self.bytes(), has_deleted: self.has_deleted_for_disk };
         Ok(self.delete(Goal::Disk { shortage, before })? && self.measure_disk(files)? == 0)
@@ -106,6 +109,7 @@ impl<F: Files> Store<F> {
         }
         self.delete(Goal::Tidy)?;
         if self.size_with(0) > self.limits.size {
+            // Every file is older than this number, so the number protects none.
             self.make_room(u64::MAX)?;
         }
         Ok(())

@@ -41,6 +41,7 @@ impl<F: Files> Store<F> {
                 if !self.finds_room(source, record.order)? {
                     return Ok(Written::NoRoom);
                 }
+                // A file names the transaction before its first. For a batch's first record, that was noted earlier.
                 if next > 0 {
                     self.output(source).origin.before = Some(batch.mark(&records[next - 1]));
                 }
@@ -69,6 +70,7 @@ impl<F: Files> Store<F> {
         let writer = &mut file.writer;
         let taken = writer
             .append(&mut self.files, records, file.size_max, &mut |participant| history.hints.forget(participant))?;
+        // Only the feed's file is in use while it is open, so its entry must grow with it.
         if source == Source::Feed {
             let name = writer.name;
             let extent =

@@ -252,7 +252,7 @@ pub fn span(text: &str) -> Result<Span, String> {
     span_like(text, "1s")
 }
 
-/// The same for a flag whose values are about `usual`, which decides the units that an error advises.
+/// Reads a duration of up to a day. `usual` is a typical value, which decides the units that an error advises.
 pub(crate) fn span_like(text: &str, usual: &str) -> Result<Span, String> {
     let kind = Kind::Duration { min: 0, max: 86_400_000_000_000 };
     match kind.read_like(text, usual) {

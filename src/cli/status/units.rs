@@ -24,7 +24,7 @@ pub(crate) fn micros(ns: u64) -> String {
     format!("{}.{}", ns / 1_000, ns % 1_000 / 100)
 }
 
-/// A length of time, short.
+/// A duration as short text: in ms below 10 seconds, in seconds below 10 minutes, then in hours, then in days.
 pub(crate) fn long(ms: f64) -> String {
     if ms < 1e4 {
         format!("{ms:.0} ms")

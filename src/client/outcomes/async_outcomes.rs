@@ -151,6 +151,7 @@ impl AsyncOutcomes {
         let shared = &mut *lock(&self.shared);
         shared.check()?;
         shared.outcomes.queue(ticket, number, Ok(outcome))?;
+        // A lone outcome leaves at once. Those of a burst are left to the thread, so that they can share datagrams.
         if clock::monotonic().since(shared.given_at) >= BURST_GAP {
             shared.outcomes.flush();
         } else {
@@ -201,7 +202,7 @@ const LISTENERS_MAX: usize = 1_024;
 /// An outcome that follows another this closely is part of a burst.
 const BURST_GAP: Span = Span::micros(20);
 
-/// The thread.
+/// The thread's loop: polls the socket and the timers, and wakes the tasks that have something to collect.
 fn drive(shared: &Mutex<Shared>, socket: &OwnedFd, woken: &UnixStream) -> io::Result<()> {
     while !must_end(woken) {
         let mut shared = lock(shared);

@@ -78,6 +78,7 @@ impl Reader {
         while fetch.transfer.next() < fetch.transfer.end() {
             let now = clock::monotonic();
             let waited = now.since(progressed);
+            // `page_size` is an index into `PAGE_SIZES`, so the wait doubles with each step down.
             if fetch.id != 0 && waited.get() > SHRINK_AFTER.get() << self.page_size {
                 // The server has answered before, so the path may drop long datagrams. The next size is smaller.
                 self.page_size = (self.page_size + 1).min(PAGE_SIZES.len() - 1);

@@ -338,7 +338,7 @@ impl Registry {
         if !id.is_named() && (id.participant().is_none() || after.is_some() || drop_after.is_some()) {
             return Err(RegistryError::Unnamed);
         }
-        // On the wire, 0 stands for no quota given, and a rule is sent as one more.
+        // On the wire, 0 stands for no quota given, and `drop_after` is sent plus one, which must not overflow.
         let quota = bytes.map_or(0, |bytes| bytes.max(1));
         let drop_after = drop_after.map(|span| span.min(Span::new(u64::MAX - 1)));
         let add = |seen| {

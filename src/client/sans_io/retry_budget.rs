@@ -61,6 +61,7 @@ impl RetryBudget {
         if let Some(left) = self.tokens.checked_sub(price) {
             self.tokens = left;
         } else if self.free_at <= now {
+            // Even without tokens, one retry in each `FREE_EVERY` is free, so that retries never stop for good.
             self.free_at = now.plus(FREE_EVERY);
             self.free_for = Some(slot);
         } else {

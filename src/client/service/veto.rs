@@ -94,6 +94,7 @@ pub(super) struct Observer {
 }
 
 impl Observer {
+    /// Finds a checkpoint of the votes from before `call`, and subscribes to the votes that follow it.
     pub(super) fn open(
         connector: &Connector,
         service: NodeId,

@@ -126,6 +126,7 @@ impl Acks {
         self.pending().is_none() || self.is_unregistered
     }
 
+    /// When to send next: the pending acknowledgement, or without one, the question of what is in force.
     pub(super) fn due(&self) -> LocalTime {
         if self.pending().is_none() {
             return self.show_at.unwrap_or(LocalTime::NEVER);
@@ -135,8 +136,9 @@ impl Acks {
             return self.sent_at.plus(if is_new { UNREGISTERED } else { REPEAT_UNREGISTERED });
         }
         let is_urgent = self.is_urgent || self.awaited > self.in_force;
-        let first = if is_urgent { URGENT } else { RELAXED };
-        let pause = if is_new { first } else { Span::new(first.get() << self.repeats.min(8)).min(REPEAT_MAX) };
+        let first_pause = if is_urgent { URGENT } else { RELAXED };
+        // The pause doubles with each repeat of the same number.
+        let pause = if is_new { first_pause } else { Span::new(first_pause.get() << self.repeats.min(8)).min(REPEAT_MAX) };
         self.sent_at.plus(pause)
     }
 

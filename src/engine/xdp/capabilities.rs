@@ -9,8 +9,8 @@ const NET_ADMIN: u32 = 12;
 const NET_RAW: u32 = 13;
 const BPF: u32 = 39;
 
-/// Drops them from the calling thread, and so from the threads that it starts later. Does nothing without CAP_BPF,
-/// because then they were not granted for AF_XDP.
+/// Drops CAP_BPF, CAP_NET_ADMIN and CAP_NET_RAW from the calling thread, and so from the threads that it starts later.
+/// Does nothing without CAP_BPF, because then they were not granted for AF_XDP.
 pub fn give_up_capabilities() {
     let mut header = [VERSION_3, 0];
     // The effective, permitted and inheritable sets: the low words, then the high words. The ambient set follows these.
@@ -19,6 +19,7 @@ pub fn give_up_capabilities() {
         // SAFETY: a header and two words of sets, as version 3 reads and writes them.
         unsafe { libc::syscall(number, header.as_mut_ptr(), sets.as_mut_ptr()) == 0 }
     };
+    // Root would keep all other capabilities, and an embedding program may still want these.
     if nix::unistd::geteuid().is_root() {
         return;
     }

@@ -83,6 +83,8 @@ impl DataState {
     /// Makes room for the entry at `position`. If there is none to be had, the entry is refused for `cause`.
     #[cold]
     fn make_room(&mut self, index: usize, cells: u64, now: Timestamp, position: u64, cause: Cause) -> Result<(), Why> {
+        // For `GRACE` after a backlog fills, senders are told to retry if the archives or a sign of life may free it.
+        // That wait is in force only with the archive's format.
         let mut full_for = Span::default();
         if self.has_archive_format {
             let full_since = self.backlogs.cap_mut(index).full_since.get_or_insert(now);

@@ -59,6 +59,7 @@ impl LateAcks {
 
 /// Moves a cursor by what was recorded for it, but not beyond `start`, where the cells of its backlog begin.
 pub(super) fn apply(cursor: &mut CursorRow, start: Mark) {
+    // `record` has put the number into `oldest`, with the top bit set. Without that bit, nothing was recorded.
     let Some(acked) = cursor.oldest.get().checked_sub(IS_ACK) else { return };
     cursor.oldest = Timestamp::default();
     if acked >= start.seq {

@@ -316,23 +316,23 @@ impl Journal {
         if self.health == Health::Failed {
             return false;
         }
-        let mut is_current = self.append_changes(&mut source, out);
-        let is_due = if self.is_following {
+        let mut has_all_changes = self.append_changes(&mut source, out);
+        let is_checkpoint_due = if self.is_following {
             // R-STAGGER: a checkpoint waits for its turn, but not beyond the full distance.
             let may_begin =
                 matches!(self.turn, Turn::Granted | Turn::Taken) || self.since_checkpoint >= self.distance();
-            is_current && self.checkpoint.is_none() && may_begin
+            has_all_changes && self.checkpoint.is_none() && may_begin
         } else {
             // After a gap, the disk must first show that it works.
             self.synced == self.appended
         };
-        if is_due && !source.is_snapshot_in_use {
+        if is_checkpoint_due && !source.is_snapshot_in_use {
             self.begin_checkpoint(&mut source, out);
-            is_current = self.append_changes(&mut source, out);
+            has_all_changes = self.append_changes(&mut source, out);
         }
         // Votes wait for the changes, so a checkpoint gets only the room that those leave.
         let mut has_more = false;
-        if is_current && self.checkpoint.is_some() {
+        if has_all_changes && self.checkpoint.is_some() {
             has_more = self.append_slices(source.ledger, out);
         }
         self.marks.mark(now, self.appended, || {
@@ -431,6 +431,7 @@ impl Journal {
         );
         let Source { votes, profiles, .. } = *source;
         let ballots = votes.ballots();
+        // The body: the promised and the accepted ballot in 4 bytes each, then any accepted value, then any profiles.
         self.buffer[..4].copy_from_slice(&ballots.fence.to_le_bytes());
         self.buffer[4..8].copy_from_slice(&ballots.accepted.to_le_bytes());
         let value = votes.accepted.and_then(|(_, value)| Row::Configuration(value.body()).write(&mut self.buffer[8..]));
@@ -451,7 +452,7 @@ impl Journal {
         is_appended
     }
 
-    /// Appends a record, if there is room.
+    /// Appends a record if there is room, and returns whether there was.
     #[inline]
     fn append<W>(&mut self, kind: Kind, body: &[u8], out: &mut impl Outbox<W>) -> bool {
         let len = HEAD_LEN + body.len();
@@ -459,6 +460,7 @@ impl Journal {
         if fits {
             out.journal_append(&kind.head(body), body);
             self.appended += len as u64;
+            // A checkpoint's own rows count towards the next one only if it is abandoned.
             self.since_checkpoint += if kind == Kind::Rows { 0 } else { len as u64 };
         }
         fits

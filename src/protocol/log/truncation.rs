@@ -26,6 +26,7 @@ pub(crate) struct Truncation<'a> {
 }
 
 impl Truncation<'_> {
+    /// Discards the delivered frames that all servers hold. A writer that is short of memory waits for fewer servers.
     #[inline]
     pub(crate) fn apply(self, streams: &mut Streams) {
         let Self { quorum, acks, detector, left, has_timeout, redundancy, retransmit } = self;
@@ -45,6 +46,7 @@ impl Truncation<'_> {
             }
             let by_majority = || acks.held_by_majority(row, quorum.all() - detector.silent(), me);
             let unsuspected = quorum.all() - detector.suspects() - left;
+            // Never fewer than a majority: a server that lacks a frame needs a snapshot, and the order must not wait.
             let if_short = || acks.held_by_all(row, unsuspected).min(by_majority());
             // Without failure handling no server is left behind, so the writer waits for all.
             let if_exhausted = || if has_timeout { by_majority() } else { FrameNo::default() };

@@ -306,6 +306,7 @@ impl SlowServers {
         let doubts = self.detector.doubts(observed.in_touch);
         let are_entries_slow = self.detector.policy.margin.is_none_or(|margin| self.longest > margin);
         let has_queues = !(observed.queued & observed.in_touch).is_empty();
+        // Rounds cost datagrams, so they run only while something hints at a slow server, or a peer asks for one.
         let needs_rounds = doubts || are_entries_slow || has_queues || self.is_asked || self.steps_aside();
         self.is_idle = !self.is_enabled || !needs_rounds;
         if self.is_idle {

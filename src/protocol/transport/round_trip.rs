@@ -80,6 +80,7 @@ impl RoundTrips {
             longest = longest.max(trip);
             trips[peer.index()] = if silent.contains(peer) { Span::new(u64::MAX) } else { trip };
         }
+        // This server counts with a trip of 0. If a majority needs a silent peer, `longest` replaces its endless trip.
         reached_by_majority(&mut trips[..self.quorum.servers()]).min(longest)
     }
 

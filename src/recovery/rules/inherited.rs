@@ -45,6 +45,7 @@ pub struct InheritedArchives<F = Dir> {
 }
 
 impl<F: Files> InheritedArchives<F> {
+    /// Finds the archived pieces up to the cut, which numbers in them the cursors need, and which are lacking.
     /// Checks every byte of the needed files, also in a server's own archive: the others may be wiped afterwards.
     pub(crate) fn of(mut archives: Archives<F>, recovered: &RecoveredState, notices: Notices) -> Result<Self, Error> {
         let ledger = recovered.ledger();
@@ -87,6 +88,7 @@ impl<F: Files> InheritedArchives<F> {
         Ok(inherited)
     }
 
+    /// One extent for each run of numbers in each piece. Every run gets the time of its piece's end as its last.
     fn extents(&self) -> Vec<Extent> {
         let mut extents = Vec::new();
         for piece in &self.pieces {

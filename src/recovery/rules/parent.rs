@@ -38,6 +38,7 @@ impl<F: Files> Parent<F> {
         Ok(parent)
     }
 
+    /// Continues the recovered ledger with the archives' transactions, up to `request.to` if that is given.
     fn continue_with_archives(
         &mut self,
         request: Request<'_>,
@@ -52,6 +53,7 @@ impl<F: Files> Parent<F> {
         let mut lineage = lineage_of(recovered);
         // A later backup shows which way the history has gone from here.
         let later = choice.filter(|choice| choice.newest.path != choice.base.path).map(|choice| &choice.newest);
+        // The later backup counts only if its history includes all that this ledger has.
         let later = later.filter(|later| later.lineage.shared_with(lineage.instance) >= Some(start.get()));
         if let Some(later) = later {
             lineage = Lineage { anchors: [&later.lineage.anchors[..], &lineage.anchors].concat(), ..later.lineage };
@@ -74,6 +76,9 @@ impl<F: Files> Parent<F> {
 
     /// Fails if the archives have newer files of an instance outside this lineage, or warns if the operator has chosen
     /// to lose them. Such files may be all that shows a successor which has had no backup yet.
+    ///
+    /// `start_time` is the ledger's time before the archives continued it, or the date of a backup if that is earlier.
+    /// There is a `choice` if a source is a directory of backups.
     fn check_newer_instances(
         &mut self,
         request: Request<'_>,
@@ -83,6 +88,7 @@ impl<F: Files> Parent<F> {
     ) -> Result<(), Error> {
         let lineage = lineage_of(&self.sources.recovered);
         let ledger = self.sources.recovered.ledger();
+        // These instances provably share a transaction with ours, so each may be a successor.
         let kin = self.archives.read(|copies| copies.kin_of(vec![lineage.instance]))?;
         let is_newer = |piece: &&Piece| {
             // A successor may have earlier times than what it has cut off, if that was ordered by a clock that ran ahead.
@@ -99,20 +105,21 @@ impl<F: Files> Parent<F> {
                 "the archive has newer files of instance {other}. If that is a successor of {}, give a backup of it, or its successor's file",
                 lineage.instance
             );
-            let give_up = "To leave all that it has ordered behind";
+            let advice = "To leave all that it has ordered behind";
+            // Without `--to`, the operator has not agreed to leave anything behind.
             if request.to.is_none() {
                 let cut = ledger.last_order();
-                return Err(refused(format!("{found}. {give_up}, give --to with a number up to {cut}")));
+                return Err(refused(format!("{found}. {advice}, give --to with a number up to {cut}")));
             }
             // Whoever names a backup has chosen its history. A directory stands for the newest.
-            let is_chosen = choice.is_none() || request.confirmed.contains(&other);
-            // Its first files may hold only what it has inherited.
-            let mut differs = false;
+            let is_history_chosen = choice.is_none() || request.confirmed.contains(&other);
+            // All files of the other instance are compared, since its first ones may hold only what it has inherited.
+            let mut contradicts_ledger = false;
             for piece in pieces {
-                differs |= self.archives.read(|copies| copies.contradicts(&lineage.anchors, piece))?;
+                contradicts_ledger |= self.archives.read(|copies| copies.contradicts(&lineage.anchors, piece))?;
             }
-            if differs && !is_chosen {
-                let why = format!("{found}. It has other transactions before --to. {give_up}, add --yes {other}");
+            if contradicts_ledger && !is_history_chosen {
+                let why = format!("{found}. It has other transactions before --to. {advice}, add --yes {other}");
                 return Err(refused(why));
             }
             notices.warn(format_args!("{found}. This restore leaves all that it has ordered behind"));

@@ -134,7 +134,7 @@ impl Newest {
         self.add(Loaded { path, recovered })
     }
 
-    /// Fails if the two are of different instances or histories.
+    /// Merges a source into the furthest state so far. Fails if the two are of different instances or histories.
     pub fn add(&mut self, new: Loaded) -> Result<(), Error> {
         let Some(known) = self.furthest.take() else {
             self.furthest = Some(new);
@@ -157,7 +157,7 @@ impl Newest {
         Ok(())
     }
 
-    /// Ends with the journals that nobody has named.
+    /// Considers `others`, the journals that the operator has not given, and returns the furthest state of all.
     pub fn finish<S: Storage>(mut self, others: Vec<(Candidate<S>, Instance)>) -> Result<Sources, Error> {
         for (other, named) in others {
             self.add_if_further(other, named)?;
@@ -171,7 +171,8 @@ impl Newest {
         Ok(Sources { recovered, newest: path, headers: self.headers })
     }
 
-    /// Takes a journal that nobody has named if it is further, and says what else lies aside if there is nothing to read.
+    /// Adds a journal that the operator has not given, if it is ahead of the best source, and of the same history.
+    /// While there is no source yet, it must be of the instance `named`.
     fn add_if_further<S: Storage>(&mut self, other: Candidate<S>, named: Instance) -> Result<(), Error> {
         if Fix::ReadJournalsAside.is_undone() {
             return Ok(());
@@ -179,6 +180,7 @@ impl Newest {
         let notices = self.notices;
         let Some(contents) = other.held.journal.found().checkpoint else { return Ok(()) };
         let best = self.furthest.as_ref().map(|best| &best.recovered);
+        // A journal that holds nothing later than the best ledger's time is not worth a replay.
         if best.is_some_and(|best| !contents.goes_beyond(best.ledger().time(), best.ledger().time())) {
             return Ok(());
         }
@@ -214,6 +216,8 @@ pub struct Journals<S> {
 }
 
 impl<S: Storage> Journals<S> {
+    /// Sorts the journals into each server's own and the others, and judges which are old copies.
+    ///
     /// `on_host` are the lineages of this host's servers: a journal may be on one disk, and the file that shows its age on
     /// another. Any instance but `only` is passed over.
     #[must_use]
@@ -239,6 +243,7 @@ impl<S: Storage> Journals<S> {
                 } else {
                     Age::Current
                 };
+                // The first journal is where the server looks, so it goes by the path of the whole source.
                 let path = if index == 0 { path.clone() } else { held.journal.path() };
                 let candidate = Candidate { path, held, age };
                 if index == own {

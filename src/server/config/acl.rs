@@ -84,8 +84,8 @@ impl Allowed {
     fn of_ranges(mut ranges: Vec<(Principal, RangeInclusive<u32>)>) -> Self {
         ranges.sort_by_key(|(principal, ids)| (principal.get(), *ids.start()));
         // The closure gets the later range first. If that is dropped, the one before it has grown to cover it.
-        ranges.dedup_by(|(principal, ids), (same, before)| {
-            let touches = principal == same && *ids.start() <= before.end().saturating_add(1);
+        ranges.dedup_by(|(principal, ids), (principal_before, before)| {
+            let touches = principal == principal_before && *ids.start() <= before.end().saturating_add(1);
             if touches {
                 *before = *before.start()..=*ids.end().max(before.end());
             }
@@ -133,7 +133,7 @@ impl Allowed {
         Self::read(text).ok()
     }
 
-    /// The same, but says which entry is wrong, and how to write it.
+    /// Reads a list such as `a=1+5..9,b=all`, or `all`. The error says which entry is wrong, and how to write it.
     pub fn read(text: &str) -> Result<Self, String> {
         if typed::is(text, "all") {
             return Ok(Self::default());
@@ -152,11 +152,12 @@ impl Allowed {
         if ranges.len() > RANGES_MAX {
             return Err(format!("it has {} ids and ranges", ranges.len()));
         }
+        // The local principal has every right, whatever the list says.
         ranges.extend(principal_id(LOCAL).map(|local| (local, EVERYTHING)));
         Ok(Self::of_ranges(ranges))
     }
 
-    /// The same for lists that mean the same. It is never 0, and exact as a floating-point number.
+    /// A hash that is equal for lists that mean the same. It is never 0, and exact as a floating-point number.
     pub(crate) fn digest(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
         for (principal, ids) in self.ranges.as_deref().unwrap_or_default() {

@@ -251,6 +251,7 @@ impl Entry {
     fn server(&self, faults: &mut Faults) -> Option<(u64, Server)> {
         let absent = KEYS.iter().zip(&self.values).find(|(_, value)| value.is_none());
         if let Some(((key, _), _)) = absent {
+            // A wrong value leaves its key absent too, and has been reported already.
             if !self.has_wrong_value {
                 faults.push(ConfigFault::ServerKey { place: self.place.clone(), key });
             }

@@ -121,6 +121,7 @@ impl<T: Copy + Default, const ROWS: usize> Table<T, ROWS> {
 
     /// The row to reuse: one that has expired, or else the oldest of the principal with the most rows in the set.
     fn victim(set: &[Row<T>; WAYS], now: LocalTime) -> usize {
+        // The least tuple goes. The fewer rows others have in the set, the more this row's principal has.
         let worth = |row: &Row<T>| {
             let is_live = now < row.until;
             let rows_of_others = set.iter().filter(|other| other.principal != row.principal).count();
@@ -192,6 +193,7 @@ impl Addresses {
 
     /// Takes a PROOF. Returns whether its cookie is good.
     pub(super) fn prove(&mut self, caller: Caller, cookie: u64, now: LocalTime) -> bool {
+        // The cookie of the previous period counts too, since the period may have ended while it was in flight.
         let before = LocalTime::new(now.get().saturating_sub(COOKIE_PERIOD.get()));
         let is_good = [now, before].into_iter().any(|then| self.cookie(caller, then) == cookie);
         if is_good {

@@ -239,6 +239,7 @@ impl Revoked {
     /// The names that are revoked here more often than in a key file that has their cluster key.
     #[must_use]
     pub fn lacking_in(&self, ring: &Keyring) -> BTreeSet<&str> {
+        // The revocation is tried on a copy. It changes that copy, or fails, only if the key file lacks it.
         let is_missing = |key, name, times| ring.clone().revoke_at_least(KeyId(key), name, times).unwrap_or(true);
         self.names
             .iter()

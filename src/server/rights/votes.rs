@@ -46,6 +46,7 @@ impl Rights {
             if !self.to(Right::Write).names(principal, id) {
                 return Some(Objection::Lacks(Right::Write, id));
             }
+            // Once replicas follow this id for votes, the right to write is not enough to name it.
             if let Some(service) = self.voters.service_of(id)
                 && !self.may_respond(principal, service)
                 && let Some(since) = ledger.vote_sequence_since(id)

@@ -65,6 +65,7 @@ impl Marker {
     /// Why the state directory may not be the one that the server uses, if it lacks an instance file.
     #[must_use]
     pub fn doubt(&self) -> Option<String> {
+        // `last` is the state directory that the marker describes. Without a marker, there is nothing to compare.
         let (last, _) = self.contents()?;
         if self.state_dir.join("instance").exists() {
             return None;

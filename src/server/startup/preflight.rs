@@ -143,6 +143,7 @@ fn ports(plan: &Plan<'_>, own: SocketAddr, service: &Service) -> Result<Vec<Stri
     Ok(warnings)
 }
 
+/// Reads the configuration, the state directory and the journal as a start would. Returns the warnings.
 fn files(plan: &Plan<'_>, keyring: &Keyring) -> Result<Vec<String>, StartError> {
     let path = plan.config.path();
     let unread =

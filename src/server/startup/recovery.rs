@@ -300,6 +300,7 @@ impl<'a> Recovery<'a> {
         }
     }
 
+    /// The log message for a start without the journal's state. `aside` is where the journal was moved to, if it was.
     fn message(&self, problem: &JournalError, aside: Option<&Path>) -> String {
         let mut text = problem.to_string();
         if let Some(dir) = self.lineage.elsewhere(&self.dir) {

@@ -106,6 +106,7 @@ impl Probes {
             (order.unready.get() == 1, "it has not saved its instance, or knows no time yet"),
             (order.journal_no_vote.get() & (1 << self.id.index()) != 0, "its disk has cost it its vote"),
         ];
+        // Safe means that another server may be stopped. Where that never holds, readiness must not wait for it.
         let is_never_safe = self.servers == 1 || order.insurance.get() == InForce::Off as u64;
         Sample {
             turns: order.turns.get(),

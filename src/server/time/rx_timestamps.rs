@@ -165,6 +165,7 @@ impl Stamps {
     pub fn came(&mut self, stamps: ReceiveStamps) -> (Reading, Reading) {
         self.sample_wall();
         let now = clock::oscillator();
+        // A stamp stands for an earliest and a latest reading. One that lies wholly in the future is not believed.
         let kernel = stamps.kernel.and_then(|stamp| self.wall.date(self.faulty(stamp, now)));
         let kernel = kernel.filter(|(early, _)| *early <= now);
         let device = self.dated_by_device(stamps.device, kernel);

@@ -126,11 +126,12 @@ impl Checks {
         // A participant that was forgotten has begun its sequence again, so only the end of `all` counts.
         let sequence = registered.map_or(all, |it| &all[all.len() - index(it.last + 1)..]);
         let rest = sequence.get(index(page.from)..).unwrap_or_default();
-        let is_next = orders == rest[..rest.len().min(most).min(PAGE_RECORDS_MAX)];
+        let has_right_orders = orders == rest[..rest.len().min(most).min(PAGE_RECORDS_MAX)];
+        // The page must name the number after its last transaction, but at most the one after the sequence's end.
         let next = (page.from + orders.len() as u64).min(sequence.len() as u64 + 1);
-        let fits = page.from >= from && (page.next, page.more) == (next, orders.len() < rest.len());
-        let is_marked = page.gone_below == (page.from > from);
-        hold!(is_next && fits && is_marked, "I15", "{}, with {orders:?} of {sequence:?}", reads());
+        let has_right_bounds = page.from >= from && (page.next, page.more) == (next, orders.len() < rest.len());
+        let reports_skip_rightly = page.gone_below == (page.from > from);
+        hold!(has_right_orders && has_right_bounds && reports_skip_rightly, "I15", "{}, with {orders:?} of {sequence:?}", reads());
         if page.from > from {
             self.may_skip(server, ledger, Some(id), page.from - 1)?;
             let is_gone = sequence.get(index(page.from - 1)).is_some_and(|order| *order < ledger.retained_from().get());

@@ -79,6 +79,7 @@ impl Findings {
             let mut known = self.groups.remove(position);
             let count = known.count + 1;
             seeds.append(&mut known.seeds);
+            // A group shows the violation of its earliest schedule, in whatever order they are added.
             if known.first_index < index {
                 group = known;
             }

@@ -38,6 +38,7 @@ fn s91_as_the_old_incarnation_it_gives_a_number_twice() {
 }
 
 /// S92. The power is cut again and again, each time after the heirs have written their names and before they have met.
+/// Returns the number that request 2 then gets, and whether A takes its instance for lost.
 fn s92(cuts: usize, journal: Options, removed: Option<RemovedRule>) -> (Option<u64>, bool) {
     let mut sim = cluster(3, journal, removed);
     order(&mut sim, A, 1);
@@ -165,6 +166,7 @@ const PATIENT: Options = Options { patience: Some(Span::secs(2)), ..ON };
 
 /// S122. B and C decide request 1 and epoch 1, which only C installs. A and B restart, B perhaps from a backup. One of
 /// them overhears C before that falls silent. Only B's ballots get reports.
+/// Returns the cluster, and the number that request 2 gets, if any.
 fn s122(hearer: usize, is_set_back: bool, removed: Option<RemovedRule>) -> (Sim, Option<u64>) {
     let mut sim = cluster(3, PATIENT, removed);
     let backup = sim.disks[B].clone();

@@ -62,6 +62,7 @@ fn cut_off_c(journal: Options, asked: usize, removed: Option<RemovedRule>) -> Si
 fn s90_report(removed: Option<RemovedRule>) -> Vec<(u32, u64)> {
     let mut sim = cut_off_c(IMPATIENT, A, removed);
     let reports_only = |pair| move |datagram: &Datagram| among(pair)(datagram) && !is_accept(datagram);
+    // Among three servers, A's first ballot is 3, and C's is 5.
     sim.run_until(reports_only(&[A, B]), |sim| sim.replicas[B].fence() == 3);
     sim.run(MOMENT, reports_only(&[A, B]));
     sim.disks[B].is_frozen = true;
@@ -87,17 +88,20 @@ fn s90_with_a_fence_in_memory_a_number_is_given_twice() {
     assert_eq!(s90_report(Some(RemovedRule::ReportUnsynced)), [(1, 1), (2, 1)]);
 }
 
-/// S90 (d). The value of a change decides request 1, which A alone has synced. B accepts it, as its proposer or not, and
-/// restarts before the sync. A dies.
+/// S90 (d). `leader` begins a change whose value keeps request 1, which A alone has synced. B accepts that value, and
+/// restarts before the sync. A dies. Returns each answered request with its order number.
 fn s90_accept(leader: usize, removed: Option<RemovedRule>) -> Vec<(u32, u64)> {
     let mut sim = cluster(3, IMPATIENT, removed);
     ask(&mut sim, A, 1);
     sim.begin_change(leader);
+    // B's promise is synced, but B gets no frame, so it cannot accept the value yet. C hears nothing.
     sim.run(MOMENT, |datagram| datagram.to != C && datagram.frames().is_empty());
+    // Now B gets the frame and accepts, but only in memory. If that vote counted, request 1 would be answered.
     sim.disks[B].is_frozen = true;
     sim.run(Span::millis(20), |datagram| datagram.to != C);
     sim.down.push(A);
     sim.reboot(B);
+    // Neither B nor C knows of request 1 now, so request 2 gets number 1.
     order(&mut sim, C, 2);
     answers(&sim)
 }

@@ -195,6 +195,7 @@ impl Cluster {
         Ok(())
     }
 
+    /// Gives a server a turn, notes the transactions that it is the first to deliver, and sends its datagrams.
     fn step(&mut self, index: usize) -> Result<(), Broken> {
         let server = self.machines[index].server.as_mut().expect("it has booted");
         server.sync(self.now);

@@ -39,6 +39,7 @@ pub fn has_runs(frame: &[u8]) -> bool {
 #[must_use]
 pub fn head_of(frame: &[u8], offset: usize) -> (usize, u8) {
     match frame.get(offset..) {
+        // An entry of a tail begins with its distance from the head. Its fourth byte is `MARK` plus its place.
         Some(&[low, high, _, index @ MARK..=u8::MAX, ..]) if has_runs(frame) => {
             (offset.saturating_sub(u16::from_le_bytes([low, high]).into()), index - MARK)
         }
@@ -159,6 +160,7 @@ impl<'a> Tail<'a> {
             count += 1;
             [*low, *high] = (offset as u16).to_le_bytes();
             *index = MARK | count;
+            // The unread bytes reach up to `end`, so this is where the next entry begins.
             offset = end.wrapping_sub(self.bytes.len());
         }
         (count, offset)
@@ -172,6 +174,8 @@ impl<'a> Iterator for Tail<'a> {
     fn next(&mut self) -> Option<Self::Item> {
         let most = self.most.checked_sub(1)?;
         let (fixed, rest) = self.bytes.split_first_chunk::<{ TailEntry::FIXED_LEN }>()?;
+        // The bytes: 2 of distance from the head, the participants' count, the marked place in the run, 2 of data
+        // length, and the id. Without the mark, this is no entry of a tail.
         let &[_, _, n, MARK..=u8::MAX, low, high, ref tx @ ..] = fixed else { return None };
         let ids_len = 4 * usize::from(n);
         let data_len = usize::from(u16::from_le_bytes([low, high]));

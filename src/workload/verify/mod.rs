@@ -265,6 +265,7 @@ pub fn check_among(
     for path in records {
         records::check(checker, &index, path)?;
     }
+    // A trace seems to be missing if absent numbers may be another client's, or come with unknown transactions.
     let counts = &report.contradiction_counts;
     report.seems_incomplete = report.unchecked.contains_key(&Kind::NumberHole)
         || (counts.contains_key(&Kind::NumberHole) && counts.contains_key(&Kind::HistoryUnknown));
@@ -362,6 +363,7 @@ impl Index {
         may_be_placed
     }
 
+    /// Sorts the ordered lines by number, and keeps one for each number, after checking the others against it.
     fn build(checker: &mut Checker<'_>, options: Options) -> Self {
         let may_be_placed = Self::check_transactions(checker);
         let lines = checker.lines;

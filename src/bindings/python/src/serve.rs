@@ -91,6 +91,8 @@ impl PyHost {
                 Ok(result) => return Ok(result),
                 Err(raised) => raised,
             };
+            // An ordinary exception fails only this call. Any other, such as `KeyboardInterrupt`, ends the program, so
+            // it is kept for `_serve` to raise.
             let exit = match describe(host, raised) {
                 Ok(exception) => return Err(exception),
                 Err(exit) => exit,

@@ -21,6 +21,7 @@ enum IdChange {
 
 impl IdChange {
     const fn between(old: &ServerConnection, announced: &Connection) -> Self {
+        // An id of 0 means that the server has named none yet. `answers` is the number of the packet that it answers.
         if old.id == 0 {
             if announced.answers == 1 { Self::NothingRead } else { Self::First }
         } else if announced.process == old.process {
@@ -63,6 +64,7 @@ impl Machine {
         let flight = self.pool.get_mut(slot);
         match change {
             IdChange::NothingRead => flight.forget_attempts_at(server),
+            // A late datagram from the old address may still be read, and get the request a place.
             IdChange::ClientMoved => flight.is_unsure |= flight.may_be_admitted_at().contains(server),
             IdChange::First | IdChange::ServerRestarted => {}
         }

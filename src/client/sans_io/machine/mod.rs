@@ -229,6 +229,7 @@ impl Machine {
         self.submit_since(now, ask, None)
     }
 
+    /// Queues a new request. `since` is an order number from before its transaction's first attempt, if one is given.
     #[inline]
     fn submit_since(&mut self, now: LocalTime, ask: &Ask<'_>, since: Option<OrderNo>) -> Result<Handle, SubmitError> {
         let got = ask.participants.len();
@@ -251,6 +252,7 @@ impl Machine {
         let flight = InFlight { since, ..InFlight::unsent(ask, session, request, first, now) };
         let slot = self.pool.take(&flight, ask.participants).expect("the pool is not full");
         self.pool.ages.push_back(&mut self.age, slot);
+        // Only a request that has a session and a number there can be sent. Any other waits for those.
         if number.is_some() {
             self.sessions.start_request(session, request, slot);
             self.pool.queues.push_back(&mut self.out[first.index()], slot);
@@ -272,7 +274,7 @@ impl Machine {
         self.receive_all(now, server, datagram, sink, &mut |_, _| {});
     }
 
-    /// The same, and passes on the replies to [`Machine::fill_relays`].
+    /// Handles a datagram like `receive`, and passes the replies to [`Machine::fill_relays`] on to `relays`.
     pub(crate) fn receive_all(
         &mut self,
         now: LocalTime,
@@ -453,12 +455,13 @@ impl Machine {
     /// A server for which there is something to send.
     #[must_use]
     pub fn output(&self) -> Option<ServerId> {
+        // Requests may have to wait for the reply to a probe for the latest order number. Nothing else waits for it.
         let is_blocked = self.latest.blocks_requests(self.config.servers);
-        let waiting = |index: &usize| {
+        let has_output = |index: &usize| {
             let opens = !self.opens[*index].is_empty() || self.latest.is_unsent(server(*index));
             (self.out[*index].first().is_some() && !is_blocked) || opens || self.challenges[*index].is_some()
         };
-        (0..self.config.servers).find(waiting).map(server)
+        (0..self.config.servers).find(has_output).map(server)
     }
 
     /// When [`Machine::tick`] next has work; [`LocalTime::NEVER`] if only a datagram or a request can cause any.
@@ -631,6 +634,7 @@ impl Machine {
         let queue = std::mem::take(&mut flight.queue);
         let server_index = flight.asked.index();
         let answer_bytes = flight.answer_bytes;
+        // A held request is in no list, but may be noted as the first that is held.
         let Some((links, list)) = self.list(queue, server_index) else { return self.unhold(slot) };
         links.remove(list, slot);
         if queue.is_at_server() {

@@ -78,6 +78,7 @@ impl Drop for Lease {
     fn drop(&mut self) {
         let mut stock = lock(&self.pool.stock);
         let Some(asker) = self.asker.take() else { return };
+        // After a fork, the child begins a new stock, which must not take in an asker of its parent.
         if stock.process == self.process {
             stock.lent -= 1;
             stock.idle.push(*asker);

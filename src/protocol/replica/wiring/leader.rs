@@ -164,11 +164,12 @@ impl<W: Copy> Replica<W> {
         if has_disks {
             self.watch_disks(now, outlook);
         }
-        let mut has_heirs = self.quorum.is_majority(outlook.in_touch()) && !outlook.all_heirs().is_empty();
+        // A bare majority's wait for one more server counts from when it was first in touch, whoever leads (S251).
+        let mut has_majority_with_heirs = self.quorum.is_majority(outlook.in_touch()) && !outlook.all_heirs().is_empty();
         if self.settings.mutation().is(RemovedRule::PatiencePerLeader) {
-            has_heirs = false;
+            has_majority_with_heirs = false;
         }
-        self.state.change.note_majority(now.local, has_heirs);
+        self.state.change.note_majority(now.local, has_majority_with_heirs);
         let change = &mut self.state.change;
         if !change.has_promised_here() {
             return false;

@@ -58,8 +58,9 @@ impl<W: Copy> Replica<W> {
         if self.state.configuration.is_none() || self.awaits_first_snapshot() {
             return Err(Refusal::NotMember);
         }
-        let is_needed = self.snapshot_sender.current().is_some() || self.journal.is_checkpointing();
-        let rows = self.state.backup.on_request(now, from, request, is_needed, &mut self.ledger, buffer);
+        // A ledger has one snapshot at a time, and a transfer to a peer or a checkpoint goes before a backup.
+        let is_snapshot_in_use = self.snapshot_sender.current().is_some() || self.journal.is_checkpointing();
+        let rows = self.state.backup.on_request(now, from, request, is_snapshot_in_use, &mut self.ledger, buffer);
         rows.ok_or(Refusal::Overloaded)
     }
 

@@ -177,11 +177,13 @@ impl Feed {
         if can_go_on { LocalTime::default() } else { self.flush_at.unwrap_or(LocalTime::NEVER) }
     }
 
+    /// Sends the list of cursors to the archive's thread, if it has changed.
     fn pass_roster(&mut self, ledger: &Ledger) {
         let revision = Some(Roster::revision(ledger));
         if self.roster_revision == revision {
             return;
         }
+        // There is one buffer. While the thread has it, the change waits for a later call.
         let Some(mut memory) = self.roster.take() else { return };
         Roster::write(ledger, &mut memory);
         self.roster_revision = revision;

@@ -289,6 +289,7 @@ impl Readers {
         self.pager.cache.now = now;
         let pages = self.table.note_deliveries(source.ledger).max(PAGES_A_TURN);
         let had_queued_reads = self.pager.cache.has_queued_reads();
+        // At a busy disk, whoever asks first gets the next read, so subscribers and requests take turns at going first.
         let (sent_first, _) = if self.subscribers_ask_first { self.push(source, now, pages) } else { (0, now) };
         let (taken, take_at) = if self.has_requests() { self.take(source, now) } else { (0, LocalTime::NEVER) };
         let (sent, send_at) = self.push(source, now, pages);

@@ -257,6 +257,7 @@ impl World {
             let most = 10_000_000 << self.rng.u32(0..=10).min(self.rng.u32(0..=10));
             self.now + self.distances.trips(1) + self.rng.u64(0..most)
         });
+        // Mostly the late datagram is a duplicate. One time in eight, it is the only copy that arrives.
         let is_only_late = late.is_some() && self.rng.u32(0..8) == 0;
         let usual = self.network.send(&mut self.rng, &mut self.tally, from, to, self.now);
         usual.filter(move |_| !is_only_late).chain(late)

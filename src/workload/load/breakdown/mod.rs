@@ -69,6 +69,7 @@ impl Breakdown {
         Self {
             samples: count,
             is_backpressured: sum(Part::Backpressure) > sum(Part::Client),
+            // The median group is the middle tenth: from the 45th percentile to the 55th.
             median: (count >= MEDIAN_NEEDS).then(|| group(count * 45 / 100..count - count * 45 / 100)),
             slowest_hundredth: (count >= SLOWEST_NEEDS).then(|| group(count - count / 100..count)),
             servers_without_times: (asked - told).into_iter().map(ServerId::id).collect(),
