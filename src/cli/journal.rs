@@ -123,9 +123,10 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     Ok(status.into())
 }
 
+/// Checks whatever is at `path`: an archive, a backup file, or a journal.
 fn check(path: &Path, json: bool) -> Result<Status, Error> {
-    let (archives, others) = Archives::among(&[path.to_owned()], Depth::EveryByte, out::NOTICES)?;
-    if others.is_empty() {
+    let (archives, non_archives) = Archives::among(&[path.to_owned()], Depth::EveryByte, out::NOTICES)?;
+    if non_archives.is_empty() {
         inspect::check(archives, json)
     } else if file::is_file(path) {
         check_backup(path, json)

@@ -173,6 +173,7 @@ enum Fate {
 }
 
 impl Fate {
+    /// What a stop of all servers would do to the order of instance `own`, judging by their reports.
     fn of(seen: &[Report], own: Option<Instance>) -> Self {
         let holders = || seen.iter().filter(|server| holds_order(server, own));
         let lacks_room = |server: &&Report| server.journal.as_ref().is_some_and(|journal| journal.save_lacks_bytes > 0);
@@ -189,6 +190,7 @@ impl Fate {
         } else if holders().filter(lacks_room).count() >= majority {
             Self::NoRoom
         } else if holders().filter(|server| server.journal.is_none()).count() >= majority {
+            // A server that reports no journal runs an older version, which loses its state at a stop.
             Self::Ends
         } else {
             Self::Unknown

@@ -86,6 +86,7 @@ impl AesKey {
         self.compute(bytes)
     }
 
+    /// The tag of AES-GCM-SIV (RFC 8452), with a nonce of zeros, no plaintext, and `bytes` as associated data.
     #[inline(always)]
     fn compute(&self, bytes: &[u8]) -> [u8; TAG_LEN] {
         // The crate is quickest with four blocks at a time, so the odd blocks, the padding and the length go together.

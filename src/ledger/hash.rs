@@ -53,10 +53,12 @@ pub(crate) fn data(digest: u64, data: &[u8]) -> u64 {
     if data.is_empty() { digest } else { bytes(digest, data) }
 }
 
+/// Folds bytes into a running digest, 16 at a time. The length goes in last, so that padding differs from zeros.
 #[inline(never)]
 fn bytes(digest: u64, bytes: &[u8]) -> u64 {
     let step = |digest: u64, block: &[u8; 16]| {
         let [one, two] = tx_words(TxId::new(*block));
+        // The inputs are also added outside the product, so that a zero factor does not wipe them out.
         mix(digest ^ one ^ ODD_A, two ^ ODD_B) ^ digest.rotate_left(23) ^ one.rotate_left(41) ^ two
     };
     let (blocks, rest) = bytes.as_chunks();
@@ -147,6 +149,7 @@ impl Prefix {
         Self::OfRun(absorb(entry.principal.get(), [entry.session.created.get(), entry.session.nonce]))
     }
 
+    /// Adds an entry with its order number to the prefix hash `before`, except for its participants and its data.
     #[inline(always)]
     pub(super) fn head(self, before: u64, order: OrderNo, entry: &EntryView<'_>) -> u64 {
         let EntryView { ts, principal, session, request, .. } = *entry;

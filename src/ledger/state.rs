@@ -406,7 +406,8 @@ impl Ledger {
         }
     }
 
-    /// Steps 1 to 3 of the list in `lib.rs`.
+    /// Checks an entry's content, session and request number, and then numbers it or repeats its earlier outcome. The
+    /// checks are steps 1 to 3 of the list in `lib.rs`.
     #[inline(always)]
     fn evaluate<'a>(
         &mut self,
@@ -489,7 +490,8 @@ impl Ledger {
         }
     }
 
-    /// Steps 4 to 6 of the list in `lib.rs`.
+    /// Gives an entry the next order number, unless its transaction has one already or it must be refused. These are
+    /// steps 4 to 6 of the list in `lib.rs`.
     #[inline(always)]
     fn number(
         &mut self,
@@ -593,7 +595,8 @@ impl Ledger {
         Some(digest)
     }
 
-    /// The same for `N` participants that have sequences already. If it returns `None`, it has changed nothing.
+    /// Like `put_parts`, for exactly `N` participants. Returns the new digest, or `None` without any change if this
+    /// fast path does not apply, as when a participant has no sequence yet.
     #[inline(always)]
     fn put_known_parts<const N: usize>(
         &mut self,

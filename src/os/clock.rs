@@ -91,6 +91,7 @@ pub fn is_synchronised() -> std::io::Result<bool> {
 /// Samples the wall clock between two oscillator readings. Returns the tightest of a few samples.
 #[must_use]
 pub fn wall() -> Look {
+    // Readings that are at most this many nanoseconds apart are good enough to stop trying.
     const CLOSE: u64 = 200;
     closest(CLOSE, || Some(realtime())).unwrap_or(Look {
         before: Reading::default(),

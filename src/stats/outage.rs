@@ -31,7 +31,8 @@ pub enum Outage {
 }
 
 impl Outage {
-    /// `None` for a member that orders, or would if it were asked; and for a process that is no member.
+    /// Why a server orders nothing. `None` if it orders, or would if it were asked; and for a process that is not in
+    /// the configuration. `is_ready` says that it has saved its instance and learnt cluster time.
     pub fn of<W: Copy>(replica: &Replica<W>, now: Now, is_ready: bool) -> Option<Self> {
         if !replica.is_in_configuration() {
             None
@@ -67,7 +68,7 @@ impl Outage {
         u16::from_le_bytes([cause, servers.bits()]).into()
     }
 
-    /// Reads the gauge `outage`; `None` if there is no outage. A cause of a later release counts as `NoMajority`.
+    /// Decodes the gauge `outage`, as `number` encodes it; `None` if there is no outage.
     #[must_use]
     pub fn from_number(number: u64) -> Option<Self> {
         let [cause, servers, ..] = number.to_le_bytes();
@@ -77,6 +78,7 @@ impl Outage {
             2 => Self::CatchingUp,
             4 => Self::NoVotes(ServerSet::from_bits(servers)),
             5 => Self::Changing(ServerSet::from_bits(servers)),
+            // This is cause 3, and also stands in for any cause that only a later release knows.
             _ => Self::NoMajority,
         })
     }

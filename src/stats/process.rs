@@ -58,6 +58,7 @@ impl Process {
         match self.stat() {
             // A dead process keeps its id until it is reaped.
             Some((state, start)) if start == self.start_ticks && !matches!(state, 'Z' | 'X') => Life::Running,
+            // Some process has the id, but `/proc` does not show whether it is this one.
             None if is_taken(self.pid) => Life::Elsewhere,
             _ => Life::Dead,
         }
@@ -75,6 +76,7 @@ impl Process {
         self.life() == Life::Running && matches!(self.stat(), Some(('T' | 't', _)))
     }
 
+    /// The state letter and the start time, in ticks, of the process with this id; `None` if `/proc` cannot tell.
     fn stat(&self) -> Option<(char, u64)> {
         // The `/proc` of another namespace has other processes under the same numbers.
         let own = fs::read_link("/proc/self").ok()?;

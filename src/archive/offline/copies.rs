@@ -74,7 +74,7 @@ impl<F: Files> Copies<F> {
         for name in copy.names.clone() {
             match read_file(&mut copy.files, self.sources.len(), name, depth) {
                 Ok(file) => self.files.push(file),
-                // A link that leads nowhere is still listed.
+                // A file that was deleted meanwhile is no error. A link that leads nowhere is one, and is still listed.
                 Err(fault) if fault.has_vanished() && copy.files.list().is_ok_and(|all| !all.contains(&name)) => {}
                 Err(fault) => unread = unread.or(Some(fault.naming(name))),
             }
@@ -159,6 +159,7 @@ fn is_damage(checked: Result<(), Fault>) -> Result<bool, Fault> {
     }
 }
 
+/// Checks a file for damage as far as `depth` asks, and finds out which sound transactions it has.
 fn read_file(files: &mut impl Files, source: usize, name: Name, depth: Depth) -> Result<File, Fault> {
     let size = files.size(&name)?;
     let is_damaged = if depth == Depth::Ends && name.has_index() {
@@ -167,7 +168,7 @@ fn read_file(files: &mut impl Files, source: usize, name: Name, depth: Depth) ->
         is_damage(scan::check(files, name))?
     };
     let piece = if is_damaged { Piece::scan(files, name, u64::MAX)? } else { Piece::read(files, name, u64::MAX)? };
-    // Nothing reads or copies more of it, so junk cannot pass for a full directory.
+    // Nothing beyond `FILE_MAX` is read or copied. Counting it would let a huge junk file fill the size limit.
     let size = size.min(crate::format::FILE_MAX.into());
     Ok(File { source, name, size, is_damaged, piece: piece.map(|piece| Piece { source, ..piece }) })
 }

@@ -58,6 +58,7 @@ impl<F: Files> Copy<F> {
     pub fn looks_up(&mut self, name: Name, transaction: &TransactionView<'_>) -> Result<bool, Fault> {
         let size = self.files.size(&name)?;
         let mut segment = crate::segment::Segment::open(&mut self.files, name, size)?;
+        // These reads only show whether the participants' index leads to a fault, so their results are dropped.
         for (participant, seq) in transaction.parts() {
             if let Some(run) = segment.run(participant)?.filter(|run| (run.first..run.end()).contains(&seq.get())) {
                 let offsets = segment.offsets(run, seq.get(), 4)?;

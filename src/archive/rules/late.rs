@@ -59,17 +59,19 @@ impl InLedger {
         }
     }
 
+    /// What the ledger knows of a retry and of its transaction id.
     #[must_use]
     pub fn of(ledger: &Ledger, key: RequestKey, tx: TxId, mutation: Mutation) -> Self {
-        // It remembers ids for longer than transactions, but an id alone does not tell the place.
-        let first = if ledger.has_id(tx) { ledger.retained_from().max(ledger.ids_from()) } else { ledger.ids_from() };
+        // The ledger can judge the retry from this number on. It remembers ids for longer than records, which is enough
+        // to rule an id out. For an id that it has, it needs the record too.
+        let first_judged = if ledger.has_id(tx) { ledger.retained_from().max(ledger.ids_from()) } else { ledger.ids_from() };
         let mut session = ledger.in_session(key.principal, key.session, key.request);
         if mutation.is(RemovedRule::SearchOnlyAfterToken) {
             session = InSession::Open;
         }
         Self {
             has_record: ledger.by_tx(tx).is_some(),
-            least_token: OrderNo::new(first.get().saturating_sub(1)),
+            least_token: OrderNo::new(first_judged.get().saturating_sub(1)),
             session,
             number: ledger.number_of(tx),
             mutation,
@@ -84,7 +86,8 @@ pub fn search_after(token: OrderNo, ledger: InLedger) -> Option<OrderNo> {
     if mutation.is(RemovedRule::SearchOnlyAfterToken) {
         return Some(token);
     }
-    // A repeat that has lost its token brings a new one, which is later than its place.
+    // A repeat that has lost its token brings a new one, which is later than its place. So if the ledger knows a number
+    // that may be that place, the search must begin before it.
     let place = match (ledger.session, ledger.number) {
         (InSession::Placed(order), _) => Some(order),
         (InSession::Open, number) => number,
@@ -111,6 +114,8 @@ pub struct Match {
 /// the retry asks for its place there.
 #[must_use]
 pub fn judge_match(found: Match, token: Option<OrderNo>, cut: Option<OrderNo>, ledger: InLedger) -> Finding {
+    // The token is the last number that the client knew before it sent the request, so the request's place is normally
+    // after it. An earlier place counts only if the ledger vouches for it.
     let is_after_token = token.is_none_or(|token| found.order > token);
     let is_refused = ledger.session == InSession::Refused;
     let mut is_after_refusal = is_after_token && is_refused;

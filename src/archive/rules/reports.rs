@@ -150,6 +150,7 @@ impl Reports {
             self.settled = None;
         }
         let heard = self.heard[server.index()];
+        // Incarnation 0 means that no member is known, which outdates no report.
         if member.get() != 0 && heard.is_some_and(|heard| heard.incarnation != member) {
             self.heard[server.index()] = None;
         }
@@ -248,7 +249,8 @@ impl Reports {
         on.any(|heard| self.now.since(heard.at) < PATIENCE)
     }
 
-    /// `is_archiving` is the ledger's word that a majority has had archives.
+    /// Where archived transactions can be read. `is_archiving` says that, by the ledger, a majority has had archives.
+    /// `word` is what the peers' envelopes say, which counts only if neither reports nor the ledger tell of one.
     #[must_use]
     pub fn access(&self, is_archiving: bool, word: Word) -> Access {
         if self.readable().contains(self.me) {
@@ -256,7 +258,8 @@ impl Reports {
         } else if self.knows_archive() {
             Access::NotHere
         } else if is_archiving && !self.is_majority(|report| report.health == Health::Off) {
-            // This server has only just started.
+            // The ledger knows of archives, and no majority denies it. Their reports may be yet to come, as after a
+            // start.
             Access::NotHere
         } else {
             self.access_without_report(word)
@@ -293,6 +296,8 @@ impl Reports {
         let mut synced = [None; SERVERS_MAX];
         for server in self.readable() {
             let Some(Heard { report, .. }) = self.current(server) else { continue };
+            // An archive counts if it has all from `first` on, or at least this backlog's part of that. It must also
+            // have seen enough entries to know the cursors.
             let has_backlog = Some(report.backlog) == backlog && report.backfilled == first;
             if (report.from <= first || has_backlog) && first <= report.synced && report.seen >= seen {
                 synced[server.index()] = Some(report.synced);
@@ -348,10 +353,11 @@ impl Reports {
         archives
     }
 
-    /// R-HELD for a release without HOLDING. This server's archive may be too short or too full to tell whether a hole
-    /// matters. It does not if no other archive could fill it.
+    /// R-HELD: estimates from its `report` how much an archive has of what cursors need, if its release sends no
+    /// HOLDING. It is compared with this server's archive. If that is too short or too full to tell, the older archive
+    /// also counts as whole when no other could fill its holes.
     fn keeping_of_older(&self, report: Report) -> Keeping {
-        let beside_own = held::keeping_of_older(report, self.own(), self.needed_from);
+        let judged_by_own = held::keeping_of_older(report, self.own(), self.needed_from);
         let spans_need = self.own().is_some_and(|(own, _)| held::spans_need(own, self.needed_from));
         let mut can_own_tell = spans_need && !self.is_short;
         if Fix::JudgeOlderByOwnLack.is_undone() {
@@ -359,7 +365,7 @@ impl Reports {
         }
         if can_own_tell {
             // The other may share any hole of this archive, since a report shows only the newest.
-            return beside_own;
+            return judged_by_own;
         }
         let is_covered =
             |server| self.current(server).is_some_and(|other| held::covers(report, other.report, self.needed_from));
@@ -367,15 +373,16 @@ impl Reports {
         if Fix::CompareOlderWithPeers.is_undone() {
             has_all_there_is = false;
         }
-        if beside_own == Keeping::Partial && has_all_there_is { Keeping::Whole } else { beside_own }
+        if judged_by_own == Keeping::Partial && has_all_there_is { Keeping::Whole } else { judged_by_own }
     }
 
-    /// What a server has sent, or else what its report suggests.
+    /// The HOLDING that a server has sent. An older release sends none, so one is estimated from its report.
     fn holding(&self, heard: Heard) -> Holding {
         let report = heard.report;
         heard.holding.unwrap_or_else(|| Holding {
             keeping: self.keeping_of_older(report),
-            // One of the two moves whenever it has filled its newest hole, or has got older transactions.
+            // A revision must change when the archive fills its newest hole, or gets older transactions. `from` or
+            // `oldest` moves then, so the two are mixed into one word.
             revision: report.from.get().rotate_left(32) ^ report.oldest.get(),
             newest: if report.health == Health::Full { report.synced } else { OrderNo::new(u64::MAX) },
             members: 0,

@@ -180,6 +180,8 @@ impl<F: Files> Store<F> {
         for index in (0..verdicts.len()).rev() {
             let next = verdicts[index].0.last.order + 1;
             let mut successors = verdicts[index + 1..].iter().filter(|(piece, _)| piece.has(next)).map(|(_, fit)| *fit);
+            // An unproven file is doubted if all files that continue it are forked, no number is proven to be shared,
+            // and the contradiction comes from the ledger, whose marks are the `anchors`.
             if let Some(Fit::Forked(fork)) = successors.next()
                 && successors.all(|fit| matches!(fit, Fit::Forked(_)))
                 && verdicts[index].1 == Fit::Unproven
@@ -227,6 +229,7 @@ impl<F: Files> Store<F> {
         if wanted.is_empty() {
             return Ok(());
         }
+        // Try to make room for one file, at the cost of files with any numbers.
         self.free_disk(1, u64::MAX)?;
         self.output(Source::Spare).origin = piece.origin.clone();
         let mut scan = Scan::new(piece.name, piece.size, OnError::Skip);
@@ -267,6 +270,7 @@ impl<F: Files> Store<F> {
         if writer.last >= name.first {
             let extent =
                 Extent { first: name.first, last: writer.last, first_ts: Some(piece.first.ts), last_ts: writer.ts };
+            // Its size is 0 here, since the file still counts as a spare.
             self.take_into_use(FileInUse::new(name, extent, 0, Index::Borrowed(Box::new(writer))));
         }
         Ok(())

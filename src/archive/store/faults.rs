@@ -50,7 +50,8 @@ impl<F: Files> Store<F> {
         self.withdraw(name, Standing::Unreadable);
         let spare = self.history.spares.get(&name).expect("it was just withdrawn");
         let since = spare.failure.map_or(now, |failure| failure.since);
-        // The pauses grow, and yet add little to an outage.
+        // Each pause is an eighth of the time since the first failure, so retries thin out, yet add little to an
+        // outage.
         let retry_at = now.plus(Span::new(now.since(since).get() / 8).min(READ_PAUSE_MAX));
         self.history.spares.put(Spare { failure: Some(Failure { what, since, retry_at }), ..spare });
 
@@ -95,6 +96,7 @@ impl<F: Files> Store<F> {
 
     /// Tries a small write. If that works, the spares that had to wait are judged again.
     pub(super) fn retry_disk(&mut self) -> Result<(), Trouble> {
+        // The disk may be full, so try to make room for one file, at the cost of files with any numbers.
         self.free_disk(1, u64::MAX)?;
         let trial = self.new_name(self.view.last.get() + 1);
         let written = Writer::create(&mut self.files, trial, &Origin::default()).and_then(|_| self.files.sync(&trial));
@@ -103,6 +105,7 @@ impl<F: Files> Store<F> {
         self.files.sync_found(&Vec::from_iter(self.history.unsynced.iter().copied()))?;
         self.history.unsynced.clear();
 
+        // Readers may have borrowed these spares in place. Only what no file in use has is saved, so that ends here.
         for spare in self.history.spares.matching(|spare| spare.standing == Standing::Unsaved) {
             self.history.in_use.remove(&spare.name);
         }

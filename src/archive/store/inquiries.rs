@@ -37,11 +37,13 @@ struct Inquiry {
 }
 
 impl Inquiry {
+    /// Notes what one transaction from a peer means for the lookup: it is the wanted one, or it narrows the search.
     fn search(&mut self, bytes: &[u8], transaction: &TransactionView<'_>, now: LocalTime) {
         let order = transaction.order.get();
         match self.lookup {
             Lookup::Order(asked) if transaction.order == asked => self.leave_to_peer(now),
             Lookup::Tx(tx) if transaction.tx == tx => {
+                // An id may have been used twice. The first use among the unknown numbers is kept.
                 let has_earlier = |(known, _): &(u64, _)| *known < order && self.unknown.contains(*known);
                 if !self.with_id.as_ref().is_some_and(has_earlier) {
                     self.with_id = Some((order, bytes.to_vec()));
@@ -52,6 +54,7 @@ impl Inquiry {
             Lookup::Participant(participant, asked) => match transaction.parts().find(|(id, _)| *id == participant) {
                 Some((_, seq)) if seq == asked => self.leave_to_peer(now),
                 Some((_, seq)) if seq > asked => {
+                    // A sequence rises with the order, so the wanted transaction can only be before this one.
                     self.later = Some(Hint { participant, seq: seq.get(), order });
                     self.unknown = self.unknown.within(1..=order.saturating_sub(1));
                 }

@@ -145,6 +145,7 @@ impl<F: Files> Store<F> {
         Some(Hole { first, last, total: holes.count() })
     }
 
+    /// Whether this archive can count on storing what the ledger still retains, or needs it in its files already.
     fn retained(&self) -> Retained {
         // Until the feed's first transactions are stored, nothing shows that the disk takes writes.
         let mut is_storing = self.history.writing == Writing::Working && self.history.feed.through > 0;
@@ -221,11 +222,13 @@ impl<F: Files> Store<F> {
             .push(format!("the slowest cursor of {whose} needs some of the numbers {gone}, which no archive has"));
     }
 
-    /// Those of these numbers that no file has, in the sequence whose turn it is.
+    /// The numbers among `needed` that no file has. They count in the sequence of `need`'s participant, or in the whole
+    /// order if it has none.
     fn lacking_of_sequence(&mut self, need: ArchiveNeed, needed: &Numbers) -> Result<Numbers, Trouble> {
         let Some(participant) = need.participant else {
             return Ok(needed.without(self.history.in_use.numbers()));
         };
+        // What earlier calls have found is remembered, so that files are searched only for the rest.
         let mut held = self.history.sequences.remove(&participant).unwrap_or_default();
         let start = self.history.in_use.partition_point(|file| file.extent.last_ts < need.since);
         // What was not found before is usually in the newest files.

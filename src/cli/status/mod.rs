@@ -217,7 +217,7 @@ pub struct Args {
 /// Prints what is known.
 ///
 /// # Errors
-/// The first file that could not be read; the others have been printed.
+/// The last file that could not be read; the others have been printed.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let source = args.files.source()?;
     if args.check {

@@ -70,6 +70,8 @@ impl<T> Default for Recent<T> {
 
 impl<T> Recent<T> {
     pub(super) fn get_mut(&mut self, key: Key) -> Option<&mut T> {
+        // Serials count insertions from 1. A bucket chains its entries from the newest to older ones, and the chain
+        // ends at 0 or at the first entry that the ring has overwritten.
         let last_overwritten = self.newest.saturating_sub(KEPT_MAX as u64);
         let mut serial = *self.buckets.get(key.bucket())?;
         while serial > last_overwritten {

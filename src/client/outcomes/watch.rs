@@ -90,7 +90,10 @@ struct Watcher {
 pub(super) struct Watchers(HashMap<Principal, Watcher>);
 
 impl Watchers {
+    /// Records a caller's wish to get results unasked, and replies whether it is granted. A new caller gets no reply
+    /// while the table is full.
     pub(super) fn on_watch(&mut self, now: LocalTime, server: ServerId, watch: &Relay<'_>, outbox: &mut Outbox) {
+        // An outcome that comes unasked has the question id 0.
         let asker = Asker { id: 0, ..watch.asker };
         let expires = now.plus(KEEP_FOR);
         // If another process with this key watches too, no watch is granted until that process's has expired.

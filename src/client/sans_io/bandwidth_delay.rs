@@ -52,11 +52,13 @@ impl BandwidthDelay {
     /// Updates the estimate once a round trip. `usual` is the server's response time.
     pub(super) fn update(&mut self, now: LocalTime, usual: Option<Span>) {
         let Some(trip) = self.round_trip else { return };
+        // A near server gets no estimate, so that queueing on a local network is not mistaken for distance.
         if trip <= NEAR || now.since(self.since) < trip {
             return;
         }
         let trip = trip.min(usual.unwrap_or(trip));
         let answers_per_trip = u64::from(self.answers) * trip.get() / now.since(self.since).get();
+        // A quarter more lets the rate grow.
         let requests = answers_per_trip * 5 / 4;
         self.requests = if trip > NEAR { u32::try_from(requests).unwrap_or(0) } else { 0 };
         self.round_trip = Some(trip);

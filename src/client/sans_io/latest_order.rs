@@ -58,6 +58,7 @@ impl LatestOrder {
         if order >= self.last {
             self.last = order;
             self.asked = sent;
+            // A slow reply may have waited in the socket while the order went on, so its number is not fresh.
             if now.since(sent) < self.prompt {
                 self.mark_fresh(now);
             }
@@ -89,15 +90,15 @@ impl LatestOrder {
         self.unchecked.or(self.is_doubted.then_some(self.landmark))
     }
 
-    /// A server that has come as far as `newest` has the landmark.
+    /// A server has confirmed that its history has this client's landmark. `newest` is how far that server has come.
     pub(super) fn confirm(&mut self, newest: Landmark) {
         if self.is_doubted {
             self.is_doubted = false;
-            // It has not confirmed a higher number that came without a landmark, and reports its own next.
+            // Only the landmark is confirmed, so a higher number that came without one is dropped.
             self.last = self.landmark.order;
         }
         self.on_answer(newest);
-        // The OPENED that follows is ignored if another server's came first.
+        // Take the server's number here, since the OPENED that follows is ignored if another server's came first.
         self.last = self.last.max(newest.order);
     }
 

@@ -229,17 +229,20 @@ impl Voter {
         }
     }
 
+    /// Takes from message `number` what the tally does not: waypoints, signs of a namesake, and declarations.
     fn on_message(&mut self, settings: &Settings, number: ParticipantSeq, message: Message) -> Result<(), ServeError> {
         let is_of_service = message.service == self.service;
         let has_own_name = is_of_service && message.author.replica == self.author.replica;
         if is_of_service {
             self.add_waypoint(number, message.checkpoint);
         }
+        // This process has read back a message of its own.
         if has_own_name && message.author.process == self.author.process {
             if self.author.first_message == ParticipantSeq::default() {
                 self.author.first_message = number;
             }
-            // Any message shows the process, but only a hello has its declaration.
+            // No more hellos are needed once peers know of this process. Any message shows them that, but only a hello
+            // declares the shards with which it commits together.
             if settings.together.shards.is_empty() || matches!(message.body, Body::Hello { .. }) {
                 self.hello_at = LocalTime::NEVER;
             }
@@ -332,7 +335,9 @@ impl Voter {
         Ok(())
     }
 
+    /// Keeps the checkpoint of message `number` as a position to which the vote cursor may move later.
     fn add_waypoint(&mut self, number: ParticipantSeq, checkpoint: Checkpoint) {
+        // Waypoints must rise, and an author can have read only messages before its own.
         let is_newer = self.newest_waypoint < checkpoint.read && checkpoint.read < number;
         if !is_newer || checkpoint.mentioned == Checkpoint::UNUSABLE {
             return;
@@ -347,8 +352,9 @@ impl Voter {
 
     /// R-KEEP-VOTES: frees the votes that neither this replica needs after `settled`, nor a peer without a vote cursor.
     pub(super) fn acknowledge(&mut self, settled: CallNo) -> Result<(), ServeError> {
-        let passed = self.waypoints.partition_point(|waypoint| waypoint.after.is_some());
-        for waypoint in self.waypoints.range_mut(passed..) {
+        // First mark the waypoints from which this replica could start again. The marked ones are at the front.
+        let marked = self.waypoints.partition_point(|waypoint| waypoint.after.is_some());
+        for waypoint in self.waypoints.range_mut(marked..) {
             let mut suffices = waypoint.checkpoint.suffices_after(settled);
             if Fix::KeepVotes.is_undone() {
                 suffices = true;

@@ -397,6 +397,7 @@ impl Subscription {
             Heard::Challenge => self.machine.on_challenge(server),
             Heard::Nothing => {}
         })?;
+        // Once a silence has ended, the part that was returned as an error must not count for the next one.
         self.silence_returned = self.silence_returned.min(self.machine.unserved());
         if self.machine.acks.take_name_warning() {
             self.warn(
@@ -414,7 +415,8 @@ impl Subscription {
         while let Some(outgoing) = self.machine.poll(now) {
             self.transmit(&outgoing);
         }
-        // Only a new instance can have another number of servers.
+        // The reply to a greeting tells the number of servers, against which the client's list is checked. Only a new
+        // instance can have another number, so one reply for each is enough.
         let must_count = self.counted_instance != self.position().instance && now >= self.count_at;
         if must_count && let Some(server) = self.server() {
             self.count_at = now.plus(COUNT_EVERY);

@@ -121,7 +121,8 @@ pub fn zeros<'a>(logs: impl Iterator<Item = &'a Log>) -> Vec<Timestamp> {
     zeros
 }
 
-/// The range of the time axis: from 0 to the end of the last row, or all that there is of a stretch.
+/// The range of the time axis, in seconds: from 0 to the end of the last row. If only a stretch of the logs is drawn,
+/// it spans just those rows and marks. It is at least one second long.
 fn time_shown(curves: &[Curve<'_>], marks: &[Mark], is_stretch: bool) -> Range<f64> {
     let rows = curves.iter().flat_map(|curve| {
         curve.series.without_stub().iter().flat_map(|point| [point.at, point.end()]).map(|at| seconds(at, curve.zero))

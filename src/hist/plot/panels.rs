@@ -40,10 +40,11 @@ fn band(scale: &Scale, across: &Range<f64>) -> Option<Rectangle<(f64, f64)>> {
 
 pub(super) fn draw_distribution(area: &Area<'_>, curves: &[Curve<'_>]) -> Result<(), PlotError> {
     let requests_max = curves.iter().map(|curve| curve.series.requests()).max().unwrap_or(1);
-    let end = digits(requests_max).clamp(1.0, 7.0);
-    let lines: Vec<_> = curves.iter().map(|curve| distribution(curve, end)).collect();
+    // The axis counts nines, so it ends between 90 % and 99.99999 %.
+    let nines_max = digits(requests_max).clamp(1.0, 7.0);
+    let lines: Vec<_> = curves.iter().map(|curve| distribution(curve, nines_max)).collect();
     let scale = Scale::of(&lines.iter().flatten().map(|(_, percentile)| *percentile).collect::<Vec<_>>());
-    let mut chart = panel(area, "Latency by percentile", 0)?.build_cartesian_2d(nines_axis(end), scale.axis())?;
+    let mut chart = panel(area, "Latency by percentile", 0)?.build_cartesian_2d(nines_axis(nines_max), scale.axis())?;
     chart
         .configure_mesh()
         .light_line_style(TRANSPARENT)
@@ -53,7 +54,7 @@ pub(super) fn draw_distribution(area: &Area<'_>, curves: &[Curve<'_>]) -> Result
         .label_style(FONT)
         .axis_desc_style(FONT)
         .draw()?;
-    chart.draw_series(band(&scale, &(0.0..end)))?;
+    chart.draw_series(band(&scale, &(0.0..nines_max)))?;
     for (curve, line) in curves.iter().zip(lines) {
         let points = line.into_iter().filter_map(|(nines, percentile)| Some((nines, scale.height(percentile)?)));
         chart.draw_series(LineSeries::new(points, curve.colour.stroke_width(2)))?;
@@ -61,7 +62,8 @@ pub(super) fn draw_distribution(area: &Area<'_>, curves: &[Curve<'_>]) -> Result
     Ok(())
 }
 
-/// A curve's percentiles by their nines, as far as it has enough requests.
+/// Samples a curve's percentiles in 400 steps, up to `end` nines or as far as it has enough requests. Two nines stand
+/// for 99 %, and three for 99.9 %.
 fn distribution(curve: &Curve<'_>, end: f64) -> Vec<(f64, Percentile)> {
     let end = digits(curve.series.requests()).min(end);
     let lost = curve.series.losses().total();
@@ -177,6 +179,7 @@ fn plot_points(curve: &Curve<'_>, height: impl Fn(&Point) -> Option<f64>) -> Vec
     let rows = curve.series.without_stub();
     let point = |points: &[Point]| {
         let middle = points[points.len() / 2];
+        // The point lies in the middle of that row: half its length, converted from nanoseconds to seconds.
         let at = seconds(middle.at, curve.zero) + float(middle.length.get()) / 2e9;
         (at, points.iter().filter_map(&height).reduce(f64::max))
     };
@@ -225,6 +228,7 @@ fn loss_bars(curve: &Curve<'_>) -> Vec<(Range<f64>, f64)> {
     let rows = &curve.series.points;
     let per_s = |point: &Point| {
         let is_last = rows.last().is_some_and(|last| std::ptr::eq(last, point));
+        // What still waits in the last row never gets an answer, and so counts as lost.
         let losses = if is_last { point.losses.at_end() } else { point.losses };
         // A few timeouts in a short last row are no burst.
         float(losses.total()) * 1e9 / float(point.length.max(Span::millis(100)).get())

@@ -127,9 +127,10 @@ impl Cursors {
         self.moved.resize(leaves.div_ceil(64), u64::MAX);
     }
 
-    /// Updates both indices after an ack.
+    /// After an ack, marks the cursor as moved, and updates the tree that finds the slowest cursor.
     pub(super) fn on_move(&mut self, index: usize) {
         self.moved[index / 64] |= 1 << (index % 64);
+        // The cursor's leaf is at `all.len() + index`, and a node's parent is at half its position.
         let mut node = (self.all.len() + index) / 2;
         while node > 0 {
             self.update_node(node);
@@ -141,6 +142,7 @@ impl Cursors {
     pub(super) fn take_moved(&mut self, participant: Option<NodeId>, mut visit: impl FnMut(&mut CursorRow)) {
         let Range { start: mut index, end } = self.range(participant);
         while index < end {
+            // `moved` has one bit for each cursor. These are the bits from `index` to the end of its word.
             let bits = self.moved[index / 64] >> (index % 64);
             if bits == 0 {
                 index = (index + 1).next_multiple_of(64);

@@ -56,12 +56,14 @@ impl DataState {
         }
     }
 
+    /// Appends a transaction to the backlog of a participant, or of the whole order, if there is such a backlog.
     fn append(&mut self, participant: Option<NodeId>, seq: u64, transaction: &[u8], ts: Timestamp) {
         let Ok(index) = self.backlogs.index(participant) else { return };
         let backlog = &self.backlogs.all()[index];
         let now = self.service_time(ts);
         if backlog.has_rule {
-            // The time without transactions does not count against a cursor.
+            // A cursor with `drop_after` is dropped if it stays behind for too long. One that had caught up falls
+            // behind only now, so its time begins here.
             self.cursors.take_moved(participant, |cursor| {
                 if cursor.acked == backlog.row.end {
                     cursor.since = now;

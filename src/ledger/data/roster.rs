@@ -192,7 +192,8 @@ impl Ledger {
         self.data.follow_new_cursors(backlog);
     }
 
-    /// Adds a roster's cursor to the backlog at this index. One that exists keeps its place, and takes only the rule.
+    /// Adds a roster's cursor to the backlog at this index. One that exists keeps its place, and takes only
+    /// the roster's `drop_after`, whose time begins anew.
     fn adopt_cursor(&mut self, backlog: usize, listed: &Listed) {
         let Listed { id, drop_after, .. } = *listed;
         let data = &mut self.data;
@@ -207,6 +208,8 @@ impl Ledger {
         };
         let backlog = data.backlogs.all()[backlog];
         let seq = listed.acked.min(backlog.row.end.seq);
+        // A cursor before the start of its backlog reads from the archive. The backlog then cannot tell the timestamp
+        // of its next transaction, so the roster's is kept.
         let is_in_archive = seq < backlog.row.acked.seq;
         let acked = if is_in_archive { updated!(backlog.row.acked, seq) } else { data.backlogs.after(&backlog, seq) };
         let oldest = if is_in_archive { listed.oldest } else { Timestamp::default() };

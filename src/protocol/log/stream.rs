@@ -165,7 +165,8 @@ impl Stream {
         self.begin(position.stream, position.ts0);
         // It may be this server's own, opened and closed in epochs that it skips.
         if let Some(fin) = position.fin {
-            self.end_at(fin, true);
+            let may_be_own = true;
+            self.end_at(fin, may_be_own);
         }
         self.skip_to(position, LocalTime::default());
         Some(())
@@ -236,6 +237,7 @@ impl Stream {
         assert!(self.speculated <= (cut.next(), FRAME_HEAD_LEN), "answered past the cut {cut}");
         self.fin = Some(cut);
         if is_own {
+            // This server's own entries past the cut are kept, since it must stamp them again.
             let (frame, _) = &mut self.pending;
             *frame = cut.next();
         } else {
@@ -502,8 +504,8 @@ impl Stream {
         frame.first_ts() > self.last_ts && frame.first_ts() > self.promise_bound()
     }
 
-    /// I8: no frame after the promised prefix has a timestamp at or below the promise. Mutations that break this
-    /// rule bypass the check, so that their effect shows in the order.
+    /// The timestamp that all further frames must exceed: the promise (I8). It is zero under mutations that break this
+    /// rule, so that they bypass the check, and their effect shows in the order.
     fn promise_bound(&self) -> Timestamp {
         let mutations = [
             RemovedRule::PromiseWithoutPrefix,

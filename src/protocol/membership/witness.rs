@@ -52,9 +52,11 @@ impl Witness {
         self.earlier[server.index()].filter(|earlier| earlier.member == member)
     }
 
-    /// A position to which other heirs have added does not replace the one that the first of them stated.
+    /// Records how far an heir says that its member's journal had got.
     pub(crate) fn on_recovered(&mut self, from: Sender, recovered: &Recovered) {
         let statement = &mut self.statements[from.server.index()];
+        // With `later_writers`, the position includes what heirs have fetched since, which could hide that the journal
+        // was set back. So an earlier statement about the same member stands.
         let position = match *statement {
             Some(first) if first.position.member == recovered.member && recovered.later_writers > 0 => first.position,
             _ => *recovered,

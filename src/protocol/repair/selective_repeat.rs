@@ -90,7 +90,9 @@ impl SelectiveRepeat {
             Phase::Idle => None,
             Phase::Reordering { due } => Some(due),
             Phase::Pulling { due, .. } => {
-                Some(due.max(self.sweep.earliest_reply).min(self.sweep.due.unwrap_or(LocalTime::NEVER)))
+                let times_out_at = due.max(self.sweep.earliest_reply);
+                let next_burst_at = self.sweep.due.unwrap_or(LocalTime::NEVER);
+                Some(times_out_at.min(next_burst_at))
             }
         }
     }
@@ -205,6 +207,7 @@ impl SelectiveRepeat {
         round_trip: Span,
     ) -> Burst {
         let len = received.len.get();
+        // The reorder buffer takes frames up to `reach` ahead of `len`. A sweep covers at most `window` frames.
         let reach = received.early.reach();
         let behind = self.known.get().saturating_sub(len);
         let has_timed_out = matches!(self.phase, Phase::Pulling { .. });

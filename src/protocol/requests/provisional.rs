@@ -79,6 +79,8 @@ impl<W: Copy> Replica<W> {
             let (oldest, _) = overlay.first().map_or((ts, server), |first| first.place);
             let is_stuck = now.clock.since(oldest).get() > wait.get().saturating_mul(STUCK_AFTER);
             let (frame, offset) = self.streams[row].unforeseen();
+            // An undecided entry could still be cut off, and its answer would then never be confirmed or corrected. If
+            // the oldest prediction has waited this long, the order is stuck, and no more are added.
             if is_stuck || !self.merge().is_decided(row, frame) {
                 return LocalTime::NEVER;
             }

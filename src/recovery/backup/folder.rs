@@ -54,7 +54,9 @@ enum Kind {
     Foreign,
 }
 
+/// What a file is to pruning. One that cannot be read counts as foreign, so that it is never deleted.
 fn kind_of(path: &Path, owner: &Owner<'_>) -> Kind {
+    // `skim` returns the header, and whether the backup is whole.
     match regular::open(path).map_err(BackupError::Io).and_then(skim) {
         Ok((header, _)) if !owner.owns(&header) => Kind::Foreign,
         Ok((header, true)) if owner.continues(header.instance) => Kind::Own,

@@ -126,6 +126,7 @@ fn parse_cpu(text: &str) -> Option<usize> {
     text.parse().ok().filter(|cpu| *cpu <= CPU_MAX)
 }
 
+/// Parses one thread of the map, such as `order+ingress@2`. `order` is put first, and `egress` has no roles.
 fn worker(text: &str) -> Option<WorkerPlan> {
     let (roles, cpu) = match text.split_once('@') {
         None => (text, None),

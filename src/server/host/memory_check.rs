@@ -94,6 +94,7 @@ fn limits_under(root: &Path) -> Vec<FreeMemory> {
         let most: u64 =
             limits.lines().find_map(|line| line.strip_prefix(limit))?.split_whitespace().next()?.parse().ok()?;
         let bytes = most.saturating_sub(kib(&status, used)?);
+        // This limit is the process's own, so no other process can free anything under it.
         Some(FreeMemory { bytes, most: bytes, bound: name.to_owned() })
     });
     let groups = read("proc/self/cgroup");

@@ -14,7 +14,8 @@ impl Checks {
             && let stream = &replica.streams()[row]
             && let Some((frame, (_, offset))) = stream.store.bytes(stream.head_frame()).zip(stream.head_place())
         {
-            self.model.tally.runs_split_by_promises += u64::from(head_of(frame, offset).1 > 0);
+            let (_, index_in_run) = head_of(frame, offset);
+            self.model.tally.runs_split_by_promises += u64::from(index_in_run > 0);
         }
     }
 
@@ -37,6 +38,7 @@ impl Checks {
         for row in &self.rows {
             for [before, entry] in row.entries.array_windows().filter(|[_, entry]| entry.is_in_tail) {
                 tally.entries_in_tails += 1;
+                // Only the first entry of a tail follows a head, so each run counts once.
                 tally.runs_split_by_cuts +=
                     u64::from(!before.is_in_tail && row.cut.is_some_and(|cut| entry.frame > cut));
             }

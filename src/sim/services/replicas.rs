@@ -113,6 +113,7 @@ impl Program {
         }
     }
 
+    /// The service's function: applies one call's transfer to the account, with the faults that the plan asks for.
     fn function(&self, database: &mut Connection, call: &mut Call<'_>) -> Result<Vec<u8>, Failure> {
         database.work().map_err(Failure::Store)?;
         database.pass(Place::Function).map_err(Failure::Store)?;
@@ -253,11 +254,11 @@ impl World {
     /// Pauses, cuts off or kills a replica, wherever it waits.
     pub(super) fn strike_replica(&mut self) {
         let index = self.rng.usize(..self.replicas.len());
-        let until = self.cluster.now + self.absence();
-        let long = self.cluster.now + self.rng.u64(0..400 * MS);
+        let paused_until = self.cluster.now + self.absence();
+        let blocked_until = self.cluster.now + self.rng.u64(0..400 * MS);
         match self.rng.u32(0..3) {
-            0 => self.replicas[index].process.pause(until),
-            1 => self.replicas[index].process.block_socket(&mut self.rng, long),
+            0 => self.replicas[index].process.pause(paused_until),
+            1 => self.replicas[index].process.block_socket(&mut self.rng, blocked_until),
             _ => self.kill_replica(index),
         }
     }
@@ -265,6 +266,7 @@ impl World {
     pub(super) fn kill_replica(&mut self, index: usize) {
         self.replicas[index].process.kill();
         self.count(Tried::Crash);
+        // Now and then it loses its database too, unless too few calls are retained for it to catch up.
         if self.plan.retention != Retention::Few && self.rng.u32(0..4) == 0 {
             self.rebuild(index);
         }

@@ -517,6 +517,7 @@ impl<B: Block> View<B> {
     /// A view of one word of the block; `None` if there is no such element or the metric is a histogram.
     #[must_use]
     pub fn glimpse(&self, metric: &Metric, element: usize) -> Option<Glimpse> {
+        // A metric without named elements has a single value, which is element 0.
         if metric.kind == Kind::Histogram || element >= metric.elements.len().max(1) {
             return None;
         }

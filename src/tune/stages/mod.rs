@@ -302,6 +302,7 @@ impl Checker<'_> {
                 self.check_device("rings", name, Knob::Rings(name.clone()), read, effect, fix);
             }
             if let Some(us) = self.profile.coalesce_us {
+                // The wanted pair is: adaptive coalescing off, and this delay.
                 let read = device::coalescing(name).map(|now| (now, [0, us]));
                 let effect = "documented: the device delays received packets by up to this many microseconds";
                 let fix = |[_, us]: [u32; 2]| format!("ethtool -C {name} adaptive-rx off rx-usecs {us}");

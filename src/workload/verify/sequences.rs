@@ -114,12 +114,14 @@ struct Budget {
 }
 
 impl Budget {
+    /// Counts, by participant, the transactions that have an unanswered request and no known place.
     fn new(lines: &Lines<'_>) -> Self {
         let mut budget = Self { by_participant: HashMap::new(), anybody: 0 };
+        // The filter only saves a lookup in the usual case: a transaction with one line, which has its place.
         for first in lines.txs().filter(|first| !(lines.is_alone(*first) && lines.entry(*first).end == End::Ordered)) {
             let known = Known::of(lines, lines.entry(first).tx).filter(|known| known.placed.is_none());
-            let Some(at) = known.and_then(|known| known.unanswered) else { continue };
-            let asked = lines.ids(at);
+            let Some(unanswered_line) = known.and_then(|known| known.unanswered) else { continue };
+            let asked = lines.ids(unanswered_line);
             budget.anybody += u64::from(asked.is_empty());
             for id in asked {
                 *budget.by_participant.entry(*id).or_default() += 1;

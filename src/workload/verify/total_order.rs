@@ -169,6 +169,7 @@ fn lines_missing(lines: &Lines<'_>) -> u64 {
 pub(super) fn check_timestamps(checker: &mut Checker<'_>, index: &Index) {
     let mut equal = 1;
     let lines = checker.lines;
+    // Another program may have rounded a trace's timestamps, which can make any number of them equal.
     let is_rounded = !checker.report.rounded.is_empty();
     for pair in index.order.windows(2) {
         let one = lines.entry(pair[0]);

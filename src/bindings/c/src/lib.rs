@@ -37,6 +37,8 @@ pub struct CError {
 
 impl From<&Error> for CError {
     fn from(error: &Error) -> Self {
+        // Callers allocate the error, so it cannot grow. Facts take the end of the text's buffer: each has one byte for
+        // its kind, and eight for its value.
         let room = if error.facts.is_empty() { TEXT_LEN } else { FACTS_AT };
         let mut text = [0; TEXT_LEN];
         // One byte is left for the zero that ends the text.

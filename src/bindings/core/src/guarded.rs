@@ -113,6 +113,7 @@ impl Owner {
 
     #[cfg(target_os = "linux")]
     fn page() -> Option<std::ptr::NonNull<u8>> {
+        // The kernel zeroes this page in a forked child, so its first byte is 1 only in the process that made it.
         let rights = libc::PROT_READ | libc::PROT_WRITE;
         let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
         // SAFETY: a new anonymous mapping, which is written only once it is known to exist.

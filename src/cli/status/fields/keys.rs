@@ -74,6 +74,7 @@ impl Keys {
             old: second(KeySlot::Old),
             revocations: ring.current.revocations,
             old_users: Vec::new(),
+            // Without an age, the report is of an older version or was cut off, so `ring` may be incomplete.
             digest: age_ms.map(|_| ring.hex()),
             age_ms,
             file_refused: None,

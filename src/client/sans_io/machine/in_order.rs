@@ -125,6 +125,7 @@ impl Machine {
     pub(super) fn send_held(&mut self, now: LocalTime) {
         self.order.due = None;
         while let Some(slot) = self.order.first_held {
+            // The request number is 0 until the session has assigned one.
             let assigned = Some(self.pool.get(slot).request).filter(|request| request.get() != 0);
             let Some(request) = self.next_number(assigned) else { return };
             let server = match self.next_server(now) {
@@ -160,9 +161,11 @@ impl Machine {
         self.order.first_held.get_or_insert(slot);
     }
 
-    /// Holds a request and all behind it.
+    /// Takes a request and all behind it back into the queue of those that wait to be sent. The window shrinks to the
+    /// oldest open request alone.
     pub(super) fn hold_from(&mut self, first: u32) {
         let mut next = Some(first);
+        // All behind a held request are held already.
         while let Some(slot) = next.filter(|slot| self.pool.get(*slot).queue != Queue::Held) {
             self.dequeue(slot);
             self.enqueue(slot, Queue::Held);
@@ -215,7 +218,8 @@ impl Machine {
         }
     }
 
-    /// A refused follower is sent again. If the reason lasts, it ends as the head, so the first failure is told first.
+    /// Holds a refused request that is not the oldest, and all behind it, to send them again. It fails only if it is
+    /// still refused once it is the oldest, so the caller hears of the first failure first.
     pub(super) fn on_follower_refused(&mut self, now: LocalTime, server: ServerId, slot: u32, verdict: Verdict) {
         if self.waits_for(slot, server) {
             self.hold_from(slot);

@@ -42,6 +42,7 @@ impl<W: Copy> Replica<W> {
 
     /// The first `bytes` that this process has appended are synced.
     pub fn on_journal_synced(&mut self, now: LocalTime, bytes: u64) {
+        // A fence above 0 is a ballot that this server has promised. Its vote must not leave before it is synced.
         let was_waiting = self.fence() != 0 && !self.are_votes_synced();
         self.journal.on_synced(now, bytes);
         if was_waiting && self.are_votes_synced() {
@@ -141,6 +142,7 @@ impl<W: Copy> Replica<W> {
     /// With the journal off, removes the state that a clean stop has saved: before an heir's first vote, which that
     /// state would lack, and when it is of no more use.
     pub(crate) fn poll_leftover(&mut self, out: &mut impl Outbox<W>) {
+        // A fence above 0 means that this server has promised a ballot, and so is about to vote.
         let mut is_spent = self.fence() != 0 || !self.state.heirs.is_heir();
         if self.settings.mutation().is(RemovedRule::KeepStopFile) {
             is_spent = false;

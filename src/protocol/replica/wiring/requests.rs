@@ -40,7 +40,8 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// Ends the rule if a process that could otherwise join does not know it. Returns whether that process must wait.
+    /// Suspends R-ONCE if a process that could otherwise join does not know that rule. Returns whether that process
+    /// must wait for its snapshot.
     pub(crate) fn suspend_idempotency_for(&mut self, now: Now, from: Sender) -> bool {
         if from.supports(Features::ONCE) || !self.is_member() {
             return false;
@@ -56,6 +57,7 @@ impl<W: Copy> Replica<W> {
 
     /// What goes with OPENED to a client of `instance` that has named a landmark.
     pub fn history_for(&mut self, now: Now, instance: Instance, asked: Landmark) -> History {
+        // If `instance` was restored into this one, its numbers after the cut were not taken over.
         let cut = self.ledger.ancestry().cut_of(instance);
         let fit = if cut.is_some_and(|cut| cut.order < asked.order) { Fit::BeyondCut } else { self.ledger.fit(asked) };
         if instance == self.instance() {
@@ -91,6 +93,8 @@ impl<W: Copy> Replica<W> {
         self.ledger.last_order().max(self.idempotency.reported(self.instance()))
     }
 
+    /// Appends an entry that forgets the participants that were idle for `participant_ttl`, when one is due. Returns
+    /// when to call again.
     #[inline]
     pub(crate) fn poll_participant_expiry(&mut self, now: Now) -> LocalTime {
         let Some(ttl) = self.settings.participant_ttl else { return LocalTime::NEVER };
@@ -101,6 +105,7 @@ impl<W: Copy> Replica<W> {
         if let Some(through) = idle_through
             && self.negotiation().all_support(Features::QUOTA, now)
         {
+            // The entry carries its order number in the field of the session.
             let key = RequestKey { session: forgetting(through), ..RequestKey::default() };
             if self.append_control_entry(now, key, TxId::default()) {
                 self.state.participant_expiry.note_appended();

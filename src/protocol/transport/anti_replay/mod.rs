@@ -379,6 +379,7 @@ impl<A: Copy + Eq> AntiReplay<A> {
         (verdict, Some(Reply::new(arrival.from.server, me, |body| reply.put(body))))
     }
 
+    /// Judges a datagram of a build without packet numbers. Only its incarnation can be checked, by a challenge.
     fn judge_older_build(&mut self, now: LocalTime, me: Sender, arrival: &Arrival<'_, A>) -> (Verdict, Option<Reply>) {
         let peer = &mut self.peers[arrival.from.server.index()];
         // An older build knows no challenge, but its clock echoes the time that it was asked with. That proves a live
@@ -404,6 +405,7 @@ impl<A: Copy + Eq> AntiReplay<A> {
         // Before there is an instance, an operator may still put an older build in place of one that has stopped.
         let is_settled =
             me.instance != Instance::NONE || peer.incarnations.iter().any(|known| known.is_proven(arrival.came));
+        // Once an upgrade is settled, a datagram of an unknown older build counts as a replay.
         let verdict = if peer.is_upgraded && is_settled { Verdict::Stale } else { Verdict::Fresh };
         (verdict, None)
     }
@@ -424,7 +426,8 @@ impl<A: Copy + Eq> AntiReplay<A> {
             let check = self.peers[server.index()].check(incarnation, challenge(now), 0);
             return Some(Reply::new(server, me, |body| check.put(body)));
         }
-        // Its clock answers only within its own instance.
+        // An older build knows no CHECK, so the challenge goes as a clock request, whose time it echoes. Its clock
+        // answers only within its own instance.
         let request = DelayRequest { sent: Reading::new(CHALLENGE_BIT | challenge(now)) };
         Some(Reply::new(server, Sender { instance, ..me }, |body| request.put(body)))
     }

@@ -95,6 +95,7 @@ impl Sequences {
     }
 
     pub(super) fn advance(&mut self, last_values: &str) -> Sql<()> {
+        // This is the result of `last_values_query`: an array such as `{7,NULL}`, in the order of the sequences here.
         let last_values = last_values.trim_matches(['{', '}']).split(',');
         for (sequence, last) in self.0.values_mut().zip(last_values) {
             // NULL means that the sequence has given out no number from its position, which therefore stays.
