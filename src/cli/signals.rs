@@ -17,6 +17,7 @@ pub fn count_signals() -> Result<Arc<AtomicUsize>, Error> {
     count(&[SIGINT, SIGTERM, SIGHUP])
 }
 
+/// Counts these signals from now on. SIGHUP stays ignored where it was, as under `nohup`.
 pub(crate) fn count(signals: &[i32]) -> Result<Arc<AtomicUsize>, Error> {
     let count = Arc::new(AtomicUsize::new(0));
     for signal in signals.iter().copied() {

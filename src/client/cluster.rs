@@ -91,6 +91,7 @@ impl Cluster {
         let said = refusals.iter().map(|refusal| match *refusal {
             None => Reply::Nothing,
             Some((refusal, None)) => Reply::Refusal(refusal),
+            // A refusal names an instance only to say that it is lost.
             Some((_, Some(instance))) => Reply::Lost(instance),
         });
         SessionRefusals(self.servers.iter().copied().zip(said).collect())

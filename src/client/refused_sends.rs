@@ -70,7 +70,8 @@ impl RefusedSends {
     fn on_refused(&mut self, names: &Names, server: ServerId, send: RefusedSend) {
         self.refused.insert(server);
         let first = *self.first_refused[server.index()].get_or_insert(send.to);
-        // A name often has an address of a family that this host does not route. The next address is tried soon.
+        // A name often has an address of a family that this host does not route. The next address is tried soon, so the
+        // warning waits until a second address is refused too.
         if first == send.to && names.has_other_address(server, send.to) {
             return;
         }

@@ -103,6 +103,7 @@ struct Event {
 }
 
 impl Event {
+    /// Finds the epoch and the subject of a report. A bare reason, such as `drain`, is reworded as a sentence.
     fn parse(at: Timestamp, text: String) -> Self {
         let Some((epoch, rest)) = split_epoch(&text) else {
             return Self { at, epoch: None, subject: subject(&text), text };

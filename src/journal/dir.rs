@@ -177,6 +177,7 @@ impl Dir {
         for (file, len) in self.list_again()? {
             let file = self.file(file)?.direct.file();
             let len = u32::try_from(len).unwrap_or(u32::MAX);
+            // `blocks` counts the allocated space in units of 512 bytes.
             if file.metadata()?.blocks() * 512 < len.into() {
                 allocate(file, len)?;
             }
@@ -206,6 +207,7 @@ impl Dir {
         let file = File::from(openat(self.segments()?, file_name(number).as_str(), flags, Mode::empty())?);
         let len = file.metadata()?.len();
         let is_reused = self.reused.remove(&number);
+        // All sectors of a reused file have been written before, so `flush` need not write zeros ahead.
         let written = if is_reused { len } else { 0 };
         let direct = match self.current.take() {
             Some(previous) => DirectFile::with_buffer(file, previous.direct.into_buffer()),
@@ -438,6 +440,7 @@ fn parent(path: &Path) -> &Path {
     path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
+/// The number and the length of each journal file in a directory, in no particular order.
 fn list(path: &Path) -> io::Result<Vec<(u64, u64)>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(path)? {

@@ -43,7 +43,7 @@ impl Ledger {
         let last = self.last_order();
         self.ancestry = Ancestry::default();
         for cut in descendants.cuts() {
-            // No ancestor shares more with this ledger than it has.
+            // No ancestor shares more with this ledger than it has. A cut that is moved back is no longer lossless.
             let shared = if cut.order > last { Cut::new(cut.parent, last, false) } else { *cut };
             self.ancestry = self.ancestry.then(shared);
         }
@@ -77,7 +77,8 @@ impl Ledger {
         // A backlog may still have a transaction whose id is forgotten.
         let lookup = participant.map_or(Lookup::Order(landmark.order), |id| Lookup::Participant(id, seq));
         let held = self.landmark(landmark.order).or_else(|| self.first_from(lookup).map(|first| first.landmark))?;
-        (held == landmark).then(|| Cut::new(instance, landmark.order, false))
+        let is_lossless = false;
+        (held == landmark).then(|| Cut::new(instance, landmark.order, is_lossless))
     }
 
     /// The reply to a client that has named this landmark.

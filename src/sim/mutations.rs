@@ -62,6 +62,7 @@ enum Mutant {
 }
 
 impl Mutant {
+    /// Whether `world` is worth playing: it has what `check` needs to catch this mutant.
     fn may_show_in(self, world: &World, check: &str) -> bool {
         match self {
             _ if world.is_slow() => false,
@@ -125,6 +126,7 @@ fn is_caught(mutant: Mutant, faults: Faults, schedules_max: usize, check: &str, 
             // A client then has nobody else to ask.
             _ if removes(RemovedRule::ForbidAdmitted) => 1,
             Faults::Loss => servers_of(seed),
+            // Every fourth schedule has five servers.
             _ => [3, 5][usize::from(index % 4 == 3)],
         };
         Schedule { mode, ..Schedule::new(seed, servers, faults) }

@@ -261,6 +261,7 @@ impl Cipher {
         self.seal_either(buf, Towards::Client(head), to, envelope, len, nonces.take())
     }
 
+    /// Encrypts `len` bytes of messages in place, with AEGIS if `to` reads that. Returns the datagram's length.
     fn seal_either(
         &self,
         buf: &mut [u8],
@@ -281,6 +282,7 @@ impl Cipher {
             return datagram.len();
         }
         put_client(buf, kind, envelope, word);
+        // The nonce of AES-GCM-SIV is the low 12 bytes of the count, and follows the messages.
         let [nonce @ .., _, _, _, _] = count.to_le_bytes();
         buf[ENVELOPE_LEN + len..][..NONCE_LEN].copy_from_slice(&nonce);
         self.encrypt(&mut buf[..OVERHEAD + NONCE_LEN + len], nonce, len)

@@ -227,6 +227,7 @@ const fn number_len(number: u64) -> usize {
     bits.div_ceil(7)
 }
 
+/// Writes a number as LEB128: seven bits a byte, the lowest first, with the top bit set if more follow.
 fn put_number(f: &mut Fields<'_>, mut number: u64) {
     loop {
         let low = number.to_le_bytes()[0] & 0x7f;

@@ -359,12 +359,14 @@ impl Transfer {
         }
     }
 
+    /// Gives up the last segment, with its chunk or its request. Its range becomes a gap again.
     fn drop_last(&mut self) {
         let Some(Segment { range, slot }) = self.segments.pop_back() else { return };
         self.covered = self.covered.min(range.start);
         self.free.extend(slot);
         if let Some(index) = self.requests.iter().rposition(|request| request.range == range) {
             self.requests.remove(index);
+            // `overtaken` counts the requests at the front of the queue that an answer has passed.
             if index < self.overtaken {
                 self.overtaken -= 1;
             }
@@ -403,6 +405,7 @@ impl Transfer {
         slot
     }
 
+    /// Ends the request whose range begins at `from`. It gives a round trip only if that range was requested just once.
     fn note_answer(&mut self, now: LocalTime, from: u64) {
         let Some(index) = self.requests.iter().position(|request| request.range.start == from) else { return };
         let Some(Request { sent, is_ambiguous, .. }) = self.requests.remove(index) else { return };

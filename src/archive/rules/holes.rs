@@ -32,7 +32,8 @@ impl SharedHoles {
     /// Returns the shared holes. `lacking` has the numbers that no file of this archive has, or may still yield, and
     /// `oldest` is the first number that it is meant to keep.
     pub(crate) fn update(&mut self, lacking: &Numbers, oldest: u64, horizon: Horizon, peers: &[&Witness]) -> &Numbers {
-        // A peer that lags may still have the numbers in its ledger, and store them.
+        // A peer that lags may still have the numbers in its ledger, and store them. So a horizon, below which no
+        // ledger has any, counts only once all peers have passed it.
         if seen(peers) >= self.awaited.delivered && !is_any_silent(peers) {
             self.passed = self.awaited;
             self.awaited = horizon;

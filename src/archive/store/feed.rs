@@ -43,9 +43,10 @@ impl<F: Files> Store<F> {
         let stores_from = self.worth_storing_from();
         let history = &mut self.history;
         let first = stores_from.max(self.view.retained_from.get());
+        // The feed begins at the last number before the first missing one, so that the files can be compared with it.
         let mut resume = history.in_use.numbers().range_of(first).map_or(first - 1, |held| *held.end());
         if history.feed.through > 0 {
-            // Later files have yet to be compared with it.
+            // Files beyond what was fed have yet to be compared with the ledger, so the feed must not skip them.
             resume = resume.min(history.feed.through);
         }
         history.feed.resume = resume;
@@ -54,11 +55,12 @@ impl<F: Files> Store<F> {
         self.feed_id += 1;
     }
 
-    /// A ledger that retains nothing feeds nothing until its next transaction. Readers must not wait for that.
+    /// Counts all numbers so far as fed if the ledger retains none and has fed none. Readers would otherwise have to
+    /// wait for its next transaction.
     pub(super) fn pass_empty_ledger(&mut self) {
         let last = self.view.last.get();
         let retains_nothing = last > 0 && self.view.retained_from.get() > last;
-        // Such files may be of a lost branch, which only that transaction can show.
+        // Files beyond the ledger's end may be of a lost branch, which only its next transaction can show.
         let has_later_files = self.history.in_use.numbers().last().is_some_and(|newest| newest > last);
         if retains_nothing && !has_later_files && self.history.feed.through == 0 {
             self.note_skip(last + 1);
@@ -66,6 +68,7 @@ impl<F: Files> Store<F> {
         }
     }
 
+    /// Compares a batch with the files. Unless they contradict it, the feed moves past it, even if it cannot be stored.
     fn append_fed(&mut self, batch: &mut Batch) -> Result<(), Trouble> {
         let records = batch.records();
         let (Some(first), Some(last)) = (records.first(), records.last()) else { return Ok(()) };
@@ -94,7 +97,9 @@ impl<F: Files> Store<F> {
         self.note_start(batch, &records)
     }
 
+    /// Writes the records that are still wanted, up to the number `last`. Without room, the archive becomes full.
     fn store_fed(&mut self, batch: &mut Batch, records: &[Record], last: u64) -> Result<(), Trouble> {
+        // The roster, the list of cursors, is stored at the beginning of a file, so a change closes the current one.
         if self.head().is_some() && self.history.roster.wants_file(self.file_size(), self.view.now) {
             self.history.roster.note_early_close(self.view.now);
             self.close_file(Source::Feed)?;
@@ -177,9 +182,10 @@ impl<F: Files> Store<F> {
     /// may lie before that batch, it first has the feed begin again further back.
     fn leave_lost_branch(&mut self, mut fork: Fork, first: u64) {
         let feed = &mut self.history.feed;
+        // What the feed has passed before this batch counts as shared.
         fork.shared = fork.shared.max(feed.through.min(first - 1));
         if fork.shared < first - 1 && feed.resume > 0 {
-            // They may have parted earlier. Older transactions of the ledger may show where.
+            // The histories may have parted earlier. With `resume` at 0, the ledger feeds all that it retains.
             feed.resume = 0;
             self.feed_id += 1;
             return;

@@ -114,6 +114,7 @@ impl<F: Files> Store<F> {
                     self.conclude(chunk, &walk);
                     return None;
                 }
+                // This archive cannot tell, or the read has failed, so the reply claims nothing.
                 Some(Step::Undecided) | None => {
                     chunk.bytes.clear();
                     chunk.found = Found::default();
@@ -129,6 +130,7 @@ impl<F: Files> Store<F> {
         None
     }
 
+    /// Empties the chunk, and chooses the order number and direction with which the walk through the files begins.
     fn begin_walk(&self, chunk: &mut Chunk) -> Walk {
         let asked = asked_by(chunk.ask.lookup);
         chunk.bytes.clear();
@@ -138,6 +140,7 @@ impl<F: Files> Store<F> {
             (Lookup::Order(_), _) => (Direction::Forward, asked),
             (Lookup::Tx(_), Some(after)) => (Direction::Forward, after.get().saturating_add(1)),
             (Lookup::Tx(_), None) => (Direction::Back, newest),
+            // A hint pairs a sequence number with an order number. Without a usable one, the search begins at the end.
             (Lookup::Participant(participant, _), _) => match self.history.hints.nearest(participant, asked) {
                 Some(hint) if hint.seq <= asked => (Direction::Forward, hint.order),
                 Some(hint) if self.history.in_use.numbers().contains(hint.order) => (Direction::Back, hint.order),
@@ -183,6 +186,7 @@ impl<F: Files> Store<F> {
         }
     }
 
+    /// Fills the chunk from one file, in the order's sequence. Numbers before the file's first are skipped.
     fn read_order(&mut self, file: &FileSpan, chunk: &mut Chunk, walk: &mut Walk) -> Result<Step, Trouble> {
         let from = walk.position.max(file.first);
         chunk.found.from = from;
@@ -267,6 +271,7 @@ impl<F: Files> Store<F> {
         let Some(run) = self.look_into(file.index, |segment, _| segment.run(participant))? else {
             return Ok(Step::Next);
         };
+        // `run` is the participant's sequence numbers in this file. They may all lie before the next that is wanted.
         if run.end() <= chunk.found.next {
             if chunk.bytes.is_empty() {
                 walk.skipped_after = file.last;
@@ -306,7 +311,7 @@ impl<F: Files> Store<F> {
     fn find(&mut self, tx: TxId, file: &FileSpan, chunk: &mut Chunk, walk: &mut Walk) -> Result<Step, Trouble> {
         let wants_first = walk.direction == Direction::Forward;
         if wants_first && file.is_behind_hole {
-            // The first place may be in the hole, and what follows a second use of the id.
+            // The id's first place may be in the hole, and a match in this file only a second use of it.
             return Ok(Step::Done);
         }
         walk.move_past(file);

@@ -44,6 +44,7 @@ impl Trouble {
     pub(super) fn of_read(name: Name, fault: Fault) -> Self {
         match fault {
             Fault::Damaged(damaged) => Self::Damaged(damaged),
+            // Work on several files names the one that has failed, which need not be `name`.
             Fault::Io(cause) => match cause.downcast::<FailedRead>() {
                 Ok(of_other) => Self::Unreadable(of_other.name, of_other.cause),
                 Err(cause) => Self::Unreadable(name, cause),
@@ -309,6 +310,7 @@ impl<F: Files> Store<F> {
     pub(super) fn gone(&self, asker: Asker) -> Numbers {
         let history = &self.history;
         let mut may_be_here = history.in_use.numbers().with(&history.spares.undecided());
+        // What the ledger has not fed yet may still be stored here.
         may_be_here.insert(history.feed.through + 1..=u64::MAX);
         for writer in self.open_files() {
             may_be_here.insert(writer.name.first..=writer.last);

@@ -34,6 +34,7 @@ impl Stderr {
 
 impl Write for Stderr {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        // After a rotation, `reopen` points stderr at the original name. If that fails, the line goes to the old file.
         if let Some((file, path)) = &mut self.0
             && !is_at(file, path)
             && let Ok(new) = reopen(file, path)

@@ -128,6 +128,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         return Ok(ExitCode::SUCCESS);
     }
     let ended = serve(args, &signals, &is_stopped);
+    // A service manager retries after this status, and the wait keeps it from doing so too often.
     if ended.as_ref().is_err_and(|error| error.status() == Status::Unreachable) {
         retry::before_restart(since, &is_stopped);
     }

@@ -111,6 +111,7 @@ impl Participant {
             me,
             instance,
             window,
+            // One window is for the places to come, and one remembers those that were released.
             ring: vec![Slot::default(); 2 * window].into_boxed_slice(),
             known: Known::new(2 * window),
             // Twice the maximum number of entries, so that removals never make the map grow.
@@ -299,6 +300,7 @@ impl Participant {
         }
         let Slot { place, source, provisional } = *self.slot(self.released.next())?;
         self.released = place.seq;
+        // `known` covers only the places after `released`.
         self.known.set(place.seq, false);
         Some(Released { place, source, provisional })
     }
@@ -392,7 +394,7 @@ impl Participant {
         let place = |seq| self.slot(seq).map(|slot| slot.place);
         let before = ParticipantSeq::new(seq.get() - 1);
         let after = seq.next();
-        // The remembered released places have no gaps.
+        // `known` covers only places after `released`. The remembered ones up to there have no gaps, so need no search.
         let past = before.min(self.released);
         let before = self.known.last(self.released.next(), before).unwrap_or(past);
         let after = if after <= self.released { Some(after) } else { self.known.first(after, self.highest) };
@@ -408,6 +410,7 @@ impl Participant {
         let index = self.index(seq);
         let held = self.ring[index];
         if held.place == new.place {
+            // The place is certain as soon as one report of it is.
             self.ring[index].provisional &= new.provisional;
             self.known.set(seq, !self.ring[index].provisional);
             return;

@@ -70,14 +70,15 @@ impl RangeRead {
         Some(Query { id: self.id, limit, lookup: self.lookup.at(range.start) })
     }
 
-    /// Handles a page of a range that ends where the server's records end, or where retention has overtaken the reader.
+    /// Handles a page, and appends the records whose turn has come to `whole`. The range ends early where the server's
+    /// records end, or where retention has overtaken the reader.
     pub(super) fn on_page(&mut self, now: LocalTime, view: &RecordsView<'_>, whole: &mut Vec<Record>) {
         let page = view.page();
         if view.id() != self.id {
             return;
         }
         if page.gone_below {
-            // The next lookup reports it.
+            // The read ends with what was delivered. The next lookup reports that records are gone.
             self.transfer.set_end(self.transfer.next());
             return;
         }

@@ -95,7 +95,7 @@ impl Answers {
             Some(Ok(bytes)) => Some(Ok(bytes)),
             Some(Err(OutcomeError::Failed(reason))) => Some(Err(reason)),
             Some(Err(OutcomeError::Declined(text))) => Some(Err(decline::reason_of(&text))),
-            // That says nothing of the call. Another replica may still have it, so the next use asks again.
+            // An expired outcome is no failure of the call. Another replica may have it, so the next use asks again.
             Some(Err(OutcomeError::Expired)) => {
                 self.questions.remove(&key);
                 return Ok(None);
@@ -191,6 +191,7 @@ impl Answers {
         Ok(())
     }
 
+    /// Answers with the stored record of the call. `expired` is the time up to which a missing result has expired.
     fn answer_from_store(
         &mut self,
         store: &mut dyn Store,

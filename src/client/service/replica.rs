@@ -145,7 +145,8 @@ impl Replica {
             return Ok(0);
         }
         if error.is_gone() && self.recheck == Recheck::SinceLastCommit && !self.batch.is_open {
-            // No cursor keeps what lies before it. If the replica needs what is gone, it fails again.
+            // Nothing keeps what lies before the cursor, so the next start rechecks only from there. If the replica
+            // needs what is gone, it fails again.
             self.recheck = Recheck::SinceCursor;
             self.start_again(self.batch.progress.clone())?;
             return Ok(0);
@@ -199,6 +200,7 @@ impl Replica {
         }
     }
 
+    /// The steps of one turn, which wait until the start is complete. Returns the number of calls committed.
     fn work(&mut self, program: &mut dyn Program) -> Result<usize, ServeError> {
         if let Some(start) = &mut self.start {
             let Some(started) = start.poll(&self.settings, &mut self.calls, program.store())? else { return Ok(0) };
@@ -256,6 +258,7 @@ impl Replica {
         let reader = self.settings.connector.reader(REGISTRY_WAIT).map_err(RegistryError::Query);
         let joined = reader.and_then(|reader| Registry::from(reader).join_votes(self.settings.cursor));
         match joined.map_err(ServeError::of_registry) {
+            // Only an error of the socket is passed on. After any other, it tries again at `rejoin_at`.
             Err(error @ ServeError::Io(_)) => Err(error),
             joined => Ok(matches!(joined, Ok(Joined::Yes(_)))),
         }
@@ -288,6 +291,7 @@ impl Replica {
         self.voter.as_ref().is_some_and(|voter| self.audit.owes_vote(&voter.tally))
     }
 
+    /// Gives the outcomes of committed calls, except those that still have to be compared with an existing vote.
     fn answer(&mut self, store: &mut dyn Store) -> Result<(), ServeError> {
         assert!(!self.batch.is_open, "only what is committed is answered");
         if !self.may_answer() {
@@ -301,7 +305,8 @@ impl Replica {
             _ if committed.order == OrderNo::default() => OrderNo::new(u64::MAX),
             _ => committed.order,
         };
-        // The comparison cannot end without that verdict, and its shard may be waiting for one of this replica's.
+        // If the current call lacks another shard's verdict, the comparison cannot end. That shard may in turn be
+        // waiting for a verdict of this replica, so all committed verdicts are given.
         let mut lacks_verdict = self.attempt.as_ref().is_some_and(Attempt::lacks_verdict);
         if Fix::GiveVerdictsWhileWaiting.is_undone() {
             lacks_verdict = false;
@@ -312,7 +317,7 @@ impl Replica {
         self.answers.answer(store, Through { results, verdicts, expired })
     }
 
-    /// Moves both cursors. The first keeps the unsettled calls, which a restart reads again.
+    /// Moves the cursors of calls and of votes. The former keeps the unsettled calls, which a restart reads again.
     fn acknowledge(&mut self) -> Result<(), ServeError> {
         assert!(!self.batch.is_open, "only what is committed is acknowledged");
         if Fix::CheckHeldCalls.is_undone() && self.hand.is_some() {
@@ -362,7 +367,8 @@ impl Replica {
 
     /// Takes the next calls from the subscription, unless some are still in hand.
     fn fetch(&mut self, store: &mut dyn Store) -> Result<(), ServeError> {
-        // The calls that came after the start have killed no earlier process.
+        // Batches are small after a start, in case a call kills the process. Once the replica has caught up, no call is
+        // left that can have killed an earlier process.
         if self.voter.as_ref().is_some_and(|voter| self.audit.settled().seq >= voter.peers.last_call) {
             self.batch_max = BATCH_MAX;
         }
@@ -372,13 +378,14 @@ impl Replica {
         }
         let calls = self.calls.take(BATCH_MAX)?;
         if !calls.is_empty() {
-            // Without these calls, the replica could not go on.
+            // The subscription does not return these calls again, so an error that drops them stops the replica.
             self.batch.originals = Originals::find(store, &calls).inspect_err(|_| self.has_stopped = true)?;
             self.hand = Some(Hand { calls, index: 0, offset: 0 });
         }
         Ok(())
     }
 
+    /// Whether calls are in hand, and a batch of them may be applied now. It may first wait up to `HOLD_MAX`.
     fn may_apply(&mut self) -> Result<bool, ServeError> {
         if self.hand.is_none() || self.audit.unsettled() + BATCH_MAX > UNSETTLED_MAX {
             return Ok(false);
@@ -398,6 +405,7 @@ impl Replica {
         Ok(self.calls.server().is_some())
     }
 
+    /// Applies, commits and answers one batch of the calls in hand. Returns the number of calls committed.
     fn apply_batch(&mut self, program: &mut dyn Program) -> Result<usize, ServeError> {
         let Some(mut hand) = self.hand.take() else { return Ok(0) };
         if let Some(voter) = &self.voter {
@@ -410,7 +418,8 @@ impl Replica {
         let begun_at = clock::monotonic();
         let ended = self.apply_calls(&mut hand, program, begun_at);
         self.hand = Some(hand).filter(|hand| hand.index < hand.calls.len());
-        // An interrupted wait, or a loss that no kept call can be part of, leaves the batch sound.
+        // An interrupted wait, or a loss that no kept call can be part of, leaves the batch sound. Such an error is
+        // returned only after the commit, and any other at once.
         let next = match ended {
             Err(error) if error.is_loss() && self.batch.survives(&error) => Err(error),
             Err(error @ ServeError::Io(_)) => Err(error),
@@ -499,7 +508,7 @@ impl Replica {
             };
             match turn.step()? {
                 Next::Again => continue,
-                // This saves a sync and a second run of the function.
+                // Waiting with the batch open saves a sync, and a second run of the service's function.
                 Next::AwaitVotes if self.batch.is_open => {}
                 next => return Ok(next),
             }
@@ -548,6 +557,7 @@ impl Replica {
     fn close(&mut self) -> Result<(), ServeError> {
         let until = clock::monotonic().plus(CLOSE_WAIT);
         while self.owes_vote() && !self.has_other_history() && clock::monotonic() < until {
+            // This makes the vote due at once.
             self.yes_at = LocalTime::default();
             self.vote_on_finished()?;
             self.await_datagram(until.min(clock::monotonic().plus(BUSY_TICK)))?;
@@ -559,10 +569,11 @@ impl Replica {
 
 impl Drop for Replica {
     fn drop(&mut self) {
+        // Only a replica that runs, and has committed all that it has applied, sends a last vote.
         if self.start.is_some() || self.has_stopped || self.batch.is_open {
             return;
         }
-        // After any other error, the next start makes up for the vote.
+        // An error that is not reported to the servers is ignored, since the next start makes up for the vote.
         if let Err(error) = self.close()
             && error.is_reported()
         {

@@ -100,7 +100,7 @@ impl Tally {
         if is_own {
             self.state.ids_after = self.state.ids_after.max(message.checkpoint.ids_after);
         }
-        // Nobody can know a call before it is ordered.
+        // A message is ignored unless its call was ordered before it. No sequence number exceeds its order number.
         let is_possible = |call: &CallNo| call.order < position.landmark.order && call.seq.get() <= call.order.get();
         let Some(call) = message.body.call().filter(is_possible) else { return };
         let vote = |source, says| {
@@ -209,6 +209,7 @@ impl Tally {
         self.other_votes(call).iter().filter(|vote| own.shards.contains(&vote.service)).chain([own])
     }
 
+    /// What the votes so far decide about a call. It is a yes only if all shards that commit it together agree.
     pub(super) fn decision(&self, call: CallNo) -> Decision {
         let Some((last, own)) = self.own_vote(call) else {
             return if call.seq <= self.state.voted { Decision::Unvoted } else { Decision::Open };
@@ -232,6 +233,7 @@ impl Tally {
         if let Some(Vote { says: Err(rejection), .. }) = votes.clone().min_by_key(rank) {
             return Decision::No(rejection.clone());
         }
+        // All have said yes, but they must also have named the same set of shards.
         if let Some(other) = votes.find(|vote| vote.source == Source::Replica && vote.shards != own.shards) {
             return Decision::No(Rejection::because(&mismatch(own.service, &own.shards, other.service, &other.shards)));
         }
@@ -261,6 +263,7 @@ impl Tally {
 
     /// Drops what concerns only the calls up to this one.
     pub(super) fn forget_through(&mut self, call: CallNo) {
+        // A veto beyond `voted` stays, since it must still make later votes on its call void.
         let through = call.seq.min(self.state.voted);
         while self.own.first_key_value().is_some_and(|(last, _)| *last <= through) {
             self.own.pop_first();

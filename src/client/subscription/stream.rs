@@ -145,6 +145,7 @@ impl Stream {
 
     /// Drops the loose bytes, and moves the frontier back to the first missing byte.
     pub(super) fn rewind(&mut self) {
+        // A partial transaction stays only if its head has come: without a landmark, no server can check its history.
         if self.incomplete().is_none() {
             self.bytes.truncate(self.bytes.len() - usize::from(self.next.offset));
             self.next.offset = 0;
@@ -279,7 +280,7 @@ impl Stream {
         let waiting = &self.bytes[self.taken..][..self.waiting()];
         let whole = usize::try_from((self.next.number - 1).saturating_sub(self.last)).unwrap_or(usize::MAX);
         if (1..=most).contains(&whole) {
-            // `append` has read them already.
+            // All that wait are taken, and `append` has noted the landmark of the last, so none is parsed again.
             self.handed = self.newest;
             return (whole, waiting.len());
         }

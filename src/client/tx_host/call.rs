@@ -231,6 +231,7 @@ impl Client {
         if only.is_some_and(|handle| !self.results.calls.has(handle)) {
             return;
         }
+        // This turn gives each call with a place its question. The second ends the calls whose questions have expired.
         self.turn_calls(now);
         let Some(sides) = &mut self.sides else { return };
         let calls = &self.results.calls;

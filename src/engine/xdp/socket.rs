@@ -325,6 +325,7 @@ impl Pool {
         setsockopt(fd, FillSize, &fills)?;
         setsockopt(fd, CompletionSize, &completions)?;
         let offsets = getsockopt(fd, Offsets)?;
+        // An entry of these two rings is one word: the address of a frame.
         let pool = Self {
             frames,
             share: all / sizes.sockets,
@@ -349,6 +350,7 @@ pub(super) fn open(device: u32, queue: u32, sizes: Sizes) -> io::Result<Vec<(Rec
         let fd = if slot == 0 { Arc::clone(&owner) } else { Arc::new(raw_socket(libc::AF_XDP, 0)?) };
         let offsets = getsockopt(&fd, Offsets)?;
         setsockopt(&fd, ReceiveSize, &sizes.receive)?;
+        // An entry of a socket's own rings has two words: an address and a length.
         let ring = Ring::map(&fd, libc::XDP_PGOFF_RX_RING.cast_unsigned(), offsets.rx, sizes.receive, 2)?;
         let mut sender = None;
         if queue == 0 {

@@ -132,6 +132,7 @@ impl<W: Copy> Replica<W> {
         let is_synced = self.fence() == 0 || self.are_votes_synced();
         let Some((voters, digest)) = self.state.change.majority_vote(self.voter(), is_synced) else { return };
         let Some(holder) = voters.into_iter().next() else { return };
+        // R-ONE-MORE: a bare majority with heirs first waits for another server.
         if !self.poll_one_more(now, voters, out) {
             return;
         }

@@ -270,6 +270,7 @@ impl Bound {
 
     /// Recomputes the sketches of this server's incoming links.
     pub fn refresh(&mut self, now: LocalTime) {
+        // In this mode an extrapolated quantile is never below the largest sample.
         let largest_counts = self.hops == Hops::AnyDependence;
         for (link, own) in self.links.iter().zip(&mut self.own) {
             let heard = link.last().is_some_and(|last| now.since(last) < SILENT_AFTER);
@@ -314,6 +315,8 @@ impl Bound {
                 hops = hops.max(self.two_hops(sender, relay, now));
             }
         }
+        // The relay waits eta + omega + `put_off` before it sends, and only its retransmission, after another eta, is
+        // assumed to arrive. Without any measured delay, D is the ceiling.
         let d = hops.map_or(ceil, |hops| {
             let waits = eta.get().saturating_mul(2).saturating_add(omega.get()).saturating_add(put_off.get());
             Span::new(hops.get().saturating_add(waits)).clamp(floor.min(ceil), ceil)

@@ -49,13 +49,15 @@ pub(crate) struct Promotion {
 
 /// The member's side.
 impl Promotion {
-    /// Other learners of the `replaced` servers must ask again.
+    /// Notes a new configuration, in which the `replaced` servers have new members. Their other learners must ask
+    /// again.
     pub(crate) fn on_install(&mut self, now: LocalTime, replaced: ServerSet) {
         self.installed_at = now;
         for server in replaced {
             self.named_at[server.index()] = Some(now);
             self.learners[server.index()] = None;
         }
+        // In the first configuration that this process installs, all members are new to it.
         for named_at in &mut self.named_at {
             named_at.get_or_insert(now);
         }

@@ -113,8 +113,8 @@ impl Retransmitter {
         self.reset_timer();
     }
 
-    /// Ends the loss probe at `peer` if its newest header shows that it has read this far. `mine` is this server's
-    /// among its `echoes`.
+    /// Ends the loss probe at `peer` once it has read the probe's header or a later one. `echoes` has, by server, the
+    /// send time of the newest header that the peer has read, and `mine` is the one for this server.
     #[inline]
     pub(crate) fn on_echoes(&mut self, peer: ServerId, mine: Timestamp, echoes: &[Timestamp]) {
         let Some((probe_sent, until)) = self.probes[peer.index()].began else { return };
@@ -237,6 +237,7 @@ impl Retransmitter {
         if count > 0 {
             self.sent[writer][peer] = last;
         }
+        // Frames sent without proof of a loss are a loss probe, which ends when the peer echoes this header's time.
         if count > 0 && batch.probe_bytes > 0 {
             self.probes[peer].began.get_or_insert((header_sent, scan.at));
             self.probes[peer].bytes[writer] = batch.probe_bytes;

@@ -345,6 +345,7 @@ impl RecoveredState {
         for (position, (frame, offset)) in self.undelivered() {
             let Some((entry, data)) = Entries::from(frame, offset).next_with_data() else { continue };
             ledger.expect(Since::at(frame, offset));
+            // An entry without participants is a control entry, and no transaction.
             if entry.participants.is_empty() {
                 control::deliver::<()>(&mut ledger, &mut barriers, &mut counters, &entry, data, &mut Silent(|_| true));
             } else {
@@ -358,6 +359,7 @@ impl RecoveredState {
 
 /// The size of the cluster, by the first record of a checkpoint.
 fn servers_in(head: &[u8]) -> Option<usize> {
+    // The record has a count, that many incarnations of 8 bytes, and then rows, of which the configuration is first.
     let (incarnation_count, rest) = head.split_first()?;
     let after_incarnations = rest.get(8 * usize::from(*incarnation_count)..)?;
     match rows(after_incarnations).next()? {
@@ -422,6 +424,7 @@ impl LedgerLoader {
             if bytes > 0 && !has_memory(bytes) {
                 return Err(RecoveryError::NoMemory { bytes });
             }
+            // The first row must have the limits, which prepare the ledger for the others.
             match (&mut self.snapshot, &row) {
                 (Some(snapshot), row) => snapshot.row(&mut self.ledger, row).map_err(|_| Self::INVALID)?,
                 (None, Row::Limits(limits)) => {

@@ -197,6 +197,7 @@ impl SnapshotSender {
         if !transfer.goes_to(from) || request.id != transfer.snapshot.number() || request.from > transfer.end() {
             return NextStep::Gone;
         }
+        // By asking for the end, the receiver frees this server for another transfer.
         if request.from == transfer.end() {
             self.finish(from, ledger);
             return NextStep::Nothing;

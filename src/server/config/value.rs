@@ -191,6 +191,8 @@ impl Kind {
         self.read(written).map_err(|wrong| self.advise_unit(written, usual).map_or(wrong, Wrong::Form))
     }
 
+    /// Advice for a duration whose unit is missing or ambiguous; `None` for any other mistake. The advised units bring
+    /// it nearest to `usual`, or else to the maximum.
     fn advise_unit(&self, written: &str, usual: &str) -> Option<String> {
         let (Self::Duration { max, .. } | Self::DurationOrNone { max, .. } | Self::DurationOrNever { max, .. }) = *self
         else {

@@ -65,7 +65,7 @@ pub(crate) fn explain_public(error: io::Error, path: &Path) -> io::Error {
     explain(error, path, |at, found, _| format!("chmod {} {}", if found.is_dir() { "a+x" } else { "a+r" }, quoted(at)))
 }
 
-/// The same for `path`, which is the state directory `dir` or a file in it.
+/// Adds owner, mode and fix to `error`, if it is a denied access to `path`: the state directory `dir` or a file in it.
 #[must_use]
 pub fn explain_state(error: io::Error, path: &Path, dir: &Path) -> io::Error {
     let is_hidden = fs::metadata(dir).is_err_and(|cause| cause.kind() == io::ErrorKind::PermissionDenied);
@@ -77,14 +77,17 @@ pub fn explain_state(error: io::Error, path: &Path, dir: &Path) -> io::Error {
         } else if is_inside {
             format!("chown {user} {obstacle}")
         } else if is_hidden {
+            // A directory above `dir` may not be entered.
             format!("chmod a+x {obstacle}")
         } else {
+            // `dir` is missing, and this user may not create it.
             format!("install -d -o {user} {}", quoted(dir))
         }
     })
 }
 
-/// The obstacle is the file itself, or else the last directory on the way to it that can be seen.
+/// Adds owner, mode and a command to a denied access. `fix` makes the command from the obstacle, its metadata and this
+/// user's name. The obstacle is the file itself, or else the last directory on the way to it that can be seen.
 fn explain(error: io::Error, path: &Path, fix: impl FnOnce(&Path, &Metadata, &str) -> String) -> io::Error {
     if error.raw_os_error() != Some(libc::EACCES) {
         return error;

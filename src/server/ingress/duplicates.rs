@@ -55,7 +55,8 @@ impl Duplicates {
     pub(super) fn insert(&mut self, mac: u64, now: LocalTime) -> bool {
         let bucket = self.bucket(mac);
         let mut ticket = self.buckets[bucket];
-        // The chain ends at the first ticket whose place in the ring has been used again.
+        // Tickets number the datagrams, and a bucket chains its own from the newest back. The chain ends at the first
+        // ticket whose place in the ring has been used again.
         while self.next - ticket <= DATAGRAMS {
             let seen = &self.ring[ticket % DATAGRAMS];
             if seen.mac == mac && now < seen.until {

@@ -221,6 +221,7 @@ impl Reload {
         stats: &mut StatsFile,
         now: LocalTime,
     ) {
+        // `since` begins as `NEVER`, so the age of the first keys counts from the first poll.
         self.since = self.since.min(now);
         self.compare_if_new(metrics, now);
         match &self.stage {
@@ -268,6 +269,7 @@ impl Reload {
                 Some(files)
             }
             Err(TryRecvError::Empty) if now < *until => None,
+            // The thread is overdue or gone. Its channel is kept, to limit how many threads can hang on a disk.
             Err(_) => {
                 let given_up = std::mem::replace(&mut self.stage, Stage::Idle);
                 if let Stage::Reading(thread, _) = given_up {
@@ -347,6 +349,7 @@ impl Reload {
                     self.refuse(&format!("the instance file must name the new key first: {cause}"), Some(ring), stats)
                 }
             },
+            // The peers have shown nothing that the key file lacks.
             Found::Behind(None) => {}
             Found::Behind(Some((why, ring))) => {
                 // What was learnt comes into force, but the file counts as refused until it has that too.
@@ -413,6 +416,7 @@ impl Reload {
         self.answer(Ok(&text));
     }
 
+    /// Refuses the key file, and logs each new reason once. `ring` has the file's keys, if they could be read.
     fn refuse(&mut self, why: &str, ring: Option<Box<Keyring>>, stats: &mut StatsFile) {
         let path = self.path.as_deref().unwrap_or(Path::new("")).display();
         let why = why.strip_prefix(&format!("{path}: ")).unwrap_or(why);

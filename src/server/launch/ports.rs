@@ -42,6 +42,7 @@ impl Ports {
         Err(io::Error::new(io::ErrorKind::AddrInUse, why))
     }
 
+    /// Reserves the block from `first` on by holding the port that follows it. The others are bound only as a test.
     fn at(first: u16) -> io::Result<Self> {
         let guard = UdpSocket::bind((Ipv4Addr::LOCALHOST, first + Self::COUNT))?;
         for port in first..first + Self::COUNT {

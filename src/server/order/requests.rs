@@ -116,6 +116,7 @@ fn take(
             let in_flight_before = if waiter.is_timed { begin_timing(replica, slot, out) } else { 0 };
             runs::submit(replica, now, slot, waiter, out);
             if waiter.is_timed {
+                // Only a request that was stamped adds to those in flight.
                 let is_stamped = replica.under_way() > in_flight_before;
                 out.timings.on_submitted(is_stamped.then(|| replica.hlc()));
             }

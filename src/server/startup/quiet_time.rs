@@ -25,12 +25,13 @@ impl QuietTime {
         Self((remembered != Instance::NONE).then(|| clock::monotonic().plus(QUIET)))
     }
 
-    /// Waits for the rest of it, and discards what has come. A flood cannot prolong that.
+    /// Waits until the quiet time is over, and discards the datagrams that have come.
     pub(super) fn end<'a>(&mut self, sockets: impl Iterator<Item = &'a Socket>) {
         let Some(until) = self.0.take() else { return };
         #[expect(clippy::disallowed_methods, reason = "the time itself is the condition")]
         std::thread::sleep(Duration::from_nanos(until.since(clock::monotonic()).get()));
         for socket in sockets {
+            // No more can be queued, so a flood cannot prolong the loop. The kernel's buffer is twice `got`.
             let queued_max = 2 * socket.receive_buffer().got / CHARGE_MIN;
             for _ in 0..queued_max {
                 let discarded = socket.plain().recv(&mut [0]);

@@ -18,6 +18,7 @@ pub(super) fn deposit(rng: &mut fastrand::Rng, shard: NodeId) -> Transfer {
         tx: TxId::new(rng.u128(..).to_le_bytes()),
         shards: vec![shard],
         kind: Kind::Sound,
+        // The first shard pays the amount, so a negative one adds to its balance.
         amount: -1,
         has_verdicts: false,
     }
@@ -41,7 +42,7 @@ pub(super) fn draw_transfers(plan: &Plan, rng: &mut fastrand::Rng) -> Vec<Transf
         let tx = TxId::new(rng.u128(..).to_le_bytes());
         transfers.push(Transfer { tx, shards, kind, amount: rng.i8(-50..80), has_verdicts });
     }
-    // Shards that commit separately need a token for a repeat.
+    // The first transfer is repeated, unless its shards commit separately: a repeat would then need a token.
     if transfers[0].shards.len() == 1 || plan.coupling == Coupling::Together {
         transfers.push(transfers[0].clone());
     }

@@ -70,6 +70,7 @@ impl World {
         let may_split = self.may_split();
         let Some(splits) = &mut self.splits else { return Some(datagram) };
         let may_begin = splits.source.is_none() && may_split && self.servers[server].replica.has_runs();
+        // A first request names no snapshot yet, and carries a nonce in `from`.
         let begins = |message| matches!(message, PeerMessage::SnapRequest(it) if it.id == 0 && it.from != 0);
         let is_held = (may_begin || is_holding)
             && datagram.is_of_peer

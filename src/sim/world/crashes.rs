@@ -78,7 +78,7 @@ impl World {
     }
 
     /// Ends a stopping server at some step after its replica has allowed that, now and then with requests left.
-    /// R-LEAVE: a majority of members must remain.
+    /// `has_ended` says that its loop has ended by itself. R-LEAVE: a majority of members must remain.
     pub(super) fn leave_if_free(&mut self, server: usize, now: Now, has_ended: bool) -> Result<(), Broken> {
         let replica = &self.servers[server].replica;
         if !has_ended && (!replica.is_draining() || replica.stays(now) != Stays::No) {

@@ -76,8 +76,8 @@ impl World {
         Allocated { room: *ledger.room(), data: ledger.data_capacity(), snapshots: replica.counters().snapshots_taken }
     }
 
-    /// Begins a step. Returns what the server has, if its host has no more. A process that receives its first snapshot
-    /// shows only a placeholder.
+    /// Sets whether the host is short of memory in this step. If so, returns what the server has allocated, for
+    /// `check_memory`. A process that awaits its first snapshot gives `None`, since it shows only a placeholder.
     pub(super) fn limit_memory(&mut self, server: usize) -> Option<Allocated> {
         // In some schedules, building a spare ledger takes up to 6 ms.
         self.output.is_building =
@@ -105,11 +105,12 @@ impl World {
         let announces_offer = |id| self.servers[ServerId::index(id)].replica.sender().supports(Features::PROFILES);
         memory.always_up = (memory.always_up & configuration.writers()).filter(announces_offer);
         if !memory.without_profiles.is_empty() {
-            // Such a build puts its own offer in force, whatever the others have.
+            // A build without profiles puts its own offer in force, whatever the others have.
             return Ok(());
         }
         let Some(limits) = replica.ledger().data_limits() else { return Ok(()) };
         for id in memory.always_up {
+            // Neither limit may exceed the largest that this server has ever offered.
             let most = memory.most[id.index()];
             hold!(most.with(limits, usize::max) == most, "I17", "{limits:?} are in force; server {id} offers {most:?}");
         }

@@ -136,6 +136,7 @@ impl World {
         self.output.checks_replays =
             self.checks_replays && self.servers[server].replica.sender().supports(Features::FRESH);
         self.output.takes_replays = self.schedule.plant.is(RemovedRule::TakeReplays);
+        // One entry a step, so that a pause or a withheld snapshot request can come between any two.
         if self.servers[server].cold_entries > 0 || self.holds_for(server) {
             self.output.slice = 1;
         }

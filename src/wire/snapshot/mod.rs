@@ -426,6 +426,7 @@ fn write_slots<'f, 'b>(f: &'f mut Fields<'b>, slots: &Slots) -> &'f mut Fields<'
     f
 }
 
+/// Reads a bit mask of the slots in use, and then their values. Zero means unused, so it is invalid as a value.
 fn read_slots(r: &mut Reader<'_>) -> Result<Slots, WireError> {
     let mut slots = [0; HALF];
     let used: u32 = r.field("slots in use")?;

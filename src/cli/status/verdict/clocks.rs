@@ -14,7 +14,8 @@ pub(super) fn warnings(servers: &[Report]) -> Vec<String> {
     let majority_offset = live().filter_map(majority_offset_ns).max_by_key(|ns| ns.unsigned_abs()).unwrap_or(0);
     let of_hosts = live().filter_map(|server| wrong_wall_clock(server.id?, server.clock.offset_ns?, majority_offset));
     let mut of_cluster = wrong_cluster_time(majority_offset);
-    // Beside an older release, a restart of all servers goes on from the order's time.
+    // Beside an older release, a restart of all servers goes on from the order's time, so it cannot set that back. Such
+    // a release is known by its lack of this metric.
     let older = live().filter(|server| of_order(server, "timestamp_lead_ns").is_none());
     let older: Vec<u64> = older.filter_map(|server| server.id).collect();
     if let Some(warning) = &mut of_cluster

@@ -16,6 +16,8 @@ pub(super) fn judge(servers: &[Report]) -> Result<Option<String>, String> {
     compare(&servers.iter().filter_map(|server| server.id.zip(held_by(server)?.rights.as_ref())).collect::<Vec<_>>())
 }
 
+/// Describes how the servers' rights differ, if they do. That is an `Err` once no server's rights are newer than
+/// `ROLLOUT_MAX_MS`, and until then only a warning, since a rollout may be in progress.
 fn compare(all: &[(u64, &Rights)]) -> Result<Option<String>, String> {
     let alike = |one: &Rights| all.iter().filter(|(_, other)| other.digests == one.digests).count();
     // The most common rights count as the usual ones. Among equals, those of the lowest id do.

@@ -204,6 +204,7 @@ impl Machine {
             self.request(slot).put(body).ok()?;
             return Some(0);
         }
+        // A server that cannot read data refuses the whole datagram, so such a request goes alone.
         if !is_first && !reads_data {
             return None;
         }
@@ -313,6 +314,7 @@ impl Machine {
 fn put_unrolled(request: RequestView<'_>, body: &mut BodyWriter<'_>) -> bool {
     let with_len =
         |len| RequestView { participants: Participants::new(&request.participants.bytes()[..len]), ..request };
+    // A participant takes 4 bytes. All arms write the same, but the first two with a constant length.
     let written = match request.participants.len() {
         1 => with_len(4).put(body),
         2 => with_len(8).put(body),

@@ -169,6 +169,7 @@ impl Asker {
         self.link.cluster.servers.len()
     }
 
+    /// Sends the question once a majority has named one instance. A repeat goes to the next server.
     fn send(&mut self, question: &mut Question) {
         if self.doubts_instance || self.instances.majority().is_none() {
             self.ask_for_instances();
@@ -202,7 +203,7 @@ impl Asker {
         let name = self.link.cluster.name.clone();
         let session = self.link.session;
         for server in (0..self.server_count()).filter_map(ServerId::from_index) {
-            // As in `send`.
+            // A server that cannot be sent to is silent, and the others may be enough.
             drop(self.link.send(server, Instance::NONE, 0, |body| {
                 Landmark::NONE.put_for(body, session)?;
                 Open { nonce: session.nonce, name: &name }.put(body)
@@ -307,6 +308,7 @@ impl Asker {
         }
     }
 
+    /// Reads the end of the sequence from a reply about cursors. `None` if the question has to be asked again.
     fn on_cursors(
         &mut self,
         question: &mut Question,

@@ -35,7 +35,7 @@ pub(super) struct Progress {
 impl Progress {
     /// If a majority is stuck, describes it.
     pub(super) fn check(&mut self, table: &mut Table, mut servers: Servers) -> Result<(), String> {
-        // Every run may begin so, which makes many states the same.
+        // Any run may begin with a sync at every server, which makes many states the same.
         for me in table.bounds.all() {
             step(table, &mut servers, me, Input::Sync);
         }
@@ -87,6 +87,7 @@ fn all_links(bounds: Bounds) -> Vec<Links> {
         let ends = [sound.into_iter().min(), sound.into_iter().max()].map(|end| end.into_iter().collect());
         let choices = [ServerSet::EMPTY, ends[0], ends[1], sound];
         let others = all - sound;
+        // The servers outside the majority hear those in `heard`, and are heard by those in `hearers`.
         let link = |heard: ServerSet, hearers: ServerSet, behind| {
             let mut hears = [ServerSet::EMPTY; SERVERS_MAX];
             for me in sound {
@@ -131,6 +132,7 @@ impl Links {
         })
     }
 
+    /// Each server that is not behind receives from the peers that it hears, takes a turn, and syncs.
     fn round(&self, table: &mut Table, servers: &mut Servers) {
         let bounds = table.bounds;
         for me in bounds.all() - self.behind {
@@ -154,6 +156,7 @@ impl Links {
             }
             step(table, servers, me, Input::Turn);
             let is_member = table.server(servers[me.index()]).role == Role::Member;
+            // As the worst case, a member that no majority can follow times out in every round.
             let is_hasty = is_member && self.both_ways(me).len() < bounds.servers / 2;
             match self.turn(table, servers, me) {
                 Turn::Follow(first) => {
@@ -180,6 +183,7 @@ impl Links {
         true
     }
 
+    /// What the product's rule of who leads tells `me` to do, if each member suspects all but the members it hears.
     fn turn(&self, table: &Table, servers: &Servers, me: ServerId) -> Turn {
         let bounds = table.bounds;
         let server = table.server(servers[me.index()]);

@@ -68,6 +68,7 @@ impl<W: Copy> Replica<W> {
                     return now.local;
                 }
             }
+            // The backoff is capped, so that one slow reply does not delay the next repair for long.
             if let Some(failure_timeout) = self.bound() {
                 let heard = self.quorum.peers() - self.state.failure_detector.silent();
                 let round_trip = self.transport.round_trips().max(heard, now.local);
@@ -134,6 +135,7 @@ impl<W: Copy> Replica<W> {
     /// Sends ASKs once the blocked entry is late. Returns when to call again.
     fn poll_ask(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let Blocked::Head { row, ts, unpromised, undecided } = self.blocked() else { return LocalTime::NEVER };
+        // No ASK is sent if the entry has all promises and is decided, or while acknowledgements are delayed anyway.
         if (unpromised == 0 && !undecided) || self.delayed_acks.is_on() {
             return LocalTime::NEVER;
         }

@@ -97,6 +97,8 @@ impl Course<'_> {
     }
 }
 
+/// Divides an entry's wait for the server that it needed last. That server's first reply counts as network up to a
+/// round trip, and as the peer's delay beyond. From then until it was done, it was syncing.
 pub(super) fn split(course: &Course<'_>) -> Waits {
     let awaited = course.awaited();
     let network = awaited.replied.min(course.of(awaited.server).round_trip);

@@ -172,6 +172,7 @@ impl Files for Disk {
         let size = self.size(&deletion.name())?;
         self.files.remove(deletion).or_else(|error| self.fail(error))?;
         self.deletions().note_done(deletion);
+        // The file system's snapshot keeps the file's space, so the deletion frees none.
         if let Condition::Snapshot { capacity } = self.condition.get() {
             self.condition.set(Condition::Snapshot { capacity: capacity.saturating_sub(size) });
         }

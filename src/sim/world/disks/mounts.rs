@@ -136,10 +136,12 @@ impl World {
             disks.was_lost_until = self.now + STATELESS_TTL.get() + self.distances.trips(1);
         }
         for server in 0..self.servers.len() {
+            // A server that the majority needs is stopped gracefully, and only if that keeps its vote.
             let is_needed = !is_outage && !self.has_majority_without(server);
             let is_clean = !self.servers[server].dead && (is_needed || random.bool());
             let keeps_vote = is_clean && self.keeps_vote(server, Exit::Clean);
             let Some(unmounted) = self.disk(server).and_then(|disk| disk.unmounted.as_ref()) else { continue };
+            // With every other kind, the process ran on other files, and has never seen the journal that comes back.
             let is_unread = unmounted.kind != Kind::Unreadable;
             if is_needed && !keeps_vote {
                 // The mount would hide a vote that the budget cannot spare.

@@ -194,6 +194,7 @@ impl World {
             process.close(sender.client.take(), Exit::Clean);
             self.transmit(process, |_, _| Ok(()))?;
         }
+        // Requests that are due already wait for the client. Until the sender has begun, its times are only relative.
         let next = sender.due.range((self.now + 1, 0)..).next().filter(|_| sender.has_begun);
         let timer = sender.client.as_ref().map_or(u64::MAX, |client| process.when(client.deadline()));
         Ok(next.map_or(timer, |(at, _)| timer.min(*at)))
@@ -238,6 +239,7 @@ impl World {
         sender.client = Some(process.host.run(|| connector.client(options)).expect("the options are valid"));
     }
 
+    /// Now and then makes the process go away for a while, cuts a server's link to the users, or gives up a call.
     fn trouble_sender(&mut self, process: &mut Process, sender: &mut Sender) {
         if !self.is_unlucky_in_step(24) {
             return;
@@ -342,7 +344,7 @@ impl World {
         for sent in &results {
             self.on_result(sender, sent)?;
         }
-        // A failure ends all calls behind it at once.
+        // A failure ends all calls behind it at once, so all that were to be given up were among these results.
         sender.leaves_rest = false;
         hold!(in_flight == sender.calls.len(), "I19", "{in_flight} are in flight of {:?}", sender.calls);
         let is_late = |sent: &Sent| matches!(sent.result, Err(SendError::Order(OrderError::Deadline(_))));

@@ -149,6 +149,7 @@ impl SqlWait {
     }
 
     fn on_inspection(&mut self, row: Row) -> Result<()> {
+        // `progress` and `state` are "1" if the tables `ordain_progress` and `ordain_state` exist.
         let [isolation, progress, state] = columns(row)?;
         // The snapshot may happen to be fresh. To accept it then would give a program that fails only under load.
         if self.is_in_transaction && matches!(isolation.as_str(), "repeatable read" | "serializable") {

@@ -89,6 +89,7 @@ impl Inspector {
         }
         self.reported = hazards;
         self.may_have_changed = false;
+        // A slow inspection is repeated less often, so that it takes only a small share of the replica's time.
         let pause = Span::new(clock::monotonic().since(begun).get().saturating_mul(PAUSE_FACTOR));
         self.not_before = begun.plus(pause.max(INSPECT_EVERY));
         Ok(())

@@ -102,6 +102,7 @@ pub(super) fn unqualified_words(code: &str) -> impl Iterator<Item = &str> {
 fn names_in_set_config(code: &str) -> impl Iterator<Item = Option<&str>> {
     let arguments = code.split("set_config").skip(1).filter_map(|rest| rest.trim_start().strip_prefix('('));
     arguments.map(|arguments| {
+        // A name that is joined from several strings is no literal, even if it begins with one.
         let first = arguments.split(',').next().filter(|first| !first.contains("||"))?;
         let literal = first.trim_start_matches(|letter: char| letter.is_whitespace() || letter == '(');
         // Within the body of a function, quotes may be doubled.
@@ -117,7 +118,7 @@ pub(super) fn invented_settings(code: &str) -> Vec<String> {
     }
     let code = code.to_ascii_lowercase().replace('"', "");
     let mut names: Vec<_> = names_in_set_config(&code).flatten().collect();
-    // The name also follows the last word of `SET`, `SET SESSION` or `RESET`. That of `SET LOCAL` ends by itself.
+    // A name also follows `SET`, `SET SESSION` or `RESET`. `SET LOCAL` is left out: it ends with its transaction.
     let named = words(&code).zip(words(&code).skip(1));
     names.extend(named.filter(|(before, _)| ["set", "session", "reset"].contains(before)).map(|(_, name)| name));
     let is_identifier =
