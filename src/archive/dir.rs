@@ -241,7 +241,7 @@ impl Files for Dir {
     }
 
     fn read(&mut self, name: &Name, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
-        // A server has other work meanwhile, and comes back to the file.
+        // Only a read-only directory retries a failed read here. A server has other work, and comes back to the file.
         if !self.is_read_only {
             return self.readable(name)?.read_at(buf, offset);
         }
@@ -266,7 +266,7 @@ impl Files for Dir {
 
     fn reserve(&mut self, name: &Name, size: u64) {
         self.release_reserve();
-        // Such a disk promises nothing by it, and may keep all of the room for as long as a part is in use.
+        // On a copy-on-write disk, an allocation guarantees no room, and all of it may stay taken while a part is used.
         if copy_on_write(&self.path).is_some() {
             return;
         }
@@ -282,6 +282,7 @@ impl Files for Dir {
     fn append(&mut self, name: &Name, bytes: &[u8]) -> io::Result<()> {
         let file = self.written(name)?;
         file.append(bytes)?;
+        // A short append is written at once. Those of medium length are gathered, but only up to `MODERATE_WRITE`.
         if bytes.len() < GATHERED_MIN {
             file.flush()?;
         } else if bytes.len() < MODERATE_WRITE && file.pending_len() >= MODERATE_WRITE {

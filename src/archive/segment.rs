@@ -180,6 +180,7 @@ impl<'a, F: Files> Segment<'a, F> {
         buf: &mut Vec<u8>,
         each: &mut dyn FnMut(&[u8], &TransactionView<'_>) -> bool,
     ) -> Result<(), Fault> {
+        // Transactions that lie near each other share one read, but at most 64, which limits the buffer.
         let close = offsets.chunk_by(|one, next| one <= next && next - one <= NEAR);
         for group in close.flat_map(|group| group.chunks(64)) {
             self.read_records(group[0], (group[group.len() - 1] - group[0]) as usize + RECORD_MAX, buf)?;

@@ -192,11 +192,12 @@ impl Window {
         self.lag
     }
 
-    /// Derives the pipe from the round trip that ordering takes.
-    /// A round trip within an interval needs no allowance. An entry that a third server acknowledges may take one and a
-    /// half. Under overload the pipe does not grow, or the queue would pass for distance.
+    /// Derives the pipe, which is the age that distance alone can give an entry, from the round trip of ordering.
     pub(super) fn set_round_trip(&mut self, now: LocalTime, round_trip: Span) {
+        // A round trip within an interval needs no allowance. An entry that a third server acknowledges may take one
+        // and a half.
         let pipe = if round_trip > INTERVAL { round_trip.get().min(AGE_MAX) * 3 / 2 } else { 0 };
+        // The pipe does not grow during an overload or soon after, or the queue would pass for distance.
         if pipe < self.pipe_ns || self.limited_at.is_none_or(|at| now.since(at) >= DRAINED) {
             self.pipe_ns = pipe;
             // A window that has not limited admissions yet may cover a longer pipe at once.
@@ -295,7 +296,7 @@ impl Window {
             self.limited_at = Some(now);
         }
         if !is_overloaded && !was_limiting {
-            // Only then do the admissions show what clients ask for.
+            // Only then do the admissions show what clients ask for. The rate is their moving average an interval.
             let admitted = u64::from(self.admitted) * PART / intervals.max(1);
             self.rate = (self.rate * 31 + admitted) / 32;
         }
@@ -318,6 +319,7 @@ impl Window {
     /// Scales the number of requests in flight down, so that their predicted lag in ns would meet the target.
     fn shrink(&mut self, now: LocalTime, predicted_lag: u64) {
         let in_flight = self.size.min(self.peak_in_flight.max(self.size_min()));
+        // At a given throughput, the number in flight is proportional to their delay: the lag plus the distance.
         let fits = u64::from(in_flight) * (self.target.get() + self.pipe_ns) / (predicted_lag + self.pipe_ns);
         // One step leaves at least an eighth of the window, however large the lag is.
         self.size = u32::try_from(fits).unwrap_or(u32::MAX).max(self.size / 8);
@@ -369,6 +371,7 @@ impl Window {
         if let Some(mean) = mean {
             self.baseline = self.baseline.min(mean);
         }
+        // The baseline is the delay without a queue: the least of two periods, but no less than distance explains.
         let baseline = self.baseline.min(self.baseline_before).max(self.pipe_ns);
         // Only a delay that shows in two intervals is a standing queue.
         let standing = mean.zip(self.previous_mean).map_or(0, |(mean, before)| mean.min(before));

@@ -146,6 +146,7 @@ impl Ledger {
         }
     }
 
+    /// `scan` for the whole order, from number `asked` or the oldest that is left.
     fn scan_order(&self, asked: u64, most: usize, mut take: impl FnMut(Found<'_>, bool) -> bool) -> (Page, usize) {
         let end = self.last_order().get() + 1;
         let from = asked.max(self.retained_from().get());

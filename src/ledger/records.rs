@@ -588,6 +588,7 @@ impl Records {
         dropped
     }
 
+    /// Drops the oldest records until `cells` of data fit, and their ids unless those are kept. Returns how many.
     #[inline(always)]
     fn evict_for_data(&mut self, cells: usize) -> u64 {
         let first = self.first();
@@ -778,6 +779,7 @@ impl Iterator for History<'_> {
         let record = match self.records.record(self.next.order()) {
             Some(record) => record,
             None => {
+                // The history has passed the oldest of these records, and goes on in the older ones, if there are any.
                 self.records = self.below.take()?;
                 self.records.record(self.next.order())?
             }

@@ -429,6 +429,7 @@ impl Sim {
         act(&mut self.replicas[server], now, &mut output);
         self.disks[server] = output.disk;
         for (to, sender, body) in output.datagrams {
+            // The flags in `unsaid` are cleared, as if the sender were of an older release.
             let sender = Sender { speaks: sender.flags().with(self.unsaid, false).beside(sender.features()), ..sender };
             for to in super::check::receivers(to, server, self.replicas.len()) {
                 self.queue.push(Datagram { from: server, to, sender, sent: now.clock, body: body.clone() });

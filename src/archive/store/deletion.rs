@@ -137,7 +137,8 @@ struct Evidence<'a> {
 }
 
 impl Evidence<'_> {
-    /// The first files that together have `wanted` bytes. Those that lose transactions have at most `loss_max`.
+    /// The first files to delete that together have `wanted` bytes, or as many as may go. Those whose deletion loses
+    /// transactions must end before the number `before`, and have at most `loss_max` bytes together.
     fn enough(self, reason: Reason, wanted: u64, before: u64, loss_max: u64) -> Vec<Deletion> {
         let mut chosen = Vec::new();
         let mut freed = 0_u64;

@@ -93,6 +93,7 @@ impl<F: Files> Store<F> {
     fn worth_asking(&self) -> Numbers {
         let history = &self.history;
         if let Some(unconfirmed) = history.unconfirmed {
+            // Unconfirmed files come first. A peer's copy of their last transaction is enough to check them.
             return Numbers::from(unconfirmed.through..=unconfirmed.through);
         }
         let held = history.in_use.numbers();
@@ -200,6 +201,8 @@ impl<F: Files> Store<F> {
             }
             return Ok(());
         }
+        // The histories differ. Nothing speaks for our transaction while its file is unconfirmed. The ledger vouches
+        // for it if our numbers lead from it up to the ledger without a hole.
         let proof = if own.order < self.readable_from() {
             Proof::Nothing
         } else if *stretch.end() >= self.view.retained_from.get().min(self.history.feed.through) {

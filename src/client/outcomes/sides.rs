@@ -96,7 +96,8 @@ impl Sides {
                 self.questions.ask_again_if_outdated(server, message, &mut self.outbox);
                 self.questions.on_reply(now, server, message);
             }
-            // The asker repeats it, until the program has checked its outcomes against that instance.
+            // The question is dropped until the program has checked its outcomes against the server's instance. The
+            // asker repeats it.
             (Verb::Ask | Verb::Watch, Some(responder)) if !responder.answers(instance) => {}
             (Verb::Ask, Some(responder)) => responder.on_question(now, server, message, &mut self.outbox),
             (Verb::Watch, Some(responder)) => responder.watchers.on_watch(now, server, message, &mut self.outbox),

@@ -21,6 +21,7 @@ pub(super) struct Tags {
 }
 
 impl Tags {
+    /// Makes `instance` the first, unless there is one already. Any other instance is taken as a sign of a restore.
     pub(super) fn begin_in(&mut self, instance: Instance) {
         if instance == Instance::NONE {
             return;

@@ -292,16 +292,18 @@ impl InFlight {
             self.was_cut = true;
         }
         let sent = u16::try_from(bytes).map_or(self.data_len, |bytes| self.data_sent + bytes);
+        // After the last piece the count returns to 0, where the next attempt begins.
         self.data_sent = if sent < self.data_len { sent } else { 0 };
         self.data_sent == 0
     }
 
-    /// By how many steps the datagrams of its next attempt are smaller than usual (`path_mtu`). Only data or a large
-    /// answer can make a single request too long for a path.
+    /// By how many steps the datagrams of its next attempt are smaller than usual (`path_mtu`). Two steps give the size
+    /// that every path carries. An urgent request takes both at once, as it may have no time for a further retry.
     pub(super) const fn size_steps(&self) -> u8 {
         match self.attempts {
             0 => 0,
             1 if !self.is_urgent => 1,
+            // Only data or a large answer can make a single request too long. `answer_bytes` is 0 for a small answer.
             2 if !self.is_urgent && self.data_len == 0 && self.answer_bytes == 0 => 1,
             _ => 2,
         }

@@ -222,6 +222,7 @@ impl Record {
         self.verdict.as_deref().map_or_else(|| self.result(), Ok)
     }
 
+    /// Reads what `Display` writes: a ticket, a result (`+`) or failure (`!`) in hexadecimal, and an optional verdict.
     fn parse(text: &str) -> Option<Self> {
         let mut words = text.strip_prefix("r1 ")?.split_whitespace();
         let ticket = words.next()?.parse().ok()?;

@@ -189,7 +189,7 @@ impl Socket {
         self.fragments
     }
 
-    /// Changes that. If the kernel refuses, it stays as it was.
+    /// Sets whether the kernel may fragment what this socket sends. If it refuses, the rule stays as it was.
     pub fn set_fragments(&mut self, fragments: Fragments) {
         if self.fragments == fragments {
             return;

@@ -358,6 +358,8 @@ impl<W: Copy, O: Outbox<W>> Recovery<'_, W, O> {
         }
     }
 
+    /// Restores the Paxos votes from a record. It has the promised ballot (the fence), the accepted ballot or 0, the
+    /// accepted configuration if there is one, and then servers' profiles.
     fn replay_votes(&mut self, body: &[u8]) -> Result<(), RecoveryError> {
         const INVALID: RecoveryError = Invalid("a vote");
         let (fence, rest) = body.split_first_chunk().ok_or(INVALID)?;

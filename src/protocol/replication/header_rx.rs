@@ -92,7 +92,8 @@ impl<W: Copy> Replica<W> {
         true
     }
 
-    /// The second step. `stamps` is `None` unless the header is its sender's newest.
+    /// Applies a header once the frames of its datagram are handled; `on_header` runs before them. `stamps` is `None`
+    /// unless the header is its sender's newest.
     #[inline(never)]
     pub(crate) fn on_header_after_frames(
         &mut self,

@@ -210,6 +210,7 @@ impl Detector {
             return ends.min(heard.plus(self.policy.interval));
         }
         self.is_open = false;
+        // If no majority has replied in time, there is nothing to compare a peer with.
         if reference < ROUND_MAX {
             self.score_round(heard, observed, &allowed);
         }
@@ -223,8 +224,9 @@ impl Detector {
         times[self.needed - 1]
     }
 
-    /// How long a peer's reply may take before it is late.
+    /// How long a peer's reply may take before it is late: twice `reference`, a majority's time, plus the margin.
     fn time_allowed(&self, peer: &Measured, reference: Span, margin: Span) -> Span {
+        // Busy servers wait for a processor now and then, and not all equally often.
         let is_busy = self.load.busy.max(peer.load.busy) >= BUSY;
         let margin = if is_busy { margin.max(BUSY_MARGIN) } else { margin };
         let mut excess = reference.get() + margin.get();

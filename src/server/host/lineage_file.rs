@@ -130,6 +130,7 @@ impl LineageFile {
         }
         let file = File::options().write(true).create_new(old.is_none()).custom_flags(flags).open(&self.path)?;
         file.write_all_at(text.as_bytes(), 0)?;
+        // The count of blocks changes with every sync of the journal, which a sync here would delay.
         let needs_sync = old.is_none_or(|old| old.differs_beyond_blocks(&new));
         self.seen = Some(new);
         if needs_sync {

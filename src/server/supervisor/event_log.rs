@@ -172,7 +172,8 @@ impl EventLog {
         });
     }
 
-    /// Logs an event, subject to the rate limit. If it is an error, also records it in the table of distinct errors.
+    /// Logs an event, subject to the rate limit. Unless its level is `Info`, it also enters the table of distinct
+    /// errors.
     fn log(&mut self, event: Event, shared: &[&'static str], stats: &mut StatsFile, now: LocalTime) {
         if self.is_repeat(&event) {
             return;

@@ -468,12 +468,14 @@ impl Timekeeper {
             }
         }
         self.update_view(now.oscillator);
+        // The clock's next timer is a reading of the oscillator, but the caller needs a local time.
         let left = self.clock.due().since(here);
         // The local clock may be off by a thousandth. If the timer still fires early, another turn follows.
         self.again = now.local.plus(Span::new(left.get().saturating_add(left.get() / 1_000)));
         self.again
     }
 
+    /// Copies the clock's time and error bound into `self.view`, from which datagrams get their timestamps.
     fn update_view(&mut self, now: Reading) {
         if self.is_imposed {
             return;
@@ -534,6 +536,7 @@ impl Timekeeper {
     /// Maximum difference between cluster time here and at the server with this index; `None` if either is untrusted or
     /// the peer is silent.
     fn pair(&self, now: EngineNow, index: usize) -> Option<Span> {
+        // The result is the sum of both error bounds, plus what the peer's may have grown since it was stated.
         let (eps, at) = self.stated.get(index).copied()?;
         let mine = self.view.eps_at(now.oscillator);
         let age = now.local.since(at);

@@ -8,6 +8,7 @@ use ordain_wire::peer::Accept;
 use crate::script::{A, B, C, Sim};
 
 /// S13. A stamps a, which all get, and b, which nobody gets before A is closed; then b comes to C after all.
+/// Returns how many frames of A's stream C holds in the end.
 fn s13(removed: Option<RemovedRule>) -> u64 {
     let mut sim = Sim::formed(3, removed);
     sim.set_failure_timeout(Span::millis(100));

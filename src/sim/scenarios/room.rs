@@ -31,6 +31,7 @@ fn cost_of(sim: &mut Sim, epoch: u64, arrives: fn(&Datagram) -> bool) -> Option<
 }
 
 /// S48. B keeps a whole ring of delivered frames for C, which is dead. A change needs one more.
+/// Returns how often B has copied a snapshot and enlarged a ring; `None` if it does not finish the change.
 fn s48(removed: Option<RemovedRule>) -> Option<(u64, u64)> {
     let mut sim = cluster(1, removed);
     sim.set_failure_timeout(D);
@@ -104,6 +105,7 @@ fn s49_one_that_is_further_behind_needs_a_snapshot_and_no_memory() {
 }
 
 /// S49. A has larger rings than B, and begins new ballots sooner than B's timeout.
+/// Returns how often B has copied a snapshot and enlarged a ring; `None` if it does not finish the change.
 fn s49_larger(removed: Option<RemovedRule>) -> Option<(u64, u64)> {
     let mut sim = cluster(4, removed);
     sim.down.push(C);
@@ -122,6 +124,7 @@ fn s49_a_ring_grows_to_match_a_peers_however_often_ballots_change() {
 }
 
 /// S160. B misses more frames than its ring holds, so the promises in A's headers do not count there.
+/// Returns how many entries B delivers if all OWN messages are lost too.
 fn s160(removed: Option<RemovedRule>) -> u64 {
     let mut sim = cluster(4, removed);
     for request in 1..=RING + 10 {

@@ -298,6 +298,7 @@ fn s36(removed: Option<RemovedRule>, step: u64) -> (u64, u64) {
     let mut past = 0;
     for _ in 0..100 {
         timed.load(&[A, B, C], 500 * US, 1_500 * US);
+        // The simulated clocks start at 20 s.
         let truth = 20_000 * MS + timed.now;
         let furthest = timed.sim.replicas.iter().map(|replica| replica.hlc().get()).max().unwrap();
         past = past.max(furthest.saturating_sub(truth));

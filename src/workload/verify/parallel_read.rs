@@ -245,6 +245,8 @@ impl Worker<'_> {
 }
 
 impl Batch {
+    /// Reads up to `BATCH_LINES` lines, and sets `end` if the chunk ends or fails. There is no reader for a chunk that
+    /// the previous one covers.
     fn fill(&mut self, reader: Option<&mut Reader<'_>>) {
         self.positions.clear();
         let Some(reader) = reader else {

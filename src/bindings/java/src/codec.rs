@@ -129,6 +129,7 @@ impl Output {
     }
 
     pub(crate) fn place(&mut self, place: &Place) {
+        // The leading 0 means success. An error has its code there.
         self.u32(0).raw(&place.tx.bytes()).u64(place.instance.get()).u64(place.order.get()).u64(place.ts.get());
         self.count(place.parts().len());
         for part in place.parts() {

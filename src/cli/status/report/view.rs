@@ -172,6 +172,7 @@ impl View<'_> {
         }
     }
 
+    /// Where received datagrams get their timestamps: all in the kernel, all only when read, or some of each.
     fn stamps(&self) -> Option<&'static str> {
         let received = self.read.sum("io", "received")?;
         let missing = self.read.sum("io", "stamps_missing")?;

@@ -103,7 +103,8 @@ fn too_few_fix(servers: &[Report]) -> &'static str {
 /// What to do if servers wait after a restart, or for votes.
 fn of_disks(servers: &[Report], absent: &str) -> Option<String> {
     let heirs = heirs(servers);
-    // A change that waits for no disk is better explained by heirs, by a copy, or by too few servers.
+    // `Changing` with no server is an epoch change that waits for no disk. It is not mentioned if there is a better
+    // explanation: restarted servers that wait (heirs), a server that copies the order, or too few live ones.
     let is_explained = heirs.is_some()
         || servers.iter().any(is_copying)
         || servers.iter().filter(|server| is_live(server)).count() < majority_of(servers.len());

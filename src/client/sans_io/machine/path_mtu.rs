@@ -80,6 +80,7 @@ impl Machine {
         let mut previous_len = 0;
         while let Some(slot) = next {
             let lost = self.pool.get(slot);
+            // The requests of one datagram have one send time, and their `datagram_len` does not fall.
             let is_same_datagram = lost.resent == flight.resent && lost.datagram_len >= previous_len;
             if !is_same_datagram {
                 break;

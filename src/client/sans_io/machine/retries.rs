@@ -290,12 +290,14 @@ impl Machine {
         Ok(target)
     }
 
+    /// Decides where the retry of an unanswered request goes, and whether the budget of retries pays for it.
     fn plan_retry(&self, slot: u32, now: LocalTime) -> Retry {
         let flight = self.pool.get(slot);
         let asked = flight.asked;
         let is_alive = !self.health[asked.index()].avoid;
         // A lost datagram is likelier than a dead server, and the same server joins the copies of a request.
         if is_alive && flight.attempts_here < ATTEMPTS_HERE && !self.is_far_slower(asked) {
+            // The retry is free if the server has come back from a stall since the last attempt.
             return Retry::Repeat { is_free: flight.resent < self.health[asked.index()].recovered };
         }
         let has_had = |server: ServerId| server == asked || flight.tried.contains(server);
@@ -315,6 +317,7 @@ impl Machine {
             }
             let ready = self.opens_for_retry(other).max(health.steady);
             if ready <= now {
+                // Each request has one free move away from a silent server.
                 let is_free = !is_alive && flight.is_asked_of_one();
                 return if is_free { Retry::FailOver(other) } else { Retry::Charged(other) };
             }

@@ -101,6 +101,7 @@ impl State {
         self.acks.contains_all(other.acks) && other.network.iter().all(|message| self.network.contains(message))
     }
 
+    /// All that may happen to server `me` next.
     fn inputs(&self, table: &Table, me: ServerId) -> Vec<Input> {
         let Cluster { servers, ballots, may_restart, .. } = self.cluster;
         let bounds = table.bounds;
@@ -112,6 +113,8 @@ impl State {
         }
         if ballots < bounds.ballots && server.votes(bounds) && server.change.decided().is_none() {
             let peers = bounds.all().without(me).into_iter();
+            // It may lead of its own accord (0), or after a REFUSE with a peer's fence. With `Follow`, it promises a
+            // peer's first ballot without a PREPARE.
             inputs.push(Input::Lead(0));
             if server.change.promised() > 0 {
                 inputs.extend(peers.map(|peer| Input::Lead(table.server(servers[peer.index()]).change.promised())));

@@ -222,7 +222,8 @@ impl Store for SqlStore<'_> {
     fn keep_call(&mut self, so_far: &Commit<'_>) -> Result<(), Failure> {
         let order = so_far.records.last().map(|(_, record)| record.order());
         match self.dialect.keep(self.host)? {
-            // The transaction stays open, unless the next call has rolled it back before, and would lose this again.
+            // The transaction stays open for the next call. But the call that follows `commit_after` has rolled it back
+            // once, and would lose this call again, so then this one is committed first.
             Kept::Shared if order != self.commit_after => self.last_kept = order,
             Kept::Shared | Kept::Last => {
                 self.state = State::Full(self.tables.writes(so_far));

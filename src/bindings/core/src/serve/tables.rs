@@ -265,6 +265,7 @@ fn create(host: &mut dyn Host, layout: Layout) -> Sql<()> {
 }
 
 fn refuse_other_participant(host: &mut dyn Host, own: u32) -> Result<()> {
+    // A negative id is no participant, but a probe that `refuse_autocommit` has left.
     let others = format!("SELECT participant FROM ordain_progress WHERE participant >= 0 AND participant <> {own}");
     match host.value(&others)? {
         None => Ok(()),
