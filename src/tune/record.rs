@@ -130,7 +130,7 @@ impl Record {
 
     /// Saves a knob's old value, then sets it. The inner result says whether that worked; a failed change is not
     /// recorded.
-    /// BLANKLINE
+    ///
     /// # Errors
     /// If the record cannot be saved. The knob is set only after its old value was saved.
     pub fn change(&mut self, host: &Host, stage: &str, knob: &Knob, to: &str) -> Result<io::Result<()>, RecordError> {
