@@ -63,7 +63,7 @@ fn header(storage: &mut impl Volume, file: u64) -> Option<FileHeader> {
     FileHeader::decode(&bytes).filter(|header| header.version == VERSION)
 }
 
-/// Gives back what follows a file's last block, valid or not.
+/// Frees the disk space behind a file's last block. Any block with a header counts, whatever its checksum.
 fn trim<S: Volume>(storage: &mut S, file: u64, len: u64) -> io::Result<()> {
     // In a file of an unknown format, any byte may matter.
     if header(storage, file).is_none() {
@@ -71,6 +71,7 @@ fn trim<S: Volume>(storage: &mut S, file: u64, len: u64) -> io::Result<()> {
     }
     let Ok(len) = u32::try_from(len) else { return Ok(()) };
     let mut window = vec![0; WINDOW.min(len as usize)];
+    // The first sector is the file's header. A block may begin at any later one, so each is tried.
     let mut end = S::SECTOR;
     let written = storage.written_len(file).unwrap_or(len).min(len);
     for from in (S::SECTOR..written).step_by(WINDOW) {

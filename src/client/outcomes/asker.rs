@@ -275,6 +275,7 @@ impl Questions {
             return;
         };
         let Some(open) = self.open.get_mut(&id).filter(|open| open.subject == reply.subject) else { return };
+        // Only a majority can refuse: one server may have older rights, or belong to another cluster.
         let majority = majority_of(self.servers);
         match reply.verb {
             Verb::Outcome | Verb::Piece => {
@@ -338,6 +339,7 @@ impl Questions {
             self.burst_ends = now.plus(Span::millis(1));
             self.sent_in_burst = 0;
         }
+        // Pauses grow until a round of all servers takes `ROUND_NS`, or longer if so many questions would be a flood.
         let pause_max = Span::new((ROUND_NS / self.servers as u64).max(self.open.len() as u64 * PAUSE_EACH_NS));
         let mut participant_bytes = Vec::new();
         while self.due() <= now {
@@ -368,6 +370,7 @@ impl Questions {
                 self.overdue = Some(Overdue { subject, waited, is_unattended: !open.unattended.is_empty() });
                 self.warn_at = now.plus(WARN_EVERY);
             }
+            // The replica that sent the pieces so far may have gone.
             open.pieces.is_stale = true;
             open.unattended.remove(to);
             open.due = now.plus(open.pause).min(open.deadline);

@@ -79,7 +79,8 @@ impl Credits {
     pub(super) fn on_credit(&mut self, now: LocalTime, notice: Notice) {
         self.ends_sessions = notice.ends_sessions;
         match notice.grant {
-            // Not every datagram carries credit. Lift the limit only when none has come for a long time.
+            // 0 states no credit. For a server that supports END, the last credit then holds until it is `CREDIT_TTL`
+            // old. For an older server, the limit is lifted at once.
             0 if notice.ends_sessions && now.since(self.updated) < CREDIT_TTL => return,
             0 => self.credit = None,
             Notice::FREELY => self.credit = Some(NO_LIMIT),
@@ -168,8 +169,10 @@ impl Credits {
         if self.answers >= self.answers_max {
             return LocalTime::NEVER;
         }
+        // The default time means at once. A server that sends no credit sets no other limit.
         let Some(credit) = self.credit else { return LocalTime::default() };
         match self.in_flight {
+            // With nothing in flight, one request may go whatever the credit, once a refusal's advised time has come.
             0 => self.closed_until,
             in_flight if in_flight < credit.min(self.limit) => LocalTime::default(),
             _ => LocalTime::NEVER,

@@ -139,7 +139,8 @@ pub(super) struct PathMtu {
 impl PathMtu {
     /// Records the reply, from any server, to a request with data that took this path.
     pub(super) fn on_data_arrived(&mut self, flight: &InFlight, now: LocalTime) {
-        // A follower's second attempt waited for the answers before it.
+        // One stall must count once, so a request counts only if it was sent after the last counted one was answered.
+        // One that was resent because of another (`was_held`) also counts, from its third attempt on.
         let is_new_round = flight.sent >= self.round_ended || (flight.was_held && flight.attempts > 2);
         if flight.attempts <= 1 {
             // Data of this length gets through at the first attempt, so the earlier losses had another cause.

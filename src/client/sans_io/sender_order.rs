@@ -31,7 +31,8 @@ impl SenderOrder {
         }
     }
 
-    /// What a refusal means to this client.
+    /// The refusal as this client treats it. If it keeps its order, a session that is not valid yet and a server
+    /// without support for that order become temporary refusals. All others stay as they are.
     pub(super) fn understand(&self, refused: Refused) -> Refused {
         if !self.is_on {
             return refused;
@@ -48,7 +49,7 @@ impl SenderOrder {
         if !is_unsupported {
             refused
         } else if self.server.is_some() {
-            // Since the first answer, older builds are kept out of the cluster.
+            // A server has answered before, and since then older builds are kept out of the cluster.
             temporary(Refusal::NotMember, 0)
         } else {
             temporary(Cause::InOrderUnsupported.refusal(), Cause::InOrderUnsupported.detail())

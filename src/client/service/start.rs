@@ -224,6 +224,7 @@ votes.bookmark().landmark.order));
         Ok(Next::Now(Step::Search(membership, Box::new(search))))
     }
 
+    /// Adds the replica's cursors on the calls and on the votes. Returns its membership, or why it may not vote.
     fn add_cursors(&mut self, settings: &Settings) -> Result<Admission, RegistryError> {
         let applied = CallNo::from(self.progress.bookmark);
         let mut registry = Registry::from(settings.connector_to(self.instance).reader(REGISTRY_WAIT)?);
@@ -231,7 +232,8 @@ votes.bookmark().landmark.order));
         let joined_at = clock::monotonic();
         let cursor = match registry.join_votes(settings.cursor)? {
             Joined::Yes(cursor) => cursor,
-            // What has passed retention there were this service's votes, or the declarations of its other shards.
+            // The vote sequence has had transactions, and none is retained to show that they were votes. If this
+            // replica has voted or has other shards, they were the service's votes, or those shards' declarations.
             Joined::No(NoVotes::IdWasUsed)
                 if self.needs_votes(settings)
                     && let Some(cursor) = votes::vote_cursor(settings.cursor) =>

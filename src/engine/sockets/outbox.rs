@@ -261,6 +261,7 @@ impl Outbox {
         }
         let batch = &mut self.batches[self.submitted];
         let segment = u16::try_from(batch.segments.len).expect("payloads are at most PAYLOAD_MAX");
+        // Local address 0 is the socket's own, which a datagram need not name.
         batch.source = if batch.socket.local == 0 { None } else { source(batch.socket) };
         let entry = if batch.is_plain() {
             let data = self.data.at(self.slots[usize::from(batch.first)].start);

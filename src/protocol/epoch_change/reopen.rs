@@ -52,6 +52,8 @@ pub(crate) struct Reopen {
 }
 
 impl Reopen {
+    /// Updates the back-offs of the servers whose streams a new configuration closes or opens. The streams of epoch 0
+    /// are no reopenings. `lacks_stream` is about this server.
     pub(super) fn on_install(&mut self, now: LocalTime, installed: &Configuration, lacks_stream: bool) {
         self.lacks_stream_since = lacks_stream.then(|| self.lacks_stream_since.unwrap_or(now));
         for row in installed.rows() {

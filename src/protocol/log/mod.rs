@@ -446,7 +446,8 @@ impl Streams {
 
 /// Changing the configuration.
 impl Streams {
-    /// Whether all bases of `value` are held here, and all closed streams up to their cuts: no later value lists those.
+    /// Whether this server has each stream of the proposed `value` up to its base, and each stream that is closed
+    /// already up to its last frame. The closed ones are checked apart, since no later configuration lists them.
     pub(super) fn holds(&self, value: &Configuration) -> bool {
         let holds_base = |row: &Row| {
             let stream = self.live().iter().find(|stream| stream.id == row.stream);

@@ -21,6 +21,7 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn apply_rows(&mut self, now: Now, encoded: &[u8], out: &mut impl Outbox<W>) {
         let Some(source) = self.snapshot_receiver.source() else { return };
         if self.awaits_first_snapshot() {
+            // A stateless process has an empty ledger, which it lends for the rows to be loaded into.
             self.snapshot_receiver.spare.borrow(&mut self.ledger);
         }
         let bytes = self.snapshot_receiver.memory_needed(encoded);
@@ -51,6 +52,7 @@ impl<W: Copy> Replica<W> {
                 self.install_preamble(now, &preamble, Keep::SnapshotLedger, out)?;
             }
         }
+        // If this server's own ledger is at least as far, it stays, and the remaining rows are not needed.
         let keep = self.snapshot_receiver.ledger_to_keep(self.ledger.delivered())?;
         if keep == Keep::SnapshotLedger {
             if !self.snapshot_receiver.has_all_rows() {

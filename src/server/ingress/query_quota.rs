@@ -47,6 +47,8 @@ impl QueryRing {
         for sender in self.senders.drain(..taken) {
             self.waiting.remove(&sender);
         }
+        // Unvalidated addresses count apart, so that replays cannot use up a principal's quota. Subscribers get half
+        // the ring, since all of a principal's may start or acknowledge at once.
         let (class, quota) = match query.reading {
             _ if query.reply.trust != Trust::Proved => (Class::Unvalidated, self.per_key),
             Some(Reading::Subscribe(_) | Reading::Backlog(_)) => (Class::Subscribe, self.outlet.ring().capacity() / 2),

@@ -125,6 +125,7 @@ impl Order {
     /// which only the next turn sends.
     pub(super) fn serve_backlogs(&mut self, now: Now) -> bool {
         let mut may_have_appended = false;
+        // A reader's landmark that this order lacks may show a rollback. `note_fit` may append a barrier to find out.
         while let Some((landmark, fit)) = self.readers.next_misfit() {
             if self.may_number() {
                 may_have_appended |= self.replica.note_fit(now, landmark, fit);
@@ -301,10 +302,12 @@ impl Order {
                 return Err(Declined::NoMemory);
             }
         }
+        // `next` is the transaction after the number in the change, which is the first that the cursor needs.
         let archived = pending.next.map(|(order, ts)| self.in_archive(order, ts));
         match self.replica.change_cursor(now, cursor, change, archived) {
             // No barrier was awaited, so the cursor may only be missing because this server lags.
             Err(Declined::NotRegistered) if pending.is_routine() => Ok(()),
+            // The archives may have that transaction in a moment, so the client is told to ask again.
             Err(Declined::Gone) if pending.next.is_some_and(|(order, _)| self.awaits_archives(order)) => {
                 Err(Declined::NotNow)
             }

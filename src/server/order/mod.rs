@@ -469,6 +469,7 @@ impl Order {
         if let Some(again) = self.clock.rests_until(now) {
             return again;
         }
+        // Cluster time must not start behind the order's timestamps, as it could after a restart of all servers.
         self.clock.not_before(self.replica.hlc().max(self.replica.ledger().time()));
         let again =
             self.clock.turn(now, self.replica.sender(), self.out.anti_replay.marker(), self.replica.is_member());
@@ -477,7 +478,7 @@ impl Order {
             let clock = self.out.clock_view.at(now.oscillator);
             self.replica.pace_timestamps(Now { clock, local: now.local, heard: now.local });
         }
-        // Only servers with open streams stamp entries.
+        // Only servers with open streams stamp entries, so only their clocks count. Without a configuration, all do.
         let writers = self.replica.configuration().map_or(ServerSet::from_bits(u8::MAX), |held| held.writers());
         self.replica.set_clock(self.out.clock_view.is_trusted(), self.clock.pairwise_among(now, writers));
         let told = self.clock.tell_wall(now, self.replica.sender(), &mut self.out);

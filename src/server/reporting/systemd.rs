@@ -115,6 +115,7 @@ fn keep_alive(metrics: &RoleMetrics, ready: &AtomicBool) {
         let turns = metrics.order.turns.get();
         // Relaxed: the flag guards no other data; its partner is the store in `ready`.
         let is_ready = ready.load(Ordering::Relaxed);
+        // Report only while the role `order` takes turns, so that the service manager notices if it hangs.
         if turns != seen {
             seen = turns;
             if watchdog.is_some() {

@@ -60,6 +60,7 @@ fn s62_if_silence_counts_as_stopping_it_ends_the_order() {
 /// S63. C's stream is closed already, since it is in its back-off. A dies, and C is asked to stop before it suspects A.
 fn s63(removed: Option<RemovedRule>) -> bool {
     let mut timed = Timed::idle(removed);
+    // Each loss of its stream lengthens C's back-off, until only A and B have one here.
     for _ in 0..4 {
         timed.load_until(&[A], Timed::is_whole);
         timed.lose(C);

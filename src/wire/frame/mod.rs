@@ -332,7 +332,7 @@ fn check_flags_and_count(r: &Reader<'_>, head: &[u8; ENTRY_HEAD_LEN]) -> Result<
 /// Checks that an entry's fields say what its flag says, because [`EntryView::purpose`] looks only at those.
 #[inline(always)]
 fn check_purpose(r: &Reader<'_>, entry: &EntryView<'_>, flag: u8) -> Result<(), WireError> {
-    // Only transactions and the ends of sessions have a request number.
+    // Only transactions and the ends of sessions have a request number. Theirs are the two flags below `LIMITS`.
     let is_numberless = flag & !DATA >= LIMITS;
     if (entry.request.get() == 0) != is_numberless {
         return Err(r.out_of_range("request", entry.request.get(), u64::from(!is_numberless), usize::MAX));
@@ -521,7 +521,8 @@ impl<'a> Entries<'a> {
     #[doc(hidden)]
     #[must_use]
     pub const fn from(frame: &'a [u8], offset: usize) -> Self {
-        // The last eight bytes of the frame's head are the base timestamp.
+        // In the frame's head, `MARK` in the quota says that it may have runs, and the last eight bytes are the base
+        // timestamp. A frame that is too short yields no entries.
         match (frame.first_chunk::<FRAME_HEAD_LEN>(), frame.split_at_checked(offset)) {
             (Some(&[_, quota, .., a, b, c, d, e, f, g, h]), Some((_, rest))) => {
                 Self { frame, mark: quota & MARK, base: u64::from_le_bytes([a, b, c, d, e, f, g, h]), rest }

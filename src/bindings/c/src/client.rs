@@ -152,6 +152,7 @@ pub unsafe extern "C" fn ordain_place_ticket(
         let place = required(place, "place")?;
         // SAFETY: the caller's promise.
         let ids = unsafe { participants_of(place.parts, place.part_count) }?;
+        // A place names no sender, for which 0 stands.
         write_ticket(ticket, &Ticket::new((place.order, place.ts_ns, tx), 0, ids))
     })
 }

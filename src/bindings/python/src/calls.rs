@@ -32,6 +32,7 @@ pub(crate) fn check_signals() -> Result<()> {
     // What ends this wait must not end those of a handler.
     let raised = interruptible(|| false, handle);
     let Some(raised) = raised else { return Ok(()) };
+    // `blocking` raises it once the wait has ended.
     let earlier = RAISED.replace(Some(ManuallyDrop::new(raised)));
     drop(earlier.map(ManuallyDrop::into_inner));
     Err(Error::new(Code::Interrupted, "a signal ended the wait"))

@@ -96,6 +96,7 @@ impl Machine {
             return;
         };
         let flight = self.pool.get(slot);
+        // The fast path is for a request that waits at this server, at the first level of backoff.
         if flight.queue == Queue::Wait(0) && flight.asked == server && is_usual(flight, &view) {
             self.on_run(now, slot, view, rest, sink);
         } else {
@@ -178,6 +179,7 @@ impl Machine {
                 // The request stays in flight, and the servers will refuse its retry unless its place is safe.
                 return;
             }
+            // The answer contradicts a place that the program knows. `refuses_answer` records that as a refusal.
             if has_token && self.refuses_answer(slot, head.order, head.ts) {
                 return self.finish(slot, End::Unanswered, OrderNo::default(), sink);
             }
@@ -188,6 +190,7 @@ impl Machine {
         // Only the first answer to a request counts towards response time, credit and retry budget.
         let was_provisional = early.is_some();
         if !was_provisional {
+            // A request that was sent again because of another one says nothing about the response time.
             if !was_held {
                 self.measure(now, server, slot);
             }

@@ -44,6 +44,7 @@ impl Machine {
     pub(super) fn on_history(&mut self, history: &HistoryView<'_>) {
         self.ancestry = history.ancestry();
         let History { asked, newest, fit } = history.head;
+        // The OPEN has asked about the client's current landmark, or about an earlier one that is still unchecked.
         let is_current = asked == self.latest.landmark;
         let is_earlier = self.latest.unchecked == Some(asked) && fit != Fit::Ahead;
         if is_earlier {
@@ -115,12 +116,14 @@ impl Machine {
     /// The landmark for a request's next attempt.
     #[inline(never)]
     pub(super) fn landmark_for(&mut self, slot: u32) -> Landmark {
+        // `before_loss` is the client's last token from before a loss that the program has not accepted yet.
         if let Some(before_loss) = self.before_loss
             && self.overrides_token(before_loss, slot)
         {
             self.pool.set_token(slot, before_loss);
         }
         let Some(token) = self.pool.token(slot) else { return self.latest.landmark };
+        // If a restore may have lost the transaction, the attempt asks only for a place from before that cut.
         self.cut_for(token).map_or(token.landmark, |cut| Landmark::only_through(cut.order))
     }
 
@@ -172,8 +175,8 @@ impl Machine {
         }
     }
 
-    /// Whether an answer from before a cut is newer than a later place that the program knows. The ancestor was then
-    /// rolled back before its restore, which the servers cannot tell. So the client records that refusal itself.
+    /// Returns true, and records a refusal, if an answer has a later timestamp than a known place but no higher number.
+    /// The ancestor was then rolled back before its restore, which only this client can tell.
     #[inline(never)]
     pub(super) fn refuses_answer(&mut self, slot: u32, order: OrderNo, ts: Timestamp) -> bool {
         let contradicts = |known: &RetryToken| order <= known.landmark.order && known.landmark.is_before(ts);

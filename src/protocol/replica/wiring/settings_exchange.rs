@@ -32,6 +32,7 @@ impl<W: Copy> Replica<W> {
         self.state.settings_exchange.poll_at()
     }
 
+    /// As a member, asks peers for missing offers and profiles, and appends the agreed limits when that is due.
     fn check_offers(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let lacks_profiles = self.note_profiles();
         if !self.is_member() {
@@ -135,6 +136,7 @@ impl<W: Copy> Replica<W> {
             if self.is_member() && !from.supports(Features::SETTINGS) && !self.ledger.is_plain() {
                 return true;
             }
+            // The settings fit. A build without R-ONCE may still have to wait until that rule is suspended.
             return self.suspend_idempotency_for(now, from);
         };
         if why == Apart::Older && support == Support::Unknown {

@@ -186,6 +186,7 @@ impl Table {
             self.remove(row);
         }
         let Some(new) = new else { return };
+        // Subscribers whose address is not validated have no slot. At their limit, the one that expires first goes.
         if !new.has_slot()
             && self.rows.len() - self.slots_used == UNPROVED_MAX
             && let Some(oldest) = self.by_sequence.rows(UNPROVED).min_by_key(|row| self.rows[*row].expires)
@@ -254,7 +255,8 @@ impl Table {
             return 0;
         }
         let entries = usize::try_from(last.abs_diff(seen)).unwrap_or(usize::MAX);
-        // Asking the ledger for each subscriber is cheaper if they are few, and the only way after a snapshot.
+        // Walk the new records only if they do not outnumber the subscribers. Otherwise, or if the walk fails, as after
+        // a snapshot, ask the ledger for each subscriber.
         if seen < last
             && entries <= self.rows.len()
             && let Some(touched) = self.walk(ledger, seen, last)

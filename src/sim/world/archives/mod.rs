@@ -168,7 +168,8 @@ impl World {
         numbers
     }
 
-    /// R-GONE: all servers but the `broken` ones know that the archives of `holders` lack the numbers below this one.
+    /// R-GONE: returns the order number below which all servers but the `broken` ones have heard that the archives of
+    /// `holders` have nothing. It is 0 if one of those servers has heard no report, or has no archive.
     pub(super) fn known_to_lack_below(&self, holders: &BTreeSet<usize>, broken: &[usize]) -> u64 {
         let mut below = u64::MAX;
         for (_, archive) in self.each_archive().enumerate().filter(|(server, _)| holders.contains(server)) {
@@ -244,10 +245,12 @@ impl World {
         self.plan_stalls(&mut random);
     }
 
+    /// Gives a server's new process its archive, unless that is off for this one start, or its build has no archives.
     pub(super) fn start_archive(&mut self, roles: &mut Roles, speaks: Features) {
         let Some(Archives { by_server, random, timeout, stall_limit, .. }) = &mut self.archives else { return };
         roles.set_stall_limit(*stall_limit);
         let server = roles.sender().server.index();
+        // The new process has heard no archive's report yet.
         for peer in by_server.iter_mut() {
             peer.oldest_heard[server] = 0;
         }
@@ -367,6 +370,7 @@ impl World {
         if archive.disk.errors() > errors_before {
             self.timers.disk_failed_at = Some(self.now);
         }
+        // The worker has deleted something, which cursors may have needed.
         if archive.disk.files.bytes() < bytes_before {
             self.check_archives()?;
         }
