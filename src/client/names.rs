@@ -173,7 +173,8 @@ impl Names {
         // Connecting sends nothing. It fails where IPv6 sockets cannot reach IPv4.
         let probe = |socket: UdpSocket| socket.connect((Ipv4Addr::LOCALHOST.to_ipv6_mapped(), 1));
         // If the servers have addresses of both families, one IPv6 socket serves all, where the host allows that.
-        self.is_dual_stack = has_family(true) && has_family(false) && UdpSocket::bind(unspecified(false)).and_then(probe).is_ok();
+        self.is_dual_stack =
+            has_family(true) && has_family(false) && UdpSocket::bind(unspecified(false)).and_then(probe).is_ok();
         unspecified(server.is_ipv4() && !self.is_dual_stack)
     }
 

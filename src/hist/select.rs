@@ -170,7 +170,8 @@ impl Selection {
         let tags = self.tags.iter().map(|tag| Some(tag.clone()).filter(|tag| tag != UNTAGGED));
         for (source, zero) in sources.iter_mut().zip(zeros) {
             let at = |flag: &str, time: Option<Time>, after| {
-                time.map(|time| time.at(*zero, dated_extent.as_ref(), after).map_err(|why| format!("{flag} {why}"))).transpose()
+                time.map(|time| time.at(*zero, dated_extent.as_ref(), after).map_err(|why| format!("{flag} {why}")))
+                    .transpose()
             };
             let from = at("--from", self.from, None)?;
             let to = at("--to", self.to, from)?;

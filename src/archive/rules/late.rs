@@ -64,7 +64,8 @@ impl InLedger {
     pub fn of(ledger: &Ledger, key: RequestKey, tx: TxId, mutation: Mutation) -> Self {
         // The ledger can judge the retry from this number on. It remembers ids for longer than records, which is enough
         // to rule an id out. For an id that it has, it needs the record too.
-        let first_judged = if ledger.has_id(tx) { ledger.retained_from().max(ledger.ids_from()) } else { ledger.ids_from() };
+        let first_judged =
+            if ledger.has_id(tx) { ledger.retained_from().max(ledger.ids_from()) } else { ledger.ids_from() };
         let mut session = ledger.in_session(key.principal, key.session, key.request);
         if mutation.is(RemovedRule::SearchOnlyAfterToken) {
             session = InSession::Open;

@@ -177,7 +177,8 @@ fn survives(server: &Report) -> bool {
 pub(super) fn lines(servers: &[Report]) -> String {
     if !servers.iter().any(is_on) {
         // The journal is called off only if a member reports, and no server knows of a peer with a current journal.
-        let has_member_reported = servers.iter().filter_map(of_live).any(|journal| journal.survives_power_cut.is_some());
+        let has_member_reported =
+            servers.iter().filter_map(of_live).any(|journal| journal.survives_power_cut.is_some());
         let has_no_current_journal = servers.iter().filter_map(of_live).all(|journal| journal.durable.is_empty());
         return if has_member_reported && has_no_current_journal { format!("journal {OFF}\n") } else { String::new() };
     }

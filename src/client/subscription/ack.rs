@@ -138,7 +138,8 @@ impl Acks {
         let is_urgent = self.is_urgent || self.awaited > self.in_force;
         let first_pause = if is_urgent { URGENT } else { RELAXED };
         // The pause doubles with each repeat of the same number.
-        let pause = if is_new { first_pause } else { Span::new(first_pause.get() << self.repeats.min(8)).min(REPEAT_MAX) };
+        let pause =
+            if is_new { first_pause } else { Span::new(first_pause.get() << self.repeats.min(8)).min(REPEAT_MAX) };
         self.sent_at.plus(pause)
     }
 

@@ -83,7 +83,8 @@ impl Outlook {
     pub(crate) fn turn(&self) -> Turn {
         let Some(need) = self.need() else { return Turn::Wait };
         let me = self.voter.quorum.me();
-        let first_if_other_member = self.first_in_line().filter(|first| *first != me && !self.all_heirs().contains(*first));
+        let first_if_other_member =
+            self.first_in_line().filter(|first| *first != me && !self.all_heirs().contains(*first));
         match first_if_other_member {
             Some(first) if need == Need::Suspicion => Turn::Follow(first),
             _ if !self.can_lead() => Turn::Wait,
@@ -191,7 +192,9 @@ impl Outlook {
     fn line(&self) -> ServerSet {
         let me = self.voter.quorum.me();
         // A suspicion of an heir's server is meant for its predecessor, so it does not count.
-        let suspects = |accuser: ServerId, accused: ServerId| self.suspects[accuser.index()].contains(accused) && !self.all_heirs().contains(accused);
+        let suspects = |accuser: ServerId, accused: ServerId| {
+            self.suspects[accuser.index()].contains(accused) && !self.all_heirs().contains(accused)
+        };
         (self.in_touch() - self.no_vote).filter(|server| {
             let is_fit = if server == me { self.can_lead() } else { !suspects(me, server) && !suspects(server, me) };
             is_fit && !self.is_suspected(server)

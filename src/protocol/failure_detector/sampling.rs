@@ -311,7 +311,8 @@ impl DelaySampler {
         let eta = writers.into_iter().map(|server| self.links[server.index()].eta).fold(eta, Span::max);
         // Entries also wait for links between other servers. A measured eta is at most two round trips and a beat.
         // A configured one says nothing about round trips.
-        let two_round_trips = if settings.delays.eta.is_some() { 0 } else { eta.get().saturating_sub(settings.beat.get()) };
+        let two_round_trips =
+            if settings.delays.eta.is_some() { 0 } else { eta.get().saturating_sub(settings.beat.get()) };
         self.bound.set_round_trip(round_trip.max(Span::new(two_round_trips / 2)));
         let d_before = self.terms.d;
         self.terms = self.bound.parts(writers.bits(), eta, now);

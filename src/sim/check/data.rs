@@ -131,7 +131,12 @@ impl Checks {
         let next = (page.from + orders.len() as u64).min(sequence.len() as u64 + 1);
         let has_right_bounds = page.from >= from && (page.next, page.more) == (next, orders.len() < rest.len());
         let reports_skip_rightly = page.gone_below == (page.from > from);
-        hold!(has_right_orders && has_right_bounds && reports_skip_rightly, "I15", "{}, with {orders:?} of {sequence:?}", reads());
+        hold!(
+            has_right_orders && has_right_bounds && reports_skip_rightly,
+            "I15",
+            "{}, with {orders:?} of {sequence:?}",
+            reads()
+        );
         if page.from > from {
             self.may_skip(server, ledger, Some(id), page.from - 1)?;
             let is_gone = sequence.get(index(page.from - 1)).is_some_and(|order| *order < ledger.retained_from().get());

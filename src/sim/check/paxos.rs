@@ -83,7 +83,12 @@ impl Checks {
         let reported = blank.get(&(epoch, ballot)).copied().unwrap_or_default();
         let blank = if proposer_has_none { reported | proposer.all } else { reported };
         let majority_has_none = self.entered.get(&epoch).is_none_or(|it| blank.len() >= it.majority());
-        hold!(!is_new || majority_has_none, "R-CHOOSE", "server {} proposes a new value; only {blank:?} have none", server + 1);
+        hold!(
+            !is_new || majority_has_none,
+            "R-CHOOSE",
+            "server {} proposes a new value; only {blank:?} have none",
+            server + 1
+        );
         Ok(())
     }
 

@@ -634,7 +634,11 @@ impl Model {
             }
             let awaits_archives = is_early && self.data.is_archiving && !held.is_capped;
             let quota = held.quota;
-            let room = if awaits_archives { Room::Pending } else { self.drop_cursors(participant, |it| it.used + bytes > quota) };
+            let room = if awaits_archives {
+                Room::Pending
+            } else {
+                self.drop_cursors(participant, |it| it.used + bytes > quota)
+            };
             match room {
                 Room::Made => {}
                 Room::Pending if is_early => return Some(Expected::Refused(Refusal::Overloaded)),

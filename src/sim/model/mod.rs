@@ -407,8 +407,10 @@ impl Model {
             return Ok(());
         }
         // A principal at its own limit must give up a session of its own. Otherwise the table is full, and any will do.
-        let counted =
-            self.sessions.iter_mut().filter(|((owner, _), held)| !held.ended && (is_below_key_limit || *owner == principal));
+        let counted = self
+            .sessions
+            .iter_mut()
+            .filter(|((owner, _), held)| !held.ended && (is_below_key_limit || *owner == principal));
         let oldest = counted.map(|(_, held)| held).min_by_key(|held| (held.last_ts, held.last_position));
         let Some(oldest) = oldest else { return Err(Refusal::SessionsFull) };
         // A session may be dated a second ahead. Only after that second too is it too old to begin again.

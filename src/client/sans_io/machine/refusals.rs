@@ -146,7 +146,8 @@ impl Machine {
         }
         // R-RIGHTS: a server that forbids the latest attempt has admitted no earlier one, and never will.
         let latest = *self.pool.repeated_in(slot, server);
-        let mut forbids_all_attempts = packet.is_some_and(|packet| self.connections[server.index()].answers(packet, latest));
+        let mut forbids_all_attempts =
+            packet.is_some_and(|packet| self.connections[server.index()].answers(packet, latest));
         if Fix::DoubtRefusalOfRetry.is_undone() {
             forbids_all_attempts = true;
         }

@@ -58,7 +58,8 @@ impl Turn<'_> {
 
     /// R-DECLINE: warns if a peer has declined a call that has succeeded here. Nobody else can notice that mistake.
     pub(super) fn warn_of_decline_by_peer(&self) {
-        let Some((_, service_vote)) = self.voter.as_ref().and_then(|voter| voter.tally.own_vote(self.attempt.number)) else {
+        let Some((_, service_vote)) = self.voter.as_ref().and_then(|voter| voter.tally.own_vote(self.attempt.number))
+        else {
             return;
         };
         let Err(Rejection::Failed { reason, .. }) = &service_vote.says else { return };

@@ -223,7 +223,8 @@ impl Server {
             for heir in reporters & change.heirs() {
                 wishes.admit[heir.index()] = HEIR;
             }
-            let new_value = || choose(&bounds.first(), &change.reports_by_role(), &wishes, self.me.index(), voter.mutation);
+            let new_value =
+                || choose(&bounds.first(), &change.reports_by_role(), &wishes, self.me.index(), voter.mutation);
             let value = change.highest_reported_value(voter.mutation).or_else(new_value).unwrap();
             change.choose(self.me, value);
         }

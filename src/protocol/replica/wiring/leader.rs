@@ -165,7 +165,8 @@ impl<W: Copy> Replica<W> {
             self.watch_disks(now, outlook);
         }
         // A bare majority's wait for one more server counts from when it was first in touch, whoever leads (S251).
-        let mut has_majority_with_heirs = self.quorum.is_majority(outlook.in_touch()) && !outlook.all_heirs().is_empty();
+        let mut has_majority_with_heirs =
+            self.quorum.is_majority(outlook.in_touch()) && !outlook.all_heirs().is_empty();
         if self.settings.mutation().is(RemovedRule::PatiencePerLeader) {
             has_majority_with_heirs = false;
         }
