@@ -203,13 +203,17 @@ impl<F: Files> Store<F> {
         }
         // The histories differ. Nothing speaks for our transaction while its file is unconfirmed. The ledger vouches
         // for it if our numbers lead from it up to the ledger without a hole.
-        let proof = if own.order < self.readable_from() {
+        let is_unconfirmed = own.order < self.readable_from();
+        // A feed that lags may not have reached the retained records. Its last number has come from the ledger too.
+        let known_to_ledger = self.view.retained_from.get().min(self.history.feed.through);
+        let proof = if is_unconfirmed {
             Proof::Nothing
-        } else if *stretch.end() >= self.view.retained_from.get().min(self.history.feed.through) {
+        } else if *stretch.end() >= known_to_ledger {
             Proof::Ledger
         } else {
             Proof::Undisputed
         };
+        // One differing transaction does not show how much the histories share, so each fork has `shared: 0`.
         match judge_dispute(own, proof, peer_mark) {
             Winner::Own => self.refuse_fetch(Fork { ours: own, theirs: peer_mark, shared: 0 }),
             Winner::Peer => {

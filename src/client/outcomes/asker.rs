@@ -348,7 +348,8 @@ impl Questions {
             let subject = open.subject;
             let to = ServerId::from_index(open.server).unwrap_or_default();
             if now >= open.deadline {
-                // With timeouts shorter than a pause, no question would ever leave a dead server.
+                // Later questions begin at the server that this one would have asked next. With timeouts shorter than
+                // a pause, none would otherwise ever leave a dead server.
                 self.preferred = open.server;
                 // It is off its queue already, so `close` need not search the new questions for it.
                 open.asked.get_or_insert(now);

@@ -280,6 +280,8 @@ impl Ledger {
         }
     }
 
+    /// For a restore only: frees the older half of a backlog, whose cursors then read it from the archive. The half is
+    /// rounded up, so that `relieve` always advances.
     fn archive_older_half(&mut self, index: usize) {
         // Only this format lets a cursor lie before its backlog.
         if !self.data.has_archive_format {

@@ -97,7 +97,7 @@ enum Found {
     /// The service manager handed the keys over at the start, and the server may not read the file itself.
     Hidden,
     /// What the refused file holds now. Nobody has asked to put it in force.
-    Now(Option<Box<Keyring>>),
+    InFileNow(Option<Box<Keyring>>),
 }
 
 enum Stage {
@@ -311,7 +311,7 @@ impl Reload {
             let keys = match keys {
                 Err(Found::Hidden) => Found::Hidden,
                 // Nobody has asked for a reload, so this read only shows whether the refused file was fixed.
-                offer if !is_asked => Found::Now(offer.ok().map(|offer| Box::new(offer.keys))),
+                offer if !is_asked => Found::InFileNow(offer.ok().map(|offer| Box::new(offer.keys))),
                 Ok(offer) => judge(offer, &ring, ended, &*ask),
                 Err(found) => found,
             };
@@ -339,23 +339,14 @@ impl Reload {
     /// Acts on what a reading thread has found out about the keys.
     fn take(&mut self, found: Found, instance_file: &mut InstanceFile, saved: Remembered, stats: &mut StatsFile) {
         match found {
-            Found::Good(ring) if *ring == self.ring => {
-                self.refused = None;
-                self.answer(Ok("keys are unchanged"));
-            }
-            Found::Good(ring) => match instance_file.follow_keys(&ring, &saved) {
-                Ok(()) => self.pass(*ring),
-                Err(cause) => {
-                    self.refuse(&format!("the instance file must name the new key first: {cause}"), Some(ring), stats)
-                }
-            },
+            Found::Good(ring) => self.put_in_force(ring, instance_file, saved, stats),
             // The peers have shown nothing that the key file lacks.
             Found::Behind(None) => {}
             Found::Behind(Some((why, ring))) => {
                 // What was learnt comes into force, but the file counts as refused until it has that too.
                 let in_file = Box::new(self.ring.clone());
                 let why = format!("{why}. Copy that server's key file here, and reload");
-                self.take(Found::Good(ring), instance_file, saved, stats);
+                self.put_in_force(ring, instance_file, saved, stats);
                 stats.error("key_reload", &why);
                 self.refused = Some(Refused { why, keys: Some(in_file) });
             }
@@ -369,7 +360,7 @@ impl Reload {
                 }
                 self.is_hidden = true;
             }
-            Found::Now(ring) => {
+            Found::InFileNow(ring) => {
                 let follows =
                     ring.as_ref().is_some_and(|ring| RingDigest::of(&self.ring).leads_to(&RingDigest::of(ring)));
                 let has_changed = self.refused.as_ref().is_some_and(|refused| refused.keys != ring);
@@ -381,8 +372,29 @@ impl Reload {
         }
     }
 
+    /// Begins to use valid keys, unless they are in force already or the instance file cannot name them.
+    fn put_in_force(
+        &mut self,
+        ring: Box<Keyring>,
+        instance_file: &mut InstanceFile,
+        saved: Remembered,
+        stats: &mut StatsFile,
+    ) {
+        if *ring == self.ring {
+            self.refused = None;
+            self.answer(Ok("keys are unchanged"));
+            return;
+        }
+        match instance_file.follow_keys(&ring, &saved) {
+            Ok(()) => self.hand_to_roles(*ring),
+            Err(cause) => {
+                self.refuse(&format!("the instance file must name the new key first: {cause}"), Some(ring), stats)
+            }
+        }
+    }
+
     /// Hands new keys to every role.
-    fn pass(&mut self, ring: Keyring) {
+    fn hand_to_roles(&mut self, ring: Keyring) {
         // The rings are empty: a reload ends only once every role has taken its keys.
         for outlet in &mut self.to_order {
             drop(outlet.push(Some(PeerKeys::new(&ring))));

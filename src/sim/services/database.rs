@@ -84,7 +84,7 @@ impl Connection {
     }
 
     /// Stands still, if the schedule wants that at this place.
-    pub(super) fn pass(&self, place: Place) -> Result<(), StoreError> {
+    pub(super) fn freeze_if_planned(&self, place: Place) -> Result<(), StoreError> {
         if self.host.log.borrow().freezes_in == Some(place) {
             self.host.log.borrow_mut().freezes += 1;
             poll::pause(FREEZE)?;
@@ -92,12 +92,12 @@ impl Connection {
         Ok(())
     }
 
-    /// Like `pass`, and counts a write that stays frozen across a restore. The replica has made its last check by now,
+    /// The same, and counts a write that stays frozen across a restore. The replica has made its last check by now,
     /// so it cannot take the write back.
-    fn pass_write(&self, place: Place) -> Result<(), StoreError> {
+    fn freeze_write_if_planned(&self, place: Place) -> Result<(), StoreError> {
         let was_restored = self.host.log.borrow().restored_at.is_some();
         let freezes = self.host.log.borrow().freezes_in == Some(place);
-        self.pass(place)?;
+        self.freeze_if_planned(place)?;
         let mut log = self.host.log.borrow_mut();
         if freezes && !was_restored && log.restored_at.is_some_and(|restored_at| restored_at <= log.now) {
             log.coverage.count(Tried::WriteAcrossRestore);
@@ -162,7 +162,7 @@ impl Store for Connection {
     fn keep_call(&mut self, so_far: &Commit<'_>) -> Result<(), Failure> {
         self.check()?;
         self.work().map_err(Failure::Store)?;
-        self.pass_write(Place::KeepCall).map_err(Failure::Store)?;
+        self.freeze_write_if_planned(Place::KeepCall).map_err(Failure::Store)?;
         self.savepoint.take().expect("a call has begun");
         self.write(so_far);
         // What is committed may reach the disk before anybody asks for that.
@@ -196,7 +196,7 @@ impl Store for Connection {
         assert!(self.savepoint.is_none(), "no effects are committed that wait for a decision");
         self.write(commit);
         self.work()?;
-        self.pass_write(Place::Commit)?;
+        self.freeze_write_if_planned(Place::Commit)?;
         self.sync();
         self.work()
     }
@@ -206,7 +206,7 @@ impl Store for Connection {
     }
 
     fn find_ids(&mut self, keys: &[i64]) -> Result<Vec<StoredId>, StoreError> {
-        self.pass(Place::FindIds)?;
+        self.freeze_if_planned(Place::FindIds)?;
         Ok(self.host.disk.borrow().ids.iter().filter(|id| keys.contains(&id.key)).copied().collect())
     }
 }

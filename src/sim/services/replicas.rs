@@ -116,9 +116,10 @@ impl Program {
     /// The service's function: applies one call's transfer to the account, with the faults that the plan asks for.
     fn function(&self, database: &mut Connection, call: &mut Call<'_>) -> Result<Vec<u8>, Failure> {
         database.work().map_err(Failure::Store)?;
-        database.pass(Place::Function).map_err(Failure::Store)?;
-        if database.open.rows.len() > database.host.disk.borrow().rows.len() {
-            database.pass(Place::FunctionAmidBatch).map_err(Failure::Store)?;
+        database.freeze_if_planned(Place::Function).map_err(Failure::Store)?;
+        let has_uncommitted_calls = database.open.rows.len() > database.host.disk.borrow().rows.len();
+        if has_uncommitted_calls {
+            database.freeze_if_planned(Place::FunctionAmidBatch).map_err(Failure::Store)?;
         }
         let shard = database.host.shard;
         let transfer = transfer_of(call);
@@ -140,7 +141,9 @@ impl Program {
             log.raised.insert((shard, (call.order, call.ts)));
             return Err("no such table".into());
         }
+        // Verdicts are exchanged even if the transfer has failed here, so `outcome` is looked at last.
         if self.plan.coupling == Coupling::Verdicts && transfer.shards[0] != shard {
+            // The other shards wait for the first, whatever it says.
             call.verdict_of(transfer.shards[0])?;
         }
         if let Some(informant) = transfer.informant_of(shard) {
