@@ -155,37 +155,65 @@ impl Archive {
         matches!(self.health, Health::Full | Health::Failed) || self.lacks_needed
     }
 
-    /// What follows "the archive of server 1", if an operator should act. `docs/monitoring/alerts.yml` also alerts when
-    /// cursors need more than half of the limit.
+    /// The most urgent reason for an operator to act. `docs/monitoring/alerts.yml` also alerts when cursors need more
+    /// than half of the limit.
+    const fn concern(&self) -> Option<Concern> {
+        match self.health {
+            _ if self.lacks_needed => Some(Concern::LacksNeeded),
+            Health::Failed => Some(Concern::Failed),
+            // The archive could delete enough to keep its size, so the disk is what stops it.
+            Health::Full if self.needed_bytes <= self.bytes / 2 => Some(Concern::DiskFull),
+            Health::Full => Some(Concern::FullForCursors),
+            Health::Working if self.needed_bytes > self.limit_bytes / 2 => Some(Concern::HalfFullForCursors),
+            _ if self.unreadable > 0 => Some(Concern::Unreadable),
+            _ if self.lost > 0 => Some(Concern::Lost),
+            _ => None,
+        }
+    }
+
+    /// Whether the warning of one archive has the right advice for another.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn shares_concern_with(&self, other: &Self) -> bool {
+        self.concern() == other.concern()
+    }
+
+    /// What follows "the archive of server 1", if an operator should act.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         const FIX: &str = "let the cursor that `ordain participant list` shows as oldest catch up, or remove it, or raise \
                            archive.size and the free space of the disk";
         let needed = size(self.needed_bytes);
         let limit = size(self.limit_bytes);
-        match self.health {
-            _ if self.lacks_needed => Some(
+        Some(match self.concern()? {
+            Concern::LacksNeeded => {
                 "lacks what a cursor needs, and so do the others: turn the archives on again, or copy the files into \
                  archive.dir. If those are lost, remove the cursor that the log names"
-                    .to_owned(),
-            ),
-            Health::Failed => Some("has failed: its log has the error".to_owned()),
-            // The archive could delete enough to keep its size, so the disk is what stops it.
-            Health::Full if self.needed_bytes <= self.bytes / 2 => {
-                Some("is full, and stores nothing: free space on its disk".to_owned())
+                    .to_owned()
             }
-            Health::Full => Some(format!("is full, and stores nothing more, since cursors need its {needed}: {FIX}")),
-            Health::Working if self.needed_bytes > self.limit_bytes / 2 => {
-                Some(format!("is more than half full with what cursors need, {needed} of {limit}: {FIX}"))
+            Concern::Failed => "has failed: its log has the error".to_owned(),
+            Concern::DiskFull => "is full, and stores nothing: free space on its disk".to_owned(),
+            Concern::FullForCursors => format!("is full, and stores nothing more, since cursors need its {needed}: {FIX}"),
+            Concern::HalfFullForCursors => {
+                format!("is more than half full with what cursors need, {needed} of {limit}: {FIX}")
             }
-            _ if self.unreadable > 0 => {
-                Some(format!("cannot read {} of its files: its log has the error", self.unreadable))
-            }
-            _ if self.lost > 0 => Some(format!(
+            Concern::Unreadable => format!("cannot read {} of its files: its log has the error", self.unreadable),
+            Concern::Lost => format!(
                 "has lost {} transactions before archive.size or archive.age was reached: its log says why",
                 self.lost
-            )),
-            _ => None,
-        }
+            ),
+        })
     }
+}
+
+/// Why an operator should act on an archive. Each has its own advice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Concern {
+    LacksNeeded,
+    Failed,
+    DiskFull,
+    FullForCursors,
+    HalfFullForCursors,
+    Unreadable,
+    Lost,
 }

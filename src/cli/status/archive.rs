@@ -77,26 +77,19 @@ pub(super) fn backpressure(servers: &[Report]) -> Option<String> {
 pub(super) fn warnings(servers: &[Report]) -> impl Iterator<Item = String> {
     let given_up = stall(servers).filter(|stall| *stall == Stall::GivenUp);
     let hole = archives(servers).filter_map(|(_, archive)| archive.hole).max_by_key(|hole| (hole.last, hole.missing));
-    [given_up.map(Stall::warning), hole.map(|hole| hole.warning()), warning(servers)].into_iter().flatten()
+    let of_single = worst_concern(servers).or_else(|| too_few_are_on(servers));
+    [given_up.map(Stall::warning), hole.map(|hole| hole.warning()), of_single].into_iter().flatten()
 }
 
-/// One warning: for the archives that have stopped, or else for the others.
-fn warning(servers: &[Report]) -> Option<String> {
-    let warned = archives(servers).filter_map(|(_, archive)| Some((archive, archive.warning()?)));
-    // An archive in trouble sorts first. Its warning names all servers whose archives are in the same condition.
-    if let Some((worst, text)) = warned.min_by_key(|(archive, _)| !archive.is_trouble()) {
-        let kind = |archive: &Archive| {
-            (
-                archive.health,
-                archive.is_trouble(),
-                archive.lost > 0,
-                archive.unreadable > 0,
-                archive.warning().is_some(),
-            )
-        };
-        let alike = ids(servers, |archive| kind(archive) == kind(&worst));
-        return Some(format!("the archive of {} {text}", named(alike)));
-    }
+/// The warning of one archive, if possible one in trouble. It names all servers that need the same advice.
+fn worst_concern(servers: &[Report]) -> Option<String> {
+    let warned = || archives(servers).map(|(_, archive)| archive).filter(|archive| archive.warning().is_some());
+    let worst = warned().find(Archive::is_trouble).or_else(|| warned().next())?;
+    let alike = ids(servers, |archive| archive.shares_concern_with(&worst));
+    Some(format!("the archive of {} {}", named(alike), worst.warning()?))
+}
+
+fn too_few_are_on(servers: &[Report]) -> Option<String> {
     let off = ids(servers, |archive| archive.health == Health::Off);
     // Warn only if some server has an archive, and yet a majority has none.
     if off.len() < majority_of(servers.len()) || off.len() == archives(servers).count() {

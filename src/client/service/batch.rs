@@ -129,13 +129,15 @@ impl Originals {
     }
 }
 
-/// Whether an earlier call with this call's key also had its id.
+/// Whether an earlier call with this call's key also had its id. Only hashes of ids are stored: see [`Originals`].
 fn has_same_id(store: &mut dyn Store, call: &Transaction<'_>, earlier: &StoredId) -> Result<bool, StoreError> {
+    // This hash covers the id and the contents.
     if earlier.request == id_of(call).request {
         return Ok(true);
     }
     // Without the record, nothing shows that the ids differ.
     let Some(record) = store.find(earlier.order)? else { return Ok(true) };
+    // The same id would give the same landmark at the earlier place.
     Ok(record.ticket.landmark == Landmark::of(earlier.order, earlier.ts, call.tx))
 }
 

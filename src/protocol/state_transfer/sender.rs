@@ -321,6 +321,7 @@ impl SnapshotSender {
         if !transfer.has_credit() {
             return Ok(None);
         }
+        // No range waits, so this chunk is sent on credit. It may exceed `path_max`, and is then left to the transport.
         let range = transfer.next..transfer.next + STRIDE_MAX;
         let chunk = transfer.fill(ledger, range, self.buffer.len(), &mut self.buffer)?;
         transfer.next = chunk.to;
