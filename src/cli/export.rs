@@ -7,6 +7,7 @@ use ordain_archive::offline::Depth;
 use ordain_protocol::ledger::Ledger;
 use ordain_recovery::archives::Archives;
 use ordain_recovery::restore::read::journals_and_backups;
+use ordain_types::OrderNo;
 use ordain_wire::records::Lookup;
 use ordain_wire::transaction::TransactionView;
 
@@ -41,19 +42,7 @@ pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<Status, Error> {
     let ledger = recovered.ledger();
     let retained_from = ledger.retained_from();
     let backlogs: Vec<_> = ledger.backlogs().collect();
-    // The lines of the transactions that only backlogs hold. Several may hold the same one.
-    let mut older = BTreeMap::new();
-    for backlog in &backlogs {
-        let sequence = backlog
-            .cursor
-            .participant()
-            .map_or(Lookup::Order(retained_from), |id| Lookup::Participant(id, backlog.acked));
-        read_all(ledger, sequence.at(backlog.acked.next().get()), |transaction, _| {
-            if transaction.order < retained_from && !older.contains_key(&transaction.order) {
-                write_line(transaction, json, older.entry(transaction.order).or_default());
-            }
-        })?;
-    }
+    let older = lines_past_retention(ledger, json)?;
     if retained_from.get() > 1 {
         let kept = older.len();
         out::note(format_args!(
@@ -71,6 +60,26 @@ pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<Status, Error> {
         participant::list(&backlogs, if json { Form::Json } else { Form::Cursors })?;
     }
     Ok(if directories.is_whole { Status::Done } else { Status::No })
+}
+
+/// The lines of the transactions that only backlogs still hold.
+fn lines_past_retention(ledger: &Ledger, json: bool) -> Result<BTreeMap<OrderNo, Vec<u8>>, Error> {
+    let retained_from = ledger.retained_from();
+    let mut lines = BTreeMap::new();
+    for backlog in ledger.backlogs() {
+        let sequence = match backlog.cursor.participant() {
+            Some(id) => Lookup::Participant(id, backlog.acked),
+            None => Lookup::Order(retained_from),
+        };
+        let first_unacked = sequence.at(backlog.acked.next().get());
+        read_all(ledger, first_unacked, |transaction, _| {
+            // Several backlogs may hold the same transaction.
+            if transaction.order < retained_from && !lines.contains_key(&transaction.order) {
+                write_line(transaction, json, lines.entry(transaction.order).or_default());
+            }
+        })?;
+    }
+    Ok(lines)
 }
 
 /// Passes each transaction from `lookup` on to `each`, and prints what that writes.

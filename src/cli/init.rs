@@ -83,32 +83,9 @@ enum InitError {
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let loopback = || vec!["127.0.0.1".to_owned(); usize::from(args.servers)];
     let hosts = args.hosts.as_deref().map_or_else(loopback, hosts);
-    // Without `--hosts`, all servers share the memory and the disk of this host.
-    let mut set = match args.hosts {
-        None => vec![("ledger.profile", "laptop"), ("archive.size", "256MiB")],
-        Some(_) => vec![("load.test_ids", "true"), ("archive.size", "100GiB")],
-    };
     let has_journal =
         !args.no_journal && (args.journal || args.production || !hosts.iter().all(|host| is_loopback(host)));
-    if args.production {
-        set.push(("bootstrap", "manual"));
-        set.extend(Right::ALL.map(|right| (right.setting(), "none")));
-        set.push(("encryption", "required"));
-    }
-    if has_journal {
-        set.push(("journal.on", "true"));
-    }
-    if is_ipv6(&hosts)? {
-        // IPv6 headers are 20 bytes longer.
-        set.push(("wire.payload", "1452"));
-    }
-    // State does not belong in /etc, and servers run by the systemd unit cannot write there.
-    if std::path::absolute(&args.dir).is_ok_and(|dir| dir.starts_with("/etc")) {
-        set.push(("state_dir", "/var/lib/ordain/state-{id}"));
-    } else if args.hosts.is_none() {
-        // Unlike a server's state, an archive may be copied, moved and put back.
-        set.push(("archive.dir", "archive-{id}"));
-    }
+    let set = settings_for(args, &hosts, has_journal)?;
     let text = text(&hosts, args.base_port, &set)?;
     let config = args.dir.join("ordain.toml");
     let key = args.dir.join("cluster.key");
@@ -132,6 +109,35 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     out::line(key.display())?;
     say_what_follows(args, &config, has_journal);
     Ok(ExitCode::SUCCESS)
+}
+
+/// The settings that the new file sets, each with its value.
+fn settings_for(args: &Args, hosts: &[String], has_journal: bool) -> Result<Vec<(&'static str, &'static str)>, Error> {
+    // Without `--hosts`, all servers share the memory and the disk of this host.
+    let mut set = match args.hosts {
+        None => vec![("ledger.profile", "laptop"), ("archive.size", "256MiB")],
+        Some(_) => vec![("load.test_ids", "true"), ("archive.size", "100GiB")],
+    };
+    if args.production {
+        set.push(("bootstrap", "manual"));
+        set.extend(Right::ALL.map(|right| (right.setting(), "none")));
+        set.push(("encryption", "required"));
+    }
+    if has_journal {
+        set.push(("journal.on", "true"));
+    }
+    if is_ipv6(hosts)? {
+        // IPv6 headers are 20 bytes longer.
+        set.push(("wire.payload", "1452"));
+    }
+    // State does not belong in /etc, and servers run by the systemd unit cannot write there.
+    if std::path::absolute(&args.dir).is_ok_and(|dir| dir.starts_with("/etc")) {
+        set.push(("state_dir", "/var/lib/ordain/state-{id}"));
+    } else if args.hosts.is_none() {
+        // Unlike a server's state, an archive may be copied, moved and put back.
+        set.push(("archive.dir", "archive-{id}"));
+    }
+    Ok(set)
 }
 
 fn say_what_follows(args: &Args, config: &Path, has_journal: bool) {

@@ -78,13 +78,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let (reports, own) = ask_all(&cluster, known);
 
     // Nothing is stopped unless it is the right cluster, all of it can be stopped, and it has room for its state.
-    if let Some((known, running)) = known.zip(own).filter(|(known, own)| known != own) {
-        if args.expected.instance.is_some() {
-            return Err(instance::differs(known, running));
-        }
-        let why = instance::disagreement(known, running);
-        return Err(Error::no(format!("nothing was stopped: {why}. To stop that instance, add --instance {running}")));
-    }
+    check_instance(&args.expected, known, own)?;
     if let Some(why) = obstacle(&reports, own, &cluster.servers) {
         return Err(Error::unreachable(format!("nothing was stopped: {why}")));
     }
@@ -104,30 +98,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let processes = config.as_ref().map(local_processes).unwrap_or_default();
     let outcomes = stop_only(&cluster, |server| is_own(&reports[server.index()], own));
     let outcomes = outcomes.map_err(|cause| Error::io("socket", &cause))?;
-    let mut problems = Vec::new();
-    let until = clock::monotonic().plus(END_MAX);
-    for (id, address) in (1_u8..).zip(&cluster.servers) {
-        let server = &reports[usize::from(id) - 1];
-        let outcome = &outcomes[usize::from(id) - 1];
-        let process = processes.get(&id);
-        let is_own = is_own(server, own);
-        let unfinished = |what: &str| Some(format!("server {id} ({address}) {what}"));
-        let problem = match outcome {
-            Outcome::Stopped => {
-                let has_ended = process.is_none_or(|process| ends_by(process, until));
-                if has_ended { None } else { unfinished("is still writing its state") }
-            }
-            Outcome::StillThere => unfinished("is still draining"),
-            Outcome::Silent if !is_own => Some(passed_over(id, server, address)),
-            // No answer has come, but this host sees that the process has ended.
-            Outcome::Silent if process.is_some_and(|process| process.life() != Life::Running) => None,
-            Outcome::Silent => unfinished("no longer answers"),
-        };
-        match problem {
-            Some(problem) => problems.push(problem),
-            None => out::line(format_args!("server {id} has stopped"))?,
-        }
-    }
+    let mut problems = await_ends(&cluster.servers, &reports, &outcomes, &processes, own)?;
 
     // Only the stats files of this host show whether a state was saved.
     let has_failed = |id: &u8| {
@@ -155,6 +126,49 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         return Err(Error::unreachable(problems.join("; ")));
     }
     Ok(Status::Done.into())
+}
+
+/// Fails if the running instance is not the one that `--instance` names, or else that this host remembers.
+fn check_instance(expected: &Expected, known: Option<Instance>, running: Option<Instance>) -> Result<(), Error> {
+    let (Some(known), Some(running)) = (known, running) else { return Ok(()) };
+    if known == running {
+        return Ok(());
+    }
+    if expected.instance.is_some() {
+        return Err(instance::differs(known, running));
+    }
+    let why = instance::disagreement(known, running);
+    Err(Error::no(format!("nothing was stopped: {why}. To stop that instance, add --instance {running}")))
+}
+
+/// Waits up to [`END_MAX`] for this host's `processes` to end, and prints each server that has stopped. Returns what
+/// is wrong with each of the others.
+fn await_ends(addresses: &[SocketAddr], reports: &[Report], outcomes: &[Outcome], processes: &BTreeMap<u8, Process>, own: Option<Instance>) -> Result<Vec<String>, Error> {
+    let mut problems = Vec::new();
+    let until = clock::monotonic().plus(END_MAX);
+    for (id, address) in (1_u8..).zip(addresses) {
+        let server = &reports[usize::from(id) - 1];
+        let outcome = &outcomes[usize::from(id) - 1];
+        let process = processes.get(&id);
+        let is_own = is_own(server, own);
+        let unfinished = |what: &str| Some(format!("server {id} ({address}) {what}"));
+        let problem = match outcome {
+            Outcome::Stopped => {
+                let has_ended = process.is_none_or(|process| ends_by(process, until));
+                if has_ended { None } else { unfinished("is still writing its state") }
+            }
+            Outcome::StillThere => unfinished("is still draining"),
+            Outcome::Silent if !is_own => Some(passed_over(id, server, address)),
+            // No answer has come, but this host sees that the process has ended.
+            Outcome::Silent if process.is_some_and(|process| process.life() != Life::Running) => None,
+            Outcome::Silent => unfinished("no longer answers"),
+        };
+        match problem {
+            Some(problem) => problems.push(problem),
+            None => out::line(format_args!("server {id} has stopped"))?,
+        }
+    }
+    Ok(problems)
 }
 
 /// What a stop of all servers does to the order.

@@ -244,14 +244,18 @@ fn splits(runs: usize, chosen: usize, take: &mut dyn FnMut(&[bool])) {
     }
     loop {
         take(&side);
-        // Next combination: move the last movable `true` one position forward, and reset those behind it to the end.
-        let Some(movable) = (1..runs).rev().find(|movable| side[*movable] && !side[movable - 1]) else { return };
+        // The last chosen run that has an unchosen one before it. Without one, all are in front: the last combination.
+        let Some(movable) = (1..runs).rev().find(|run| side[*run] && !side[run - 1]) else { return };
         side.swap(movable - 1, movable);
-        let behind = side[movable + 1..].iter().filter(|is_chosen| **is_chosen).count();
-        let end = runs - behind;
-        side[movable + 1..end].fill(false);
-        side[end..].fill(true);
+        move_chosen_to_end(&mut side[movable + 1..]);
     }
+}
+
+/// Puts each `true` after every `false`.
+fn move_chosen_to_end(side: &mut [bool]) {
+    let unchosen = side.iter().filter(|is_chosen| !**is_chosen).count();
+    side[..unchosen].fill(false);
+    side[unchosen..].fill(true);
 }
 
 fn logs(values: &[f64]) -> Vec<f64> {

@@ -307,10 +307,9 @@ impl Reader {
     /// Reads one line, without the zero bytes before it. Returns false if the input ended before a line end.
     fn read_line(&mut self) -> Result<bool, ReadError> {
         self.line.clear();
-        let mut ended = false;
-        while !ended {
+        loop {
             let bytes = match self.input.fill_buf() {
-                Ok([]) => break,
+                Ok([]) => return Ok(false),
                 Ok(bytes) => bytes,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(self.input_error(error)),
@@ -324,6 +323,7 @@ impl Reader {
                 }
                 continue;
             }
+            // A line feed after a carriage return belongs to the end of the previous line.
             let after_return = std::mem::take(&mut self.after_return);
             if after_return && bytes[0] == b'\n' {
                 self.input.consume(1);
@@ -332,14 +332,15 @@ impl Reader {
             let end = bytes.iter().position(|byte| matches!(byte, b'\n' | b'\r'));
             self.line.extend_from_slice(&bytes[..end.unwrap_or(bytes.len())]);
             self.after_return = end.is_some_and(|end| bytes[end] == b'\r');
-            ended = end.is_some();
             let taken = end.map_or(bytes.len(), |end| end + 1);
             self.input.consume(taken);
             if self.line.len() > LINE_MAX {
                 return Err(self.wrong(NO_END));
             }
+            if end.is_some() {
+                return Ok(true);
+            }
         }
-        Ok(ended)
     }
 
     fn input_error(&self, source: io::Error) -> ReadError {
@@ -356,43 +357,19 @@ impl Reader {
     }
 
     fn parse(&mut self) -> Result<Option<Item>, &'static str> {
-        // The byte order marks of UTF-16.
-        if self.line.starts_with(&[0xff, 0xfe]) || self.line.starts_with(&[0xfe, 0xff]) {
-            return Err(WIDE);
-        }
-        if let Some((_, what)) = COMPRESSED.iter().find(|(first, _)| self.line.starts_with(first)) {
-            return Err(what);
-        }
-        let text = std::str::from_utf8(&self.line).map_err(|_| NO_ROW)?;
-        let text = text.trim_start_matches('\u{feff}').trim_end_matches('\0').trim();
+        // The line is taken out meanwhile, since parsing changes the rest of the reader.
+        let line = std::mem::take(&mut self.line);
+        let parsed = self.parse_line(&line);
+        self.line = line;
+        parsed
+    }
+
+    /// Parses a comment, the head of the columns, or a row.
+    fn parse_line(&mut self, line: &[u8]) -> Result<Option<Item>, &'static str> {
+        let text = Self::text_of(line)?;
         let separator = separator(text);
         if let Some(comment) = text.trim_start_matches('"').strip_prefix('#') {
-            if comment.starts_with("[Histogram log format") {
-                // Another log follows, which may name no base.
-                self.base_s = None;
-            } else if let Some(seconds) = seconds_after(comment, "[StartTime:") {
-                self.start_s = Some(seconds);
-                self.implied_base_s = None;
-            } else if let Some(seconds) = seconds_after(comment, "[BaseTime:") {
-                self.base_s = Some(seconds);
-            } else if let Some(seconds) = seconds_after(comment, "[Event:") {
-                let words =
-                    comment.trim_start_matches("[Event:").trim_start().split_once(' ').map_or("", |(_, text)| text);
-                let at = timestamp(seconds + self.base_s.or(self.implied_base_s).or(self.start_s).unwrap_or(0.0));
-                return Ok(Some(Item::Event(at, words.trim_end_matches(']').to_owned())));
-            } else if comment.starts_with(runs::BEGAN) {
-                self.runs.on_began();
-            } else if comment.starts_with(runs::ENDED) {
-                self.runs.on_ended();
-            } else if let Some(counts) = comment.strip_prefix(losses::COMMENT) {
-                // If somebody has deleted a damaged row, its losses count in the next.
-                let losses = Losses::parse(counts).ok_or(LOSSES)?;
-                self.losses = Some(self.losses.unwrap_or(Losses::NONE).then(losses));
-            } else if separator.is_some() && comment.starts_with(|first: char| first.is_ascii_uppercase()) {
-                // `#REF!,1.000,..` is a row with a spreadsheet error, not a comment.
-                return Err(ERROR_CELL);
-            }
-            return Ok(None);
+            return self.parse_comment(comment, separator);
         }
         let head = text.trim_start_matches('"').get(..HEAD.len());
         if self.skips_rows || head.is_some_and(|head| head.eq_ignore_ascii_case(HEAD)) {
@@ -406,6 +383,50 @@ impl Reader {
         let at = timestamp(start + self.base_s.unwrap_or(implied));
         let losses = self.losses.take().unwrap_or(Losses::UNKNOWN);
         Ok(Some(Item::Row(Row { tag, start: span(start), at, length: span(length), histogram, losses })))
+    }
+
+    /// Notes what a comment says about the log. Only an event is an item. `separator` is that of the line, if it looks
+    /// like a row.
+    fn parse_comment(&mut self, comment: &str, separator: Option<char>) -> Result<Option<Item>, &'static str> {
+        if comment.starts_with("[Histogram log format") {
+            // Another log follows, which may name no base.
+            self.base_s = None;
+        } else if let Some(seconds) = seconds_after(comment, "[StartTime:") {
+            self.start_s = Some(seconds);
+            self.implied_base_s = None;
+        } else if let Some(seconds) = seconds_after(comment, "[BaseTime:") {
+            self.base_s = Some(seconds);
+        } else if let Some(seconds) = seconds_after(comment, "[Event:") {
+            let words =
+                comment.trim_start_matches("[Event:").trim_start().split_once(' ').map_or("", |(_, text)| text);
+            let at = timestamp(seconds + self.base_s.or(self.implied_base_s).or(self.start_s).unwrap_or(0.0));
+            return Ok(Some(Item::Event(at, words.trim_end_matches(']').to_owned())));
+        } else if comment.starts_with(runs::BEGAN) {
+            self.runs.on_began();
+        } else if comment.starts_with(runs::ENDED) {
+            self.runs.on_ended();
+        } else if let Some(counts) = comment.strip_prefix(losses::COMMENT) {
+            // If somebody has deleted a damaged row, its losses count in the next.
+            let losses = Losses::parse(counts).ok_or(LOSSES)?;
+            self.losses = Some(self.losses.unwrap_or(Losses::NONE).then(losses));
+        } else if separator.is_some() && comment.starts_with(|first: char| first.is_ascii_uppercase()) {
+            // `#REF!,1.000,..` is a row with a spreadsheet error, not a comment.
+            return Err(ERROR_CELL);
+        }
+        Ok(None)
+    }
+
+    /// The text of a line, without a byte order mark and padding. Fails if it is compressed, or not UTF-8.
+    fn text_of(line: &[u8]) -> Result<&str, &'static str> {
+        // The byte order marks of UTF-16.
+        if line.starts_with(&[0xff, 0xfe]) || line.starts_with(&[0xfe, 0xff]) {
+            return Err(WIDE);
+        }
+        if let Some((_, what)) = COMPRESSED.iter().find(|(first, _)| line.starts_with(first)) {
+            return Err(what);
+        }
+        let text = std::str::from_utf8(line).map_err(|_| NO_ROW)?;
+        Ok(text.trim_start_matches('\u{feff}').trim_end_matches('\0').trim())
     }
 }
 

@@ -173,18 +173,8 @@ impl Watch {
     fn run(mut self, sleeper: &Sleeper, shared: &Weak<Shared>, caches: &mut [Rings]) {
         super::give_up_capabilities();
         loop {
-            let [ipsec, rules] = self.policies.news();
-            let mut watched = [sleeper.event(), ipsec, rules].map(watching);
-            if sleeper.fall_asleep() {
-                let is_ready = poll(&mut watched, Some(REFRESH));
-                let [wake_event, ..] = watched;
-                if is_ready && wake_event.revents != 0 {
-                    sleeper.drain();
-                }
-            }
-            // The wake event is left out: a change of policies or rules ends this wait, and a further question doesn't.
-            poll(&mut watched[1..], Some(SETTLE));
-            sleeper.clear();
+            self.wait_for_work(sleeper);
+            // The thread ends once all caches are gone.
             let Some(shared) = shared.upgrade() else { return };
             if self.policies.follow() {
                 // Relaxed: see `Shared::changes`.
@@ -201,6 +191,22 @@ impl Watch {
                 return;
             }
         }
+    }
+
+    /// Sleeps until a question or a change of policies or rules, at most for [`REFRESH`]. Then waits up to [`SETTLE`].
+    fn wait_for_work(&self, sleeper: &Sleeper) {
+        let [ipsec, rules] = self.policies.news();
+        let mut watched = [sleeper.event(), ipsec, rules].map(watching);
+        if sleeper.fall_asleep() {
+            let is_ready = poll(&mut watched, Some(REFRESH));
+            let [wake_event, ..] = watched;
+            if is_ready && wake_event.revents != 0 {
+                sleeper.drain();
+            }
+        }
+        // The wake event is left out: a change of policies or rules ends this wait, and a further question doesn't.
+        poll(&mut watched[1..], Some(SETTLE));
+        sleeper.clear();
     }
 
     /// Looks up the hops that the caches have asked for, and warns of new queues. Returns false if the device is gone.

@@ -124,28 +124,31 @@ impl DataState {
         }
         // Unless one replica keeps up, dropping another helps nobody, and the participant could lose transactions.
         let has_voters = self.drops_voters && cursors.iter().any(|cursor| votes::is_vote_cursor(cursor.id));
-        // A replica that has reported that it has stopped serves nobody. In a backlog of votes, that report is looked
-        // up for the cursor's replica. In any other, the report is itself a cursor, which must not count.
-        let can_serve = |cursor: &CursorRow| {
-            if has_voters {
-                self.voter_of(cursor).is_some_and(|voter| self.cursors.get(votes::stopped_cursor(voter.id)).is_none())
-            } else {
-                !(self.has_votes && votes::is_stopped(cursor.id))
-            }
-        };
         let keeps_up = |cursor: &CursorRow| {
-            !is_in_the_way(cursor) && backlog.held_by(cursor) <= row.quota / 2 && can_serve(cursor)
+            !is_in_the_way(cursor) && backlog.held_by(cursor) <= row.quota / 2 && self.can_serve(cursor, has_voters)
         };
-        let is_alive = |cursor: &CursorRow| {
-            self.shows_life(cursor, now) || self.voter_of(cursor).is_some_and(|voter| self.shows_life(voter, now))
-        };
-        if cursors.iter().any(|cursor| keeps_up(cursor) && is_alive(cursor)) {
+        if cursors.iter().any(|cursor| keeps_up(cursor) && self.has_live_replica(cursor, now)) {
             Room::Now
         } else if cursors.iter().any(keeps_up) {
             Room::Soon
         } else {
             Room::None
         }
+    }
+
+    /// A replica that has reported that it has stopped serves nobody. In a backlog of votes (`has_voters`), that report
+    /// is looked up for the cursor's replica. In any other, the report is itself a cursor, which must not count.
+    fn can_serve(&self, cursor: &CursorRow, has_voters: bool) -> bool {
+        if has_voters {
+            self.voter_of(cursor).is_some_and(|voter| self.cursors.get(votes::stopped_cursor(voter.id)).is_none())
+        } else {
+            !(self.has_votes && votes::is_stopped(cursor.id))
+        }
+    }
+
+    /// Whether a cursor shows life, or for a vote cursor, its replica's own cursor does.
+    fn has_live_replica(&self, cursor: &CursorRow, now: Timestamp) -> bool {
+        self.shows_life(cursor, now) || self.voter_of(cursor).is_some_and(|voter| self.shows_life(voter, now))
     }
 
     /// Whether a cursor has caught up, or has just moved. Before the archive's format, moves are not timed, so every

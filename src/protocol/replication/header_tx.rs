@@ -2,12 +2,12 @@
 //!
 //! **Invariants**: a header is made only when the frame of the turn is closed, so its promise covers all stamped entries.
 //! **Limits**: a header is sent at most once per turn, and at least once per `beat` (once per two beats when idle).
-use ordain_types::{FrameNo, LocalTime, OrderNo, SERVERS_MAX, ServerSet, Span};
+use ordain_types::{FrameNo, LocalTime, OrderNo, SERVERS_MAX, ServerId, ServerSet, Span};
 use ordain_wire::bulk::pad;
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::frame::put_frame;
 use ordain_wire::header::{Header, HeaderFlags, Held, OwnPart};
-use ordain_wire::{Features, Few};
+use ordain_wire::{BodyWriter, Features, Few};
 
 use super::delayed_acks::Audience;
 use super::heartbeat::Advertised;
@@ -64,30 +64,38 @@ impl<W: Copy> Replica<W> {
         let advertised = self.advertised();
         let audience = self.header_audience(advertised);
         let is_outdated = audience != Audience::Nobody && self.state.heartbeat.is_outdated(advertised, &self.streams);
+        if !is_outdated && !is_beat_due {
+            return beat_at;
+        }
         let occasion = if is_outdated {
-            let until = self.state.heartbeat.waiting_since(now.local).plus(self.settings.ack_delay);
-            if more_input && now.local < until.min(beat_at) {
-                return until.min(beat_at);
+            let send_by = self.state.heartbeat.waiting_since(now.local).plus(self.settings.ack_delay).min(beat_at);
+            if more_input && now.local < send_by {
+                // The input may yield a frame for the header to travel with.
+                return send_by;
             }
             if let Audience::Author(author) = audience
                 && now.local < beat_at
             {
-                self.counters.headers_to_author += 1;
-                self.send_header(now, To::One(author), Occasion::News, out);
-                self.delayed_acks.note_unicast();
-                let interval_began = self.state.heartbeat.note_unicast(now.local, author, self.quorum.peers());
+                let interval_began = self.send_header_to_author(now, author, out);
                 return interval_began.plus(beat);
             }
             self.counters.headers_alone += 1;
             Occasion::News
-        } else if is_beat_due {
+        } else {
             self.counters.headers_beat += 1;
             Occasion::Repeat
-        } else {
-            return beat_at;
         };
         self.send_header(now, To::Others, occasion, out);
         now.local.plus(beat)
+    }
+
+    /// R-QUIET: sends a header only to the author that waits for it. Returns when the heartbeat interval began.
+    #[inline(always)]
+    fn send_header_to_author(&mut self, now: Now, author: ServerId, out: &mut impl Outbox<W>) -> LocalTime {
+        self.counters.headers_to_author += 1;
+        self.send_header(now, To::One(author), Occasion::News, out);
+        self.delayed_acks.note_unicast();
+        self.state.heartbeat.note_unicast(now.local, author, self.quorum.peers())
     }
 
     /// Who must get the next header before the heartbeat, if it has news.
@@ -158,12 +166,7 @@ impl<W: Copy> Replica<W> {
                 if !omits_header {
                     header.put_as(kind, body).expect("a header must fit a datagram");
                 }
-                let mut next = first;
-                while next <= through {
-                    let bytes = replica.streams[row].store.bytes(next).unwrap_or_default();
-                    put_frame(body, bytes).expect("the frames were chosen to fit a datagram");
-                    next = next.next();
-                }
+                replica.put_chosen_frames(body, row, first, through);
                 if through < last && pads {
                     pad(body, full_len);
                 }
@@ -174,6 +177,17 @@ impl<W: Copy> Replica<W> {
         }
         self.note_broadcast(now, &header);
         Burst::Sent
+    }
+
+    /// Writes the frames `first..=through` of a stream, which must fit.
+    #[inline(always)]
+    fn put_chosen_frames(&self, body: &mut BodyWriter<'_>, row: usize, first: FrameNo, through: FrameNo) {
+        let mut next = first;
+        while next <= through {
+            let bytes = self.streams[row].store.bytes(next).unwrap_or_default();
+            put_frame(body, bytes).expect("the frames were chosen to fit a datagram");
+            next = next.next();
+        }
     }
 
     /// Sends the headers scheduled for single peers, unless this turn has broadcast one.

@@ -35,16 +35,14 @@ pub fn check(config: &Config, id: ServerId) -> Result<Vec<String>, StartError> {
     let peers = plan.peers();
     plan.own = listen_addresses::addresses(config, id, &peers)?;
     let own = plan.own[0].address;
+
     let mut warnings = ports(&plan, own, &service)?;
-    plan.path().check(own, peers.into_iter().flatten().find(|peer| *peer != NOWHERE))?;
+    let known_peer = peers.into_iter().flatten().find(|peer| *peer != NOWHERE);
+    plan.path().check(own, known_peer)?;
     let settings = plan.settings(0, 0, &Remembered::default())?;
     memory_check::check_now(plan.bytes(&settings), service.memory(), &shares(&plan, &settings))?;
-    let sleeper = Sleeper::new().map_err(|cause| StartError::System { what: "an event descriptor", cause })?;
-    let sockets_max = plan.map.cores().map(|worker| worker.roles.len() * plan.own.len()).max().unwrap_or(1);
-    let sockets = (0..sockets_max).map(|_| Socket::bind(with_port(own, 0), SocketOptions::default()));
-    let mut backends = Backends::without_bypass(plan.path());
-    backends.make(plan.uring(), sockets.collect::<Result<_, _>>()?, sleeper)?;
-    warnings.extend(backends.fallback().map(|warning| format!("engine.path = auto: {warning}")));
+    warnings.extend(try_engine(&plan, own)?);
+
     for dir in directories::of(config, id).iter().filter(|dir| service.is_read_only(&dir.path)) {
         warnings.push(format!(
             "{}: {} is read-only for the running server: add it to the unit's ReadWritePaths=",
@@ -57,6 +55,16 @@ pub fn check(config: &Config, id: ServerId) -> Result<Vec<String>, StartError> {
         Err(_) => warnings.push("its directories were not checked, since it runs as another user: use sudo".to_owned()),
     }
     Ok(warnings)
+}
+
+/// Sets up the engine for the worker with the most sockets, on any free ports. Returns a warning if it falls back.
+fn try_engine(plan: &Plan<'_>, own: SocketAddr) -> Result<Option<String>, StartError> {
+    let sleeper = Sleeper::new().map_err(|cause| StartError::System { what: "an event descriptor", cause })?;
+    let sockets_max = plan.map.cores().map(|worker| worker.roles.len() * plan.own.len()).max().unwrap_or(1);
+    let sockets = (0..sockets_max).map(|_| Socket::bind(with_port(own, 0), SocketOptions::default()));
+    let mut backends = Backends::without_bypass(plan.path());
+    backends.make(plan.uring(), sockets.collect::<Result<_, _>>()?, sleeper)?;
+    Ok(backends.fallback().map(|warning| format!("engine.path = auto: {warning}")))
 }
 
 /// The same for the server's files alone, so no name needs to resolve.

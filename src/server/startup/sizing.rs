@@ -285,13 +285,7 @@ impl<'a> Plan<'a> {
             plant: ordain_clock::mutations::Mutation::NONE,
         };
         let address = self.own[0].address;
-        // With a choice of addresses, or a zone, each datagram names its source.
-        let host = match address {
-            SocketAddr::V6(v6) if v6.scope_id() != 0 => Ipv6Addr::UNSPECIFIED.into(),
-            _ if self.own.len() == 1 => address.ip(),
-            _ if self.own.iter().any(|own| own.address.is_ipv6()) => Ipv6Addr::UNSPECIFIED.into(),
-            _ => Ipv4Addr::UNSPECIFIED.into(),
-        };
+        let host = self.clock_bind_address();
         let socket = (servers > 1).then(|| TxTimestampSocket::bind(host)).transpose();
         let socket = socket.map_err(|cause| StartError::System { what: "a socket for the clock", cause })?;
         let device = match (configured.hardware, clock_of(address.ip())) {
@@ -302,6 +296,20 @@ impl<'a> Plan<'a> {
         let wall = (faults.wall_offset, faults.wall_set_at.map(|after| now.plus(after)));
         let shown = faults.enabled.then_some(probe);
         Ok(time::TimekeeperSetup { settings, hook, stamps: Stamps::new(wall, device), socket, shown })
+    }
+
+    /// Where the clock's socket binds. With a choice of addresses, or a zone, that is the unspecified address, and each
+    /// datagram names its source.
+    fn clock_bind_address(&self) -> IpAddr {
+        let first = self.own[0].address;
+        let has_zone = matches!(first, SocketAddr::V6(v6) if v6.scope_id() != 0);
+        if self.own.len() == 1 && !has_zone {
+            first.ip()
+        } else if self.own.iter().any(|own| own.address.is_ipv6()) {
+            Ipv6Addr::UNSPECIFIED.into()
+        } else {
+            Ipv4Addr::UNSPECIFIED.into()
+        }
     }
 
     /// Whether the wall clock of this timekeeper is doubted at first, and how long cluster time waits for that to end.

@@ -384,22 +384,7 @@ impl Alarms {
         if before.at == LocalTime::default() {
             return;
         }
-        let is_lost = metrics.order.state.get() == State::Lost.number();
-        let is_stale = now.since(self.resumed) < STALE;
-        let is_news = |why: &Refusal| match why {
-            // A missing majority gets its own log line a moment later, and so does a lost instance.
-            Refusal::NoQuorum => false,
-            Refusal::NotMember => !is_lost,
-            // After a stall of this process, the requests that were queued are late through no fault of their clients.
-            Refusal::WindowExceeded => !is_stale,
-            _ => true,
-        };
-        let more: Vec<(Refusal, u64)> = Refusal::ALL
-            .into_iter()
-            .zip(self.counted.refused.iter().zip(before.refused))
-            .map(|(why, (now, then))| (why, now.saturating_sub(then)))
-            .filter(|(why, more)| *more > 0 && is_news(why))
-            .collect();
+        let more = self.refusals_since(&before, metrics, now);
         let refused_count: u64 = more.iter().map(|(_, more)| more).sum();
         let requests = refused_count.saturating_add(self.counted.stamped.saturating_sub(before.stamped));
         if refused_count >= BURST && refused_count >= requests / BURST_SHARE {
@@ -421,6 +406,26 @@ impl Alarms {
                 );
             }
         }
+    }
+
+    /// How many requests were refused for each reason since `before`, without the reasons that need no warning.
+    fn refusals_since(&self, before: &RequestCounts, metrics: &RoleMetrics, now: LocalTime) -> Vec<(Refusal, u64)> {
+        let is_lost = metrics.order.state.get() == State::Lost.number();
+        let is_stale = now.since(self.resumed) < STALE;
+        let is_news = |why: &Refusal| match why {
+            // A missing majority gets its own log line a moment later, and so does a lost instance.
+            Refusal::NoQuorum => false,
+            Refusal::NotMember => !is_lost,
+            // After a stall of this process, the requests that were queued are late through no fault of their clients.
+            Refusal::WindowExceeded => !is_stale,
+            _ => true,
+        };
+        Refusal::ALL
+            .into_iter()
+            .zip(self.counted.refused.iter().zip(before.refused))
+            .map(|(why, (total, earlier))| (why, total.saturating_sub(earlier)))
+            .filter(|(why, more)| *more > 0 && is_news(why))
+            .collect()
     }
 }
 
@@ -459,21 +464,7 @@ impl Report {
     pub(super) fn poll(&mut self, server: &mut Assembly, engine: &WorkerReport, is_ready: bool, now: LocalTime) {
         let metrics = &server.counts;
         let stats = &mut server.figures;
-        if engine.io.stamps_missing > 0 {
-            self.warn_once(stats, "stamps_missing", NO_TIMESTAMPS);
-        }
-        if engine.io.batches_refused > 0 {
-            self.warn_once(stats, "batches_refused", NO_GSO);
-        }
-        let limit = metrics.of_ingresses(|ingress| ingress.narrow_client_bytes.get());
-        if limit > 0 {
-            let text = format!(
-                "a client has asked for datagrams of at most {limit} bytes. Either its path carries no longer ones, or \
-                 an overloaded host or network has dropped them. If nothing was overloaded, raise the MTU of that \
-                 path, or lower `wire.payload`"
-            );
-            self.warn_once(stats, "client_path", &text);
-        }
+        self.warn_of_network(metrics, engine, stats);
         self.log_unencrypted(&metrics.order, stats);
         if now.since(self.at) < REPORT_EVERY {
             return;
@@ -492,6 +483,30 @@ impl Report {
                 info!("{}", awaiting_message(&ids(awaited)));
             }
         }
+        self.log_drops(metrics, engine, stats);
+    }
+
+    /// Warns, once each, of missing timestamps, refused batches and a client's narrow path.
+    fn warn_of_network(&mut self, metrics: &RoleMetrics, engine: &WorkerReport, stats: &mut StatsFile) {
+        if engine.io.stamps_missing > 0 {
+            self.warn_once(stats, "stamps_missing", NO_TIMESTAMPS);
+        }
+        if engine.io.batches_refused > 0 {
+            self.warn_once(stats, "batches_refused", NO_GSO);
+        }
+        let limit = metrics.of_ingresses(|ingress| ingress.narrow_client_bytes.get());
+        if limit > 0 {
+            let text = format!(
+                "a client has asked for datagrams of at most {limit} bytes. Either its path carries no longer ones, or \
+                 an overloaded host or network has dropped them. If nothing was overloaded, raise the MTU of that \
+                 path, or lower `wire.payload`"
+            );
+            self.warn_once(stats, "client_path", &text);
+        }
+    }
+
+    /// Logs the datagrams that were dropped since the last report.
+    fn log_drops(&mut self, metrics: &RoleMetrics, engine: &WorkerReport, stats: &mut StatsFile) {
         let dropped = drops(metrics, engine);
         if let Some((more, which)) = grown(&self.dropped, &dropped) {
             warn!("dropped {more} datagrams since the last report: {which}. {}", drop_fixes(&which));

@@ -231,11 +231,11 @@ impl Machine {
         while left > 0 {
             let flight = self.pool.get(slot);
             let is_new = flight.attempts == 0 && flight.tried.is_empty() && !flight.has_token;
-            if !is_new
-                || flight.is_timed
-                || flight.session != session
-                || flight.since.or(Some(self.latest.last)) != since
-            {
+            let continues_run = is_new
+                && !flight.is_timed
+                && flight.session == session
+                && flight.since.or(Some(self.latest.last)) == since;
+            if !continues_run {
                 break;
             }
             let fits = match flight.data_len {

@@ -1,6 +1,6 @@
 //! Connects [loss recovery](crate::repair) to the replica: sends NACKs and retransmissions, and answers
 //! NACKs.
-use ordain_types::{FrameNo, LocalTime, ServerId, Span, StreamId};
+use ordain_types::{FrameNo, LocalTime, ServerId, ServerSet, Span, StreamId};
 use ordain_wire::BodyWriter;
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::frame::put_frame;
@@ -109,15 +109,21 @@ impl<W: Copy> Replica<W> {
         self.send_pulls(now, stream, target, &burst, out);
         // A later configuration may end the stream before that frame.
         let is_needed = !self.is_behind() || frame <= self.required_len(row);
+        let among = self.possible_senders(now);
+        if is_needed && let Some(senders) = sources.exhausted(among) {
+            self.catch_up_by_snapshot(now, SnapshotReason::Gone { stream, frame }, senders, out);
+        }
+    }
+
+    /// The servers that this one counts on for a missing frame.
+    #[inline(always)]
+    fn possible_senders(&self, now: Now) -> ServerSet {
         // An heir has no failure detector, and the order waits for it. So it counts only on peers that it hears (S244).
         let mut is_awaited = self.is_heir() && self.fence() != 0;
         if self.settings.mutation().is(RemovedRule::PullFromUnheard) {
             is_awaited = false;
         }
-        let among = if is_awaited { self.snapshot_sources(now) } else { self.quorum.all() };
-        if is_needed && let Some(senders) = sources.exhausted(among) {
-            self.catch_up_by_snapshot(now, SnapshotReason::Gone { stream, frame }, senders, out);
-        }
+        if is_awaited { self.snapshot_sources(now) } else { self.quorum.all() }
     }
 
     fn send_pulls(&mut self, now: Now, stream: StreamId, target: ServerId, burst: &Burst, out: &mut impl Outbox<W>) {
