@@ -251,24 +251,7 @@ impl<F: Fn()> Worker<F> {
             }
             let published = load(&self.shared.published);
             if published > synced {
-                // The pacer must not take the regular work on files for a stall of the sync.
-                let now = clock::monotonic();
-                let due = pacer.sync_due(now, published - synced);
-                let began = if due > now { sleep_until(due) } else { now };
-                // The sync also covers what has come during the pause.
-                let published = load(&self.shared.published);
-                while synced < published {
-                    synced += self.write_some(&mut writer, published - synced, &mut joined)?;
-                }
-                writer.sync()?;
-                synced_at = clock::monotonic();
-                // These times only feed a histogram, so one may be dropped.
-                _ = self.sync_times.push(synced_at.since(began));
-                pacer.on_sync(due, synced_at);
-                store(&self.shared.sync_interval_ns, pacer.interval().get());
-                store(&self.shared.padding, writer.padding());
-                self.report_synced(synced);
-                self.publish_mark(writer.synced());
+                synced_at = self.write_and_sync(&mut writer, &mut pacer, published - synced, &mut synced, &mut joined)?;
                 continue;
             }
             if is_closed {
@@ -289,6 +272,38 @@ impl<F: Fn()> Worker<F> {
                 thread::park_timeout(Duration::from_nanos(CHECK_EVERY.get()));
             }
         }
+    }
+
+    /// Pauses as the pacer asks for `waiting` bytes, then writes and syncs all that is published. Advances `synced`,
+    /// the count of bytes, and returns the time at which the sync ended.
+    #[inline(always)]
+    fn write_and_sync<S: Storage>(
+        &mut self,
+        writer: &mut Writer<S>,
+        pacer: &mut Pacer,
+        waiting: u64,
+        synced: &mut u64,
+        joined: &mut Vec<u8>,
+    ) -> io::Result<LocalTime> {
+        // The pacer must not take the regular work on files for a stall of the sync.
+        let now = clock::monotonic();
+        let due = pacer.sync_due(now, waiting);
+        let began = if due > now { sleep_until(due) } else { now };
+        // The sync also covers what has come during the pause.
+        let published = load(&self.shared.published);
+        while *synced < published {
+            *synced += self.write_some(writer, published - *synced, joined)?;
+        }
+        writer.sync()?;
+        let synced_at = clock::monotonic();
+        // These times only feed a histogram, so one may be dropped.
+        _ = self.sync_times.push(synced_at.since(began));
+        pacer.on_sync(due, synced_at);
+        store(&self.shared.sync_interval_ns, pacer.interval().get());
+        store(&self.shared.padding, writer.padding());
+        self.report_synced(*synced);
+        self.publish_mark(writer.synced());
+        Ok(synced_at)
     }
 
     /// Writes the whole records among the ring's next `most` bytes, up to a block. Returns how many bytes it took. Only

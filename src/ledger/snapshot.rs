@@ -39,6 +39,7 @@ use super::state::{Counters, INITIAL_HASH, Ledger, hash_slot};
 /// A session takes two rows: its fields with the first half of its window, then the second half.
 const SESSION_ROWS: u64 = 2;
 const NO_CURSOR: SnapshotError = SnapshotError::DoesNotFit("cursor");
+const NO_RECORD: SnapshotError = SnapshotError::DoesNotFit("record");
 /// Rows that a record may need.
 const RECORD_ROWS: u64 = PARTICIPANTS_MAX.div_ceil(PIECE_PARTS) as u64;
 
@@ -550,21 +551,26 @@ impl SnapshotLoader {
 
     /// Collects the parts of a record, which may take several rows, and appends it with the last.
     fn record(&mut self, ledger: &mut Ledger, head: &Head, row: &RecordRow) -> Result<(), SnapshotError> {
-        const NO_FIT: SnapshotError = SnapshotError::DoesNotFit("record");
         let is_same_record =
             self.record.is_none_or(|begun| (begun.ts, begun.tx, begun.total) == (row.ts, row.tx, row.total));
         // A row must go on where the last one ended, and no record may follow the last that the head announced.
         if !is_same_record || usize::from(row.from) != self.parts || ledger.records.last() == head.last {
-            return Err(NO_FIT);
+            return Err(NO_RECORD);
         }
         let more = row.parts.as_slice();
-        let Some(held) = self.held.get_mut(self.parts..self.parts + more.len()) else { return Err(NO_FIT) };
+        let Some(held) = self.held.get_mut(self.parts..self.parts + more.len()) else { return Err(NO_RECORD) };
         held.copy_from_slice(more);
         self.parts += more.len();
         self.record = Some(*row);
         if self.parts < usize::from(row.total) {
             return Ok(());
         }
+        self.append_record(ledger, row)
+    }
+
+    /// Checks the parts that were collected, and appends their record, whose last row is `row`.
+    #[inline(always)]
+    fn append_record(&mut self, ledger: &mut Ledger, row: &RecordRow) -> Result<(), SnapshotError> {
         let parts = self.held.get(..self.parts).unwrap_or_default();
         let order = ledger.records.last().next();
         // No sequence is longer than the order.
@@ -572,7 +578,7 @@ impl SnapshotLoader {
             (1..=order.get()).contains(&part.seq.get()) && ledger.records.may_link(Link::from_word(part.before))
         };
         if !parts.iter().all(fits) {
-            return Err(NO_FIT);
+            return Err(NO_RECORD);
         }
         let rows = parts.iter().map(|part| {
             let PartFields { id, jump, seq, before } = *part;
@@ -583,7 +589,7 @@ impl SnapshotLoader {
         self.record = None;
         self.parts = 0;
         // The sender retained all of them under the same limits, so none may push out another.
-        if dropped == 0 { Ok(()) } else { Err(NO_FIT) }
+        if dropped == 0 { Ok(()) } else { Err(NO_RECORD) }
     }
 
     /// Completes the ledger after the last row. It then stands at the snapshot's position in the order.

@@ -99,27 +99,39 @@ impl<F: Files> Copies<F> {
     fn holes(&mut self, branch: &Branch, chain: &Chain) -> Result<Numbers, Fault> {
         let own = numbers_in(&branch.pieces);
         let last = own.last().unwrap_or_default();
+        let unreadable = self.unreadable_numbers(branch.instance);
+        let held = self.with_inherited(&own, branch.instance, chain)?;
+        // Gaps count from the last number that an ancestor has before this branch. Earlier ones are the ancestor's.
+        let first = own.first().unwrap_or_default();
+        let start = held.within(0..=first.saturating_sub(1)).last().unwrap_or(first);
+        Ok(Numbers::from(start..=last).with(&unreadable).without(&held))
+    }
+
+    /// The numbers that a file of `instance` should have by its name, but that cannot be read from it.
+    fn unreadable_numbers(&self, instance: Instance) -> Numbers {
+        let mut unreadable = Numbers::default();
+        for file in self.files.iter().filter(|file| file.name.kind != Kind::Lost && file.name.instance == instance) {
+            let sound = numbers_in(&file.piece);
+            let named = Numbers::from(file.name.first..=file.name.last);
+            unreadable = unreadable.with(&named.without(&sound));
+        }
+        unreadable
+    }
+
+    /// `own`, the numbers of a branch, and those that files of other instances share with it. Such an instance may be
+    /// an ancestor, with whose files a successor goes on.
+    fn with_inherited(&mut self, own: &Numbers, instance: Instance, chain: &Chain) -> Result<Numbers, Fault> {
+        let last = own.last().unwrap_or_default();
         let mut held = own.clone();
-        // The numbers that a file should have by its name, but that cannot be read from it.
-        let mut promised = Numbers::default();
-        for file in self.files.iter().filter(|file| file.name.kind != Kind::Lost) {
-            if file.name.instance == branch.instance {
-                let sound = numbers_in(&file.piece);
-                promised = promised.with(&Numbers::from(file.name.first..=file.name.last).without(&sound));
-                continue;
-            }
-            // Another instance may be an ancestor, with whose files a successor goes on. So such a file counts as held
-            // up to where it forks from this branch, or else up to the branch's end.
+        for file in self.files.iter().filter(|file| file.name.kind != Kind::Lost && file.name.instance != instance) {
             let Some(piece) = file.piece.as_ref().filter(|piece| piece.first.order < last) else { continue };
+            // The file counts up to where it forks from the branch, or else up to the branch's end.
             let shared_through = match chain.judge(&mut self.sources, piece)? {
                 Fit::Forked(fork) => fork.shared,
                 Fit::Proven | Fit::Unproven => last,
             };
             held = held.with(&numbers_in([piece]).within(0..=shared_through));
         }
-        // Gaps count from the last number that an ancestor has before this branch. Earlier ones are the ancestor's.
-        let first = own.first().unwrap_or_default();
-        let start = held.within(0..=first.saturating_sub(1)).last().unwrap_or(first);
-        Ok(Numbers::from(start..=last).with(&promised).without(&held))
+        Ok(held)
     }
 }

@@ -89,16 +89,8 @@ impl<F: Files> Store<F> {
     fn open_file(&mut self, source: Source, first: Mark) -> Result<(), Trouble> {
         assert!(self.output(source).file.is_none(), "a source has one open file");
         let before = self.output(source).origin.before.filter(|before| before.order + 1 == first.order);
-        if source == Source::Feed && before.is_none() {
-            // A sequence may have begun again while nothing was stored.
-            self.history.hints.clear();
-        }
-        // This is the first head since the load. It takes over the starts of the file that it continues, and adds its
-        // own.
-        if source == Source::Feed && self.output(source).origin.starts.is_empty() {
-            let mut origin = self.origin_of_file_with(before)?;
-            origin.note_start(first);
-            self.output(source).origin = origin;
+        if source == Source::Feed {
+            self.prepare_feed_origin(before, first)?;
         }
         // The feed goes back to fill a hole, and a file says nothing of what follows it.
         let starts = self.output(source).origin.starts.iter().copied().filter(|start| start.order <= first.order);
@@ -117,6 +109,22 @@ impl<F: Files> Store<F> {
         }
         self.output(source).file =
             Some(OpenFile { writer, before, first_ts: first.ts, opened_at: self.view.now, size_max });
+        Ok(())
+    }
+
+    /// Prepares the hints and the starts for a file of the feed. `before` directly precedes its `first`, if known.
+    fn prepare_feed_origin(&mut self, before: Option<Mark>, first: Mark) -> Result<(), Trouble> {
+        if before.is_none() {
+            // A sequence may have begun again while nothing was stored.
+            self.history.hints.clear();
+        }
+        // This is the first head since the load. It takes over the starts of the file that it continues, and adds its
+        // own.
+        if self.output(Source::Feed).origin.starts.is_empty() {
+            let mut origin = self.origin_of_file_with(before)?;
+            origin.note_start(first);
+            self.output(Source::Feed).origin = origin;
+        }
         Ok(())
     }
 

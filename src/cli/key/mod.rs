@@ -184,13 +184,17 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             return Ok(ExitCode::SUCCESS);
         }
     };
-    let is_unchanged = |path: &Path| Ok(Keyring::read(path).map_err(std::io::Error::other)? == old_keys);
-    let previous =
-        file::replace(&path, is_unchanged, &new_keys.expose()).map_err(|cause| Error::io(path.display(), &cause))?;
+    let previous = replace_keys(&path, &old_keys, &new_keys)?;
     let path = path.display();
     let previous = previous.display();
     out::note(format_args!("{path}: {summary}; the file as it was is {previous}. {ROLL_OUT}. Then {next_step}"));
     Ok(ExitCode::SUCCESS)
+}
+
+/// Replaces the key file, provided that it still has `old_keys`. Returns where the old file is kept.
+fn replace_keys(path: &Path, old_keys: &Keyring, new_keys: &Keyring) -> Result<PathBuf, Error> {
+    let is_unchanged = |path: &Path| Ok(Keyring::read(path).map_err(std::io::Error::other)? == *old_keys);
+    file::replace(path, is_unchanged, &new_keys.expose()).map_err(|cause| Error::io(path.display(), &cause))
 }
 
 /// The principal or monitor that `name` means. It must be in the list that `ordain keygen` keeps, have been revoked
@@ -210,24 +214,27 @@ fn resolve_name(
     let monitor = format!("{MONITOR}{name}");
     let is_principal = names.iter().any(|known| known == name);
     let is_monitor = names.contains(&monitor);
-    match (is_principal, is_monitor) {
-        (true, _) => {
-            if is_monitor {
-                out::note(format_args!(
-                    "ordain: warning: the monitor of this name keeps its key; its full name is {monitor}"
-                ));
-            }
-            Ok(name.to_owned())
+    if is_principal {
+        if is_monitor {
+            out::note(format_args!(
+                "ordain: warning: the monitor of this name keeps its key; its full name is {monitor}"
+            ));
         }
-        (false, true) => Ok(monitor),
-        (false, false) => {
-            let bare = names.iter().map(|known| known.strip_prefix(MONITOR).unwrap_or(known));
-            let near = nearest(name, bare).map(|near| format!(" (did you mean {near}?)")).unwrap_or_default();
-            Err(Error::usage(format!(
-                "nothing was revoked: {} does not list {name}, and no server names it{near}; check the spelling, or use \
-                 --force if its key was made on another host",
-                principals::path(config).display()
-            )))
-        }
+        return Ok(name.to_owned());
     }
+    if is_monitor {
+        return Ok(monitor);
+    }
+    Err(unknown_name(name, &names, config))
+}
+
+/// The error for a `name` that is not among the known `names`.
+fn unknown_name(name: &str, names: &[String], config: &Config) -> Error {
+    let bare = names.iter().map(|known| known.strip_prefix(MONITOR).unwrap_or(known));
+    let near = nearest(name, bare).map(|near| format!(" (did you mean {near}?)")).unwrap_or_default();
+    Error::usage(format!(
+        "nothing was revoked: {} does not list {name}, and no server names it{near}; check the spelling, or use \
+         --force if its key was made on another host",
+        principals::path(config).display()
+    ))
 }

@@ -33,20 +33,27 @@ pub(super) fn mark(servers: &mut [Report], known: Option<Instance>) -> Option<In
         // do not name: it is in touch with a majority, which must then be elsewhere.
         let is_outvoted = 2 * votes.heard().filter(|(_, other)| *other != named).count() > servers.len();
         let is_disputed = votes.other_instances(named).next().is_some() || (is_outvoted && is_member(server));
-        let state = server.state.filter(|state| *state == "lost");
+        let is_lost = server.state == Some("lost");
         // If the cluster's instance is known, every other is foreign. If not, only a disputed server is blanked, unless
         // it is lost: a lost one may be of this cluster.
-        if own.is_some() || (is_disputed && state.is_none()) {
-            let empty = Report::unavailable(id.id(), servers.len(), "stranger");
-            let mut blank = Report { stranger: Some(named.to_string()), state, ..empty };
-            if let Some(parent) = of_order(server, "parent").filter(|parent| *parent != 0) {
-                let origin = json!({"parent": parent, "parent_cut": of_order(server, "parent_cut")});
-                blank.metrics.insert("order".to_owned(), origin);
-            }
+        if own.is_some() || (is_disputed && !is_lost) {
+            let blank = blank_report(server, id, named, servers.len());
             servers[id.index()] = blank;
         }
     }
     own
+}
+
+/// What is kept of the report of a foreign server, which names the instance `named`.
+fn blank_report(server: &Report, id: ServerId, named: Instance, servers: usize) -> Report {
+    let state = server.state.filter(|state| *state == "lost");
+    let empty = Report::unavailable(id.id(), servers, "stranger");
+    let mut blank = Report { stranger: Some(named.to_string()), state, ..empty };
+    if let Some(parent) = of_order(server, "parent").filter(|parent| *parent != 0) {
+        let origin = json!({"parent": parent, "parent_cut": of_order(server, "parent_cut")});
+        blank.metrics.insert("order".to_owned(), origin);
+    }
+    blank
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use std::time::Duration;
 use ordain_engine::affinity::give_way;
 use ordain_os::clock;
 use ordain_os::poll::{has_gone, readable};
-use ordain_types::Span;
+use ordain_types::{LocalTime, Span};
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEventKind, KeyModifiers};
 use ratatui::crossterm::{execute, terminal};
 use ratatui::layout::Rect;
@@ -99,20 +99,16 @@ fn start_polling(mut source: Source, every: Span, pages: u64) -> Result<Receiver
         let mut due = clock::monotonic();
         let mut names = source.connector().map(|connector| connector.names()).unwrap_or_default();
         for page in 0..pages {
-            while clock::monotonic() < due {
-                std::thread::park_timeout(Duration::from_nanos(due.since(clock::monotonic()).get()));
-            }
+            park_until(due);
             // Missed updates are skipped.
             due = due.plus(every).max(clock::monotonic());
-            let mut seen = source.collect();
+            let seen = source.collect();
             if let Some(connector) = source.connector() {
                 names.on_round(&mut connector.cluster, seen.servers.iter().map(|server| server.running == Some(true)));
             }
-            // Later on, a file may be missing only while its server restarts.
-            let is_wrong_file = page == 0 && seen.servers.is_empty();
             let update = match source.nobody(&seen) {
                 Some(error) => Err(error),
-                None if is_wrong_file => seen.unread.pop().map_or(Ok(seen), Err),
+                None if page == 0 => check_first_reports(seen),
                 None => Ok(seen),
             };
             let is_over = update.is_err();
@@ -127,6 +123,24 @@ fn start_polling(mut source: Source, every: Span, pages: u64) -> Result<Receiver
         .spawn(polling)
         .map_err(|cause| Error::io("a thread", &cause))?;
     Ok(updates)
+}
+
+fn park_until(due: LocalTime) {
+    while clock::monotonic() < due {
+        std::thread::park_timeout(Duration::from_nanos(due.since(clock::monotonic()).get()));
+    }
+}
+
+/// Fails if there is no report, and a file could not be read. Only at first does that mean a wrong file: later on, one
+/// may be missing while its server restarts.
+fn check_first_reports(mut seen: ServerReports) -> Result<ServerReports, Error> {
+    if !seen.servers.is_empty() {
+        return Ok(seen);
+    }
+    match seen.unread.pop() {
+        Some(error) => Err(error),
+        None => Ok(seen),
+    }
 }
 
 /// Draws on the terminal and takes keys.
@@ -163,13 +177,13 @@ fn draw_until_end(
     let stdin = io::stdin();
     let mut drawn_in = Rect::ZERO;
     // Redraw only after a change, to leave processor time to this host's servers.
-    let mut is_new = true;
+    let mut needs_redraw = true;
     execute!(io::stdout(), terminal::EnterAlternateScreen).map_err(terminal_error)?;
     loop {
         let area = area();
         let is_resized = area != drawn_in;
-        if is_new || is_resized {
-            is_new = false;
+        if needs_redraw || is_resized {
+            needs_redraw = false;
             drawn_in = area;
             let sized = if is_resized { terminal.resize(area) } else { Ok(()) };
             match sized.and_then(|()| terminal.draw(|frame| screen.draw(frame)).map(drop)) {
@@ -182,31 +196,51 @@ fn draw_until_end(
             return Ok(());
         }
         readable(stdin.as_fd(), clock::monotonic().plus(KEY_POLL_INTERVAL)).map_err(terminal_error)?;
-        // The key reader would block for ever on a terminal that is gone. Handle all keys that it has buffered.
-        while !has_gone(stdin.as_fd()) && event::poll(Duration::ZERO).map_err(terminal_error)? {
-            let event = event::read().map_err(terminal_error)?;
-            if let Event::Key(key) = event
-                && key.kind != KeyEventKind::Release
-            {
-                if is_quit(key) {
-                    return Ok(());
-                }
-                screen.on_key(key.code);
-            }
-            is_new = true;
-        }
-        if has_gone(stdin.as_fd()) {
-            return Ok(());
+        match handle_input(&stdin, screen)? {
+            Input::Nothing => {}
+            Input::Handled => needs_redraw = true,
+            Input::End => return Ok(()),
         }
         match updates.try_recv() {
             Ok(seen) => {
                 screen.show(seen?);
-                is_new = true;
+                needs_redraw = true;
             }
             Err(TryRecvError::Empty) => {}
             Err(TryRecvError::Disconnected) => return Ok(()),
         }
     }
+}
+
+/// What has come from the terminal.
+enum Input {
+    Nothing,
+    /// An event that may have changed the screen.
+    Handled,
+    /// The user has quit, or the terminal is gone.
+    End,
+}
+
+/// Passes the keys that have been pressed to the screen.
+fn handle_input(stdin: &io::Stdin, screen: &mut Screen) -> Result<Input, Error> {
+    let mut input = Input::Nothing;
+    // The key reader would block for ever on a terminal that is gone. Handle all keys that it has buffered.
+    while !has_gone(stdin.as_fd()) && event::poll(Duration::ZERO).map_err(terminal_error)? {
+        let event = event::read().map_err(terminal_error)?;
+        if let Event::Key(key) = event
+            && key.kind != KeyEventKind::Release
+        {
+            if is_quit(key) {
+                return Ok(Input::End);
+            }
+            screen.on_key(key.code);
+        }
+        input = Input::Handled;
+    }
+    if has_gone(stdin.as_fd()) {
+        return Ok(Input::End);
+    }
+    Ok(input)
 }
 
 /// The terminal's size. A serial console reports none: then it is `COLUMNS` by `LINES`, or 80 by 24.

@@ -338,31 +338,32 @@ impl Reader {
         let begun = clock::monotonic();
         let mut retry = Retry::default();
         let mut page = FirstPage::default();
-        let mut advanced = begun;
-        let mut pieces = None;
-        let mut copies = 0_u32;
+        let mut advanced_at = begun;
+        let mut pieces_seen = None;
+        let mut copies_sent = 0_u32;
         loop {
             let now = clock::monotonic();
-            let until = advanced.plus(self.server_timeout()).min(begun.plus(time_left));
+            let give_up_at = advanced_at.plus(self.server_timeout()).min(begun.plus(time_left));
             if now >= retry.due(&self.range_read.transfer.round_trip) {
                 self.ask_for(&[Query { id, limit, lookup }])?;
                 retry.sent(now);
-                copies = copies.saturating_add(1);
+                copies_sent = copies_sent.saturating_add(1);
             }
-            let due = retry.due(&self.range_read.transfer.round_trip);
-            let heard = self.receive(until.min(due), &mut |_, view| {
+            let retry_at = retry.due(&self.range_read.transfer.round_trip);
+            let heard = self.receive(give_up_at.min(retry_at), &mut |_, view| {
                 if view.id() == id {
                     page.add(view, records);
                 }
             })?;
-            let mut has_advanced = false;
+            let mut has_new_piece = false;
             if matches!(heard, Received::Piece) {
                 // A duplicate of a piece is no progress.
                 let pieces_now = self.with_data.as_ref().map(|read| read.pieces);
-                has_advanced = pieces_now != pieces;
-                pieces = pieces_now;
+                has_new_piece = pieces_now != pieces_seen;
+                pieces_seen = pieces_now;
             }
-            if page.whole.is_some() || has_advanced || matches!(heard, Received::Challenge) {
+            let is_reply = page.whole.is_some() || has_new_piece || matches!(heard, Received::Challenge);
+            if is_reply {
                 retry.answered(clock::monotonic(), &mut self.range_read.transfer.round_trip);
             }
             if page.whole.is_some() {
@@ -379,18 +380,19 @@ impl Reader {
                 Received::Refused(refused) => {
                     if refused.is_final {
                         // The other copies of this query may still be refused, during the next query.
-                        self.stale_refusals = copies.saturating_sub(1).min(STALE_REFUSALS_MAX);
+                        self.stale_refusals = copies_sent.saturating_sub(1).min(STALE_REFUSALS_MAX);
                     }
                     return Err(self.refusal(&refused));
                 }
                 // The PROOF has the effect of a repeated query.
                 Received::Challenge => retry.sent(clock::monotonic()),
-                _ if has_advanced => {
-                    advanced = clock::monotonic();
-                    retry.sent(advanced);
+                // `receive` has already asked for the next piece.
+                _ if has_new_piece => {
+                    advanced_at = clock::monotonic();
+                    retry.sent(advanced_at);
                 }
                 // Read all datagrams that have arrived, even if this process is late.
-                Received::Nothing | Received::Piece if now >= until => return Ok(None),
+                Received::Nothing | Received::Piece if now >= give_up_at => return Ok(None),
                 _ => {}
             }
         }

@@ -83,7 +83,8 @@ impl WithData {
             _ => return Step::Ignore,
         };
         bytes.extend_from_slice(page.bytes);
-        if page.next.number == number && page.next.offset > 0 {
+        let is_unfinished = page.next.number == number && page.next.offset > 0;
+        if is_unfinished {
             // The reply to a repeated query begins again, and must not undo what has come since.
             let begun = self.begun.entry(number).or_default();
             if bytes.len() > begun.bytes.len() {
@@ -94,11 +95,17 @@ impl WithData {
             return Step::Continue(self.read(Query { id: page.id, limit: 1, lookup: self.lookup.at(number) }));
         }
         self.begun.remove(&number);
+        self.convert_to_records(page, &bytes, gone_below)
+    }
+
+    /// Makes records of the whole transactions in `bytes`, which end with those of `page`, and keeps their data.
+    #[inline(always)]
+    fn convert_to_records(&mut self, page: &Transactions<'_>, bytes: &[u8], gone_below: bool) -> Step {
         // A record is at most one byte longer than its transaction.
         let mut records = vec![0; RECORDS_HEAD_LEN + 2 * bytes.len()];
         let mut writer = RecordsWriter::new(&mut records, page.id);
         let mut whole_len = 0;
-        for (view, end) in split(&bytes) {
+        for (view, end) in split(bytes) {
             let written = writer.push(&view, 0);
             if written.is_ok() {
                 whole_len = end;

@@ -172,6 +172,19 @@ impl Client {
 
     /// Asks for the results of the calls that have got their places, and ends those that have their results.
     pub(super) fn turn_calls(&mut self, now: LocalTime) {
+        self.ask_for_results(now);
+        self.collect_results(now);
+        let Some(sides) = self.sides.as_deref_mut() else { return };
+        // A call has a place before it has a question, so a server has answered.
+        let has_heard = true;
+        if let Some(text) = sides.overdue(has_heard) {
+            self.warnings.say(text);
+        }
+    }
+
+    /// Gives each call whose request has ended its first question, or else ends it.
+    #[inline(always)]
+    fn ask_for_results(&mut self, now: LocalTime) {
         let Some(sides) = self.sides.as_deref_mut() else { return };
         let results = &mut self.results;
         for mut ended in std::mem::take(&mut results.calls.sent) {
@@ -195,6 +208,13 @@ impl Client {
             results.calls.all.remove(&sent.handle);
             results.finish(ended.sent);
         }
+    }
+
+    /// Polls the questions. A call whose question has ended asks its next participant, or ends too.
+    #[inline(always)]
+    fn collect_results(&mut self, now: LocalTime) {
+        let Some(sides) = self.sides.as_deref_mut() else { return };
+        let results = &mut self.results;
         sides.questions.poll(now, &mut sides.outbox);
         while let Some((id, outcome)) = sides.questions.ended.pop_first() {
             let Some(ended) = results.calls.asked.remove(&id) else { continue };
@@ -218,11 +238,6 @@ impl Client {
             }
             results.calls.all.remove(&sent.handle);
             results.finish(Sent { outcome: Some(outcome), ended: now, ..sent });
-        }
-        // A call has a place before it has a question, so a server has answered.
-        let has_heard = true;
-        if let Some(text) = sides.overdue(has_heard) {
-            self.warnings.say(text);
         }
     }
 

@@ -32,20 +32,10 @@ pub(super) struct Mark {
 /// Each event of the logs once, in the order of the time axis.
 /// `zeros` has each log's origin: the time that is drawn at 0 seconds.
 pub(super) fn of(logs: &[(String, Log)], zeros: &[Timestamp]) -> Vec<Mark> {
-    let first_with_rows = logs.iter().zip(zeros).find(|((_, log), _)| !log.series.is_empty());
-    // Logs with the same origin are of one run, which has the name of the first.
-    let mut runs = BTreeMap::new();
-    for own in logs.iter().zip(zeros) {
-        let ((path, log), _) = own;
-        // A server that was asked nothing has events, but no rows that would tell its run.
-        let ((name, _), zero) = if log.series.is_empty() { first_with_rows.unwrap_or(own) } else { own };
-        let (_, reports) = runs.entry(*zero).or_insert((name, Vec::new()));
-        reports
-            .extend(log.events.iter().map(|(at, text)| (*at, events::with_server_of(Path::new(path), text.clone()))));
-    }
+    let runs = runs_by_origin(logs, zeros);
     let has_several_runs = runs.len() > 1;
     let mut marks = Vec::new();
-    for (zero, (name, reports)) in runs {
+    for (zero, Run { name, reports }) in runs {
         for (at, text) in events::join_servers(&events::once(reports)) {
             let text = if has_several_runs { format!("{text} ({name})") } else { text };
             marks.push(Mark { seconds: seconds(at, zero), text: plain(&text) });
@@ -53,6 +43,30 @@ pub(super) fn of(logs: &[(String, Log)], zeros: &[Timestamp]) -> Vec<Mark> {
     }
     marks.sort_by(|one, two| one.seconds.total_cmp(&two.seconds));
     marks
+}
+
+/// The events that the logs of one run report.
+struct Run<'a> {
+    /// The path of its first log.
+    name: &'a str,
+    reports: Vec<(Timestamp, String)>,
+}
+
+/// Groups the events of the logs into runs. Logs with the same origin are of one run.
+fn runs_by_origin<'a>(logs: &'a [(String, Log)], zeros: &[Timestamp]) -> BTreeMap<Timestamp, Run<'a>> {
+    let first_with_rows = logs.iter().zip(zeros).find(|((_, log), _)| !log.series.is_empty());
+    let mut runs = BTreeMap::new();
+    for ((path, log), own_zero) in logs.iter().zip(zeros) {
+        let (name, zero) = match first_with_rows {
+            // A server that was asked nothing has events, but no rows that would tell its run.
+            Some(((first_path, _), first_zero)) if log.series.is_empty() => (first_path, first_zero),
+            _ => (path, own_zero),
+        };
+        let run = runs.entry(*zero).or_insert_with(|| Run { name, reports: Vec::new() });
+        let reports = log.events.iter().map(|(at, text)| (*at, events::with_server_of(Path::new(path), text.clone())));
+        run.reports.extend(reports);
+    }
+    runs
 }
 
 /// The space that the marks need above their panel.

@@ -276,19 +276,25 @@ impl Mirror<'_> {
                 .note(format_args!("--size leaves out {others} files of instances that nothing joins to the source"));
         }
 
-        // What a restore has cut off because its clock ran ahead would otherwise count as the newest.
-        let current = self.last_written(&source).map_err(|cause| self.failed(cause))?.map(|name| name.instance);
-        for (name, contents) in source.iter_mut().chain(&mut held) {
-            if Some(name.instance) != current && contents.end > clock::realtime() {
-                contents.end = Timestamp::default();
-            }
-        }
+        self.demote_future_files(&mut source, &mut held)?;
         let mut plan = plan(&source, &held, bytes_max);
         // Only the server knows which of its files a cursor needs.
         if self.is_for_server {
             plan.delete.clear();
         }
         Ok(plan.steps(&source, &held, bytes_max))
+    }
+
+    /// Makes the files that end in the future count as the oldest, except those of the source's current instance.
+    /// What a restore has cut off because its clock ran ahead would otherwise count as the newest.
+    fn demote_future_files(&self, source: &mut Listing, held: &mut Listing) -> Result<(), Error> {
+        let current = self.last_written(source).map_err(|cause| self.failed(cause))?.map(|name| name.instance);
+        for (name, contents) in source.iter_mut().chain(held) {
+            if Some(name.instance) != current && contents.end > clock::realtime() {
+                contents.end = Timestamp::default();
+            }
+        }
+        Ok(())
     }
 
     /// The file of the source that was changed last.

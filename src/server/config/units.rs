@@ -113,12 +113,7 @@ pub fn read(text: &str, measure: Measure) -> Result<u64, Flaw> {
     let end = text.find(|c: char| !c.is_ascii_digit() && c != '_' && c != '.').unwrap_or(text.len());
     let number = &text[..end];
     let unit = text[end..].trim();
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    let is_digit = |c: char| c.is_ascii_digit();
-    let is_number = |digits: &str| digits.starts_with(is_digit) && digits.ends_with(is_digit);
-    if !is_number(whole) || (number.contains('.') && (!is_number(fraction) || fraction.contains('.'))) {
-        return Err(Flaw::NoNumber);
-    }
+    let (whole, fraction) = split_decimal(number)?;
     if unit.starts_with(',') {
         return Err(Flaw::Comma);
     }
@@ -130,6 +125,23 @@ pub fn read(text: &str, measure: Measure) -> Result<u64, Flaw> {
     let Some((_, factor)) = found else {
         return Err(if unit.is_empty() { Flaw::NoUnit(number.to_owned()) } else { Flaw::Unit(unit.to_owned()) });
     };
+    scale_decimal(whole, fraction, *factor, measure)
+}
+
+/// The digits before the point, and those after it, if any. `number` has only digits, underscores and points.
+fn split_decimal(number: &str) -> Result<(&str, &str), Flaw> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let is_digit = |c: char| c.is_ascii_digit();
+    let is_number = |digits: &str| digits.starts_with(is_digit) && digits.ends_with(is_digit);
+    let has_bad_fraction = number.contains('.') && (!is_number(fraction) || fraction.contains('.'));
+    if !is_number(whole) || has_bad_fraction {
+        return Err(Flaw::NoNumber);
+    }
+    Ok((whole, fraction))
+}
+
+/// Multiplies `whole.fraction` by the `factor` of its unit. The product must be whole, but a size may be rounded down.
+fn scale_decimal(whole: &str, fraction: &str, factor: u64, measure: Measure) -> Result<u64, Flaw> {
     let fraction = fraction.replace('_', "");
     let fraction = fraction.trim_end_matches('0');
     // Parse all digits as one integer, then divide by ten for each digit after the point.
@@ -137,10 +149,10 @@ pub fn read(text: &str, measure: Measure) -> Result<u64, Flaw> {
     let divisor =
         u32::try_from(fraction.len()).ok().and_then(|len| 10_u128.checked_pow(len)).ok_or(Flaw::TooFine(measure))?;
     let scaled =
-        digits.parse::<u128>().ok().and_then(|digits| digits.checked_mul(u128::from(*factor))).ok_or(Flaw::TooLarge)?;
+        digits.parse::<u128>().ok().and_then(|digits| digits.checked_mul(u128::from(factor))).ok_or(Flaw::TooLarge)?;
     // Few decimal fractions of a binary unit are a whole number of bytes. But a size of zero turns things off, so
     // nothing is rounded to that.
-    let may_round = measure == Measure::Size && *factor > 1 && scaled >= divisor;
+    let may_round = measure == Measure::Size && factor > 1 && scaled >= divisor;
     if !scaled.is_multiple_of(divisor) && !may_round {
         return Err(Flaw::TooFine(measure));
     }

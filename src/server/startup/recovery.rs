@@ -213,20 +213,11 @@ impl<'a> Recovery<'a> {
         let lineage_read = self.ensure_lineage();
         let known = self.known(settings);
         let progress = Progress::default();
-        let opened = lineage_read.and_then(|()| Dir::open(&self.dir)).and_then(|dir| {
-            Journal::open_while(dir.reporting(progress.clone()), self.plan.id, |done, most| {
-                self.report_progress(|| format!("{} of at most {} MiB are checked", done >> 20, most >> 20));
-                !(self.plan.is_stopped)()
-            })
-        });
+        let opened = lineage_read.and_then(|()| self.open_journal(&progress));
         let Start { journal, state, instance, problem, aside } = journal::start(&known, opened, |journal| {
             let mut replica = self.replica(settings);
             let recovered = self.replay(journal, &mut replica)?;
-            info!("{}", found_message(&self.dir, journal.found(), &recovered, clock::monotonic().since(self.since)));
-            if let Some(cut) = replica.ledger().ancestry().parent() {
-                let loss = if cut.is_lossless { "nothing was lost" } else { "what that ordered later is lost" };
-                info!("instance {} continues {} after number {}; {loss}", recovered.instance, cut.parent, cut.order);
-            }
+            self.log_recovered(journal.found(), &recovered, &replica);
             Ok((replica, Some(recovered)))
         })?;
         self.unless_stopped()?;
@@ -256,6 +247,24 @@ impl<'a> Recovery<'a> {
         let is_in_memory = known.is_on && space::is_in_memory(&self.dir);
         let lineage = self.lineage;
         Ok((Started { replica, recovered, link: None, builder: None, is_in_memory, read, lineage, progress }, job))
+    }
+
+    /// Opens and checks the journal, for as long as the server is not told to stop.
+    fn open_journal(&mut self, progress: &Progress) -> Result<Journal<Dir>, JournalError> {
+        let dir = Dir::open(&self.dir)?;
+        Journal::open_while(dir.reporting(progress.clone()), self.plan.id, |done, most| {
+            self.report_progress(|| format!("{} of at most {} MiB are checked", done >> 20, most >> 20));
+            !(self.plan.is_stopped)()
+        })
+    }
+
+    /// Says what the journal held, and which instance that continues, if any.
+    fn log_recovered(&self, found: &Found, recovered: &Recovered, replica: &Replica<Waiter>) {
+        info!("{}", found_message(&self.dir, found, recovered, clock::monotonic().since(self.since)));
+        if let Some(cut) = replica.ledger().ancestry().parent() {
+            let loss = if cut.is_lossless { "nothing was lost" } else { "what that ordered later is lost" };
+            info!("instance {} continues {} after number {}; {loss}", recovered.instance, cut.parent, cut.order);
+        }
     }
 
     /// Like `load`, as far as that goes without writing or replaying.

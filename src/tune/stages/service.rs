@@ -15,6 +15,13 @@ pub const DROP_IN: &str = "/etc/systemd/system/ordain@.service.d/50-tune.conf";
 /// stage does not gain rights at its next boot.
 pub const RIGHTS_DROP_IN: &str = "/etc/systemd/system/ordain@.service.d/51-af-xdp.conf";
 
+/// An `ExecStart=` line.
+struct CommandLine {
+    /// The file that has it.
+    path: String,
+    passes_tuning: bool,
+}
+
 impl Checker<'_> {
     /// Checks for the rights that attaching needs. A server gives them up before it reads its first datagram.
     pub(super) fn check_af_xdp(&mut self) {
@@ -64,6 +71,17 @@ impl Checker<'_> {
 
     /// Checks that an operator's own copy of the unit, or a drop-in that replaces its command, passes the options on.
     fn check_command_line(&mut self) {
+        let Some(CommandLine { path, passes_tuning }) = self.operators_command_line() else { return };
+        if !passes_tuning {
+            let values = Values { is: "ExecStart= without $ORDAIN_TUNING".to_owned(), want: "with it".to_owned() };
+            let effect = "documented: servers get neither their processors nor their priority";
+            let fix = "add $ORDAIN_TUNING after `--id %i`, then: systemctl daemon-reload".to_owned();
+            self.add_finding(STAGE, &path, values, Verdict::ByHand, effect, fix);
+        }
+    }
+
+    /// The command that the operator's files give the unit, if any. The last file that has one decides.
+    fn operators_command_line(&self) -> Option<CommandLine> {
         let dir = "/etc/systemd/system";
         let mut drop_ins = BTreeMap::new();
         for unit in self.host.list(dir).iter().filter(|name| name.starts_with("ordain@") && name.ends_with(".d")) {
@@ -71,18 +89,12 @@ impl Checker<'_> {
             drop_ins.extend(names.map(|name| (name.clone(), format!("{dir}/{unit}/{name}"))));
         }
         let files = [format!("{dir}/ordain@.service")].into_iter().chain(drop_ins.into_values());
-        let mut commands = files.filter_map(|path| {
+        for path in files.rev() {
             let text = self.host.text(&path).replace("\\\n", " ");
-            let command = text.lines().rfind(|line| line.trim_start().starts_with("ExecStart="))?;
-            Some((command.contains("$ORDAIN_TUNING"), path))
-        });
-        // The last file that has a command decides.
-        let Some((passes_tuning, path)) = commands.next_back() else { return };
-        if !passes_tuning {
-            let values = Values { is: "ExecStart= without $ORDAIN_TUNING".to_owned(), want: "with it".to_owned() };
-            let effect = "documented: servers get neither their processors nor their priority";
-            let fix = "add $ORDAIN_TUNING after `--id %i`, then: systemctl daemon-reload".to_owned();
-            self.add_finding(STAGE, &path, values, Verdict::ByHand, effect, fix);
+            if let Some(command) = text.lines().rfind(|line| line.trim_start().starts_with("ExecStart=")) {
+                return Some(CommandLine { path, passes_tuning: command.contains("$ORDAIN_TUNING") });
+            }
         }
+        None
     }
 }

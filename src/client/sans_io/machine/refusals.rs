@@ -96,10 +96,10 @@ impl Machine {
     ) {
         let mut refused = self.order.understand(*refused);
         let cause = Cause::of(refused.reason, refused.detail);
-        let mut packet = None;
+        let mut forbidden_packet = None;
         if cause == Some(Cause::Forbidden) {
             // `forbidden` names the packet that it answers, in place of a time to wait.
-            packet = Some(refused.retry_after_us);
+            forbidden_packet = Some(refused.retry_after_us);
             refused.retry_after_us = 0;
         }
         let refused = &refused;
@@ -121,30 +121,48 @@ impl Machine {
         }
         let flight = self.pool.get_mut(slot);
         flight.last_refusal = Some(verdict);
-        // The client uses a number only after the one a window below has finished, so it cannot have overrun the
-        // window. So the servers can no longer tell whether the transaction has a place, or which.
-        // Every server would give the same reply.
         if refused.reason == Refusal::WindowExceeded {
-            let mut may_ask_archive = refused.detail == Refused::ASK_ARCHIVE && !flight.has_asked_archive;
-            if Fix::AskArchiveWhenOvertaken.is_undone() {
-                may_ask_archive = false;
-            }
-            if may_ask_archive && !self.order.is_on {
-                // The ledger refuses every attempt with this number. The next number keeps the token, so it is a retry.
-                flight.has_asked_archive = true;
-                return self.evict(slot);
-            }
-            // Without a token of its own, the request has named the client's landmark, so that is the lost one.
-            if refused.detail == Refused::ROLLED_BACK && !flight.has_token {
-                self.on_rollback(self.latest.landmark);
-            }
-            return self.finish(slot, End::Unanswered, OrderNo::default(), sink);
+            return self.on_window_exceeded(slot, refused, sink);
         }
         // A provisional answer proves that an attempt was admitted, so after one only a final refusal counts.
         if refused.is_final || flight.early.is_none() {
             flight.refused.insert(server);
         }
-        // R-RIGHTS: a server that forbids the latest attempt has admitted no earlier one, and never will.
+        self.settle_forbidden_attempts(server, slot, forbidden_packet);
+        if self.is_follower(slot) {
+            return self.on_follower_refused(now, server, slot, verdict);
+        }
+        self.act_on_refusal(now, server, slot, refused, sink);
+    }
+
+    /// Moves a request to a new number if an archive may know its place, or else ends it as unanswered.
+    ///
+    /// The client uses a number only after the one a window below has finished, so it cannot have overrun the
+    /// window. So the servers can no longer tell whether the transaction has a place, or which.
+    /// Every server would give the same reply.
+    #[inline(always)]
+    fn on_window_exceeded(&mut self, slot: u32, refused: &Refused, sink: &mut impl FnMut(Event<'_>)) {
+        let flight = self.pool.get_mut(slot);
+        let mut may_ask_archive = refused.detail == Refused::ASK_ARCHIVE && !flight.has_asked_archive;
+        if Fix::AskArchiveWhenOvertaken.is_undone() {
+            may_ask_archive = false;
+        }
+        if may_ask_archive && !self.order.is_on {
+            // The ledger refuses every attempt with this number. The next number keeps the token, so it is a retry.
+            flight.has_asked_archive = true;
+            return self.evict(slot);
+        }
+        // Without a token of its own, the request has named the client's landmark, so that is the lost one.
+        if refused.detail == Refused::ROLLED_BACK && !flight.has_token {
+            self.on_rollback(self.latest.landmark);
+        }
+        self.finish(slot, End::Unanswered, OrderNo::default(), sink);
+    }
+
+    /// R-RIGHTS: a server that forbids the latest attempt has admitted no earlier one, and never will.
+    /// `packet` is the one that `server` has forbidden, if any.
+    #[inline(always)]
+    fn settle_forbidden_attempts(&mut self, server: ServerId, slot: u32, packet: Option<u32>) {
         let latest = *self.pool.repeated_in(slot, server);
         let mut forbids_all_attempts =
             packet.is_some_and(|packet| self.connections[server.index()].answers(packet, latest));
@@ -154,10 +172,6 @@ impl Machine {
         if forbids_all_attempts {
             self.pool.get_mut(slot).retried.remove(server);
         }
-        if self.is_follower(slot) {
-            return self.on_follower_refused(now, server, slot, verdict);
-        }
-        self.act_on_refusal(now, server, slot, refused, sink);
     }
 
     /// Lets a refused request fail over, move to another session, end, or wait for a retry.

@@ -308,15 +308,7 @@ impl Turn<'_> {
             return Ok(self.adopt(LocalResult::No(rejection)));
         }
         let Some(record) = self.produce_record()? else { return Ok(Next::Again) };
-        let number = self.attempt.number;
-        let voter = self.voter();
-        let mut may_be_doubted = voter.tally.doubters(number).next().is_some() || !voter.is_in_touch();
-        if Fix::HeedDoubt.is_undone() {
-            may_be_doubted = false;
-        }
-        let may_pass_for_repeat = original.is_some() || self.batch.originals.is_shared(self.attempt.id.key);
-        // R-AT-ONCE: the yes may follow the commit if no other shard has a say, and no peer is likely to vote no.
-        if self.attempt.shards.is_empty() && !may_pass_for_repeat && !may_be_doubted {
+        if self.may_keep_at_once(original) {
             return self.keep_at_once(record);
         }
         if !record.is_declined()
@@ -328,6 +320,19 @@ impl Turn<'_> {
         let local_result = LocalResult::Yes(self.digest_of(&record), verdict);
         self.attempt.held = Some(record);
         Ok(self.adopt(local_result))
+    }
+
+    /// R-AT-ONCE: the yes may follow the commit if no other shard has a say, and no peer is likely to vote no.
+    #[inline(always)]
+    fn may_keep_at_once(&mut self, original: Option<StoredId>) -> bool {
+        let number = self.attempt.number;
+        let voter = self.voter();
+        let mut may_be_doubted = voter.tally.doubters(number).next().is_some() || !voter.is_in_touch();
+        if Fix::HeedDoubt.is_undone() {
+            may_be_doubted = false;
+        }
+        let may_pass_for_repeat = original.is_some() || self.batch.originals.is_shared(self.attempt.id.key);
+        self.attempt.shards.is_empty() && !may_pass_for_repeat && !may_be_doubted
     }
 
     fn digest_of(&self, record: &Record) -> Digest {
@@ -471,20 +476,18 @@ impl Turn<'_> {
         let seq = self.call.seq;
         let Some(peers) = self.voter().peers.refresh()? else { return Ok(Repeat::Unknown) };
         // A cursor without votes may also be a plain subscriber's, or wait for its replica's first start. Those give no result.
-        let may_answer = peers.without_votes().any(|peer| !peers.is_late(peer));
-        let is_applied = may_answer && self.answers.ask(&self.call, self.settings.service, RESULT)?.is_some();
-        if may_answer && !is_applied {
+        let peer_may_answer = peers.without_votes().any(|peer| !peers.is_late(peer));
+        let peer_has_applied = peer_may_answer && self.answers.ask(&self.call, self.settings.service, RESULT)?.is_some();
+        if peer_may_answer && !peer_has_applied {
             if clock::monotonic().since(self.attempt.begun_at) < PEER_TIMEOUT {
                 return Ok(Repeat::Unknown);
             }
-            let peers = &mut self.voter().peers;
-            let voters = peers.awaited().filter(|peer| peer.votes).map(|peer| peer.cursor.name().to_owned()).collect();
-            peers.note_timeout(seq, voters);
+            self.give_up_on_peers_without_votes();
         }
         // A silent cursor can be an older replica's only if it is behind, and the service has run without votes.
         let voter = self.voter();
         let was_upgraded = voter.ids_after() > OrderNo::default();
-        let older = voter.peers.without_votes().find(|peer| is_applied || (was_upgraded && peer.acked < seq));
+        let older = voter.peers.without_votes().find(|peer| peer_has_applied || (was_upgraded && peer.acked < seq));
         let Some(cursor) = older.map(|peer| peer.cursor) else {
             self.batch.note_all_store_ids();
             return Ok(Repeat::Rejected);
@@ -495,6 +498,14 @@ impl Turn<'_> {
             self.call.order, original.order
         ));
         Ok(Repeat::Applied)
+    }
+
+    /// Notes a timeout at this call, from which the awaited peers that vote are exempt.
+    fn give_up_on_peers_without_votes(&mut self) {
+        let seq = self.call.seq;
+        let peers = &mut self.voter().peers;
+        let voters = peers.awaited().filter(|peer| peer.votes).map(|peer| peer.cursor.name().to_owned()).collect();
+        peers.note_timeout(seq, voters);
     }
 
     fn rejection_of_repeat(&self, original: StoredId) -> Rejection {
