@@ -240,13 +240,7 @@ fn limits(report: &Report, others: Others) -> String {
 /// The report for traces of several instances. Their numbers are unrelated, so other contradictions would only hide the
 /// cause.
 fn several_orders(report: &Report) -> String {
-    let mut traces: Vec<(Instance, Vec<&str>)> = Vec::new();
-    for (instance, trace) in &report.instances {
-        match traces.iter_mut().find(|(known, _)| known == instance) {
-            Some((_, traces)) => traces.push(trace),
-            None => traces.push((*instance, vec![trace])),
-        }
-    }
+    let traces = traces_by_instance(report);
     let named: Vec<String> =
         traces.iter().map(|(instance, traces)| format!("instance {instance} ({})", traces.join(", "))).collect();
     let mut text = format!(
@@ -263,6 +257,18 @@ fn several_orders(report: &Report) -> String {
         text += &format!("; `grep {instance} {trace}` prints the lines of one");
     }
     text + "\n"
+}
+
+/// The names of each instance's traces.
+fn traces_by_instance(report: &Report) -> Vec<(Instance, Vec<&str>)> {
+    let mut traces: Vec<(Instance, Vec<&str>)> = Vec::new();
+    for (instance, trace) in &report.instances {
+        match traces.iter_mut().find(|(known, _)| known == instance) {
+            Some((_, traces)) => traces.push(trace),
+            None => traces.push((*instance, vec![trace])),
+        }
+    }
+    traces
 }
 
 /// Whether a missing trace explains the contradictions of this kind, which are then not shown. Where findings were

@@ -60,6 +60,33 @@ struct StopReplies {
     is_spared: bool,
 }
 
+impl StopReplies {
+    /// Whether this server's token is needed, and has not come yet.
+    const fn awaits_token(&self) -> bool {
+        self.word.is_none() && !self.is_stopping && !self.is_spared
+    }
+
+    /// Whether this server need not be waited for any longer. `waited` is the time since the stop began.
+    fn is_settled(&self, now: LocalTime, waited: Span) -> bool {
+        match outcome(self, now) {
+            Outcome::Stopped => true,
+            Outcome::Silent => waited >= REPLY_TIMEOUT || self.is_spared,
+            Outcome::StillThere => false,
+        }
+    }
+
+    const fn note_reply(&mut self, now: LocalTime, word: u64) {
+        self.heard = now;
+        // A server that is stopping sends 0 in place of its token.
+        if word == 0 {
+            self.is_stopping = true;
+            self.word = None;
+        } else {
+            self.word = Some(word);
+        }
+    }
+}
+
 /// Stops all servers of a cluster, and returns the outcome for each, server 1 first. A server of another instance than
 /// the majority's is left alone, and counts as silent.
 ///
@@ -103,14 +130,8 @@ pub fn stop_only(cluster: &Cluster, is_own: impl Fn(ServerId) -> bool) -> io::Re
         let now = clock::monotonic();
         let waited = now.since(begun);
         // Send the first stop only when all servers have sent their tokens, or have had time to.
-        let may_stop = waited >= REPLY_TIMEOUT
-            || replies.iter().all(|server| server.word.is_some() || server.is_stopping || server.is_spared);
-        let is_over = |server: &StopReplies| match outcome(server, now) {
-            Outcome::Stopped => true,
-            Outcome::Silent => waited >= REPLY_TIMEOUT || server.is_spared,
-            Outcome::StillThere => false,
-        };
-        if waited >= END_MAX || replies.iter().all(is_over) {
+        let may_stop = waited >= REPLY_TIMEOUT || !replies.iter().any(StopReplies::awaits_token);
+        if waited >= END_MAX || replies.iter().all(|server| server.is_settled(now, waited)) {
             return Ok(replies.iter().map(|server| outcome(server, now)).collect());
         }
         if now >= ask_at {
@@ -132,10 +153,7 @@ pub fn stop_only(cluster: &Cluster, is_own: impl Fn(ServerId) -> bool) -> io::Re
             if let ToClient::StopWord(reply) = message
                 && addressee == session
             {
-                server.heard = clock::monotonic();
-                // A server that is stopping sends 0 in place of its token.
-                server.is_stopping |= reply.word == 0;
-                server.word = Some(reply.word).filter(|word| *word != 0);
+                server.note_reply(clock::monotonic(), reply.word);
             }
         }
     }

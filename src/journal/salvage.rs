@@ -93,10 +93,7 @@ impl<S: Storage> Journal<S> {
             });
         }
         // Any file may be a stray one, also the first. So the journal is the one that most headers name.
-        let support =
-            |header: &&FileHeader| headers.iter().flatten().filter(|other| other.journal == header.journal).count();
-        // `max_by_key` takes the last of equals, so in reverse the earliest file wins a tie.
-        if let Some(usual) = headers.iter().flatten().rev().max_by_key(support) {
+        if let Some(usual) = most_supported(&headers) {
             self.found.server = Some(usual.server);
             files.server = usual.server;
             files.journal = usual.journal;
@@ -108,12 +105,22 @@ impl<S: Storage> Journal<S> {
                 last_unsound = Some(files.end());
                 files.lens.push_back(0);
             }
-            if header.is_none_or(|header| (header.journal, header.len) != (files.journal, len)) {
+            let is_sound = header.is_some_and(|header| header.journal == files.journal && header.len == len);
+            if !is_sound {
                 last_unsound = Some(file);
             }
             // No server writes a longer file, and searching junk of any length could take minutes.
-            files.lens.push_back(u32::try_from(len).unwrap_or(u32::MAX).min(FILE_BYTES_MAX) / S::SECTOR * S::SECTOR);
+            let searched_len = u32::try_from(len).unwrap_or(u32::MAX).min(FILE_BYTES_MAX);
+            let whole_sectors = searched_len / S::SECTOR;
+            files.lens.push_back(whole_sectors * S::SECTOR);
         }
         Ok(last_unsound)
     }
+}
+
+/// The first header of the journal that most headers name.
+fn most_supported(headers: &[Option<FileHeader>]) -> Option<&FileHeader> {
+    let support = |journal: u64| headers.iter().flatten().filter(|other| other.journal == journal).count();
+    // `max_by_key` takes the last of equals, so in reverse the earliest file wins a tie.
+    headers.iter().flatten().rev().max_by_key(|header| support(header.journal))
 }

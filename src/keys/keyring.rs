@@ -179,8 +179,12 @@ impl Keyring {
                 |why: &str| io_error(path, io::Error::new(io::ErrorKind::InvalidData, format!("line {line}: {why}")));
             match text.split_once('=').map(|(label, value)| (label.trim(), value.trim())) {
                 Some(("revoked", value)) => {
-                    let above = ring.second.as_mut().map_or(&mut ring.current, |(_, entry)| entry);
-                    above.read_revoked(value).map_err(|why| invalid(&why))?;
+                    // A revocation belongs to the last key before it in the file.
+                    let last_key = match &mut ring.second {
+                        Some((_, second)) => second,
+                        None => &mut ring.current,
+                    };
+                    last_key.read_revoked(value).map_err(|why| invalid(&why))?;
                 }
                 Some(("next" | "old", _)) if ring.second.is_some() => {
                     return Err(surplus("a cluster has at most two keys"));

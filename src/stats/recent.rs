@@ -13,34 +13,40 @@ const SHARES: [u64; QUANTILES.len()] = [500, 990, 999, 1_000];
 /// One or more histograms, as they were a second ago.
 #[derive(Debug, Default)]
 pub struct Recent {
-    then: Vec<u64>,
-    since: Vec<u64>,
+    /// The count of each bucket at the last call.
+    totals: Vec<u64>,
+    /// By how much each had grown then.
+    increases: Vec<u64>,
 }
 
 impl Recent {
     /// The [`QUANTILES`] of the values recorded in all these histograms since the last call; 0 if there are none.
     pub fn look<'h>(&mut self, histograms: impl Iterator<Item = &'h Histogram>) -> [u64; QUANTILES.len()] {
-        let Self { then, since } = self;
-        since.fill(0);
+        self.count_increases(histograms);
+        let all: u64 = self.increases.iter().sum();
+        SHARES.map(|share| {
+            let rank = (all * share).div_ceil(1_000).max(1);
+            bucket_of_rank(&self.increases, rank).map_or(0, bucket_end)
+        })
+    }
+
+    /// Works out by how much each bucket has grown since the last call, in all these histograms together.
+    fn count_increases<'h>(&mut self, histograms: impl Iterator<Item = &'h Histogram>) {
+        // The new totals are summed up in `increases`, which saves a third vector.
+        self.increases.fill(0);
         for histogram in histograms {
             let counts = histogram.counts();
-            since.resize(since.len().max(counts.len()), 0);
-            for (sum, count) in since.iter_mut().zip(counts) {
+            self.increases.resize(self.increases.len().max(counts.len()), 0);
+            for (sum, count) in self.increases.iter_mut().zip(counts) {
                 *sum = sum.saturating_add(count);
             }
         }
-        then.resize(since.len(), 0);
-        // Replace each total by its increase, and keep the total for the next call.
-        for (now, then) in since.iter_mut().zip(then) {
-            let sum = *now;
-            *now = sum.saturating_sub(*then);
-            *then = sum;
+        self.totals.resize(self.increases.len(), 0);
+        for (increase, total) in self.increases.iter_mut().zip(&mut self.totals) {
+            let new_total = *increase;
+            *increase = new_total.saturating_sub(*total);
+            *total = new_total;
         }
-        let all: u64 = since.iter().sum();
-        SHARES.map(|share| {
-            let rank = (all * share).div_ceil(1_000).max(1);
-            bucket_of_rank(since, rank).map_or(0, bucket_end)
-        })
     }
 }
 

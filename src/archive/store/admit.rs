@@ -20,7 +20,7 @@ use crate::batch::Batch;
 use crate::chain::{Chain, Fit, Mark, Piece};
 use crate::files::{Fault, Files};
 use crate::holdings::Extent;
-use crate::name::Kind;
+use crate::name::{Kind, Name};
 use crate::numbers::Numbers;
 use crate::offline::numbers_in;
 use crate::scan::{self, OnError, Scan};
@@ -32,6 +32,27 @@ const AT_ONCE: usize = 256;
 impl<F: Files> Store<F> {
     /// Compares the newest unjudged spares with our history, and takes those that fit into use.
     pub(super) fn admit_spares(&mut self) -> Result<(), Trouble> {
+        let pieces = self.examine_unjudged();
+        let Some(newest) = pieces.first().map(|piece| piece.name) else { return Ok(()) };
+        // The head may make a spare redundant, which may then be deleted. So it must be synced.
+        self.close_file(Source::Feed)?;
+        let pieces = self.hold_back_unproven(pieces)?;
+        let names = Vec::from_iter(pieces.iter().map(|piece| piece.name));
+        match self.files.sync_found(&names) {
+            // After a failure the archive serves its readers all the same.
+            Err(_) if self.has_failed() => self.history.unsynced.extend(names),
+            synced => synced?,
+        }
+        let mut chain = self.chain_around(&pieces)?;
+        let verdicts = chain.admit(slice::from_mut(&mut self.files), pieces);
+        let mut verdicts = verdicts.map_err(|fault| Trouble::of_read(newest, fault))?;
+        self.doubt_predecessors(&mut verdicts);
+
+        self.apply_verdicts(verdicts)
+    }
+
+    /// Reads the unjudged spares, the newest first, and returns up to [`AT_ONCE`] pieces to judge.
+    fn examine_unjudged(&mut self) -> Vec<Piece> {
         let unjudged = self.history.spares.matching(|spare| spare.standing == Standing::Unjudged);
         let mut pieces = Vec::new();
         for spare in unjudged.into_iter().rev() {
@@ -50,21 +71,11 @@ impl<F: Files> Store<F> {
                 break;
             }
         }
-        let Some(newest) = pieces.first().map(|piece| piece.name) else { return Ok(()) };
-        // The head may make a spare redundant, which may then be deleted. So it must be synced.
-        self.close_file(Source::Feed)?;
-        let pieces = self.hold_back_unproven(pieces)?;
-        let names = Vec::from_iter(pieces.iter().map(|piece| piece.name));
-        match self.files.sync_found(&names) {
-            // After a failure the archive serves its readers all the same.
-            Err(_) if self.has_failed() => self.history.unsynced.extend(names),
-            synced => synced?,
-        }
-        let mut chain = self.chain_around(&pieces)?;
-        let verdicts = chain.admit(slice::from_mut(&mut self.files), pieces);
-        let mut verdicts = verdicts.map_err(|fault| Trouble::of_read(newest, fault))?;
-        self.doubt_predecessors(&mut verdicts);
+        pieces
+    }
 
+    /// Takes each judged piece into use as it is, or else admits it in part.
+    fn apply_verdicts(&mut self, mut verdicts: Vec<(Piece, Fit)>) -> Result<(), Trouble> {
         // Whole files come first, so that as little as possible is copied.
         verdicts.sort_by_key(|(piece, _)| piece.name);
         let mut not_taken = Vec::new();
@@ -119,6 +130,18 @@ impl<F: Files> Store<F> {
             let can_save = has_news && !self.has_failed();
             return if can_save { Ok(Some(piece)) } else { Err(io::Error::from_raw_os_error(errno).into()) };
         }
+        let piece = self.read_as_claimed(name, shared)?;
+        if !name.has_index() {
+            // Its name does not say when it expires.
+            let all = if shared == u64::MAX { piece.clone() } else { Piece::read(&mut self.files, name, u64::MAX)? };
+            spare.last_ts = all.map(|piece| piece.last.ts).unwrap_or_default();
+        }
+        spare.last = piece.as_ref().map_or(0, |piece| piece.last.order);
+        Ok(piece)
+    }
+
+    /// Reads a file up to `shared`. A closed one is damaged unless it has all that its name claims up to there.
+    fn read_as_claimed(&mut self, name: Name, shared: u64) -> Result<Option<Piece>, Fault> {
         let claims_whole = name.kind == Kind::Closed && name.first <= shared;
         if claims_whole {
             // The listing may have failed to learn the size.
@@ -130,12 +153,6 @@ impl<F: Files> Store<F> {
         if claims_whole && piece.as_ref().is_none_or(|piece| piece.runs != [claimed]) {
             return Err(Fault::Damaged(name));
         }
-        if !name.has_index() {
-            // Its name does not say when it expires.
-            let all = if shared == u64::MAX { piece.clone() } else { Piece::read(&mut self.files, name, u64::MAX)? };
-            spare.last_ts = all.map(|piece| piece.last.ts).unwrap_or_default();
-        }
-        spare.last = piece.as_ref().map_or(0, |piece| piece.last.order);
         Ok(piece)
     }
 

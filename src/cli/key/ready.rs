@@ -71,16 +71,7 @@ fn all_servers(witness: &Witness<'_>, verb: &str, is_ready: impl Fn(&Keys) -> bo
                  `ordain status --json` from one of their hosts or pods into this command, and add --stdin; if not, start them",
             ));
         }
-        let checked = (1..).zip(&servers).try_for_each(|(id, server)| match held_by(server) {
-            Some(keys) if is_ready(keys) => Ok(()),
-            Some(_) => Err(Error::no(format!(
-                "server {id} does not {verb} the new key yet; copy this host's key file there, and reload that server"
-            ))),
-            None if let Some(other) = &server.stranger => Err(Error::unreachable(instance::foreign(id, other))),
-            None => Err(Error::unreachable(format!(
-                "server {id} does not say which keys it has; start or upgrade it, or go on without it with --force"
-            ))),
-        });
+        let checked = (1..).zip(&servers).try_for_each(|(id, server)| check_server(id, server, verb, &is_ready));
         match checked {
             // A server that is not ready may be in the middle of a reload, so ask again. A pipe can be read only once.
             Err(error) if is_asked && error.status() == Status::No && clock::monotonic() < until => {
@@ -89,5 +80,19 @@ fn all_servers(witness: &Witness<'_>, verb: &str, is_ready: impl Fn(&Keys) -> bo
             Err(error) => return Err(error),
             Ok(()) => return Ok(servers),
         }
+    }
+}
+
+/// Fails with `Status::No` if a server's keys are not ready, and as unreachable if they are unknown.
+fn check_server(id: u64, server: &Report, verb: &str, is_ready: impl Fn(&Keys) -> bool) -> Result<(), Error> {
+    match held_by(server) {
+        Some(keys) if is_ready(keys) => Ok(()),
+        Some(_) => Err(Error::no(format!(
+            "server {id} does not {verb} the new key yet; copy this host's key file there, and reload that server"
+        ))),
+        None if let Some(other) = &server.stranger => Err(Error::unreachable(instance::foreign(id, other))),
+        None => Err(Error::unreachable(format!(
+            "server {id} does not say which keys it has; start or upgrade it, or go on without it with --force"
+        ))),
     }
 }

@@ -218,16 +218,23 @@ impl Clock {
         // (1 + its rate) * (1 - drift) - 1, which is multiplied out here.
         let rate = report.rate_ppb.saturating_sub(drift_ppb).saturating_sub(part(report.rate_ppb, drift_ppb));
         let rate = rate.clamp(-self.rate_max(), self.rate_max());
-        if let Some(line) = self.line.as_mut().filter(|_| self.distrust.is_none()) {
+        if self.distrust.is_none()
+            && let Some(line) = &mut self.line
+        {
             let error = line.at(now).get().wrapping_sub(theirs).cast_signed();
             line.bend(now, rate, error);
             return;
         }
+        self.step_to_peer(now, index, Timestamp::new(theirs), rate);
+    }
+
+    /// Sets an untrusted clock to the time of the server at `index`, and decides whether it is trusted from now on.
+    fn step_to_peer(&mut self, now: Reading, index: usize, theirs: Timestamp, rate: i64) {
         // Wait until the peers that followed this clock have heard that trust was lost. Only then is a step safe.
         let may_step = self.lost_at.is_none_or(|at| now.since(at) >= self.known_after());
-        let usable = peer.offset.is_usable() && may_step;
+        let usable = self.peers[index].offset.is_usable() && may_step;
         self.counters.steps += u64::from(self.line.is_some() && self.distrust != Some(Reason::Gathering));
-        self.line = Some(Line::through(now, Timestamp::new(theirs), rate));
+        self.line = Some(Line::through(now, theirs, rate));
         let is_within_limit = self.eps(now).is_some_and(|eps| eps <= self.error_limit(self.longest_round_trip()));
         self.distrust = match (usable, is_within_limit) {
             (true, true) => None,

@@ -187,17 +187,19 @@ pub fn points(delays: &Delays, largest_counts: bool) -> Option<Points> {
     let seen = delays.exceeded_by(&BEYOND.map(|beyond| allowed(samples, beyond).max(spared)));
     let [largest] = delays.exceeded_by(&[0]);
     let tails = [TAIL, TAIL + 1].map(|from| Tail::fit(delays, samples, from));
-    let mut least = 0;
+    let extrapolate = |index: usize| {
+        let by_longer_tail = tails.iter().flatten().map(|tail| tail.at(index)).max().unwrap_or(largest);
+        if largest_counts { by_longer_tail.max(largest) } else { by_longer_tail }
+    };
+
+    let mut highest = 0;
     let mut points = [0; POINTS];
     for (index, point) in points.iter_mut().enumerate() {
-        let value = if index <= TAIL || is_measurable(samples, BEYOND[index]) {
-            seen[index]
-        } else {
-            let value = tails.iter().flatten().map(|tail| tail.at(index)).max().unwrap_or(largest);
-            if largest_counts { value.max(largest) } else { value }
-        };
-        least = value.max(least);
-        *point = u32::try_from(least).unwrap_or(u32::MAX);
+        let is_measured = index <= TAIL || is_measurable(samples, BEYOND[index]);
+        let value = if is_measured { seen[index] } else { extrapolate(index) };
+        // An extrapolated value may lie below the measured one before it.
+        highest = value.max(highest);
+        *point = u32::try_from(highest).unwrap_or(u32::MAX);
     }
     debug_assert!(points.is_sorted(), "quantiles never decrease along the grid");
     Some(points)

@@ -12,7 +12,7 @@ use ordain_journal::{Dir, JournalError};
 use ordain_server::config::Config;
 use ordain_server::startup::holding::Holding;
 use ordain_server::startup::lineage_file::LineageFile;
-use ordain_types::{Instance, SERVERS_MAX, ServerSet};
+use ordain_types::{Instance, SERVERS_MAX, ServerId, ServerSet};
 
 use crate::archives::Archives;
 use crate::backup::{file, folder};
@@ -151,9 +151,7 @@ pub fn journals_and_backups(
     let state_dirs = holdings.iter().map(|(_, holding)| holding.state_dir.clone()).collect();
     let in_use = holdings.iter().find(|(_, holding)| holding.is_in_use()).map(|(path, _)| path.clone());
     let mut journals = Journals::of(holdings, &config.map(lineages_on_host).unwrap_or_default(), only);
-    // A state directory and its journal.dir may both be given.
-    let mut seen = BTreeSet::new();
-    journals.own.retain(|own| seen.insert(own.held.journal.path().canonicalize().unwrap_or(own.path.clone())));
+    drop_duplicates(&mut journals);
     let is_whole = journals.describe(notices);
 
     let mut newest = Newest::new(notices);
@@ -175,6 +173,15 @@ pub fn journals_and_backups(
         notices.note(format_args!("the newest is {}", sources.newest.display()));
     }
     Ok((sources, Directories { state_dirs, in_use, is_whole }))
+}
+
+/// Keeps each journal once: a state directory and its journal.dir may both be given.
+fn drop_duplicates(journals: &mut Journals<Dir>) {
+    let mut seen = BTreeSet::new();
+    journals.own.retain(|own| {
+        let real_path = own.held.journal.path().canonicalize().unwrap_or(own.path.clone());
+        seen.insert(real_path)
+    });
 }
 
 fn lineages_on_host(config: &Config) -> Vec<LineageFile> {
@@ -203,13 +210,23 @@ fn holding(path: &Path, config: Option<&Config>, notices: Notices) -> Result<Hol
     let mut holding = Holding::at(path)?;
     if let Some(config) = config
         && holding.journals[holding.own()].instance().is_none()
+        && let Some(id) = sole_owner(config, &real)
     {
-        let is_owner = |id| config.state_dir(id).canonicalize().is_ok_and(|dir| dir == real);
-        // Without `{id}` in state_dir, the path does not tell whose it is.
-        if let [id] = Vec::from_iter(ServerSet::all(SERVERS_MAX).filter(is_owner))[..] {
-            holding = Holding::of(config, id)?;
-        }
+        holding = Holding::of(config, id)?;
     }
+    report_problems(path, &holding, notices)?;
+    Ok(holding)
+}
+
+/// The one server whose state directory has this canonical path. Without `{id}` in state_dir, the path does not tell.
+fn sole_owner(config: &Config, real: &Path) -> Option<ServerId> {
+    let is_owner = |id| config.state_dir(id).canonicalize().is_ok_and(|dir| dir == real);
+    let owners = Vec::from_iter(ServerSet::all(SERVERS_MAX).filter(is_owner));
+    if let [id] = owners[..] { Some(id) } else { None }
+}
+
+/// Warns of what is wrong with the directory at `path`. Fails if a disk failure may hide a newer journal.
+fn report_problems(path: &Path, holding: &Holding, notices: Notices) -> Result<(), Error> {
     let shown = path.display();
     let is_of_disk =
         |problem: &JournalError| matches!(problem, JournalError::Io { cause, .. } if is_disk_failure(cause));
@@ -228,5 +245,5 @@ fn holding(path: &Path, config: Option<&Config>, notices: Notices) -> Result<Hol
             "{shown}: the journal that its server had last is not here{at}; if that disk exists, give it too"
         ));
     }
-    Ok(holding)
+    Ok(())
 }

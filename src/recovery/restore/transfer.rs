@@ -97,17 +97,7 @@ impl InheritedArchives {
         if given.is_empty() && self.needed().is_empty() {
             return Ok(());
         }
-        let needed_bytes = bytes_of(&cover(&self.pieces, self.needed()));
-        if limit == 0 {
-            notices.warn(format_args!(
-                "server {id} has no archive (archive.size), so it keeps only what its memory holds"
-            ));
-        } else if needed_bytes > limit {
-            notices.warn(format_args!(
-                "cursors need {}, so the archive of server {id} is full until they catch up; raise archive.size",
-                size(needed_bytes)
-            ));
-        }
+        self.warn_if_archive_too_small(id, limit, notices);
 
         let present = [self.pieces_in(&dir), self.needed_in(&dir)].concat();
         // A server keeps a sixteenth free for its open files.
@@ -115,6 +105,7 @@ impl InheritedArchives {
         let mut room = allowed.min(spare_room(&dir, &config.journal_dir(id)).map_err(failed)?);
         let mut left_out = numbers_in(&given).within(0..=self.cut).without(&numbers_in(present));
         let mut chosen = Vec::new();
+        // The newest come first, so a lack of room costs the oldest history.
         for piece in cover(&given, &left_out) {
             if piece.size > room {
                 break;
@@ -133,6 +124,21 @@ impl InheritedArchives {
             ));
         }
         Ok(())
+    }
+
+    /// Warns if a server has no archive, or if cursors need more than its `limit` of bytes.
+    fn warn_if_archive_too_small(&self, id: ServerId, limit: u64, notices: Notices) {
+        let needed_bytes = bytes_of(&cover(&self.pieces, self.needed()));
+        if limit == 0 {
+            notices.warn(format_args!(
+                "server {id} has no archive (archive.size), so it keeps only what its memory holds"
+            ));
+        } else if needed_bytes > limit {
+            notices.warn(format_args!(
+                "cursors need {}, so the archive of server {id} is full until they catch up; raise archive.size",
+                size(needed_bytes)
+            ));
+        }
     }
 
     fn copy(&self, pieces: &[&Piece], dir: &Path, transfer: Transfer) -> io::Result<()> {

@@ -33,21 +33,26 @@ impl Checker<'_> {
         );
         let refused = Record::load(self.host).ok().flatten().map(|record| record.managed).unwrap_or_default();
         for irq in self.host.list("/proc/irq") {
-            // An interrupt without a handler has only files here, and no subdirectory.
             let dir = format!("/proc/irq/{irq}");
-            let mut names = self.host.list(&dir).into_iter();
-            let Some(handler) = names.find(|name| self.host.has(&format!("{dir}/{name}/."))) else { continue };
+            let Some(handler) = self.interrupt_handler(&dir) else { continue };
             let path = format!("{dir}/smp_affinity_list");
             let effect = "documented: the device's interrupts stop the server in the middle of a turn";
             let is_good = |value: &str| is_away(parse_list(value));
+            // Older kernels show a managed interrupt only by refusing a write, which the record remembers.
             let is_managed = refused.contains(&path) || self.host.is_read_only(&path);
-            if is_managed && !self.host.read(&path).is_some_and(|value| is_good(&value)) {
+            let is_stuck = is_managed && !self.host.read(&path).is_some_and(|value| is_good(&value));
+            if is_stuck {
                 let why = format!("the kernel manages the interrupt of {handler}, and lets nobody move it");
                 self.note_impossible(STAGE, &path, &why);
             } else {
                 self.check_kernel(STAGE, &path, &show_list(&others), is_good, effect);
             }
         }
+    }
+
+    /// The handler of the interrupt at `dir`, which is the name of a subdirectory. Without one, there are only files.
+    fn interrupt_handler(&self, dir: &str) -> Option<String> {
+        self.host.list(dir).into_iter().find(|name| self.host.has(&format!("{dir}/{name}/.")))
     }
 
     fn check_irqbalance(&mut self, reserved: &BTreeSet<usize>) {

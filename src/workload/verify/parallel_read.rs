@@ -11,7 +11,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::sync::mpsc::{Receiver, SyncSender, channel, sync_channel};
+use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::thread;
 
 use ordain_client::trace::{Extra, Line, ReadError, Reader};
@@ -124,33 +124,9 @@ impl Source<'_> {
                 let its_chunks = (first as u64..chunks).step_by(thread_count);
                 let builder = thread::Builder::new().name("read".to_owned());
                 builder.spawn_scoped(scope, move || worker.run(its_chunks)).map_err(file_error)?;
-                threads.push((batches, used));
+                threads.push(WorkerLink { batches, used });
             }
-            let mut lines_before = 0;
-            let mut is_cut = false;
-            // The threads have taken the chunks in turn.
-            for (_, (batches, used)) in (0..chunks).zip(threads.iter().cycle()) {
-                loop {
-                    // A thread ends early only if the caller does.
-                    let Ok(mut batch) = batches.recv() else { return Ok(is_cut) };
-                    for (position, line) in batch.positions.iter().zip(&batch.lines) {
-                        visit(LinePosition { number: lines_before + position.number, ..*position }, line)?;
-                    }
-                    let end = batch.end.take();
-                    // This fails if the thread has read all its chunks, and then it needs no batch.
-                    let _ = used.send(batch);
-                    match end {
-                        Some(End::Wrong(error)) => return Err(error.further_on(lines_before)),
-                        Some(End::Read { lines, cut }) => {
-                            lines_before += lines;
-                            is_cut |= cut;
-                            break;
-                        }
-                        None => {}
-                    }
-                }
-            }
-            Ok(is_cut)
+            visit_in_order(&threads, chunks, visit)
         })
     }
 }
@@ -200,6 +176,46 @@ enum End {
     Wrong(ReadError),
 }
 
+/// The caller's ends of a worker's channels.
+struct WorkerLink {
+    batches: Receiver<Batch>,
+    /// Takes the visited batches back, for reuse.
+    used: Sender<Batch>,
+}
+
+/// Visits the lines that the workers send, chunk by chunk. Returns whether the last line was cut short.
+fn visit_in_order(
+    threads: &[WorkerLink],
+    chunks: u64,
+    visit: &mut dyn FnMut(LinePosition, &Line) -> Result<(), ReadError>,
+) -> Result<bool, ReadError> {
+    let mut lines_before = 0;
+    let mut is_cut = false;
+    // The threads have taken the chunks in turn.
+    for (_, WorkerLink { batches, used }) in (0..chunks).zip(threads.iter().cycle()) {
+        loop {
+            // A thread ends early only if the caller does.
+            let Ok(mut batch) = batches.recv() else { return Ok(is_cut) };
+            for (position, line) in batch.positions.iter().zip(&batch.lines) {
+                visit(LinePosition { number: lines_before + position.number, ..*position }, line)?;
+            }
+            let end = batch.end.take();
+            // This fails if the thread has read all its chunks, and then it needs no batch.
+            let _ = used.send(batch);
+            match end {
+                Some(End::Wrong(error)) => return Err(error.further_on(lines_before)),
+                Some(End::Read { lines, cut }) => {
+                    lines_before += lines;
+                    is_cut |= cut;
+                    break;
+                }
+                None => {}
+            }
+        }
+    }
+    Ok(is_cut)
+}
+
 /// One of n threads, which reads every n-th chunk.
 struct Worker<'a> {
     source: &'a Source<'a>,
@@ -209,19 +225,12 @@ struct Worker<'a> {
     empty: Receiver<Batch>,
 }
 
-impl Worker<'_> {
+impl<'a> Worker<'a> {
+    /// Sends the lines of these chunks in batches. Ends early if a chunk cannot be opened, or the caller has returned.
     fn run(self, chunks: impl Iterator<Item = u64>) {
         for chunk in chunks {
-            let mut reader = match self.source.chunk(chunk) {
-                Ok(Some((offset, end))) => {
-                    let part = Part { source: self.source, offset, end };
-                    let reader = Reader::new(self.path, part).part(offset, end == self.source.len());
-                    match self.histories {
-                        Histories::Parse => Some(reader),
-                        Histories::Skip => Some(reader.without_histories()),
-                    }
-                }
-                Ok(None) => None,
+            let mut reader = match self.open(chunk) {
+                Ok(reader) => reader,
                 Err(source) => {
                     let error = ReadError::File { path: self.path.to_owned(), source };
                     // This fails only if the caller has returned with an earlier error.
@@ -241,6 +250,17 @@ impl Worker<'_> {
                 }
             }
         }
+    }
+
+    /// A reader for a chunk; `None` if the previous chunk covers it.
+    fn open(&self, chunk: u64) -> io::Result<Option<Reader<'a>>> {
+        let Some((offset, end)) = self.source.chunk(chunk)? else { return Ok(None) };
+        let part = Part { source: self.source, offset, end };
+        let reader = Reader::new(self.path, part).part(offset, end == self.source.len());
+        Ok(Some(match self.histories {
+            Histories::Parse => reader,
+            Histories::Skip => reader.without_histories(),
+        }))
     }
 }
 

@@ -70,14 +70,7 @@ fn disks(servers: &[Report]) -> Option<String> {
 fn of_server(server: &Report, all: &[Report]) -> Option<String> {
     let id = server.id?;
     if is_older(server) {
-        // A server is safe to stop only while all are members, so the newer ones vouch for it.
-        let is_member = all.iter().filter(|other| is_live(other)).all(|other| other.safe_to_stop == Some(true));
-        if is_member {
-            return None;
-        }
-        return Some(format!(
-            "server {id} runs an older version and may not be a member: stop no other, and read the logs if this lasts"
-        ));
+        return of_older(id, all);
     }
     if !is_live(server) {
         return foreign(server).or_else(|| Some(of_absent(id, server, all)));
@@ -97,25 +90,45 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
         return Some(slow.words());
     }
     match server.state {
-        Some("learner") => return Some(format!("server {id} catches up: it counts again in a moment")),
-        Some("draining") => return Some(format!("server {id} is being stopped")),
-        Some("lost") => return Some(format!("server {id} has lost its instance: its log says what to do")),
+        Some("learner") => Some(format!("server {id} catches up: it counts again in a moment")),
+        Some("draining") => Some(format!("server {id} is being stopped")),
+        Some("lost") => Some(format!("server {id} has lost its instance: its log says what to do")),
         _ if is_copying(server) => {
-            return Some(format!("server {id} is far behind, and copies the order: stop no other until it is done"));
+            Some(format!("server {id} is far behind, and copies the order: stop no other until it is done"))
         }
-        _ if weakness.is_some() => return weakness,
-        Some("no_quorum") if all.iter().any(|other| other.commit.is_some() && other.commit != server.commit) => {
-            return Some(format!(
-                "server {id} has another build, and is in touch with too few others: upgrade it if their logs say that it is \
-                 kept out; otherwise {}",
-                network_or_host(id)
-            ));
-        }
-        Some("no_quorum") => {
-            return Some(format!("server {id} is in touch with too few others: {}", network_or_host(id)));
-        }
-        _ => {}
+        _ if weakness.is_some() => weakness,
+        Some("no_quorum") => Some(of_no_quorum(id, server, all)),
+        _ => of_unheard(id, server, all),
     }
+}
+
+/// Describes a server of an older version, unless it is known to be a member.
+fn of_older(id: u64, all: &[Report]) -> Option<String> {
+    // A server is safe to stop only while all are members, so the newer ones vouch for it.
+    let is_member = all.iter().filter(|other| is_live(other)).all(|other| other.safe_to_stop == Some(true));
+    if is_member {
+        return None;
+    }
+    Some(format!(
+        "server {id} runs an older version and may not be a member: stop no other, and read the logs if this lasts"
+    ))
+}
+
+/// Describes a server that is in touch with too few others.
+fn of_no_quorum(id: u64, server: &Report, all: &[Report]) -> String {
+    let has_other_build = all.iter().any(|other| other.commit.is_some() && other.commit != server.commit);
+    let advice = network_or_host(id);
+    if has_other_build {
+        return format!(
+            "server {id} has another build, and is in touch with too few others: upgrade it if their logs say that it is \
+             kept out; otherwise {advice}"
+        );
+    }
+    format!("server {id} is in touch with too few others: {advice}")
+}
+
+/// Names a peer that this server hears, but that does not hear it.
+fn of_unheard(id: u64, server: &Report, all: &[Report]) -> Option<String> {
     // A weak server reads late, so that its peers may think that it does not hear them.
     let is_weak = |id| all.iter().any(|other| other.id == Some(id) && of_weak(id, other, all).is_some());
     let deaf = server.peers.iter().find(|peer| peer.one_way_fault == Some(true) && !is_weak(peer.id))?.id;
@@ -152,8 +165,10 @@ fn of_weak(id: u64, server: &Report, all: &[Report]) -> Option<String> {
     let others = || all.iter().filter(|other| is_live(other) && other.id != Some(id));
     let furthest = others().max_by_key(|other| other.n_ordered)?;
     // Reports are of slightly different times, so a lag counts only beyond half a second of ordering.
-    let behind =
-        furthest.n_ordered?.checked_sub(server.n_ordered?).filter(|lag| *lag > rate(furthest, "ordered_per_s") / 2)?;
+    let behind = furthest.n_ordered?.checked_sub(server.n_ordered?)?;
+    if behind <= rate(furthest, "ordered_per_s") / 2 {
+        return None;
+    }
     let busy = rate(server, "busy_ms_per_s");
     // A high load keeps all servers busy, so this one must be at least twice as busy as some other.
     let cause = if busy >= BUSY_MS && others().any(|other| busy >= 2 * rate(other, "busy_ms_per_s")) {
@@ -163,12 +178,14 @@ fn of_weak(id: u64, server: &Report, all: &[Report]) -> Option<String> {
     } else {
         return None;
     };
-    others().any(|other| other.safe_to_stop == Some(false)).then(|| {
-        format!(
-            "server {id} cannot keep up: {cause}, and is {behind} numbers behind, so the spare vote is given up: stop no other \
-             server, and lower the load or fix its host"
-        )
-    })
+    let is_spare_vote_given_up = others().any(|other| other.safe_to_stop == Some(false));
+    if !is_spare_vote_given_up {
+        return None;
+    }
+    Some(format!(
+        "server {id} cannot keep up: {cause}, and is {behind} numbers behind, so the spare vote is given up: stop no other \
+         server, and lower the load or fix its host"
+    ))
 }
 
 /// Whether `one` believes that `other` does not hear it, although `other` does.

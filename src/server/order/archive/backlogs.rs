@@ -60,10 +60,16 @@ impl Order {
         if replica.mutation().is(RemovedRule::TrustOneArchive) {
             enough = 1;
         }
+        // The first backlog that no majority has archived, and whose beginning this archive lacks.
         let mut stranded = None;
         for index in 0.. {
-            let Some(filling) = replica.ledger().filling(index) else { break };
-            let Some(backlog) = filling else { continue };
+            let backlog = match replica.ledger().filling(index) {
+                Some(Some(filling)) => filling,
+                // This backlog needs no relief, or can get none from the archives.
+                Some(None) => continue,
+                // There are no more backlogs.
+                None => break,
+            };
             let reliance =
                 Reliance { first: backlog.first, backlog: Some(backfill::code(backlog.of)), seen: backlog.changed_at };
             if let Some(last) = archive.peers.synced(reliance, enough) {

@@ -79,17 +79,20 @@ impl Order {
         let mut bytes = [0; PAYLOAD_MAX];
         let mut from = fetch.from;
         for sent in 0..burst {
-            let portion = self.read_portion(from, last, &mut bytes[..room]);
-            let Ok(Portion::Bytes { len, next }) = portion else {
+            let is_first = sent == 0;
+            let (len, next) = match self.read_portion(from, last, &mut bytes[..room]) {
+                Ok(Portion::Bytes { len, next }) => (len, next),
+                Err(unread) if is_first => return Err(unread),
                 // Only a burst's first datagram may name a lack. If a datagram before it were lost, the peer would skip
                 // the transactions that it still waits for.
-                let number = match portion {
-                    Err(unread) if sent == 0 => return Err(unread),
-                    Ok(Portion::LackingBefore(number)) if sent == 0 => number,
-                    _ => UNKNOWN,
-                };
-                self.end_burst(peer, fetch, number);
-                break;
+                Ok(Portion::LackingBefore(number)) if is_first => {
+                    self.end_burst(peer, fetch, number);
+                    break;
+                }
+                Ok(Portion::LackingBefore(_)) | Err(_) => {
+                    self.end_burst(peer, fetch, UNKNOWN);
+                    break;
+                }
             };
             let ends_burst = sent + 1 == burst || next.number > last;
             let fetched = Fetched { id: fetch.id, ends_burst, from, bytes: &bytes[..len] };
