@@ -160,6 +160,14 @@ fn definition() -> clap::Command {
         command.mut_args(|arg| if takes_words(&arg) { arg.ignore_case(true) } else { arg }).mut_subcommands(in_any_case)
     }
     let all = in_any_case(Cli::command());
+    let groups = commands_by_group(&all);
+    all.help_template(format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{groups}Options:\n{{options}}{{after-help}}"
+    ))
+}
+
+/// The list of commands for the help. Each heading of `GROUPS` takes its number of commands, in their order.
+fn commands_by_group(all: &clap::Command) -> String {
     let width = all.get_subcommands().map(|command| command.get_name().len()).max().unwrap_or(0);
     let mut rows = all.get_subcommands().map(|command| {
         let about = command.get_about().map(ToString::to_string).unwrap_or_default();
@@ -172,10 +180,7 @@ fn definition() -> clap::Command {
         let commands: String = rows.by_ref().take(*count).collect();
         groups += &format!("{heading}:\n{commands}\n");
     }
-    drop(rows);
-    all.help_template(format!(
-        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{groups}Options:\n{{options}}{{after-help}}"
-    ))
+    groups
 }
 
 fn parse_arguments() -> Result<Cli, clap::Error> {

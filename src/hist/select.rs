@@ -162,28 +162,36 @@ impl Selection {
 
     /// Gives each source the filter for `--from`, `--to` and `--tag`. `zeros` has the time from which each counts.
     fn choose(&self, sources: &mut [Source], zeros: &[Timestamp]) -> Result<(), String> {
-        if let Some(tag) = self.tags.iter().find(|tag| !sources.iter().flat_map(Source::tags).any(|has| has == *tag)) {
+        let is_in_a_log = |wanted: &str| sources.iter().flat_map(Source::tags).any(|tag| tag == wanted);
+        if let Some(tag) = self.tags.iter().find(|tag| !is_in_a_log(tag)) {
             return Err(format!("--tag {tag}: no row has this tag"));
         }
         let dated = sources.iter().filter_map(Source::extent).filter(|extent| is_dated(extent.start));
         let dated_extent = dated.reduce(|one, two| one.start.min(two.start)..one.end.max(two.end));
-        let tags = self.tags.iter().map(|tag| Some(tag.clone()).filter(|tag| tag != UNTAGGED));
         for (source, zero) in sources.iter_mut().zip(zeros) {
-            let at = |flag: &str, time: Option<Time>, after| {
-                time.map(|time| time.at(*zero, dated_extent.as_ref(), after).map_err(|why| format!("{flag} {why}")))
-                    .transpose()
-            };
-            let from = at("--from", self.from, None)?;
-            let to = at("--to", self.to, from)?;
-            if from.zip(to).is_some_and(|(from, to)| from >= to) {
-                return Err("--from is not before --to".to_owned());
-            }
-            source.filter = Filter { from, to, tags: tags.clone().collect() };
+            source.filter = self.filter_for(*zero, dated_extent.as_ref())?;
         }
         if self.is_all() || sources.iter().any(Source::has_chosen) {
             return Ok(());
         }
         let of_tags = if self.tags.is_empty() { "" } else { " of these tags" };
         Err(format!("no row{of_tags} has its middle in the time that --from and --to choose"))
+    }
+
+    /// The filter for a log whose times count from `zero`. `dated_extent` spans all logs that have a time of day.
+    fn filter_for(&self, zero: Timestamp, dated_extent: Option<&Range<Timestamp>>) -> Result<Filter, String> {
+        let from = match self.from {
+            Some(time) => Some(time.at(zero, dated_extent, None).map_err(|why| format!("--from {why}"))?),
+            None => None,
+        };
+        let to = match self.to {
+            Some(time) => Some(time.at(zero, dated_extent, from).map_err(|why| format!("--to {why}"))?),
+            None => None,
+        };
+        if from.zip(to).is_some_and(|(from, to)| from >= to) {
+            return Err("--from is not before --to".to_owned());
+        }
+        let tags = self.tags.iter().map(|tag| Some(tag.clone()).filter(|tag| tag != UNTAGGED)).collect();
+        Ok(Filter { from, to, tags })
     }
 }

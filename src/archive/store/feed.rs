@@ -156,26 +156,31 @@ impl<F: Files> Store<F> {
     /// Where the files in use contradict these records from the ledger, if they do. Each file is compared at the last
     /// record that it has, which vouches for the earlier ones.
     fn find_fork(&mut self, batch: &Batch, records: &[Record]) -> Result<Option<Fork>, Trouble> {
-        let mut fork = None;
         let mut shared = 0;
         for index in self.history.in_use.seek(records[0].order)..self.history.in_use.len() {
             let extent = self.history.in_use[index].extent;
             let end = records.partition_point(|record| record.order <= extent.last);
-            // If that one differs, this goes back to where the two part.
-            for record in records[..end].iter().rev().take_while(|record| record.order >= extent.first) {
+            let in_file_newest_first = records[..end].iter().rev().take_while(|record| record.order >= extent.first);
+            // Usually the newest is equal. If not, this goes back to where the two histories part.
+            let mut oldest_difference = None;
+            for record in in_file_newest_first {
                 let ours = batch.mark(record);
                 let theirs = self.look_into(index, |segment, _| segment.mark_at(record.order))?;
                 if ours == theirs {
                     shared = record.order;
                     break;
                 }
-                fork = Some(Fork { ours, theirs, shared: 0 });
+                oldest_difference = Some((ours, theirs));
             }
-            if fork.is_some() || end == records.len() {
+            if let Some((ours, theirs)) = oldest_difference {
+                return Ok(Some(Fork { ours, theirs, shared }));
+            }
+            if end == records.len() {
+                // No record is left for a later file.
                 break;
             }
         }
-        Ok(fork.map(|fork| Fork { shared, ..fork }))
+        Ok(None)
     }
 
     /// Withdraws the files that the ledger has contradicted in a batch that begins with the number `first`. If the fork

@@ -147,32 +147,44 @@ impl Row {
     }
 }
 
+/// Which columns the table has.
+struct Layout {
+    has_losses: bool,
+}
+
+impl Layout {
+    fn line(&self, count: &str, refused: &str, unanswered: &str, seconds: &str, cells: [String; 6], name: &str) -> String {
+        let lost = if self.has_losses { format!(" {refused:>10} {unanswered:>10}") } else { String::new() };
+        format!("{count:>10}{lost} {seconds:>9} {}  {name}\n", cells.map(|cell| format!("{cell:>8}")).join(" "))
+    }
+
+    /// The line for the requests of a log, or of one of its rows.
+    fn line_of(&self, requests: &Requests, seconds: f64, name: &str) -> String {
+        let losses = requests.losses;
+        let refused = lost::cell(losses.refused, losses);
+        let unanswered = lost::cell(losses.unanswered, losses);
+        let cells = requests.offered_latency_us.all().map(|cell| cell.to_string());
+        self.line(&requests.count.to_string(), &refused, &unanswered, &format!("{seconds:.3}"), cells, name)
+    }
+}
+
 /// Fixed columns, and notes on them. Those for losses appear only if a load may have had any.
 fn table(summaries: &[Summary]) -> String {
     let may_have_lost = |losses: Losses| losses.total() > 0 || losses.is_unfinished;
     let has_losses = summaries.iter().any(|summary| may_have_lost(summary.requests.losses));
-    let columns = |count: &str, [refused, unanswered]: [&str; 2], seconds: &str, cells: [String; 6], name: &str| {
-        let lost = if has_losses { format!(" {refused:>10} {unanswered:>10}") } else { String::new() };
-        format!("{count:>10}{lost} {seconds:>9} {}  {name}\n", cells.map(|cell| format!("{cell:>8}")).join(" "))
-    };
-    let line = |requests: &Requests, seconds: f64, name: &str| {
-        let losses = requests.losses;
-        let [refused, unanswered] = [losses.refused, losses.unanswered].map(|count| lost::cell(count, losses));
-        let cells = requests.offered_latency_us.all().map(|cell| cell.to_string());
-        columns(&requests.count.to_string(), [&refused, &unanswered], &format!("{seconds:.3}"), cells, name)
-    };
-    let mut text = columns("answered", ["refused", "unanswered"], "seconds", NAMES.map(str::to_owned), "log");
+    let layout = Layout { has_losses };
+    let mut text = layout.line("answered", "refused", "unanswered", "seconds", NAMES.map(str::to_owned), "log");
     let mut shown = Vec::new();
     for summary in summaries {
         let name = summary.tag.as_ref().map_or(summary.file.clone(), |tag| format!("{} {tag}", summary.file));
-        text += &line(&summary.requests, summary.seconds, &name);
+        text += &layout.line_of(&summary.requests, summary.seconds, &name);
         shown.push(summary.requests.offered_latency_us);
         for row in &summary.rows {
             let waiting = match row.requests.losses.waiting {
                 0 => String::new(),
                 count => format!(", {count} still waiting"),
             };
-            text += &line(&row.requests, row.seconds, &format!("  from {:.3} s{waiting}", row.offset_s));
+            text += &layout.line_of(&row.requests, row.seconds, &format!("  from {:.3} s{waiting}", row.offset_s));
             shown.push(row.requests.offered_latency_us);
         }
     }

@@ -85,6 +85,20 @@ fn with_act_list(text: &str) -> String {
     lines.join("\n")
 }
 
+/// The list of the setting `key`, with `new_entry` in place of the entries of `name`. Warns of each that is lost.
+fn with_entry_replaced(key: &str, list: &str, name: &str, new_entry: Option<&str>, warnings: &mut Vec<String>) -> String {
+    let is_lost = |entry: &&str| acl::name_in(entry) == Some(name) && Some(*entry) != new_entry;
+    warnings.extend(acl::entries(list).filter(is_lost).map(|entry| format!("{key} loses `{entry}`")));
+    let others = acl::entries(list).filter(|entry| acl::name_in(entry) != Some(name));
+    others.chain(new_entry).collect::<Vec<_>>().join(", ")
+}
+
+/// Whether any list of rights is `all`, or has an entry for `name`.
+fn has_any_right(config: &Config, name: &str) -> bool {
+    let includes_name = |list: &str| list == "all" || acl::entries(list).any(|entry| acl::name_in(entry) == Some(name));
+    Right::rows(config).any(|(_, row)| includes_name(&row.value))
+}
+
 /// The configuration's text without and with the rights, and what the operator should know.
 pub(crate) struct Edit {
     before: String,
@@ -121,7 +135,8 @@ impl Grants {
             }
             // The right to give outcomes is never inherited, so it always needs an entry.
             let needs_entry = right == Right::Act && new_entry.is_some();
-            if list == "all" || (list == INHERIT && !needs_entry) {
+            let must_stay = list == "all" || (list == INHERIT && !needs_entry);
+            if must_stay {
                 // Changing such a list would take rights from others, so it must already cover what is wanted.
                 let rights = Rights::new(Config::parse(path, &after, &[])?.settings());
                 let wanted = new_entry.and_then(|new_entry| Allowed::parse(&new_entry));
@@ -133,10 +148,7 @@ impl Grants {
                 if needs_entry && row.origin == Origin::Default {
                     after = with_act_list(&after);
                 }
-                let replaced = |entry: &&str| acl::name_in(entry) == Some(name) && Some(*entry) != new_entry.as_deref();
-                warnings.extend(acl::entries(list).filter(replaced).map(|entry| format!("{key} loses `{entry}`")));
-                let others = acl::entries(list).filter(|entry| acl::name_in(entry) != Some(name));
-                let list = others.chain(new_entry.as_deref()).collect::<Vec<_>>().join(", ");
+                let list = with_entry_replaced(key, list, name, new_entry.as_deref(), &mut warnings);
                 after = template::with_value(&after, key, if list.is_empty() { "none" } else { &list })
                     .ok_or_else(|| refusal("is not written under its section; move it there"))?;
             }
@@ -144,9 +156,7 @@ impl Grants {
         if is_given && !open_lists.is_empty() {
             warnings.push(format!("{name} may have more rights than you gave it: {}", open_lists.join(", ")));
         }
-        let includes_name =
-            |list: &str| list == "all" || acl::entries(list).any(|entry| acl::name_in(entry) == Some(name));
-        if !is_fixed && !Right::rows(&Config::parse(path, &after, &[])?).any(|(_, row)| includes_name(&row.value)) {
+        if !is_fixed && !has_any_right(&Config::parse(path, &after, &[])?, name) {
             warnings.push(format!("{name} has no rights: make its key with --write, --read, --act or --admin"));
         }
         Ok(Edit { before, after, warnings })

@@ -32,7 +32,7 @@ use ordain_hist::events;
 use ordain_os::clock;
 use ordain_server::config::Config;
 use ordain_stats::read::Snapshot;
-use ordain_types::{Refusal, Span, Timestamp};
+use ordain_types::{Instance, Refusal, Span, Timestamp};
 use ordain_wire::auth::MONITOR;
 use ordain_workload::load::report::{Report, seconds};
 use ordain_workload::load::workload::{Shape, WorkloadError};
@@ -99,6 +99,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     for note in harm::notes(args, workload, shape, ids, config.as_ref()) {
         out::note(format_args!("ordain: {note}"));
     }
+
     let result = match args.rate {
         Rate::PerSecond(rate) => {
             let phase = Phase { rate, warmup: args.warmup, duration: args.duration };
@@ -106,6 +107,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         }
         Rate::Max => search(&mut generator, search::first_rate(workload), args.duration, targets, &processes, &stop)?,
     };
+
+    // A failure is returned only after what was measured has been reported.
     let failure = generator.take_failure().or_else(|| workload?.forbidden_in(&result.report));
     let interrupted = stop.is_set() || failure.is_some();
     let verdict = Assessment::of(&result, targets, ids, interrupted);
@@ -121,19 +124,16 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if !args.json {
         out::text(show::text(&result, &verdict))?;
     }
-    if let Some(config) = config.as_ref().filter(|_| args.hist.is_some() || args.report.is_some()) {
+
+    let records_events = args.hist.is_some() || args.report.is_some();
+    if records_events && let Some(config) = &config {
         for (at, text) in server_events(config) {
             generator.files_mut().event(at, &text);
         }
     }
     let mut warnings = show::warnings(&result.report);
     let last_instance = generator.machine().instance();
-    if last_instance != first_instance {
-        warnings
-            .push(format!("the order ended during the run: instance {first_instance} was followed by {last_instance}"));
-    }
-    warnings.extend(generator.machine().other_instances().map(|(server, named)| instance::foreign(server, named)));
-    warnings.extend(generator.refused_send().map(|send| format!("during the run, this host {send}")));
+    warn_of_cluster(&generator, first_instance, last_instance, &mut warnings);
     if interrupted {
         warnings.push("interrupted: the results are of a part of the run".to_owned());
     }
@@ -156,6 +156,16 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     }
     let failed = !verdict.targets_missed.is_empty() || !file_errors.is_empty() || last_instance != first_instance;
     Ok(status(&result, failed, interrupted).into())
+}
+
+/// Adds a warning if the instance changed during the run, a server named another one, or this host refused a send.
+fn warn_of_cluster(generator: &Generator, first_instance: Instance, last_instance: Instance, warnings: &mut Vec<String>) {
+    if last_instance != first_instance {
+        warnings
+            .push(format!("the order ended during the run: instance {first_instance} was followed by {last_instance}"));
+    }
+    warnings.extend(generator.machine().other_instances().map(|(server, named)| instance::foreign(server, named)));
+    warnings.extend(generator.refused_send().map(|send| format!("during the run, this host {send}")));
 }
 
 /// Opens the sessions. No load goes to another instance than the one given.
@@ -273,11 +283,11 @@ pub fn one(
     processes: &Processes,
     stop: &Interrupt,
 ) -> Result<Report, LoadError> {
-    until(generator, phase, processes, stop, &|_| false)
+    run_until_lost(generator, phase, processes, stop, &|_| false)
 }
 
 /// As [`one`], but ends as soon as the phase `is_lost`.
-fn until(
+fn run_until_lost(
     generator: &mut Generator,
     phase: Phase,
     processes: &Processes,
@@ -285,17 +295,18 @@ fn until(
     is_lost: &dyn Fn(&Progress) -> bool,
 ) -> Result<Report, LoadError> {
     let bar = Bar::new();
-    let mut before = None;
+    let mut cpu_after_warmup = None;
     let lost = Cell::new(false);
-    let mut report = generator.run(phase, &|| stop.is_set() || lost.get(), &mut |progress| {
-        if before.is_none() && progress.elapsed >= phase.warmup {
-            before = Some(processes.seconds());
+    let must_end = || stop.is_set() || lost.get();
+    let mut report = generator.run(phase, &must_end, &mut |progress| {
+        if cpu_after_warmup.is_none() && progress.elapsed >= phase.warmup {
+            cpu_after_warmup = Some(processes.seconds());
         }
         lost.set(lost.get() || is_lost(progress));
         bar.show(progress);
     })?;
     bar.clear();
-    report.cpu_seconds = before.map(|before| processes.since(&before)).unwrap_or_default();
+    report.cpu_seconds = cpu_after_warmup.map(|before| processes.since(&before)).unwrap_or_default();
     Ok(report)
 }
 
@@ -319,7 +330,7 @@ fn search(
             was_swamped.set(was_swamped.get() || targets.is_swamped(progress));
             was_swamped.get() || targets.is_lost(progress.failed, planned)
         };
-        let report = until(generator, phase, processes, stop, &is_lost)?;
+        let report = run_until_lost(generator, phase, processes, stop, &is_lost)?;
         let must_end = stop.is_set() || generator.has_failed();
         let missed = if must_end {
             Some("interrupted".to_owned())

@@ -170,23 +170,18 @@ fn too_rare(campaign: &Campaign, tally: &Tally) -> Option<String> {
 /// # Errors
 /// If the seed is invalid, or writing to stdout fails.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
-    let (mode, faults, schedules) = match args.mode {
+    let (mode, default_faults, default_schedules) = match args.mode {
         Mode::Quorum => (sim::Mode::Quorum, Faults::Loss, SCHEDULES_SIGNIFICANT),
         Mode::Deadline => (sim::Mode::Deadline, Faults::All, SCHEDULES_FULL),
     };
-    let schedules = args.schedules.unwrap_or(schedules);
+    let schedules = args.schedules.unwrap_or(default_schedules);
     let seed = match args.seed {
         Some(seed) => seed,
-        None => seed_of_environment()?.unwrap_or_else(|| {
-            let seed = clock::realtime().get() % 1_000_000_000;
-            // A run that is interrupted prints nothing else.
-            out::note(format_args!("playing with --seed {seed}"));
-            seed
-        }),
+        None => seed_of_environment()?.unwrap_or_else(announce_new_seed),
     };
     let after = if args.keep_going { AfterViolation::KeepGoing } else { AfterViolation::Stop };
     keep_freed_memory();
-    let faults = match args.faults.unwrap_or(faults) {
+    let faults = match args.faults.unwrap_or(default_faults) {
         Faults::Services if args.mode == Mode::Deadline => {
             return Err(Error::usage("services act only on final answers; leave out --mode deadline"));
         }
@@ -211,7 +206,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     bar.finish_and_clear();
     let ms = clock::monotonic().since(started).get() / 1_000_000;
     let mut summary = match rate::seed_of_panic(&findings, after) {
-        Some(seed) if args.json => summary_of_panic(&report, seed, ms),
+        Some(seed_of_panic) if args.json => summary_of_panic(&report, seed_of_panic, ms),
         _ => summary(&report, seed, ms),
     };
     if args.keep_going {
@@ -242,6 +237,13 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         ));
     }
     Ok(Status::Done.into())
+}
+
+/// Takes a seed from the clock. It is printed at once, because a run that is interrupted prints nothing else.
+fn announce_new_seed() -> u64 {
+    let seed = clock::realtime().get() % 1_000_000_000;
+    out::note(format_args!("playing with --seed {seed}"));
+    seed
 }
 
 /// Each simulated process takes megabytes, and soon frees them. By default the GNU C library returns them to the kernel,

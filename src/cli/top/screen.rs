@@ -30,6 +30,21 @@ const VERDICT_LINES: u16 = 4;
 /// The columns that a narrow table keeps longest, the most needed first.
 const NEEDED: [&str; 5] = ["server", "state", "orders/s", "p99 us", "ordered"];
 
+/// Gives the rows of the verdict their `style`. The cluster's `name` at the start of the first is a heading.
+fn styled_verdict(rows: Vec<String>, name: &str, style: Style) -> Vec<Line<'static>> {
+    let mut lines = Vec::new();
+    for row in rows {
+        let line = match row.strip_prefix(name) {
+            Some(rest) if lines.is_empty() => {
+                Line::from(vec![Span::styled(name.to_owned(), HEADING), Span::styled(rest.to_owned(), style)])
+            }
+            _ => Line::styled(row, style),
+        };
+        lines.push(line);
+    }
+    lines
+}
+
 /// The status being shown, and the selected server and pane.
 pub(super) struct Screen {
     name: String,
@@ -103,9 +118,9 @@ impl Screen {
     /// The cluster's health, wrapped to the width; if only files were named, the number of servers.
     fn verdict(&self, width: u16, height: u16) -> Vec<Line<'static>> {
         // The name must not push the verdict out of sight.
-        let name =
-            Some(format!("{}: ", self.name)).filter(|name| width >= WIDE && name.len() <= usize::from(width / 2));
-        let name = name.unwrap_or_default();
+        let prefix = format!("{}: ", self.name);
+        let has_room_for_name = width >= WIDE && prefix.len() <= usize::from(width / 2);
+        let name = if has_room_for_name { prefix } else { String::new() };
         let mut text = format!("{name}{} servers", self.seen.servers.len());
         let mut style = Style::new();
         if self.seen.is_cluster {
@@ -118,22 +133,14 @@ impl Screen {
             style = style.fg(color);
             text = match width {
                 SENTENCE_MIN.. => format!("{name}{line}"),
+                // There is room for the longest word, its colon and a space.
                 6.. => format!("{word}: {line}"),
-                _ => (if word.len() <= width.into() { word } else { sign }).to_owned(),
+                _ if word.len() <= usize::from(width) => word.to_owned(),
+                _ => sign.to_owned(),
             };
         }
         let rows = wrapped(&text, width.into(), height.min(VERDICT_LINES).into());
-        let mut lines = Vec::new();
-        for row in rows {
-            let line = match row.strip_prefix(name.as_str()) {
-                Some(rest) if lines.is_empty() => {
-                    Line::from(vec![Span::styled(name.clone(), HEADING), Span::styled(rest.to_owned(), style)])
-                }
-                _ => Line::styled(row, style),
-            };
-            lines.push(line);
-        }
-        lines
+        styled_verdict(rows, &name, style)
     }
 
     fn table(&self, frame: &mut Frame<'_>, area: Rect) {

@@ -117,13 +117,20 @@ impl Replica {
             ));
         }
         self.has_work = false;
-        let error = match self.work(program) {
-            Ok(count) => return Ok(count),
-            Err(error) => error,
-        };
+        match self.work(program) {
+            Ok(count) => Ok(count),
+            Err(error) => {
+                self.recover_from(error, program)?;
+                Ok(0)
+            }
+        }
+    }
+
+    /// Starts the replica again if that may get it past `error`. Otherwise it returns the error.
+    fn recover_from(&mut self, error: ServeError, program: &mut dyn Program) -> Result<(), ServeError> {
         if error.is_lost_batch() {
             self.start_again(Progress::read(program.store())?)?;
-            return Ok(0);
+            return Ok(());
         }
         // A cursor that was added after the cut of a restore is lost with it. The start adds it again.
         let mut has_lost_cursor = error.is_missing_cursor() && self.has_other_history();
@@ -134,7 +141,7 @@ impl Replica {
         if is_loss && self.start.is_none() && !self.batch.is_open {
             // The start finds out whether the store is affected, or only what the replica had read ahead.
             self.start_again(self.batch.progress.clone())?;
-            return Ok(0);
+            return Ok(());
         }
         if Fix::StopBeyondCut.is_undone()
             && !self.batch.is_open
@@ -142,14 +149,14 @@ impl Replica {
         {
             let bookmark = Position::new(running, position).into();
             self.start_again(Progress { bookmark, ..self.batch.progress.clone() })?;
-            return Ok(0);
+            return Ok(());
         }
         if error.is_gone() && self.recheck == Recheck::SinceLastCommit && !self.batch.is_open {
             // Nothing keeps what lies before the cursor, so the next start rechecks only from there. If the replica
             // needs what is gone, it fails again.
             self.recheck = Recheck::SinceCursor;
             self.start_again(self.batch.progress.clone())?;
-            return Ok(0);
+            return Ok(());
         }
         if error.is_reported() {
             self.has_stopped = true;
@@ -418,10 +425,12 @@ impl Replica {
         let begun_at = clock::monotonic();
         let ended = self.apply_calls(&mut hand, program, begun_at);
         self.hand = Some(hand).filter(|hand| hand.index < hand.calls.len());
-        // An interrupted wait, or a loss that no kept call can be part of, leaves the batch sound. Such an error is
-        // returned only after the commit, and any other at once.
-        let next = match ended {
+        // An error that leaves the batch sound is returned only after the commit, and any other at once.
+        let next_or_deferred_error = match ended {
+            Ok(next) => Ok(next),
+            // No kept call can be part of this loss.
             Err(error) if error.is_loss() && self.batch.survives(&error) => Err(error),
+            // A wait was interrupted.
             Err(error @ ServeError::Io(_)) => Err(error),
             // This does not say which calls are lost. The next start judges the store by its last commit.
             Err(ServeError::Subscription(SubscriptionError::RolledBack { .. })) => {
@@ -429,7 +438,7 @@ impl Replica {
                     "the cluster was rolled back during a batch; roll back what is open, and start the replica again";
                 return Err(ServeError::Store(advice.into()));
             }
-            ended => Ok(ended?),
+            Err(error) => return Err(error),
         };
         if let Some(attempt) = &mut self.attempt {
             attempt.release(program.store())?;
@@ -439,7 +448,7 @@ impl Replica {
             self.batch_max = (2 * self.batch_max).min(BATCH_MAX);
             self.yes_at = self.yes_at.min(begun_at.plus(YES_AFTER));
         }
-        let next = next?;
+        let next = next_or_deferred_error?;
         self.answer(program.store())?;
         self.has_work = matches!(next, Next::Finished | Next::Commit);
         self.acknowledge()?;

@@ -42,23 +42,26 @@ struct Served<'a> {
     socket: &'a Socket,
 }
 
+/// The source address with which a socket that is bound to `local` would send to `peer`.
+fn source_toward(local: IpAddr, peer: SocketAddr) -> Option<SocketAddr> {
+    // Connecting sends nothing, but makes the kernel choose a source address.
+    let probe = UdpSocket::bind((local, 0)).ok()?;
+    probe.connect(peer).ok()?;
+    probe.local_addr().ok()
+}
+
 impl Device {
     /// The device that has the address `local`. If that stands for all addresses, it is the one that leads to `peer`.
     fn of(local: SocketAddr, peer: Option<SocketAddr>) -> Result<Self, XdpError> {
-        let toward = |peer| {
-            // Connecting sends nothing, but makes the kernel choose a source address.
-            let probe = UdpSocket::bind((local.ip(), 0)).ok()?;
-            probe.connect(peer).ok()?;
-            probe.local_addr().ok()
-        };
-        let own = if local.ip().is_unspecified() { peer.and_then(toward) } else { Some(local) };
+        let own = if local.ip().is_unspecified() { peer.and_then(|peer| source_toward(local.ip(), peer)) } else { Some(local) };
         let no_route = || XdpError::new("no route to a server shows which device to use", USE_IO_URING);
         let own = own.ok_or_else(no_route)?;
         let all = device::addresses();
         // Several devices may have the same link-local address. Its zone is the index of the one that is meant.
         let zone = if let SocketAddr::V6(own) = own { own.scope_id() } else { 0 };
         let index = |name: &str| nix::net::if_::if_nametoindex(name).unwrap_or(0);
-        let found = all.iter().find(|(name, ip)| *ip == own.ip() && (zone == 0 || zone == index(name)));
+        let is_in_zone = |name: &str| zone == 0 || zone == index(name);
+        let found = all.iter().find(|(name, ip)| *ip == own.ip() && is_in_zone(name));
         let Some((name, _)) = found.filter(|_| !own.ip().is_loopback()) else {
             let reason = format!("{} is not the address of a network device other than the loopback", own.ip());
             return Err(XdpError::new(reason, format!("use such an address, or {USE_IO_URING}")));

@@ -310,19 +310,20 @@ impl Ledger {
             return Err(Declined::PastTheEnd);
         }
         let backlog = self.data.backlogs.get(participant);
-        let kept = backlog.map_or(last, |backlog| backlog.row.acked.seq);
+        let backlog_start = backlog.map_or(last, |backlog| backlog.row.acked.seq);
         if let Some(slowest) = backlog.and_then(|backlog| self.data.slowest_in_archive(backlog)) {
             // The archives keep all from that cursor up to the backlog, which therefore need not grow.
             let is_covered = slowest.acked.seq <= after || archived.is_some();
-            return if is_covered { Ok(kept) } else { Err(Declined::Gone) };
+            return if is_covered { Ok(backlog_start) } else { Err(Declined::Gone) };
         }
         // The archives count only if no gap lies between them and the retained records.
         let archived = archived.filter(|through| self.retained_from() <= through.next());
-        let mut earlier = backwards(&self.records, participant, self.order_at(participant, kept));
-        for seq in (after..kept).rev() {
+        let mut earlier = backwards(&self.records, participant, self.order_at(participant, backlog_start));
+        // Each round moves the start back to `seq`, for which the backlog must take the transaction `seq + 1`.
+        for seq in (after..backlog_start).rev() {
             let record = earlier.next();
-            if archived.is_some_and(|through| record.is_none_or(|it| it.order() <= through)) {
-                // The archives have the rest.
+            let is_rest_archived = archived.is_some_and(|through| record.is_none_or(|it| it.order() <= through));
+            if is_rest_archived {
                 return Ok(seq + 1);
             }
             let record = record.ok_or(Declined::Gone)?;
@@ -375,7 +376,9 @@ impl Ledger {
             && after > row.acked.seq
         {
             let start = Mark::from_parts(after, command.cell);
-            if row.added_at != command.added_at || !row.acked.precedes(start) || !start.precedes(row.end) {
+            let is_same_backlog = row.added_at == command.added_at;
+            let is_in_backlog = is_same_backlog && row.acked.precedes(start) && start.precedes(row.end);
+            if !is_in_backlog {
                 // The command's server had not seen this part of the backlog. The client asks again.
                 return;
             }
@@ -394,6 +397,7 @@ impl Ledger {
         }
 
         let found = self.data.cursors.index(command.id);
+        let is_new_cursor = found.is_err();
         match found {
             Ok(cursor_index) => {
                 let now = self.data.service_time(self.time);
@@ -411,7 +415,7 @@ impl Ledger {
 
         // A cursor that only joins others changes nothing that commands in flight rest on, so it does not outdate them.
         let keeps_quota = old_backlog.is_some_and(|old| Quota::of(&old) == add.quota);
-        let only_joins = self.data.has_archive_format && keeps_quota && found.is_err() && covered_by.is_some();
+        let only_joins = self.data.has_archive_format && keeps_quota && is_new_cursor && covered_by.is_some();
         if !only_joins {
             self.data.backlogs.row_mut(index).changed_at = self.delivered();
         }

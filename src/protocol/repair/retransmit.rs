@@ -185,10 +185,10 @@ impl Retransmitter {
         let sends_all_twice = is_sent_twice(view, row);
         let sent = self.sent[writer.index()][peer.index()];
         // What the peer holds is skipped, unless every frame gets its redundant copy.
-        let done = if sends_all_twice { sent } else { sent.max(view.held(peer, row)) };
-        let first = done.next().max(stream.store.first());
+        let done_through = if sends_all_twice { sent } else { sent.max(view.held(peer, row)) };
+        let first = done_through.next().max(stream.store.first());
         // R-QUIET delays no acknowledgement to a frame's writer, so only a relay allows for that.
-        let (end, since) = if Some(row) == view.streams.own_row() {
+        let (last_sendable, waits_from) = if Some(row) == view.streams.own_row() {
             (view.broadcast_through, view.installed_at)
         } else {
             (stream.len(), view.installed_at.max(view.waits_from))
@@ -199,10 +199,10 @@ impl Retransmitter {
         let mut next = first;
         let mut probe_bytes = self.probes[peer.index()].bytes[writer.index()];
         let mut is_probe_full = false;
-        while next <= end && next.get() - first.get() < FRAMES_MAX {
+        while next <= last_sendable && next.get() - first.get() < FRAMES_MAX {
             let Some(frame) = stream.store.held(next) else { break };
             // An acknowledgement is overdue after eta. A relay waits longer, so that the writer goes first.
-            let due = frame.accepted.max(since).plus(eta).plus(delay);
+            let due = frame.accepted.max(waits_from).plus(eta).plus(delay);
             if due > scan.at {
                 scan.due = scan.due.min(due);
                 break;
@@ -211,7 +211,9 @@ impl Retransmitter {
             // writer, unless the peer is cut off from there.
             let is_cut_off = result.heard[writer.index()] < frame.last_ts || view.suspects.contains(writer);
             let is_lost = due <= result.until && (is_own || is_cut_off);
-            if !sends_all_twice && !is_lost {
+            // A frame that is only overdue goes in the probe, which takes one frame, or as many as fit one body.
+            let goes_in_probe = !sends_all_twice && !is_lost;
+            if goes_in_probe {
                 // If the probe is full, the peer's echo of it causes the next scan.
                 is_probe_full = probe_bytes > 0 && probe_bytes + frame.range().len() > view.settings.body_max;
                 if is_probe_full {
@@ -221,7 +223,7 @@ impl Retransmitter {
             }
             next = next.next();
         }
-        let has_more = next <= end && !is_probe_full;
+        let has_more = next <= last_sendable && !is_probe_full;
         if next == first {
             return None;
         }

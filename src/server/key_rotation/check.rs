@@ -38,6 +38,7 @@ pub(super) enum ReloadError {
 /// If a peer keeps out keys that `ring` lets in: what to log, and `ring` with what could be learnt from that peer.
 pub(super) fn catch_up(ring: &Keyring, names: &str, ask: &AskPeers) -> Option<(String, Keyring)> {
     let own = RingDigest::of(ring);
+    // Revocations are compared under this server's current key. A peer without that key has `None`, the least.
     let revocations_in =
         |keys: &RingDigest| keys.keys().find(|key| key.id == own.current.id).map(|key| key.revocations);
     let key_ended_by = |peer: &RingDigest| own.second_id(KeySlot::Old).filter(|old| !peer.accepts(*old));
@@ -48,19 +49,11 @@ pub(super) fn catch_up(ring: &Keyring, names: &str, ask: &AskPeers) -> Option<(S
     if let Some(old) = key_ended_by(&peer) {
         known.remove_key(old);
     }
-    // A digest holds no names, so each known name is tried as a revocation. The peer's digest can refute a wrong guess
-    // only if it is at most `TERMS` revocations ahead.
+    // The peer's digest can refute a wrong guess only if it is at most `TERMS` revocations ahead.
     let is_near = revocations_in(&peer) <= Some(own.current.revocations + TERMS as u64);
     let mut guessed = known.clone();
     if is_near {
-        for name in names.split_whitespace() {
-            // A name may have been revoked several times.
-            while let Ok(next) = guessed.clone().revoke(name)
-                && RingDigest::of(&next).leads_to(&peer)
-            {
-                guessed = next;
-            }
-        }
+        guess_revocations(&mut guessed, names, &peer);
     }
     // The guesses are used only if they add up to exactly the peer's revocations.
     let (effect, ring) = if peer.keys().any(|key| key == RingDigest::of(&guessed).current) {
@@ -69,6 +62,18 @@ pub(super) fn catch_up(ring: &Keyring, names: &str, ask: &AskPeers) -> Option<(S
         ("revoked keys work here", known)
     };
     Some((format!("server {id} has revocations that this one lacks in its key file; {effect}"), ring))
+}
+
+/// A digest holds no names, so this tries each of `names` as a revocation, and keeps those that lead towards `peer`.
+fn guess_revocations(ring: &mut Keyring, names: &str, peer: &RingDigest) {
+    for name in names.split_whitespace() {
+        // A name may have been revoked several times.
+        while let Ok(next) = ring.clone().revoke(name)
+            && RingDigest::of(&next).leads_to(peer)
+        {
+            *ring = next;
+        }
+    }
 }
 
 /// Whether a server that runs with the keys `before` may change to `after`.

@@ -288,6 +288,7 @@ impl Reload {
             sighup::raise();
         }
         let is_asked = self.hangups.take();
+        // Forget the threads that hung in a read and have come back since.
         self.stuck.retain(|thread| matches!(thread.try_recv(), Err(TryRecvError::Empty)));
         let is_due = self.refused.is_some() && !self.is_hidden && self.stuck.is_empty() && now >= self.read_again;
         if !is_asked && !is_due {
@@ -301,14 +302,7 @@ impl Reload {
         let ask = Arc::clone(&self.ask);
         let asker = self.asker.as_ref().map(UnixStream::try_clone);
         self.read(now, move || {
-            let keys = match (path, asker) {
-                (None, _) => Err(Found::NoKeys),
-                (Some(path), Some(asker)) => {
-                    asker.and_then(|asker| socket::handed(&asker, &path)).map_err(|cause| bad(&cause))
-                }
-                (Some(path), None) => read_file(&path).map(|keys| socket::Offer { keys, is_forced: false }),
-            };
-            let keys = match keys {
+            let keys = match read_offer(path, asker) {
                 Err(Found::Hidden) => Found::Hidden,
                 // Nobody has asked for a reload, so this read only shows whether the refused file was fixed.
                 offer if !is_asked => Found::InFileNow(offer.ok().map(|offer| Box::new(offer.keys))),
@@ -534,6 +528,16 @@ fn check_group(path: &Path) -> Result<(), KeyError> {
 
 fn bad(cause: &impl ToString) -> Found {
     Found::Bad(cause.to_string(), None)
+}
+
+/// The keys that a command hands over through `asker`, or else those in the key file. A cluster without keys has no
+/// `path`.
+fn read_offer(path: Option<PathBuf>, asker: Option<std::io::Result<UnixStream>>) -> Result<socket::Offer, Found> {
+    let path = path.ok_or(Found::NoKeys)?;
+    match asker {
+        Some(asker) => asker.and_then(|asker| socket::handed(&asker, &path)).map_err(|cause| bad(&cause)),
+        None => read_file(&path).map(|keys| socket::Offer { keys, is_forced: false }),
+    }
 }
 
 /// Reads the key file. It never falls back on the service manager's copy, which dates from the start and would bring

@@ -138,6 +138,39 @@ fn await_read(cache: &mut Cache, source: Source<'_>, lookup: Lookup) -> Result<(
     }
 }
 
+/// The archive's landmark of the transaction that the reader has seen last, to compare the two histories. `progress`
+/// keeps the result for the request's next try.
+#[inline(always)]
+fn read_landmark(
+    cache: &mut Cache,
+    source: Source<'_>,
+    slot: &QuerySlot,
+    lookup: Lookup,
+    progress: &mut LandmarkRead,
+) -> Result<Option<Landmark>, Unread> {
+    let mut earlier_read = *progress;
+    if Fix::KeepLandmarkRead.is_undone() {
+        earlier_read = LandmarkRead::default();
+    }
+    if let LandmarkRead::Done(landmark) = earlier_read {
+        return Ok(landmark);
+    }
+    let Some(seen) = slot.seen else { return Ok(None) };
+    if seen.landmark == Landmark::NONE || matches!(lookup, Lookup::Tx(_)) {
+        return Ok(None);
+    }
+    let last_seen = if let Lookup::Order(_) = lookup { seen.landmark.order.get() } else { seen.seq.get() };
+    let landmark_of = |view: &TransactionView<'_>| Landmark::of(view.order, view.ts, view.tx);
+    let landmark = match first(cache, source, lookup.at(last_seen), landmark_of) {
+        // The reader already has this transaction, so its absence here is no reason to refuse the later ones.
+        Err(Unread::Elsewhere) => None,
+        Err(Unread::Pending) => return Err(Unread::Pending),
+        Ok(landmark) => landmark,
+    };
+    *progress = LandmarkRead::Done(landmark);
+    Ok(landmark)
+}
+
 impl Readers {
     pub(in crate::order) const fn cache(&mut self) -> &mut Cache {
         &mut self.pager.cache
@@ -176,27 +209,7 @@ impl Readers {
         if !cache.is_concerned(source.ledger, lookup) {
             return Ok(found);
         }
-        // The first read is of the transaction that the reader has seen last, to compare the two histories.
-        let mut landmark_read = self.parked.landmark;
-        if Fix::KeepLandmarkRead.is_undone() {
-            landmark_read = LandmarkRead::default();
-        }
-        if let LandmarkRead::Done(landmark) = landmark_read {
-            found.landmark = landmark;
-        } else if let Some(seen) =
-            slot.seen.filter(|seen| seen.landmark != Landmark::NONE && !matches!(lookup, Lookup::Tx(_)))
-        {
-            let last =
-                lookup.at(if let Lookup::Order(_) = lookup { seen.landmark.order.get() } else { seen.seq.get() });
-            let landmark_of = |view: &TransactionView<'_>| Landmark::of(view.order, view.ts, view.tx);
-            found.landmark = match first(cache, source, last, landmark_of) {
-                // The reader already has this transaction, so its absence here is no reason to refuse the later ones.
-                Err(Unread::Elsewhere) => None,
-                Err(Unread::Pending) => return Err(Unread::Pending),
-                Ok(landmark) => landmark,
-            };
-            self.parked.landmark = LandmarkRead::Done(found.landmark);
-        }
+        found.landmark = read_landmark(cache, source, slot, lookup, &mut self.parked.landmark)?;
         if let Some(Reading::Subscribe(_) | Reading::Follow(_)) = slot.reading {
             // An empty first page would tell the subscriber that it is served well, and end its search for a gap.
             await_read(cache, source, lookup)?;
