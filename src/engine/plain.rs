@@ -205,27 +205,34 @@ impl Plain {
 
     fn send_queued(&mut self) {
         while self.sockets.sends.has_pending() {
-            let mut count = 0;
-            while count < BATCH {
-                let Some((prepared, sent)) = self.sockets.next_send() else { break };
-                // One `sendmmsg` serves one socket.
-                if count > 0 && sent.socket != self.sent[0].socket {
-                    break;
-                }
-                match prepared {
-                    Prepared::Single { data, to: (name, msg_namelen) } => {
-                        let header = libc::msghdr { msg_name: name.cast_mut().cast(), msg_namelen, ..NO_HEADER };
-                        self.outgoing.set(count, header, data, sent.segment.into());
-                    }
-                    Prepared::Message(header) => self.outgoing.messages[count].msg_hdr = *header,
-                }
-                self.sockets.submitted(sent);
-                self.sent[count] = sent;
-                count += 1;
-            }
+            let count = self.fill_outgoing();
             self.send_outgoing(count);
         }
         self.sockets.sends.release_all();
+    }
+
+    /// Moves up to `BATCH` queued messages of one socket into `outgoing`, and returns their number.
+    #[inline(always)]
+    fn fill_outgoing(&mut self) -> usize {
+        let mut count = 0;
+        while count < BATCH {
+            let Some((prepared, sent)) = self.sockets.next_send() else { break };
+            // One `sendmmsg` serves one socket.
+            if count > 0 && sent.socket != self.sent[0].socket {
+                break;
+            }
+            match prepared {
+                Prepared::Single { data, to: (name, msg_namelen) } => {
+                    let header = libc::msghdr { msg_name: name.cast_mut().cast(), msg_namelen, ..NO_HEADER };
+                    self.outgoing.set(count, header, data, sent.segment.into());
+                }
+                Prepared::Message(header) => self.outgoing.messages[count].msg_hdr = *header,
+            }
+            self.sockets.submitted(sent);
+            self.sent[count] = sent;
+            count += 1;
+        }
+        count
     }
 
     /// Sends the first `count` messages of `outgoing`, which are of one socket. The kernel stops at one that fails, and

@@ -94,9 +94,25 @@ impl Site {
 
     /// The servers that answer at the configured addresses, and at those in these files.
     pub(crate) fn running<'a>(&self, headers: impl IntoIterator<Item = &'a Header>) -> Result<Vec<Running>, Error> {
-        let silent =
+        let addresses = self.addresses_to_ask(headers);
+        // A server may have only some of the keys, so each address is asked with each key.
+        let mut questions = Vec::new();
+        for key in self.ring.keys() {
+            let identity = Identity::derive(key, LOCAL)?;
+            let payload_max = self.config.settings().wire.payload;
+            questions.extend(addresses.iter().map(|at| Cluster { payload_max, ..Cluster::new(vec![*at], &identity) }));
+        }
+        let mut running: Vec<_> = side_by_side(questions, |one| (self.probe)(&one)).into_iter().flatten().collect();
+        running.sort_by_key(|server| server.at);
+        running.dedup_by_key(|server| server.at);
+        Ok(running)
+    }
+
+    /// The configured addresses and those in these files, each once. A server without an address gets a notice.
+    fn addresses_to_ask<'a>(&self, headers: impl IntoIterator<Item = &'a Header>) -> Vec<SocketAddr> {
+        let unresolved =
             self.config.servers().iter().filter(|server| self.addresses[server.id.index()].ip().is_unspecified());
-        for server in silent {
+        for server in unresolved {
             self.notices
                 .note(format_args!("server {} is not asked: its name {} has no address", server.id, server.host));
         }
@@ -105,16 +121,7 @@ impl Site {
         all.retain(|at| !at.ip().is_unspecified());
         all.sort_unstable();
         all.dedup();
-        let mut questions = Vec::new();
-        for key in self.ring.keys() {
-            let identity = Identity::derive(key, LOCAL)?;
-            let payload_max = self.config.settings().wire.payload;
-            questions.extend(all.iter().map(|at| Cluster { payload_max, ..Cluster::new(vec![*at], &identity) }));
-        }
-        let mut running: Vec<_> = side_by_side(questions, |one| (self.probe)(&one)).into_iter().flatten().collect();
-        running.sort_by_key(|server| server.at);
-        running.dedup_by_key(|server| server.at);
-        Ok(running)
+        all
     }
 
     /// The servers that have a state directory here, whether the configuration lists them or not.

@@ -131,17 +131,21 @@ impl<F: Files> Copies<F> {
             if order < *next {
                 return ControlFlow::Continue(());
             }
-            pause = if order > piece.last.order {
-                Pause::Ends
-            } else if order > *next {
-                Pause::Skips(order)
-            } else if visit(transaction).is_break() {
-                Pause::Done
-            } else {
-                *next += 1;
-                return ControlFlow::Continue(());
-            };
-            ControlFlow::Break(())
+            if order > piece.last.order {
+                pause = Pause::Ends;
+                return ControlFlow::Break(());
+            }
+            if order > *next {
+                // This file lacks `next`, but another may have it.
+                pause = Pause::Skips(order);
+                return ControlFlow::Break(());
+            }
+            if visit(transaction).is_break() {
+                pause = Pause::Done;
+                return ControlFlow::Break(());
+            }
+            *next += 1;
+            ControlFlow::Continue(())
         });
         // A running server may delete a file meanwhile. Any other failed read proves nothing, and is an error.
         match scanned {

@@ -60,36 +60,9 @@ pub(super) fn decide(goal: Goal, view: &View, history: &History) -> Vec<Deletion
     let evidence = Evidence { view, history };
     match goal {
         Goal::Tidy => evidence.out_of_turn(|spare| evidence.is_useless(spare)),
-        Goal::Age(age) => {
-            let mut wait = age.min(AGE_CONFIRMED_AFTER);
-            if Fix::ConfirmAge.is_undone() {
-                wait = Span::default();
-            }
-            let is_old = |name: &Name| history.old_since.get(name).is_some_and(|since| view.now.since(*since) >= wait);
-            let mut chosen = evidence.out_of_turn(|spare| is_old(&spare.name));
-            chosen.extend(evidence.in_turn(Reason::Age, |name, _| is_old(name)));
-            chosen
-        }
+        Goal::Age(age) => evidence.for_age(age),
         Goal::Size { excess, before } => evidence.enough(Reason::Size, excess, before, u64::MAX),
-        Goal::Disk { shortage, before } => {
-            // If the last deletions have made no room, a snapshot may hold their space, and would hold that of all
-            // others too.
-            let mut is_in_vain = shortage.has_deleted;
-            if Fix::DeleteForDiskOnce.is_undone() {
-                is_in_vain = false;
-            }
-            if is_in_vain {
-                return Vec::new();
-            }
-            let wanted = shortage.lacking.saturating_add(shortage.margin);
-            if Fix::DeleteQuarterAtMost.is_undone() {
-                return evidence.enough(Reason::Disk, wanted, before, u64::MAX);
-            }
-            // A disk that asks for more was filled by another program, which will probably free it again.
-            let chosen = evidence.enough(Reason::Disk, wanted, before, shortage.archive / 4);
-            let freed = chosen.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
-            if freed >= shortage.lacking { chosen } else { Vec::new() }
-        }
+        Goal::Disk { shortage, before } => evidence.for_disk(shortage, before),
     }
 }
 
@@ -156,6 +129,41 @@ impl Evidence<'_> {
             chosen.push(file);
         }
         chosen
+    }
+
+    /// The files that may go, and have looked older than `age` for long enough.
+    fn for_age(self, age: Span) -> Vec<Deletion> {
+        let Self { view, history } = self;
+        let mut wait = age.min(AGE_CONFIRMED_AFTER);
+        if Fix::ConfirmAge.is_undone() {
+            wait = Span::default();
+        }
+        let is_old = |name: &Name| history.old_since.get(name).is_some_and(|since| view.now.since(*since) >= wait);
+        let mut chosen = self.out_of_turn(|spare| is_old(&spare.name));
+        chosen.extend(self.in_turn(Reason::Age, |name, _| is_old(name)));
+        chosen
+    }
+
+    /// The files to delete to end a shortage of disk space. It chooses none unless they free all that is lacking.
+    fn for_disk(self, shortage: Shortage, before: u64) -> Vec<Deletion> {
+        // If the last deletions have made no room, a snapshot may hold their space, and would hold that of all
+        // others too.
+        let mut is_in_vain = shortage.has_deleted;
+        if Fix::DeleteForDiskOnce.is_undone() {
+            is_in_vain = false;
+        }
+        if is_in_vain {
+            return Vec::new();
+        }
+        let wanted = shortage.lacking.saturating_add(shortage.margin);
+        if Fix::DeleteQuarterAtMost.is_undone() {
+            return self.enough(Reason::Disk, wanted, before, u64::MAX);
+        }
+        // A disk that asks for more than a quarter of the archive was filled by another program, which will
+        // probably free it again.
+        let chosen = self.enough(Reason::Disk, wanted, before, shortage.archive / 4);
+        let freed = chosen.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
+        if freed >= shortage.lacking { chosen } else { Vec::new() }
     }
 
     /// The spares that are asked for, and whose deletion loses nothing, the oldest first.
@@ -228,33 +236,57 @@ impl Evidence<'_> {
 
     /// The files that are not surplus, the oldest first, up to the first in use that must stay (R-ARCHIVED).
     fn in_turn(self, reason: Reason, is_asked_for: impl Fn(&Name, Extent) -> bool) -> impl Iterator<Item = Deletion> {
-        let History { in_use, spares, outputs, .. } = self.history;
+        let History { in_use, spares, .. } = self.history;
         // A file that is being written or judged must stay, and so must all later ones.
-        let unjudged = spares.iter().filter(|spare| spare.standing == Standing::Unjudged).map(|spare| spare.name.first);
-        let head = outputs[Source::Feed as usize].file.as_ref().map(|head| head.writer.name.first);
-        let first_busy = unjudged.chain(head).min().unwrap_or(u64::MAX);
-        let may_go = move |&(name, extent, _): &(Name, Extent, u64)| {
-            extent.first <= first_busy && self.is_unneeded(extent) && is_asked_for(&name, extent)
+        let first_busy = self.first_busy();
+        let may_go = move |file: &Candidate| {
+            file.extent.first <= first_busy && self.is_unneeded(file.extent) && is_asked_for(&file.name, file.extent)
         };
 
-        let has_turn = |spare: &Spare| {
-            let is_stuck = matches!(spare.standing, Standing::Unreadable | Standing::Unsaved | Standing::Unproven);
-            (is_stuck || spare.is_dispensable())
-                && !spare.has_failed(Failed::Removal)
-                && self.why_surplus(spare).is_none()
-        };
-        let with_extent = |spare: Spare| (spare.name, possible_extent(&spare, self.view, self.history), spare.size);
-        // A spare that must stay holds up no other file. It may be of another history, with timestamps far ahead.
-        let mut unused: Vec<_> = spares.iter().filter(has_turn).map(with_extent).filter(&may_go).collect();
-        unused.sort_by_key(|(_, extent, _)| extent.last);
-        let mut unused = unused.into_iter().peekable();
-        let closed = in_use.iter().filter(|file| file.is_closed());
-        let mut in_use = closed.map(|file| (file.name, file.extent, file.size)).peekable();
-        // Both lists are merged by their last numbers. Stopping at the first file that must stay leaves no hole.
-        let oldest_first = std::iter::from_fn(move || {
-            let next_in_use = in_use.peek().map_or(u64::MAX, |(_, extent, _)| extent.last);
-            unused.next_if(|(_, extent, _)| extent.last <= next_in_use).or_else(|| in_use.next())
+        let unused = spares.iter().filter(|spare| self.goes_in_turn(spare)).map(|spare| Candidate {
+            name: spare.name,
+            extent: possible_extent(&spare, self.view, self.history),
+            bytes: spare.size,
         });
-        oldest_first.take_while(may_go).map(move |(name, _, bytes)| Deletion { name, reason, bytes })
+        // A spare that must stay holds up no other file. It may be of another history, with timestamps far ahead.
+        let mut unused: Vec<_> = unused.filter(&may_go).collect();
+        unused.sort_by_key(|file| file.extent.last);
+
+        let closed = in_use.iter().filter(|file| file.is_closed());
+        let closed = closed.map(|file| Candidate { name: file.name, extent: file.extent, bytes: file.size });
+        // Stopping at the first file that must stay leaves no hole.
+        let chosen = oldest_first(unused, closed).take_while(may_go);
+        chosen.map(move |file| Deletion { name: file.name, reason, bytes: file.bytes })
     }
+
+    /// The lowest number at which the feed's open file or an unjudged spare begins, or else `u64::MAX`.
+    fn first_busy(self) -> u64 {
+        let History { spares, outputs, .. } = self.history;
+        let unjudged = spares.iter().filter(|spare| spare.standing == Standing::Unjudged).map(|spare| spare.name.first);
+        let head = outputs[Source::Feed as usize].file.as_ref().map(|head| head.writer.name.first);
+        unjudged.chain(head).min().unwrap_or(u64::MAX)
+    }
+
+    /// Whether a spare may be deleted, but only in its turn, because it is not surplus.
+    fn goes_in_turn(self, spare: &Spare) -> bool {
+        let is_stuck = matches!(spare.standing, Standing::Unreadable | Standing::Unsaved | Standing::Unproven);
+        (is_stuck || spare.is_dispensable()) && !spare.has_failed(Failed::Removal) && self.why_surplus(spare).is_none()
+    }
+}
+
+/// A file that may be deleted when its turn comes.
+struct Candidate {
+    name: Name,
+    extent: Extent,
+    bytes: u64,
+}
+
+/// Merges two lists that are sorted by their last numbers. In a tie, the unused file comes first.
+fn oldest_first(unused: Vec<Candidate>, in_use: impl Iterator<Item = Candidate>) -> impl Iterator<Item = Candidate> {
+    let mut unused = unused.into_iter().peekable();
+    let mut in_use = in_use.peekable();
+    std::iter::from_fn(move || {
+        let next_in_use = in_use.peek().map_or(u64::MAX, |file| file.extent.last);
+        unused.next_if(|file| file.extent.last <= next_in_use).or_else(|| in_use.next())
+    })
 }

@@ -32,9 +32,7 @@ pub(super) fn of_this_host(config: &Config, servers: &[Report]) -> Result<Vec<Lo
     for (server, report) in running {
         // A report from a stats file has a pid. If that file is outdated, as on a disk that takes no writes, the report
         // has come over the network and has none. The file may still name the same process.
-        let file = || Snapshot::read(&config.stats_path(server.id)).ok();
-        let is_same = |file: &Snapshot| Some(file.started_ns / 1_000_000) == report.started_unix_ms;
-        let pid = report.pid.or_else(|| Some(file().filter(is_same)?.process.pid));
+        let pid = report.pid.or_else(|| pid_in_stats_file(config, server, report));
         let is_local = pid.is_some() || has_address_here(server);
         if is_local {
             let pid = pid.and_then(|pid| u32::try_from(pid).ok());
@@ -47,6 +45,13 @@ pub(super) fn of_this_host(config: &Config, servers: &[Report]) -> Result<Vec<Lo
         ));
     }
     Ok(found)
+}
+
+/// The pid in a server's stats file, if that is of the process which made `report`, as their start times show.
+fn pid_in_stats_file(config: &Config, server: &Server, report: &Report) -> Option<u64> {
+    let file = Snapshot::read(&config.stats_path(server.id)).ok()?;
+    let is_same_process = Some(file.started_ns / 1_000_000) == report.started_unix_ms;
+    is_same_process.then_some(file.process.pid)
 }
 
 fn has_address_here(server: &Server) -> bool {

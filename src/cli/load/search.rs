@@ -29,6 +29,9 @@ const CLOSE_LONG: f64 = 1.03;
 const SHORT: f64 = 1.0 / 40.0;
 const LONG: f64 = 1.0 / 5.0;
 const ESTIMATE: f64 = 0.4;
+/// The share of a short and of a long step that is not measured.
+const WARMUP_SHORT: f64 = 0.2;
+const WARMUP_LONG: f64 = 0.1;
 /// The shortest step, in seconds.
 const SHORT_MIN: f64 = 0.1;
 /// A step has at least about this many requests, since fewer have no 99th percentile.
@@ -69,14 +72,23 @@ pub(super) fn next(first: f64, tried: &[Tried], whole: Span, left: Span) -> Opti
         && let Some(rate) = estimate(first, tried)
     {
         let length = short.max(REQUESTS_MIN / rate);
-        return (length <= left).then(|| (phase(rate, length, 0.2), false));
+        return (length <= left).then(|| (phase(rate, length, WARMUP_SHORT), false));
     }
+    let step = long_step(tried, passed?, long, left)?;
+    Some((step, true))
+}
+
+/// The next long step, if one is needed and fits. `passed` is the highest rate that has passed a short step.
+/// `usual_length` and `left` are seconds.
+fn long_step(tried: &[Tried], passed: f64, usual_length: f64, left: f64) -> Option<Phase> {
     // A long step needs at least half of its usual length, so with less time than this no other can follow it.
-    let is_last = left < 1.5 * long;
-    let rate = confirmation(tried, passed?, is_last)?;
+    let is_last = left < 1.5 * usual_length;
+    let rate = confirmation(tried, passed, is_last)?;
     // The last step may be shorter than the others, if it still has enough requests.
-    let length = long.max(REQUESTS_MIN / rate).min(left);
-    (length >= (long / 2.0).max(REQUESTS_MIN / rate)).then(|| (phase(rate, length, 0.1), true))
+    let time_for_requests = REQUESTS_MIN / rate;
+    let length_min = (usual_length / 2.0).max(time_for_requests);
+    let length = usual_length.max(time_for_requests).min(left);
+    (length >= length_min).then(|| phase(rate, length, WARMUP_LONG))
 }
 
 /// A step of `length` seconds, of which the share `warmup` is not measured.

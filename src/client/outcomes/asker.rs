@@ -62,6 +62,34 @@ impl Open {
         outbox.push(to, Relay { verb: Verb::Ask, subject: self.subject, asker, bytes: buffer });
     }
 
+    /// Notes that the question has left, for the first time or again. Returns how long it has waited so far.
+    #[inline(always)]
+    fn note_sent(&mut self, now: LocalTime, watches: &mut Watches, outbox: &mut Outbox) -> Span {
+        // A watched question leaves for the first time here, since its result has not come unasked. It is no repeat.
+        if self.is_watched {
+            self.is_watched = false;
+            watches.doubt(self.subject.participant);
+        } else if self.asked.is_some() {
+            outbox.note_repeat(now);
+        }
+        let first_asked = *self.asked.get_or_insert(now);
+        now.since(first_asked)
+    }
+
+    /// Schedules the next attempt after one at `asked`. It goes to the next server, and the pause after it doubles.
+    #[inline(always)]
+    fn schedule_repeat(&mut self, now: LocalTime, asked: ServerId, pause_max: Span, servers: usize) {
+        // The replica that sent the pieces so far may have gone.
+        self.pieces.is_stale = true;
+        self.unattended.remove(asked);
+        self.due = now.plus(self.pause).min(self.deadline);
+        if Fix::AskAgain.is_undone() {
+            self.due = self.deadline;
+        }
+        self.pause = Span::new(2 * self.pause.get()).min(pause_max);
+        self.server = (self.server + 1) % servers;
+    }
+
     fn why_late(&self) -> OutcomeError {
         if self.unattended.is_empty() {
             OutcomeError::Timeout
@@ -339,9 +367,9 @@ impl Questions {
             self.burst_ends = now.plus(Span::millis(1));
             self.sent_in_burst = 0;
         }
-        // Pauses grow until a round of all servers takes `ROUND_NS`, or longer if so many questions would be a flood.
-        let pause_max = Span::new((ROUND_NS / self.servers as u64).max(self.open.len() as u64 * PAUSE_EACH_NS));
+        let pause_max = self.pause_max();
         let mut participant_bytes = Vec::new();
+        // Each round ends a question, or sends it and sets its timer. `due` also keeps the limit of a burst.
         while self.due() <= now {
             let Some(id) = self.pop_next() else { break };
             let Some(open) = self.open.get_mut(&id) else { break };
@@ -357,32 +385,23 @@ impl Questions {
                 continue;
             }
             open.send(to, self.tags.translate(to, id), &mut participant_bytes, outbox);
-            // A watched question leaves for the first time here, since its result has not come unasked. It is no
-            // repeat.
-            if open.is_watched {
-                open.is_watched = false;
-                self.watches.doubt(subject.participant);
-            } else if open.asked.is_some() {
-                outbox.note_repeat(now);
-            }
-            let first_asked = *open.asked.get_or_insert(now);
-            let waited = now.since(first_asked);
+            let waited = open.note_sent(now, &mut self.watches, outbox);
             if waited >= WARN_AFTER && now >= self.warn_at {
                 self.overdue = Some(Overdue { subject, waited, is_unattended: !open.unattended.is_empty() });
                 self.warn_at = now.plus(WARN_EVERY);
             }
-            // The replica that sent the pieces so far may have gone.
-            open.pieces.is_stale = true;
-            open.unattended.remove(to);
-            open.due = now.plus(open.pause).min(open.deadline);
-            if Fix::AskAgain.is_undone() {
-                open.due = open.deadline;
-            }
-            open.pause = Span::new(2 * open.pause.get()).min(pause_max);
-            open.server = (open.server + 1) % self.servers;
+            open.schedule_repeat(now, to, pause_max, self.servers);
             self.timers.insert((open.due, id));
             self.sent_in_burst += 1;
         }
+    }
+
+    /// Pauses grow until a round of all servers takes `ROUND_NS`, or longer if so many questions would be a flood.
+    #[inline(always)]
+    fn pause_max(&self) -> Span {
+        let share_of_round = ROUND_NS / self.servers as u64;
+        let against_flood = self.open.len() as u64 * PAUSE_EACH_NS;
+        Span::new(share_of_round.max(against_flood))
     }
 }
 

@@ -54,6 +54,20 @@ fn stored_ids(store: &mut dyn Store, keys: &[i64]) -> Result<Vec<StoredId>, Stor
     Ok(found)
 }
 
+/// Fails if an id in `found`, which has the oldest first, is from the first of `calls` or later.
+fn check_no_other_writer(found: &[StoredId], calls: &Batch) -> Result<(), StoreError> {
+    // A store notices another writer only when it writes, and the vote on a repeat comes before that. It would
+    // reject a call as a repeat of itself, and so stop every replica that has applied the call.
+    if let Some(newest) = found.last().map(|id| id.order)
+        && calls.iter().next().is_some_and(|first| first.order <= newest)
+    {
+        let text =
+            format!("another process has applied transaction {newest} to this store; give each replica its own");
+        return Err(text.into());
+    }
+    Ok(())
+}
+
 fn keys_of(calls: &Batch) -> Vec<i64> {
     calls.iter().map(|call| key_of(&call)).collect()
 }
@@ -81,24 +95,17 @@ impl Originals {
     pub(super) fn find(store: &mut dyn Store, calls: &Batch) -> Result<Self, StoreError> {
         let keys = keys_of(calls);
         let found = stored_ids(store, &keys)?;
-        // A store notices another writer only when it writes, and the vote on a repeat comes before that. It would
-        // reject a call as a repeat of itself, and so stop every replica that has applied the call.
-        if let Some(newest) = found.last().map(|id| id.order)
-            && calls.iter().next().is_some_and(|first| first.order <= newest)
-        {
-            let text =
-                format!("another process has applied transaction {newest} to this store; give each replica its own");
-            return Err(text.into());
-        }
+        check_no_other_writer(&found, calls)?;
         let mut stored: HashMap<i64, Vec<StoredId>> = HashMap::new();
         for id in found {
             stored.entry(id.key).or_default().push(id);
         }
 
         let mut originals = Self::default();
-        let mut in_hand = HashMap::with_capacity(keys.len());
+        let mut first_id_by_key = HashMap::with_capacity(keys.len());
         for (call, key) in calls.iter().zip(keys) {
-            let first_with_key = *in_hand.entry(key).or_insert(call.tx);
+            // A key may be shared within these calls, or with a stored id.
+            let first_with_key = *first_id_by_key.entry(key).or_insert(call.tx);
             if first_with_key != call.tx {
                 originals.shared_keys.insert(key);
             }

@@ -182,9 +182,13 @@ impl Netlink {
             wanted.push((libc::RTA_OIF, to.scope_id().to_ne_bytes().into()));
         }
         // This is a `struct rtmsg`: the family, and the prefix lengths of destination and source.
-        let fixed = [family, bits, if source.is_some() { bits } else { 0 }, 0, 0, 0, 0, 0, 0, 0, 0, 0];
-        let (fixed, route) = self.ask(libc::RTM_GETROUTE, &fixed, &wanted).ok()?;
-        let route_type = fixed[7];
+        let source_bits = if source.is_some() { bits } else { 0 };
+        let request = [family, bits, source_bits, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+        let (reply, route) = self.ask(libc::RTM_GETROUTE, &request, &wanted).ok()?;
+
+        // The reply is an `rtmsg` too, and this is its `rtm_type`. A plain route has neither a gateway of another
+        // family nor a tunnel.
+        let route_type = reply[7];
         let is_plain = route_type == libc::RTN_UNICAST
             && attribute(route, RTA_VIA).is_none()
             && attribute(route, RTA_ENCAP).is_none();
@@ -195,9 +199,10 @@ impl Netlink {
         let source = source.or_else(|| attribute(route, libc::RTA_PREFSRC).and_then(address));
         let source = source.filter(|source| source.is_ipv4() == to.is_ipv4())?;
         let mtu = attribute(route, libc::RTA_METRICS).and_then(|metrics| attribute(metrics, RTAX_MTU)).and_then(number);
-        let next = attribute(route, libc::RTA_GATEWAY).and_then(address).unwrap_or(to.ip());
+        // Without a gateway, the destination itself is the neighbour.
+        let neighbour = attribute(route, libc::RTA_GATEWAY).and_then(address).unwrap_or(to.ip());
 
-        let mac = self.neighbour_mac(link, family, next)?;
+        let mac = self.neighbour_mac(link, family, neighbour)?;
         Some(Hop { source, macs: [mac, link.mac], mtu: mtu.unwrap_or(u32::MAX).min(link.mtu) as usize })
     }
 

@@ -260,15 +260,20 @@ impl Out {
         // If there are too many, the choice begins at a random one and wraps around.
         let dice = BuildHasherDefault::<DefaultHasher>::new().hash_one((self.now.get(), asker.id));
         let first = if all.len() > REPLICAS_MAX { usize::try_from(dice % all.len() as u64).unwrap_or(0) } else { 0 };
-        for index in all.clone().skip(first).chain(all.take(first)).take(REPLICAS_MAX) {
+        let rotated = all.clone().skip(first).chain(all.take(first));
+        for index in rotated.take(REPLICAS_MAX) {
             let Route { mut to, is_extended, .. } = self.relays.responders.rows[index];
             // An asker that repeats its question asks for short datagrams. The loss may have been on this path too.
             if usize::from(from.reply.room) == PAYLOAD_MIN {
                 to.reply.room = from.reply.room;
             }
-            // A reload may have taken the right away since the responder began to listen. Older ones know only some
-            // verbs.
-            if self.guard.rights.may_respond(to.reply.principal, id) && (is_extended || !message.verb.is_extended()) {
+            // A reload may have taken the right away since the responder began to listen.
+            if !self.guard.rights.may_respond(to.reply.principal, id) {
+                continue;
+            }
+            // A responder of an older release knows only some verbs.
+            let knows_verb = is_extended || !message.verb.is_extended();
+            if knows_verb {
                 self.relay(to, Relay { asker, ..message });
                 is_passed = true;
             }
@@ -287,10 +292,7 @@ impl Out {
                 self.metrics.differing_order.set(answer.subject.landmark.order.get());
             }
         }
-        let route = self.relays.askers.find((None, answer.asker.principal, answer.asker.nonce));
-        let route = route.ok().map(|index| &self.relays.askers.rows[index]);
-        let to = route.filter(|route| route.is_extended || !answer.verb.is_extended()).map(|route| route.to);
-        let Some(to) = to else {
+        let Some(to) = self.asker_of(&answer) else {
             self.metrics.outcomes_refused.add(1);
             return;
         };
@@ -302,6 +304,15 @@ impl Out {
         } else if answer.verb == Verb::Forbidden {
             self.metrics.outcomes_refused.add(1);
         }
+    }
+
+    /// Where an answer goes, if its asker's route is still known and the asker can read its verb.
+    #[inline(always)]
+    fn asker_of(&self, answer: &Relay<'_>) -> Option<Waiter> {
+        let index = self.relays.askers.find((None, answer.asker.principal, answer.asker.nonce)).ok()?;
+        let route = &self.relays.askers.rows[index];
+        let knows_verb = route.is_extended || !answer.verb.is_extended();
+        knows_verb.then_some(route.to)
     }
 
     fn deny(&mut self, Waiter { reply, .. }: Waiter, right: Right, id: NodeId) {

@@ -187,21 +187,27 @@ impl Holding {
         let journals = vec![Held::read(dir, Location::Configured)?];
         let mut holding = Self { state_dir, named, lineage, journals, unread: Vec::new(), failed_read, unfinished };
         holding.add_asides(dir);
-        let own_journal = holding.lineage.lineage().map(|lineage| lineage.journal);
-        let is_own = |held: &Held| Some(held.journal.mark().journal) == own_journal;
         // A copy of a whole state directory must leave the original's journal alone.
-        if search == Search::OnlyHere || holding.journals.iter().any(is_own) {
-            return Ok(holding);
-        }
-        if let Some(last) = holding.lineage.elsewhere(dir).map(Path::to_owned) {
-            match Held::read(&last, Location::Elsewhere) {
-                Ok(held) if is_own(&held) => holding.journals.push(held),
-                Ok(_) => {}
-                Err(problem) => holding.unread.push(problem),
-            }
-            holding.add_asides(&last);
+        if search != Search::OnlyHere {
+            holding.search_elsewhere(dir);
         }
         Ok(holding)
+    }
+
+    /// Looks where the lineage last saw its journal, unless that journal was found at `dir` or among its asides.
+    fn search_elsewhere(&mut self, dir: &Path) {
+        let own_journal = self.lineage.lineage().map(|lineage| lineage.journal);
+        let is_own = |held: &Held| Some(held.journal.mark().journal) == own_journal;
+        if self.journals.iter().any(is_own) {
+            return;
+        }
+        let Some(last_dir) = self.lineage.elsewhere(dir).map(Path::to_owned) else { return };
+        match Held::read(&last_dir, Location::Elsewhere) {
+            Ok(held) if is_own(&held) => self.journals.push(held),
+            Ok(_) => {}
+            Err(problem) => self.unread.push(problem),
+        }
+        self.add_asides(&last_dir);
     }
 
     fn add_asides(&mut self, dir: &Path) {

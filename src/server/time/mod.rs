@@ -428,20 +428,10 @@ impl Timekeeper {
         let Some(socket) = &mut self.socket else {
             return simulated::send(address, &datagram[..len]).map(|sent_at| self.hook.reading(sent_at));
         };
-        let source = self.sources[to.index()];
-        // The host may have lost the source address.
-        let id = socket.send_from(source, address, &datagram[..len]);
-        let id = id.or_else(|| source.and_then(|_| socket.send(address, &datagram[..len])))?;
-        // Skip the unused stamps of earlier follow-ups, which are queued before this one.
-        let mut sent_at = None;
-        while let Some((stamped_id, stamp)) = socket.left() {
-            if stamped_id == id {
-                sent_at = Some(stamp);
-            }
-        }
-        let sent_at = sent_at.and_then(|stamp| self.stamps.left(stamp));
-        self.sent_dated |= sent_at.is_some();
-        sent_at.map(|sent_at| self.hook.reading(sent_at))
+        let stamp = send_stamped(socket, self.sources[to.index()], address, &datagram[..len])?;
+        let sent_at = self.stamps.left(stamp)?;
+        self.sent_dated = true;
+        Some(self.hook.reading(sent_at))
     }
 
     /// When the clock's next turn is due, unless it needs one now.
@@ -592,6 +582,29 @@ impl Timekeeper {
         metrics.clock_handovers.set(counted.handovers);
         metrics.clock_wall_set.set(self.stamps.wall_set());
     }
+}
+
+/// Sends a datagram. Returns the kernel's timestamp, unless the send has failed or the kernel has given none yet.
+fn send_stamped(
+    socket: &mut TxTimestampSocket,
+    source: Option<IpAddr>,
+    to: SocketAddr,
+    datagram: &[u8],
+) -> Option<Timestamp> {
+    let id = match socket.send_from(source, to, datagram) {
+        Some(id) => id,
+        // The host may have lost the source address.
+        None if source.is_some() => socket.send(to, datagram)?,
+        None => return None,
+    };
+    // Skip the unused stamps of earlier follow-ups, which are queued before this one.
+    let mut sent_at = None;
+    while let Some((stamped_id, stamp)) = socket.left() {
+        if stamped_id == id {
+            sent_at = Some(stamp);
+        }
+    }
+    sent_at
 }
 
 #[cfg(test)]

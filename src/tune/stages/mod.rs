@@ -296,33 +296,42 @@ impl Checker<'_> {
         }
         for name in &names {
             if self.profile.largest_rings {
-                let read = device::rings(name).map(|rings| (rings.now, rings.most));
-                let effect = "documented: a burst longer than the ring is dropped by the device";
-                let fix = |[receive, send]: [u32; 2]| format!("ethtool -G {name} rx {receive} tx {send}");
-                self.check_device("rings", name, Knob::Rings(name.clone()), read, effect, fix);
+                self.check_rings(name);
             }
             if let Some(us) = self.profile.coalesce_us {
-                // The wanted pair is: adaptive coalescing off, and this delay.
-                let read = device::coalescing(name).map(|now| (now, [0, us]));
-                let effect = "documented: the device delays received packets by up to this many microseconds";
-                let fix = |[_, us]: [u32; 2]| format!("ethtool -C {name} adaptive-rx off rx-usecs {us}");
-                self.check_device("coalescing", name, Knob::Coalescing(name.clone()), read, effect, fix);
+                self.check_coalescing(name, us);
             }
             if self.profile.hardware_stamps {
-                if device::can_stamp(name) {
-                    let read = device::stamps(name).map(|now| (now, stamping(now)));
-                    let effect = "documented: clocks are read with the delay of an interrupt, which widens the bound on their error";
-                    let fix = |_| format!("hwstamp_ctl -i {name} -r 1");
-                    self.check_device("stamps", name, Knob::Stamps(name.clone()), read, effect, fix);
-                } else {
-                    self.note_impossible(
-                        "stamps",
-                        name,
-                        "the device has no clock that stamps all received packets; the kernel stamps them instead",
-                    );
-                }
+                self.check_hardware_stamps(name);
             }
         }
+    }
+
+    fn check_rings(&mut self, name: &str) {
+        let read = device::rings(name).map(|rings| (rings.now, rings.most));
+        let effect = "documented: a burst longer than the ring is dropped by the device";
+        let fix = |[receive, send]: [u32; 2]| format!("ethtool -G {name} rx {receive} tx {send}");
+        self.check_device("rings", name, Knob::Rings(name.to_owned()), read, effect, fix);
+    }
+
+    fn check_coalescing(&mut self, name: &str, us: u32) {
+        // The wanted pair is: adaptive coalescing off, and this delay.
+        let read = device::coalescing(name).map(|now| (now, [0, us]));
+        let effect = "documented: the device delays received packets by up to this many microseconds";
+        let fix = |[_, us]: [u32; 2]| format!("ethtool -C {name} adaptive-rx off rx-usecs {us}");
+        self.check_device("coalescing", name, Knob::Coalescing(name.to_owned()), read, effect, fix);
+    }
+
+    fn check_hardware_stamps(&mut self, name: &str) {
+        if !device::can_stamp(name) {
+            let why = "the device has no clock that stamps all received packets; the kernel stamps them instead";
+            self.note_impossible("stamps", name, why);
+            return;
+        }
+        let read = device::stamps(name).map(|now| (now, stamping(now)));
+        let effect = "documented: clocks are read with the delay of an interrupt, which widens the bound on their error";
+        let fix = |_| format!("hwstamp_ctl -i {name} -r 1");
+        self.check_device("stamps", name, Knob::Stamps(name.to_owned()), read, effect, fix);
     }
 
     /// Adds a finding for a setting of a network device. `read` has its current value, and then the wanted one.

@@ -33,6 +33,25 @@ fn check_divergence(rings: &[(String, RingDigest)]) -> Result<(), String> {
     Ok(())
 }
 
+/// Whether `other` is a later step of a rollout than `ring`.
+fn is_behind(ring: &RingDigest, other: &RingDigest) -> bool {
+    ring != other && ring.leads_to(other)
+}
+
+/// Fails if a server lacks what another has had for [`ROLLOUT_MAX_MS`].
+fn check_stalled(held: &[(u64, &Keys)]) -> Result<(), String> {
+    let compared = || held.iter().filter(|(_, keys)| keys.digest.is_some());
+    for (ahead, keys) in compared().filter(|(_, keys)| keys.age_ms >= Some(ROLLOUT_MAX_MS)) {
+        if let Some((id, _)) = compared().find(|(_, other)| is_behind(&other.ring, &keys.ring)) {
+            return Err(format!(
+                "server {id} lacks keys or revocations that server {ahead} has had for over an hour: copy that key \
+                 file to its host, and reload it"
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Describes the rollout that is in progress, or the fault.
 fn compare(held: &[(u64, &Keys)]) -> Result<Option<String>, String> {
     let compared = || held.iter().filter(|(_, keys)| keys.digest.is_some());
@@ -43,19 +62,14 @@ fn compare(held: &[(u64, &Keys)]) -> Result<Option<String>, String> {
     if let Some((id, _)) = held.iter().find(|(_, keys)| keys.file_refused == Some(true)) {
         return Err(format!("server {id} has refused its key file: its log says why; fix the file, and reload"));
     }
-    let is_behind = |ring: &RingDigest, other: &RingDigest| ring != other && ring.leads_to(other);
-    for (ahead, keys) in compared().filter(|(_, keys)| keys.age_ms >= Some(ROLLOUT_MAX_MS)) {
-        if let Some((id, _)) = compared().find(|(_, other)| is_behind(&other.ring, &keys.ring)) {
-            return Err(format!(
-                "server {id} lacks keys or revocations that server {ahead} has had for over an hour: copy that key \
-                 file to its host, and reload it"
-            ));
-        }
-    }
+    check_stalled(held)?;
+
     let behind = all.iter().filter(|(_, ring)| all.iter().any(|(_, other)| is_behind(ring, other)));
     let behind: Vec<&str> = behind.map(|(name, _)| name.as_str()).collect();
-    Ok((!behind.is_empty())
-        .then(|| format!("a key rollout is in progress, and has yet to reach {}", behind.join(", "))))
+    if behind.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(format!("a key rollout is in progress, and has yet to reach {}", behind.join(", "))))
 }
 
 #[cfg(test)]

@@ -114,12 +114,14 @@ impl<W: Copy> Replica<W> {
             let peers = self.quorum.peers();
             let state = &self.state;
             let voters = peers - state.failure_detector.silent() - state.peers.left - state.peers.no_vote;
-            let is_busy = |peer| state.features.of(peer).flags.has(StateFlags::CHECKPOINT);
-            let claims = (!is_snapshot_in_use && self.is_member()).then(|| Claims {
+            let claims_checkpoint = |peer| state.features.of(peer).flags.has(StateFlags::CHECKPOINT);
+            // R-STAGGER: servers take turns at checkpoints. One that could not begin now has no use for a turn.
+            let can_use_turn = !is_snapshot_in_use && self.is_member();
+            let claims = can_use_turn.then(|| Claims {
                 quorum: self.quorum,
                 peers: &self.state.peers,
                 voters,
-                is_other_busy: (peers - voters).into_iter().any(is_busy),
+                is_other_busy: (peers - voters).into_iter().any(claims_checkpoint),
                 last_sent: self.state.heartbeat.last_sent(),
             });
             self.journal.poll_turn(claims);

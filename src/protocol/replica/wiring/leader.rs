@@ -150,13 +150,7 @@ impl<W: Copy> Replica<W> {
     /// R-WAIT: runs the timers of the promised ballot. Returns whether it has had its time, and waits for no disk.
     fn poll_takeover(&mut self, now: Now, outlook: &Outlook) -> bool {
         self.start_takeover(now.local);
-        let mut is_overlong = self.state.change.takeover.is_overlong(now.local, || self.reply_timeout());
-        if self.settings.mutation().is(RemovedRule::KeepLongTakeover) {
-            is_overlong = false;
-        }
-        if is_overlong {
-            self.set_takeover(now.local);
-        }
+        self.reset_overlong_takeover(now.local);
         let mut has_disks = self.has_disks();
         if self.settings.mutation().is(RemovedRule::OutrunDisks) {
             has_disks = false;
@@ -164,19 +158,36 @@ impl<W: Copy> Replica<W> {
         if has_disks {
             self.watch_disks(now, outlook);
         }
-        // A bare majority's wait for one more server counts from when it was first in touch, whoever leads (S251).
-        let mut has_majority_with_heirs =
-            self.quorum.is_majority(outlook.in_touch()) && !outlook.all_heirs().is_empty();
-        if self.settings.mutation().is(RemovedRule::PatiencePerLeader) {
-            has_majority_with_heirs = false;
-        }
-        self.state.change.note_majority(now.local, has_majority_with_heirs);
+        self.note_majority_with_heirs(now.local, outlook);
+
         let change = &mut self.state.change;
         if !change.has_promised_here() {
             return false;
         }
         let has_timed_out = change.takeover.poll(now.local);
         has_timed_out && !self.waits_for_disks()
+    }
+
+    /// Sets the takeover timer anew if it is too long for the present reply timeout.
+    fn reset_overlong_takeover(&mut self, now: LocalTime) {
+        let mut is_overlong = self.state.change.takeover.is_overlong(now, || self.reply_timeout());
+        if self.settings.mutation().is(RemovedRule::KeepLongTakeover) {
+            is_overlong = false;
+        }
+        if is_overlong {
+            self.set_takeover(now);
+        }
+    }
+
+    /// Notes whether a majority is in touch while there are heirs.
+    fn note_majority_with_heirs(&mut self, now: LocalTime, outlook: &Outlook) {
+        // A bare majority's wait for one more server counts from when it was first in touch, whoever leads (S251).
+        let mut has_majority_with_heirs =
+            self.quorum.is_majority(outlook.in_touch()) && !outlook.all_heirs().is_empty();
+        if self.settings.mutation().is(RemovedRule::PatiencePerLeader) {
+            has_majority_with_heirs = false;
+        }
+        self.state.change.note_majority(now, has_majority_with_heirs);
     }
 
     /// Whether a higher ballot would outdate a needed vote that is being synced.

@@ -142,6 +142,35 @@ impl Archive {
             && self.whole_sequences < sequences.count()
     }
 
+    /// Whether the thread must sync without waiting for `sync_at`.
+    fn must_sync(&self, feed: &Feed, ledger: &Ledger) -> bool {
+        // After a power cut, the archive must find in the ledger all that it had not synced.
+        let synced = self.status.synced;
+        let is_half_unsynced = ledger.quarters_after(synced) >= SYNC_AT_QUARTERS;
+        let can_sync_more = self.status.health == Health::Working && feed.has_passed(synced.get());
+        can_sync_more && (self.is_sync_awaited || is_half_unsynced)
+    }
+
+    /// When the next exchange with the thread is due: soon if anything waits for it.
+    fn exchange_due(&self, feed: &Feed, ledger: &Ledger, must_sync: bool, slack: Span) -> Due {
+        let has_fetched = self.status.wanted.is_some_and(|wanted| self.fetcher.has_ended(&wanted));
+        let is_checking =
+            self.is_checking(ledger.sequences_in_archives()) && self.peers.is_informed(ledger.delivered());
+        let is_urgent = must_sync || is_checking || has_fetched || feed.is_new();
+        if is_urgent {
+            Due::at(self.exchanged_at.plus(POLL_EVERY))
+        } else {
+            Due::with_slack(self.exchanged_at.plus(REPORT_EVERY), slack)
+        }
+    }
+
+    /// The oldest number that the ledger has, or that a backfill has yet to archive.
+    fn in_memory_from(&self, ledger: &Ledger) -> OrderNo {
+        let first_in_ledger = OrderNo::new(Position { participant: None, number: 1 }.first_in(ledger));
+        let backfilled_from = self.backfill.pending_from(&self.status);
+        backfilled_from.map_or(first_in_ledger, |first| first.min(first_in_ledger))
+    }
+
     #[inline]
     fn poll_soon(&mut self, slack: Span) {
         self.due = self.due.and(Due::with_slack(self.polled_at.plus(POLL_EVERY), slack));
@@ -217,17 +246,22 @@ impl Order {
         }
         archive.due = Due::default();
         if wakes_readers {
-            // Peers come first. A reader that is at the same number would use their chunk up, and have it overwritten.
-            let mut serves_peers = self.replica.is_member();
-            if Fix::ServePeersFirst.is_undone() {
-                serves_peers = false;
-            }
-            if serves_peers {
-                self.note_ledger();
-                self.serve_fetches(now.local);
-            }
-            self.readers.on_chunks();
+            self.wake_archive_readers(now.local);
         }
+    }
+
+    /// Lets peers and readers go on after the cache has changed.
+    fn wake_archive_readers(&mut self, now: LocalTime) {
+        // Peers come first. A reader that is at the same number would use their chunk up, and have it overwritten.
+        let mut serves_peers = self.replica.is_member();
+        if Fix::ServePeersFirst.is_undone() {
+            serves_peers = false;
+        }
+        if serves_peers {
+            self.note_ledger();
+            self.serve_fetches(now);
+        }
+        self.readers.on_chunks();
     }
 
     /// Does the archive's work if any is due, and returns when to call it again. It runs after the readers' turn,
@@ -373,20 +407,8 @@ impl Order {
         let ledger = self.replica.ledger();
         let feed_due = Due::at(feed.poll(ledger, now.local));
 
-        // After a power cut, the archive must find in the ledger all that it had not synced.
-        let synced = archive.status.synced;
-        let is_half_unsynced = ledger.quarters_after(synced) >= SYNC_AT_QUARTERS;
-        let can_sync_more = archive.status.health == Health::Working && feed.has_passed(synced.get());
-        let must_sync = can_sync_more && (archive.is_sync_awaited || is_half_unsynced);
-        let has_fetched = archive.status.wanted.is_some_and(|wanted| archive.fetcher.has_ended(&wanted));
-        let is_checking =
-            archive.is_checking(ledger.sequences_in_archives()) && archive.peers.is_informed(ledger.delivered());
-        let is_urgent = must_sync || is_checking || has_fetched || feed.is_new();
-        let due = if is_urgent {
-            Due::at(archive.exchanged_at.plus(POLL_EVERY))
-        } else {
-            Due::with_slack(archive.exchanged_at.plus(REPORT_EVERY), slack)
-        };
+        let must_sync = archive.must_sync(feed, ledger);
+        let due = archive.exchange_due(feed, ledger, must_sync, slack);
         if archive.exchange.is_some() && now.local < due.from {
             return due.and(feed_due);
         }
@@ -409,8 +431,7 @@ impl Order {
         }
         archive.is_ledger_current = was_current || self.replica.is_past_predecessor();
         let (need, freed_seq) = need_of(ledger, archive.sequence_turn).unzip();
-        let first_in_ledger = OrderNo::new(Position { participant: None, number: 1 }.first_in(ledger));
-        let backfilled_from = archive.backfill.pending_from(&archive.status);
+        let in_memory_from = archive.in_memory_from(ledger);
         exchange.view = View {
             instance: self.replica.instance(),
             ancestry: *ledger.ancestry(),
@@ -419,7 +440,7 @@ impl Order {
             retained_from: ledger.retained_from(),
             last: ledger.last_order(),
             anchors: [ledger.retained_from(), ledger.last_order()].map(|order| mark_of(ledger, order)),
-            in_memory_from: backfilled_from.map_or(first_in_ledger, |first| first.min(first_in_ledger)),
+            in_memory_from,
             need,
             freed_seq: freed_seq.unwrap_or(0),
             keep_from: ledger.keep_from(),
