@@ -18,7 +18,7 @@ use super::hints::Hint;
 use super::state::{Store, Trouble};
 use crate::files::Files;
 use crate::holdings::{Presence, Survey};
-use crate::jobs::{Asker, Chunk, Found};
+use crate::jobs::{Ask, Asker, Chunk, Found};
 use crate::numbers::Numbers;
 use crate::rules::gone;
 
@@ -100,6 +100,19 @@ const fn asked_by(lookup: Lookup) -> u64 {
         Lookup::Participant(_, seq) => seq.get(),
         Lookup::Tx(_) => 0,
     }
+}
+
+/// The order numbers that the peers are asked about, after a read has skipped the `unknown` ones.
+fn numbers_to_inquire(ask: Ask, unknown: Numbers, searched: &Numbers, last_skipped: u64) -> Numbers {
+    let goes_forwards = matches!(ask.lookup, Lookup::Order(_)) || ask.after.is_some();
+    if !goes_forwards {
+        return unknown;
+    }
+    // A read that goes forwards gets on if the start of the next hole is known.
+    let first = unknown.first().unwrap_or(asked_by(ask.lookup));
+    let last = last_skipped.min(first.saturating_add(INQUIRE_AHEAD));
+    let holes = Numbers::from(first..=last).without(searched);
+    holes.range_of(first).map(Numbers::from).unwrap_or_default()
 }
 
 impl<F: Files> Store<F> {
@@ -302,9 +315,11 @@ impl<F: Files> Store<F> {
             })
         })?;
         if let Some(order) = last_order {
+            // The hint spares the reader's next read the walk back.
             self.history.hints.note(chunk.found.from, Hint { participant, seq: chunk.found.next - 1, order });
         }
-        Ok(if chunk.found.next == run.end() && chunk.has_room() { Step::Next } else { Step::Done })
+        let is_run_read = chunk.found.next == run.end();
+        Ok(if is_run_read && chunk.has_room() { Step::Next } else { Step::Done })
     }
 
     /// Looks for an id in one file. The chunk gets the first match if the walk goes forward, and else the last.
@@ -352,6 +367,8 @@ impl<F: Files> Store<F> {
             found.presence = Presence::Held;
             return;
         }
+
+        // Work out which order numbers the read has skipped.
         let mut last_skipped = walk.skipped_before.saturating_sub(1);
         let lookup = chunk.ask.lookup;
         if let Some(later) = self.history.inquiries.later(lookup).filter(|later| later.order < walk.skipped_before) {
@@ -365,8 +382,8 @@ impl<F: Files> Store<F> {
         let cleared = self.history.inquiries.cleared(lookup);
         let skipped = if chunk.ask.after.is_some() {
             // Only the number at which the search has stopped matters: if that is gone, no server can search further.
-            found.through =
-                OrderNo::new(cleared.range_of(walk.position).map_or(walk.position - 1, |range| *range.end()));
+            let searched_through = cleared.range_of(walk.position).map_or(walk.position - 1, |range| *range.end());
+            found.through = OrderNo::new(searched_through);
             walk.position..=walk.position.min(last_skipped)
         } else {
             walk.skipped_after + 1..=last_skipped
@@ -376,11 +393,9 @@ impl<F: Files> Store<F> {
             found.presence = Presence::Unknown;
             return;
         }
-        let mut searched = self.history.in_use.numbers().within(walk.readable.clone());
-        if !matches!(lookup, Lookup::Order(_)) {
-            // A reader of the whole order may skip no transaction that a peer has.
-            searched = searched.with(&cleared);
-        }
+
+        // Judge the skipped numbers: each was searched, is gone, or is unknown.
+        let searched = self.searched_numbers(lookup, walk, &cleared);
         let survey = Survey::of(&skipped.into(), &searched, &self.gone(chunk.ask.asker));
         found.presence = match (chunk.ask.lookup, survey.presence()) {
             (Lookup::Order(_), Presence::Unknown) if let Some(gone) = survey.gone.range_of(asked) => {
@@ -396,16 +411,18 @@ impl<F: Files> Store<F> {
         };
         if found.presence == Presence::Unknown && chunk.ask.asker != Asker::Peer {
             // The peers are asked about these, so that a repeat of this read gets further.
-            let unknown = match (lookup, chunk.ask.after) {
-                // These go forwards, so they get on if the start of the next hole is known.
-                (Lookup::Order(_), _) | (_, Some(_)) => {
-                    let first = survey.unknown.first().unwrap_or(asked);
-                    let ahead = Numbers::from(first..=last_skipped.min(first.saturating_add(INQUIRE_AHEAD)));
-                    ahead.without(&searched).range_of(first).map(Numbers::from).unwrap_or_default()
-                }
-                _ => survey.unknown,
-            };
+            let unknown = numbers_to_inquire(chunk.ask, survey.unknown, &searched, last_skipped);
             self.history.inquiries.note(lookup, unknown, self.view.now);
+        }
+    }
+
+    /// The order numbers that count as searched: those in the own files, and those that inquiries have `cleared`.
+    fn searched_numbers(&self, lookup: Lookup, walk: &Walk, cleared: &Numbers) -> Numbers {
+        let own = self.history.in_use.numbers().within(walk.readable.clone());
+        match lookup {
+            // A reader of the whole order may skip no transaction that a peer has.
+            Lookup::Order(_) => own,
+            Lookup::Participant(..) | Lookup::Tx(_) => own.with(cleared),
         }
     }
 }

@@ -115,26 +115,35 @@ fn hint_at_votes(names: &BTreeSet<&str>) -> String {
     format!("(--votes also shows {}{rest})\n", first.join(", "))
 }
 
+/// A table with a row for each lag. `label` gives its last column.
 fn table_with_labels(lags: &[Lag], label: impl Fn(CursorId) -> String) -> String {
-    let line = |[id, acked, behind, bytes, quota, share, age, name]: [String; 8]| {
-        format!("{id:<11} {acked:>13} {behind:>10} {bytes:>11} {quota:>10} {share:>6} {age:>10}  {name}")
-            .trim_end()
-            .to_owned()
-            + "\n"
-    };
-    let row = |lag: &Lag| {
-        let (quota, used) = match (lag.archived, lag.full) {
-            (true, false) => ("archive".to_owned(), "-".to_owned()),
-            (_, true) => (size(lag.quota_bytes), "full".to_owned()),
-            (false, false) => (size(lag.quota_bytes), format!("{:.0} %", (lag.share * 100.0).floor())),
-        };
-        let [acked, behind] = [lag.acked, lag.transactions].map(|number| number.to_string());
-        let age = or_dash(lag.age_s.map(|seconds| long(seconds * 1e3)));
-        line([lag.sequence(), acked, behind, size(lag.bytes), quota, used, age, label(lag.cursor)])
-    };
     let cursor = if lags.iter().any(|lag| lag.cursor.is_named()) { "cursor" } else { "" };
     let headings = ["participant", "acknowledged", "behind", "backlog", "quota", "used", "oldest", cursor];
-    line(headings.map(str::to_owned)) + &lags.iter().map(row).collect::<String>()
+    let mut table = table_line(headings.map(str::to_owned));
+    for lag in lags {
+        table += &table_row(lag, label(lag.cursor));
+    }
+    table
+}
+
+fn table_row(lag: &Lag, label: String) -> String {
+    let (quota, used) = if lag.full {
+        (size(lag.quota_bytes), "full".to_owned())
+    } else if lag.archived {
+        ("archive".to_owned(), "-".to_owned())
+    } else {
+        (size(lag.quota_bytes), format!("{:.0} %", (lag.share * 100.0).floor()))
+    };
+    let acked = lag.acked.to_string();
+    let behind = lag.transactions.to_string();
+    let age = or_dash(lag.age_s.map(|seconds| long(seconds * 1e3)));
+    table_line([lag.sequence(), acked, behind, size(lag.bytes), quota, used, age, label])
+}
+
+fn table_line(cells: [String; 8]) -> String {
+    let [id, acked, behind, bytes, quota, share, age, name] = cells;
+    let line = format!("{id:<11} {acked:>13} {behind:>10} {bytes:>11} {quota:>10} {share:>6} {age:>10}  {name}");
+    line.trim_end().to_owned() + "\n"
 }
 
 /// A server's lines in its page.

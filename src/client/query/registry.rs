@@ -519,8 +519,24 @@ impl Registry {
         self.request(Backlog::about(0, id, action))
     }
 
+    /// Gets one reply, and fails if it says that this principal lacks a right.
+    fn request(&mut self, message: Backlog) -> Result<Backlogs, RegistryError> {
+        let reply = self.ask_any_server(message)?;
+        self.seen = reply.head.seen;
+        // Such a reply shows no state, which must not pass for a participant that is not registered.
+        if reply.head.declined == Some(Declined::Forbidden) {
+            let participant = message.subject().participant().ok_or(RegistryError::OrderForbidden)?;
+            return Err(match message.action {
+                Action::Change(Change::Ack { .. }) | Action::EnableVotes => RegistryError::MayNotAct(participant),
+                Action::Change(_) => RegistryError::MayNotAdminister(participant),
+                _ => RegistryError::Forbidden(participant),
+            });
+        }
+        Ok(reply)
+    }
+
     /// Gets one reply, from any server that is not behind those before it.
-    fn request(&mut self, mut message: Backlog) -> Result<Backlogs, RegistryError> {
+    fn ask_any_server(&mut self, mut message: Backlog) -> Result<Backlogs, RegistryError> {
         enum Reply {
             States(Backlogs),
             Unsupported,
@@ -530,6 +546,7 @@ impl Registry {
         let mut older = ServerSet::EMPTY;
         // After a smaller step, a server might take this request for a retry of the previous one.
         self.reader.id = self.reader.id.wrapping_add(Backlog::IDS_APART);
+        // Both `NotMember` and `Ok(None)` make `with_failover` try the next server.
         let reply = self.reader.with_failover(|reader, left| {
             message.id = reader.next_id();
             match reader.exchange(&message, left)? {
@@ -546,18 +563,10 @@ impl Registry {
                 _ => Ok(None),
             }
         })?;
-        let Reply::States(reply) = reply else { return Err(RegistryError::Unsupported) };
-        self.seen = reply.head.seen;
-        // Such a reply shows no state, which must not pass for a participant that is not registered.
-        if reply.head.declined == Some(Declined::Forbidden) {
-            let participant = message.subject().participant().ok_or(RegistryError::OrderForbidden)?;
-            return Err(match message.action {
-                Action::Change(Change::Ack { .. }) | Action::EnableVotes => RegistryError::MayNotAct(participant),
-                Action::Change(_) => RegistryError::MayNotAdminister(participant),
-                _ => RegistryError::Forbidden(participant),
-            });
+        match reply {
+            Reply::States(reply) => Ok(reply),
+            Reply::Unsupported => Err(RegistryError::Unsupported),
         }
-        Ok(reply)
     }
 }
 

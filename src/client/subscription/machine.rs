@@ -337,6 +337,20 @@ impl Machine {
         if self.lost.is_some() {
             return None;
         }
+        self.run_timers(now);
+        if now >= self.subscribe_due() {
+            return Some(self.subscribe(now));
+        }
+        if let Some(server) = self.search.poll() {
+            let probe = self.read(Cursor::new(self.stream.next(), 0), 1);
+            return Some(Message::Read(probe).to(server));
+        }
+        self.poll_repair(now).or_else(|| self.farewell.take()).or_else(|| self.poll_ack(now))
+    }
+
+    /// Does what is due by `now`: moves to another server, takes a silent one for down, and schedules probes.
+    #[inline(always)]
+    fn run_timers(&mut self, now: LocalTime) {
         if let Some(lead) = self.current.lead.filter(|lead| now >= lead.until) {
             self.move_to(lead.server, now);
         }
@@ -351,15 +365,11 @@ impl Machine {
         if now >= self.search.due(self.is_searching()) {
             self.search.probe(now, self.servers_to_probe(), self.is_searching());
             let is_overdue = now >= self.current.asked.plus(self.current.round_trip.timeout(self.current.tries));
-            self.current.must_ask |= self.current.health == Health::Down && is_overdue;
+            if self.current.health == Health::Down && is_overdue {
+                // The current server may have come back, so it is asked again too.
+                self.current.must_ask = true;
+            }
         }
-        if now >= self.subscribe_due() {
-            return Some(self.subscribe(now));
-        }
-        if let Some(server) = self.search.poll() {
-            return Some(Message::Read(self.read(Cursor::new(self.stream.next(), 0), 1)).to(server));
-        }
-        self.poll_repair(now).or_else(|| self.farewell.take()).or_else(|| self.poll_ack(now))
     }
 
     fn servers_to_probe(&self) -> ServerSet {
@@ -458,12 +468,7 @@ impl Machine {
             return;
         }
         if self.instance == Instance::NONE && instance != Instance::NONE {
-            self.votes.record(server, instance);
-            if let Some(agreed) = self.votes.majority() {
-                self.instance = agreed;
-                self.current = Attachment::to(self.current.server, Health::Unknown);
-                self.search.end();
-            }
+            self.learn_instance(server, instance);
             return;
         }
         let is_ancestor = self.ancestors.has(instance);
@@ -482,15 +487,34 @@ impl Machine {
             }
             ToClient::Refused(refused) => self.on_refusal(server, refused),
             _ if instance == Instance::NONE => {}
-            ToClient::Transactions(page) if server == self.current.server && page.id == self.id => {
-                self.on_page(now, page)
-            }
-            // This page belongs to a run that was given up.
-            ToClient::Transactions(page) if page.id != READ_ID => {}
-            ToClient::Transactions(page) if server == self.current.server => self.on_repair(now, page),
-            ToClient::Transactions(page) => self.on_probe_reply(now, server, page),
+            // From here on, the message is of the subscription's own instance.
+            ToClient::Transactions(page) => self.route_page(now, server, page),
             ToClient::Backlogs(reply) => self.acks.on_reply(reply),
             _ => {}
+        }
+    }
+
+    /// Counts a server's vote while the subscription has no instance, and adopts the one that a majority names.
+    fn learn_instance(&mut self, server: ServerId, instance: Instance) {
+        self.votes.record(server, instance);
+        if let Some(agreed) = self.votes.majority() {
+            self.instance = agreed;
+            self.current = Attachment::to(self.current.server, Health::Unknown);
+            self.search.end();
+        }
+    }
+
+    /// Passes a page to the handler for the request that it answers. A page of a run that was given up is dropped.
+    #[inline(always)]
+    fn route_page(&mut self, now: LocalTime, server: ServerId, page: &Transactions<'_>) {
+        let is_from_current = server == self.current.server;
+        let answers_read = page.id == READ_ID;
+        if is_from_current && page.id == self.id {
+            self.on_page(now, page);
+        } else if is_from_current && answers_read {
+            self.on_repair(now, page);
+        } else if answers_read {
+            self.on_probe_reply(now, server, page);
         }
     }
 

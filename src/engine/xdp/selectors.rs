@@ -85,6 +85,24 @@ struct EndAttributes {
     port_mask: u16,
 }
 
+impl EndAttributes {
+    /// Reads this end from a rule's attributes. `any` stands in if they name no host.
+    fn read(&self, list: &[u8], any: IpAddr, prefix_bits: u8) -> End {
+        let ports = self.port_range(list).unwrap_or(Ports::ALL);
+        let host = attribute(list, self.host).and_then(address).unwrap_or(any);
+        End { prefix: Some((host, prefix_bits)), ports }
+    }
+
+    /// `None` if the rule names no ports, or masks some of their bits, which may select any ports.
+    fn port_range(&self, list: &[u8]) -> Option<Ports> {
+        if attribute(list, self.port_mask).is_some_and(|mask| mask != [0xff; 2]) {
+            return None;
+        }
+        let range = attribute(list, self.ports)?;
+        Some(Ports(u16_at(range, 0)?, u16_at(range, 2)?))
+    }
+}
+
 /// What a routing rule selects; `None` unless it may select UDP by protocol, port or mark.
 fn parse_rule(body: &[u8]) -> Option<Selector> {
     const INVERT: u8 = 2;
@@ -104,18 +122,11 @@ fn parse_rule(body: &[u8]) -> Option<Selector> {
         // An inverted rule cannot be written as a selector, so it counts as covering everything.
         return Some(Selector::ALL);
     }
-    let end = |EndAttributes { host, ports, port_mask }, bits| {
-        let is_range = attribute(list, port_mask).is_none_or(|mask| mask == [0xff; 2]);
-        // A mask may select any ports, so with one all count.
-        let range = if is_range { attribute(list, ports) } else { None };
-        let ports = range.and_then(|range| Some(Ports(u16_at(range, 0)?, u16_at(range, 2)?)));
-        End {
-            prefix: Some((attribute(list, host).and_then(address).unwrap_or(any), bits)),
-            ports: ports.unwrap_or(Ports::ALL),
-        }
-    };
     let is_udp = attribute(list, PROTOCOL).is_none_or(|protocol| protocol == [UDP]);
-    is_udp.then(|| Selector { from: end(FROM, from_bits), to: end(TO, to_bits) })
+    if !is_udp {
+        return None;
+    }
+    Some(Selector { from: FROM.read(list, any, from_bits), to: TO.read(list, any, to_bits) })
 }
 
 fn address_len(family: u16) -> Option<usize> {
@@ -149,6 +160,18 @@ struct EndOffsets {
     host: usize,
     port: usize,
     prefix_bits: usize,
+}
+
+impl EndOffsets {
+    /// Reads this end from a whole `xfrm_userpolicy_info`.
+    fn read(&self, info: &[u8]) -> End {
+        let host_len = u16_at(info, FAMILY_AT).and_then(address_len);
+        let host = host_len.and_then(|len| address(&info[self.host..][..len]));
+        let port = u16::from_be_bytes([info[self.port], info[self.port + 1]]);
+        let mask = u16::from_be_bytes([info[self.port + 2], info[self.port + 3]]);
+        // The range goes from the lowest to the highest port that matches under the mask.
+        End { prefix: host.map(|host| (host, info[self.prefix_bits])), ports: Ports(port & mask, port | !mask) }
+    }
 }
 
 // The offsets in `xfrm_userpolicy_info`, which begins with its selector, and the sizes of it and of
@@ -240,14 +263,7 @@ impl Table {
                 if ![0, UDP].contains(&info[PROTOCOL_AT]) {
                     return None;
                 }
-                let end = |EndOffsets { host, port, prefix_bits }| {
-                    let host =
-                        u16_at(info, FAMILY_AT).and_then(address_len).and_then(|len| address(&info[host..][..len]));
-                    let [port, mask] = [port, port + 2].map(|at| u16::from_be_bytes([info[at], info[at + 1]]));
-                    // The range goes from the lowest to the highest port that matches under the mask.
-                    End { prefix: host.map(|host| (host, info[prefix_bits])), ports: Ports(port & mask, port | !mask) }
-                };
-                let selector = Selector { from: end(FROM_AT), to: end(TO_AT) };
+                let selector = Selector { from: FROM_AT.read(info), to: TO_AT.read(info) };
                 self.policies
                     .insert(index(info)?, Policy { selector, direction: info[DIRECTION_AT], kind: kind(list) });
             }

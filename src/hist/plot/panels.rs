@@ -92,6 +92,22 @@ fn time_label(at: &f64) -> String {
 /// Which percentile a line over time shows.
 type Choice = fn(Percentiles) -> Percentile;
 
+/// A line that is drawn over time for each curve.
+#[derive(Clone, Copy)]
+struct TimeLine {
+    width: u32,
+    choice: Choice,
+}
+
+impl TimeLine {
+    const P99: Self = Self { width: 2, choice: Percentiles::p99 };
+    const MEDIAN: Self = Self { width: 1, choice: Percentiles::p50 };
+
+    fn value_at(self, point: &Point) -> Percentile {
+        (self.choice)(point.percentiles.or_max())
+    }
+}
+
 pub(super) fn draw_over_time(
     area: &Area<'_>,
     curves: &[Curve<'_>],
@@ -99,12 +115,12 @@ pub(super) fn draw_over_time(
     time: &Range<f64>,
 ) -> Result<(), PlotError> {
     // Among several curves, medians would double the lines.
-    let (title, lines): (_, &[(u32, Choice)]) = match curves {
-        [_] => ("Latency over time: p99 (thick) and median (thin)", &[(2, Percentiles::p99), (1, Percentiles::p50)]),
-        _ => ("Latency over time: p99", &[(2, Percentiles::p99)]),
+    let (title, lines): (_, &[TimeLine]) = match curves {
+        [_] => ("Latency over time: p99 (thick) and median (thin)", &[TimeLine::P99, TimeLine::MEDIAN]),
+        _ => ("Latency over time: p99", &[TimeLine::P99]),
     };
     let rows = curves.iter().flat_map(|curve| curve.series.without_stub());
-    let shown = rows.flat_map(|point| lines.iter().map(|(_, choice)| choice(point.percentiles.or_max())));
+    let shown = rows.flat_map(|point| lines.iter().map(move |line| line.value_at(point)));
     let scale = Scale::of(&shown.collect::<Vec<_>>());
     let mut chart = panel(area, title, marks::height_above(marks))?.build_cartesian_2d(time.clone(), scale.axis())?;
     chart
@@ -118,26 +134,30 @@ pub(super) fn draw_over_time(
         .axis_desc_style(FONT)
         .draw()?;
     chart.draw_series(band(&scale, time))?;
+
+    // Stalls are shaded over the whole height.
     let heights = chart.y_range();
     let shade = |time: Range<f64>| {
         Rectangle::new([(time.start, heights.start), (time.end, heights.end)], BLACK.mix(0.1).filled())
     };
     chart.draw_series(curves.iter().flat_map(stalls).map(shade))?;
+
+    // The chart counts pixels from the corner of the whole plot, and the marks from that of `area`.
     let (left, top) = area.get_base_pixel();
     let mark_columns: Vec<i32> = marks.iter().map(|mark| chart.backend_coord(&(mark.seconds, 0.0)).0 - left).collect();
     let pixel_rows = chart.plotting_area().get_pixel_range().1;
     // The marks come first, because many of them would hide the curves.
     marks::draw(area, marks, &mark_columns, pixel_rows.start - top..pixel_rows.end - top)?;
     for curve in curves {
-        for &(width, choice) in lines {
+        for line in lines {
             // Where nothing was recorded there is a gap, not a line.
-            let samples = plot_points(curve, |point| scale.height(choice(point.percentiles.or_max())));
+            let samples = plot_points(curve, |point| scale.height(line.value_at(point)));
             for stretch in samples.split(|(_, height)| height.is_none()).filter(|stretch| !stretch.is_empty()) {
                 let points = stretch.iter().filter_map(|&(seconds, height)| Some((seconds, height?)));
-                chart.draw_series(LineSeries::new(points.clone(), curve.colour.stroke_width(width)))?;
+                chart.draw_series(LineSeries::new(points.clone(), curve.colour.stroke_width(line.width)))?;
                 // A line through one point would not be visible.
                 if let [alone] = points.collect::<Vec<_>>()[..] {
-                    chart.draw_series([Circle::new(alone, width + 1, curve.colour.filled())])?;
+                    chart.draw_series([Circle::new(alone, line.width + 1, curve.colour.filled())])?;
                 }
             }
         }

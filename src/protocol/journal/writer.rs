@@ -317,16 +317,7 @@ impl Journal {
             return false;
         }
         let mut has_all_changes = self.append_changes(&mut source, out);
-        let is_checkpoint_due = if self.is_following {
-            // R-STAGGER: a checkpoint waits for its turn, but not beyond the full distance.
-            let may_begin =
-                matches!(self.turn, Turn::Granted | Turn::Taken) || self.since_checkpoint >= self.distance();
-            has_all_changes && self.checkpoint.is_none() && may_begin
-        } else {
-            // After a gap, the disk must first show that it works.
-            self.synced == self.appended
-        };
-        if is_checkpoint_due && !source.is_snapshot_in_use {
+        if self.may_begin_checkpoint(has_all_changes) && !source.is_snapshot_in_use {
             self.begin_checkpoint(&mut source, out);
             has_all_changes = self.append_changes(&mut source, out);
         }
@@ -335,6 +326,7 @@ impl Journal {
         if has_all_changes && self.checkpoint.is_some() {
             has_more = self.append_slices(source.ledger, out);
         }
+        // Note how many frames of each stream are safe once the disk has synced this far.
         self.marks.mark(now, self.appended, || {
             let mut lengths = source.streams.lens();
             for (length, stream) in lengths.as_mut_slice().iter_mut().zip(source.streams.open()) {
@@ -351,6 +343,17 @@ impl Journal {
             Health::Rewriting
         };
         has_more
+    }
+
+    #[inline(always)]
+    fn may_begin_checkpoint(&self, has_all_changes: bool) -> bool {
+        if !self.is_following {
+            // After a gap, the disk must first show that it works.
+            return self.synced == self.appended;
+        }
+        // R-STAGGER: a checkpoint waits for its turn, but not beyond the full distance.
+        let is_due = matches!(self.turn, Turn::Granted | Turn::Taken) || self.since_checkpoint >= self.distance();
+        has_all_changes && self.checkpoint.is_none() && is_due
     }
 
     /// Returns whether all changes are appended.
@@ -409,17 +412,29 @@ impl Journal {
             self.append(Kind::Frame, frame, out);
             stream.journaled = stream.journaled.next();
         };
-        if delivered > self.delivered && (delivery == Delivery::Always || self.appended > before) {
-            let (ts, server) = delivered;
-            let mut body = [0; DELIVERED_LEN];
-            body[..8].copy_from_slice(&ts.get().to_le_bytes());
-            body[8] = server.byte();
-            if !self.append(Kind::Delivered, &body, out) {
+        let has_new_frames = self.appended > before;
+        let is_position_due = delivered > self.delivered && (delivery == Delivery::Always || has_new_frames);
+        if is_position_due {
+            let is_appended = self.append_delivered(delivered, out);
+            if !is_appended {
                 return false;
             }
-            self.delivered = delivered;
         }
         is_complete
+    }
+
+    /// Appends the delivery position as a `Kind::Delivered` record. Returns whether there was room.
+    #[inline(always)]
+    fn append_delivered<W>(&mut self, delivered: (Timestamp, ServerId), out: &mut impl Outbox<W>) -> bool {
+        let (ts, server) = delivered;
+        let mut body = [0; DELIVERED_LEN];
+        body[..8].copy_from_slice(&ts.get().to_le_bytes());
+        body[8] = server.byte();
+        let is_appended = self.append(Kind::Delivered, &body, out);
+        if is_appended {
+            self.delivered = delivered;
+        }
+        is_appended
     }
 
     /// Appends a `Kind::Vote` record, which also carries any news of the profiles. Returns whether there was room.

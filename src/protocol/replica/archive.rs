@@ -217,17 +217,20 @@ impl<W: Copy> Replica<W> {
         if may_help { Refused { detail: ordain_wire::client::Refused::ASK_ARCHIVE, ..refused } } else { refused }
     }
 
-    /// R-LATE: whether a request may be told the place that an archive has for it. Its session must remember that first,
-    /// since another copy of the request may find a later use of the id. `entries` counts those that tell the session.
+    /// R-LATE: whether a request may be told `order`, the place that an archive has for it.
+    ///
+    /// Its session must remember the place first, since another copy of the request may find a later use of the id. So
+    /// this appends a `Placed` command, and the caller asks again. `attempts` counts the commands across those calls.
+    /// The result is false if the session disagrees with the place, or the ledger has no room to remember it.
     ///
     /// # Errors
-    /// [`Declined::NotNow`] until then, [`Declined::Stale`] if it is out of turn, or why no command can be ordered.
+    /// [`Declined::NotNow`] to be asked again, [`Declined::Stale`] if out of turn, or why no command can be ordered.
     pub fn confirm_place(
         &mut self,
         now: Now,
         key: RequestKey,
         order: OrderNo,
-        entries: &mut u8,
+        attempts: &mut u8,
     ) -> Result<bool, Declined> {
         // Until older builds are kept out, R-ONCE may be suspended, and another copy numbered.
         self.require_archive_format(now)?;
@@ -242,16 +245,17 @@ impl<W: Copy> Replica<W> {
             }
             self.require(now, Features::IN_ORDER)?;
         }
-        let command = Command::Placed(principal, session, request, order);
-        if !self.is_being_placed(key) {
-            // So many entries have left no trace in the session, so the ledger has no room to remember the place.
-            if *entries == PLACED_MAX {
-                return Ok(false);
-            }
-            self.commands.has_placed = true;
-            if self.append_command(now, command) {
-                *entries += 1;
-            }
+        if self.is_being_placed(key) {
+            return Err(Declined::NotNow);
+        }
+        if *attempts == PLACED_MAX {
+            // So many commands have left no trace in the session, so the ledger has no room to remember the place.
+            return Ok(false);
+        }
+        self.commands.has_placed = true;
+        let is_in_flight = self.append_command(now, Command::Placed(principal, session, request, order));
+        if is_in_flight {
+            *attempts += 1;
         }
         Err(Declined::NotNow)
     }

@@ -55,6 +55,21 @@ enum Age {
     Unknown,
 }
 
+impl Age {
+    /// Judges a journal by lineage files: its `own` source's, those `on_host`, and `all` that are known.
+    fn of<S: Storage>(held: &Held<S>, own: &LineageFile, on_host: &[LineageFile], all: &[LineageFile]) -> Self {
+        if all.iter().any(|lineage| lineage.outdates(&held.journal)) {
+            return Self::Outdated;
+        }
+        // A lineage that cannot be read might have shown that the journal is an old copy.
+        let is_unread = |lineage: &LineageFile| lineage.failed_read().is_some() && lineage.is_about(&held.journal);
+        if own.failed_read().is_some() || on_host.iter().any(is_unread) {
+            return Self::Unknown;
+        }
+        Self::Current
+    }
+}
+
 /// A journal, and the path by which it is called.
 pub struct Candidate<S> {
     pub(crate) path: PathBuf,
@@ -66,6 +81,18 @@ pub struct Candidate<S> {
 pub struct Loaded {
     path: PathBuf,
     recovered: RecoveredState,
+}
+
+/// The advice for two sources that cannot be merged.
+fn which_to_leave_out(known: &Loaded, new: &Loaded) -> String {
+    let ancestor = if known.recovered.ledger().ancestry().has(new.recovered.instance()) {
+        new
+    } else if new.recovered.ledger().ancestry().has(known.recovered.instance()) {
+        known
+    } else {
+        return "leave one out".to_owned();
+    };
+    format!("leave out {}, which is from before a restore", ancestor.path.display())
 }
 
 impl<S: Storage> Candidate<S> {
@@ -140,16 +167,8 @@ impl Newest {
             self.furthest = Some(new);
             return Ok(());
         };
-        let continues =
-            |one: &Loaded, other: &Loaded| one.recovered.ledger().ancestry().has(other.recovered.instance());
-        let leave_out = |older: &Loaded| format!("leave out {}, which is from before a restore", older.path.display());
-        let fix = if continues(&known, &new) {
-            leave_out(&new)
-        } else if continues(&new, &known) {
-            leave_out(&known)
-        } else {
-            "leave one out".to_owned()
-        };
+        // The merge consumes both states, so the advice for its failure is worked out first.
+        let fix = which_to_leave_out(&known, &new);
         let path = if new.recovered.is_ahead_of(&known.recovered) { new.path.clone() } else { known.path.clone() };
         let differ = |why| Error::no(format!("{} and {}: {why}; {fix}", known.path.display(), new.path.display()));
         let recovered = known.recovered.merge(new.recovered).map_err(differ)?;
@@ -233,16 +252,7 @@ impl<S: Storage> Journals<S> {
                 if only.is_some_and(|only| held.instance() != Some(only)) {
                     continue;
                 }
-                let is_unread =
-                    |lineage: &LineageFile| lineage.failed_read().is_some() && lineage.is_about(&held.journal);
-                // A lineage that cannot be read might have shown that the journal is an old copy.
-                let age = if lineages.iter().any(|lineage| lineage.outdates(&held.journal)) {
-                    Age::Outdated
-                } else if holding.lineage.failed_read().is_some() || on_host.iter().any(is_unread) {
-                    Age::Unknown
-                } else {
-                    Age::Current
-                };
+                let age = Age::of(&held, &holding.lineage, on_host, &lineages);
                 // The first journal is where the server looks, so it goes by the path of the whole source.
                 let path = if index == 0 { path.clone() } else { held.journal.path() };
                 let candidate = Candidate { path, held, age };

@@ -103,13 +103,18 @@ fn compare(
 ) {
     let lines = checker.lines;
     let order = record.order;
-    let numbered = index.order.binary_search_by_key(&order, |line| lines.entry(*line).order).ok();
-    if let Some(line) = numbered.map(|found| index.order[found]).filter(|line| lines.entry(*line).tx != tx) {
-        return checker.violation(Kind::NumberTwice, &[line], || format!("{}: number {order} is {tx}", location()));
+    if let Ok(found) = index.order.binary_search_by_key(&order, |line| lines.entry(*line).order) {
+        let line = index.order[found];
+        if lines.entry(line).tx != tx {
+            checker.violation(Kind::NumberTwice, &[line], || format!("{}: number {order} is {tx}", location()));
+            return;
+        }
     }
+    // A transaction that no trace has is another client's.
     let Some(known) = Known::of(lines, tx) else { return };
     *checker.report.records.get_or_insert(0) += 1;
     if let Some(line) = known.placed {
+        // The record must agree with what the sender has sent, and was told.
         let answered = lines.ids(line).iter().zip(lines.seqs(line)).map(|(id, seq)| (id.get(), seq.get()));
         if lines.entry(line).order != order {
             checker.violation(Kind::TxTwice, &[line], || format!("{}: {tx} has the number {order}", location()));
@@ -119,9 +124,12 @@ fn compare(
         } else if lines.data(line) != data {
             checker.violation(Kind::DataDiffers, &[line], || format!("{}: not the data that was sent", location()));
         }
-    } else if let Some(line) = known.unanswered
-        && !lines.of_tx(tx).any(|line| lines.entry(line).end == End::Unanswered && lines.data(line) == data)
-    {
-        checker.violation(Kind::DataDiffers, &[line], || format!("{}: not the data that was sent", location()));
+    } else if let Some(line) = known.unanswered {
+        // Any of the unanswered attempts may be the one that was ordered.
+        let mut attempts = lines.of_tx(tx).filter(|attempt| lines.entry(*attempt).end == End::Unanswered);
+        let was_sent = attempts.any(|attempt| lines.data(attempt) == data);
+        if !was_sent {
+            checker.violation(Kind::DataDiffers, &[line], || format!("{}: not the data that was sent", location()));
+        }
     }
 }

@@ -166,7 +166,7 @@ impl<'a> Lines<'a> {
             starts: Vec::new(),
             cut: Vec::new(),
         };
-        let mut sessions = HashMap::new();
+        let mut session_indices = HashMap::new();
         for (number, trace) in traces.iter().enumerate() {
             let start = lines.end();
             lines.starts.push(start);
@@ -176,12 +176,10 @@ impl<'a> Lines<'a> {
             let source = Arc::new(trace.source());
             lines.sources.push(Arc::clone(&source));
             let is_cut = source.each_line(trace.path(), Histories::Skip, &mut |position, line| {
+                // A line of the same session as the one before it needs no lookup.
                 let session = match last_session {
                     Some((id, session)) if id == line.session => session,
-                    _ => *sessions.entry(line.session).or_insert_with(|| {
-                        lines.sessions.push(line.session);
-                        u32::try_from(lines.sessions.len() - 1).unwrap_or(u32::MAX)
-                    }),
+                    _ => lines.session_index(line.session, &mut session_indices),
                 };
                 last_session = Some((line.session, session));
                 let Some(at) = lines.add(line, number, session, position.offset) else {
@@ -198,6 +196,15 @@ impl<'a> Lines<'a> {
         }
         lines.link_repeats();
         Ok(lines)
+    }
+
+    /// The index of a session in `sessions`, to which a new one is added. `known` has the indices so far.
+    #[inline(always)]
+    fn session_index(&mut self, session: SessionId, known: &mut HashMap<SessionId, u32>) -> u32 {
+        *known.entry(session).or_insert_with(|| {
+            self.sessions.push(session);
+            u32::try_from(self.sessions.len() - 1).unwrap_or(u32::MAX)
+        })
     }
 
     /// Notes the line number and the data of the line `at`, whose trace begins with the line `start`.

@@ -70,17 +70,8 @@ impl Verdict {
     }
 
     fn apart_from_keys(servers: &[Report], service_trouble: ServiceTrouble) -> Self {
-        // The cluster orders if some member reports no outage. An older release lacks the gauge `outage`, so it does
-        // not count while another member says that votes are lacking.
-        let members = servers.iter().filter(|server| is_member(server));
-        let is_stuck = members.clone().any(|server| outage_of(server).is_some_and(Outage::lacks_votes));
-        let mut judges = members.filter(|server| !is_stuck || of_order(server, "outage").is_some());
-        let is_ordering = judges.any(|server| outage_of(server).is_none());
         // A member notices only after a while that too few are left.
-        let is_out = |server: &&Report| {
-            server.running == Some(false) || is_copying(server) || is_heir(server) || lost_vote(server).is_some()
-        };
-        if !is_ordering || servers.iter().filter(is_out).count() >= majority_of(servers.len()) {
+        if !some_member_orders(servers) || is_majority_out(servers) {
             let mut verdict = Self::of_outage(servers);
             verdict.line.extend(servers.iter().filter_map(absence::foreign).map(|words| format!("; {words}")));
             return verdict;
@@ -176,4 +167,23 @@ fn narrow_path(servers: &[Report]) -> Option<String> {
     Some(format!(
         "; the path from server {from} to server {id} carries {bytes} bytes, less than wire.payload: see its log"
     ))
+}
+
+/// Whether some member reports no outage.
+fn some_member_orders(servers: &[Report]) -> bool {
+    let mut members = servers.iter().filter(|server| is_member(server));
+    let lacks_votes = members.clone().any(|server| outage_of(server).is_some_and(Outage::lacks_votes));
+    members.any(|server| {
+        // An older release lacks the gauge `outage`, so it does not count while another says that votes are lacking.
+        let counts = !lacks_votes || of_order(server, "outage").is_some();
+        counts && outage_of(server).is_none()
+    })
+}
+
+/// Whether a majority of the servers is known to take no part in ordering.
+fn is_majority_out(servers: &[Report]) -> bool {
+    let is_out = |server: &&Report| {
+        server.running == Some(false) || is_copying(server) || is_heir(server) || lost_vote(server).is_some()
+    };
+    servers.iter().filter(is_out).count() >= majority_of(servers.len())
 }

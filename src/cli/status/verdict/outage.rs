@@ -103,16 +103,9 @@ fn too_few_fix(servers: &[Report]) -> &'static str {
 /// What to do if servers wait after a restart, or for votes.
 fn of_disks(servers: &[Report], absent: &str) -> Option<String> {
     let heirs = heirs(servers);
-    // `Changing` with no server is an epoch change that waits for no disk. It is not mentioned if there is a better
-    // explanation: restarted servers that wait (heirs), a server that copies the order, or too few live ones.
-    let is_explained = heirs.is_some()
-        || servers.iter().any(is_copying)
-        || servers.iter().filter(|server| is_live(server)).count() < majority_of(servers.len());
-    let adds =
-        |outage: &Outage| outage.lacks_votes() && !(is_explained && *outage == Outage::Changing(ServerSet::EMPTY));
-    let said = servers.iter().filter_map(outage_of).filter(adds).max_by_key(|outage| outage.number());
+    let reported = reported_lack_of_votes(servers, heirs.is_some());
     // What the journals show of their disks is more precise than the outage that a member reports.
-    let votes = bad_disks(servers).or_else(|| said.map(Outage::words));
+    let votes = bad_disks(servers).or_else(|| reported.map(Outage::words));
     let mut parts: Vec<String> = heirs.into_iter().chain(votes.clone()).collect();
     if parts.is_empty() {
         return None;
@@ -123,6 +116,21 @@ fn of_disks(servers: &[Report], absent: &str) -> Option<String> {
         parts.push("if this lasts, check whether UDP gets through between them".to_owned());
     }
     Some(parts.join("; "))
+}
+
+/// Of the reported outages in which votes are lacking, the one with the highest number.
+fn reported_lack_of_votes(servers: &[Report], has_heirs: bool) -> Option<Outage> {
+    let has_other_cause = has_heirs
+        || servers.iter().any(is_copying)
+        || servers.iter().filter(|server| is_live(server)).count() < majority_of(servers.len());
+    // This is an epoch change that waits for no disk. It is mentioned only if nothing else explains the outage.
+    let plain_change = Outage::Changing(ServerSet::EMPTY);
+    servers
+        .iter()
+        .filter_map(outage_of)
+        .filter(|outage| outage.lacks_votes())
+        .filter(|outage| !has_other_cause || *outage != plain_change)
+        .max_by_key(|outage| outage.number())
 }
 
 /// Why nothing is ordered, and what to do.

@@ -113,22 +113,29 @@ impl Fetcher {
         let mut taken = 0;
         loop {
             let rest = &self.partial[taken..];
-            let is_next = |order: OrderNo| order.get() == progress.next && progress.next <= progress.wanted.last;
-            match (TransactionView::split(rest), self.free.last_mut()) {
-                (Ok(None), _) => break,
-                (Ok(Some((transaction, after))), Some(batch)) if is_next(transaction.order) => {
-                    let len = rest.len() - after.len();
-                    batch.id = progress.wanted.id;
-                    batch.push(&rest[..len]);
-                    taken += len;
-                    progress.next += 1;
-                    progress.attempts = 0;
-                    if !batch.has_room() {
-                        self.flush(link);
-                    }
+            let split = TransactionView::split(rest);
+            if matches!(split, Ok(None)) {
+                // The rest is not a whole transaction yet.
+                break;
+            }
+            if let Ok(Some((transaction, after))) = split
+                && transaction.order.get() == progress.next
+                && progress.next <= progress.wanted.last
+                && let Some(batch) = self.free.last_mut()
+            {
+                let len = rest.len() - after.len();
+                batch.id = progress.wanted.id;
+                batch.push(&rest[..len]);
+                taken += len;
+                progress.next += 1;
+                progress.attempts = 0;
+                if !batch.has_room() {
+                    self.flush(link);
                 }
-                // It is invalid, or no batch is free. It is asked for again.
-                _ => taken = self.partial.len(),
+            } else {
+                // It is invalid or unwanted, or no batch is free. What is still wanted is asked for again.
+                self.partial.clear();
+                return;
             }
         }
         self.partial.drain(..taken);
