@@ -11,7 +11,7 @@ use std::process::ExitCode;
 
 use ordain_client::retry_token::RetryToken;
 use ordain_client::trace::{DataHash, Extra, Line};
-use ordain_client::tx_host::{Ask, Options, OrderError, Place, Proof, Provisional, SendError, Sent, SubmitError};
+use ordain_client::tx_host::{Ask, Client, Options, OrderError, Place, Proof, Provisional, SendError, Sent, SubmitError};
 use ordain_client::{Connector, OutcomeError, seed};
 use ordain_os::clock;
 use ordain_types::{Cause, DATA_MAX, Instance, NodeId, PARTICIPANTS_MAX, Span, TxId};
@@ -167,16 +167,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         Options { in_flight_max: 1, instance, timeout, confirm_wait, insist: false, provisional, ..Options::default() };
     let begun = clock::monotonic();
     let ask = Ask { tx, participants: &ids, depth: args.history, user: 0 };
-    let connected = connector.connect(options).map_err(|error| explained(error.into(), request, tx, None));
-    let asked = connected.and_then(|mut client| {
-        let token = match request.retry_token {
-            Some(token) => token,
-            None => client.retry_token()?,
-        };
-        client.try_send_with(token, &ask, &data).map_err(|error| explained(error, request, tx, Some(token)))?;
-        Ok((client, token))
-    });
-    let (mut client, token) = match asked {
+    let (mut client, token) = match connect_and_send(&connector, options, request, &ask, &data) {
         Ok(asked) => asked,
         Err(error) => {
             if args.json {
@@ -190,28 +181,46 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         }
     };
     let failed = |error| explained(error, request, tx, Some(token));
-    loop {
+    let done = 'polling: loop {
         client.poll(Span::secs(1)).map_err(|cause| failed(cause.into()))?;
-        while let Some(done) = client.next_sent() {
-            if !done.is_last() {
-                // This place is provisional, and the final one follows.
-                print(done, &ids, &data, args, failed)?;
-                continue;
+        while let Some(sent) = client.next_sent() {
+            if sent.is_last() {
+                break 'polling sent;
             }
-            let place = done.result.as_ref().ok().cloned();
-            instance::warn(client.other_instances());
-            print(done, &ids, &data, args, failed)?;
-            if instance == Instance::NONE {
-                instance::compare(config.as_ref(), client.instance());
-            }
-            if let Some(place) = place
-                && let Some(number) = args.outcome
-            {
-                print_outcomes(&connector, &place, number, args, token)?;
-            }
-            return Ok(Status::Done.into());
+            // This place is provisional, and the final one follows.
+            print(sent, &ids, &data, args, failed)?;
         }
+    };
+
+    let place = done.result.as_ref().ok().cloned();
+    instance::warn(client.other_instances());
+    print(done, &ids, &data, args, failed)?;
+    if instance == Instance::NONE {
+        instance::compare(config.as_ref(), client.instance());
     }
+    if let Some(place) = place
+        && let Some(number) = args.outcome
+    {
+        print_outcomes(&connector, &place, number, args, token)?;
+    }
+    Ok(Status::Done.into())
+}
+
+/// Submits the transaction to a new client. Returns that client, and the token with which the user can retry.
+fn connect_and_send(
+    connector: &Connector,
+    options: Options,
+    request: &Request,
+    ask: &Ask<'_>,
+    data: &[u8],
+) -> Result<(Client, RetryToken), Error> {
+    let mut client = connector.connect(options).map_err(|error| explained(error.into(), request, ask.tx, None))?;
+    let token = match request.retry_token {
+        Some(token) => token,
+        None => client.retry_token()?,
+    };
+    client.try_send_with(token, ask, data).map_err(|error| explained(error, request, ask.tx, Some(token)))?;
+    Ok((client, token))
 }
 
 fn print(
@@ -290,19 +299,24 @@ pub(crate) fn explained(error: SendError, args: &Request, tx: TxId, token: Optio
             Error::new(Error::from(error).status(), text)
         }
         (&OrderError::InstanceChanged(running) | &OrderError::Submit(SubmitError::InstanceChanged(running)), _) => {
-            match (args.expected.instance.filter(|given| *given != running), args.retry_token) {
-                (Some(given), _) => instance::differs(given, running),
-                (None, Some(token)) => Error::no(format!(
-                    "--retry-token is of instance {}, but the cluster runs instance {running}. Check the token. If it is \
-                     right, the cluster began a new order or runs another restore. Only if the participants do not have \
-                     the transaction, ask without --retry-token",
-                    token.instance()
-                )),
-                (None, None) => error.into(),
-            }
+            flag_of_other_instance(args, running).unwrap_or_else(|| error.into())
         }
         _ => error.into(),
     }
+}
+
+/// The error that blames `--instance` or `--retry-token` for a change of instance, if one of them can be the cause.
+fn flag_of_other_instance(args: &Request, running: Instance) -> Option<Error> {
+    if let Some(given) = args.expected.instance.filter(|given| *given != running) {
+        return Some(instance::differs(given, running));
+    }
+    let token = args.retry_token?;
+    Some(Error::no(format!(
+        "--retry-token is of instance {}, but the cluster runs instance {running}. Check the token. If it is \
+         right, the cluster began a new order or runs another restore. Only if the participants do not have \
+         the transaction, ask without --retry-token",
+        token.instance()
+    )))
 }
 
 /// An error's text, and the command that repeats the transaction safely.

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use clap::builder::PossibleValuesParser;
 use ordain_tune::host::{Host, Knob};
 use ordain_tune::profile::{Profile, ProfileError};
-use ordain_tune::record::{Record, RecordError, Undone};
+use ordain_tune::record::{Change, Record, RecordError, Undone};
 use ordain_tune::stages::{DROP_IN, Finding, IRQBALANCE, RIGHTS_DROP_IN, STAGES, Verdict, look};
 use serde_json::json;
 
@@ -313,30 +313,10 @@ fn revert(host: &Host, stages: &Stages) -> Result<ExitCode, Error> {
         host,
         |stage| stages.has(stage),
         |change, undone| {
-            let subject = match &change.knob {
-                Knob::Kernel(name)
-                | Knob::File(name)
-                | Knob::Rings(name)
-                | Knob::Coalescing(name)
-                | Knob::Stamps(name) => name,
-            };
-            let stage = &change.stage;
-            let was =
-                change.before.as_deref().map_or("absent", |text| if text.contains('\n') { "as before" } else { text });
             if matches!(undone, Undone::Refused(_)) {
                 refused += 1;
             }
-            lines.push(match undone {
-                Undone::Restored => format!("{stage}: {subject} is {was} again"),
-                Undone::Foreign(None) => format!("{stage}: {subject} no longer exists: left so; it was {was}"),
-                Undone::Foreign(Some(now)) => {
-                    let now = if now.contains('\n') { "changed" } else { now };
-                    format!("{stage}: {subject} is {now}, which somebody else has set since: left so; it was {was}")
-                }
-                Undone::Refused(cause) => {
-                    format!("{stage}: {subject}: refused: {cause}; it was {was}")
-                }
-            });
+            lines.push(describe_undo(change, undone));
         },
     )?;
     for line in lines {
@@ -346,6 +326,34 @@ fn revert(host: &Host, stages: &Stages) -> Result<ExitCode, Error> {
         out::note("Run update-grub, so that the next boot goes without the parameters.");
     }
     Ok(if refused == 0 { Status::Done } else { Status::No }.into())
+}
+
+/// One line about the attempt to undo a change. A value of several lines is not quoted.
+fn describe_undo(change: &Change, undone: &Undone) -> String {
+    let subject = match &change.knob {
+        Knob::Kernel(name)
+        | Knob::File(name)
+        | Knob::Rings(name)
+        | Knob::Coalescing(name)
+        | Knob::Stamps(name) => name,
+    };
+    let stage = &change.stage;
+    let was = match change.before.as_deref() {
+        None => "absent",
+        Some(text) if text.contains('\n') => "as before",
+        Some(text) => text,
+    };
+    match undone {
+        Undone::Restored => format!("{stage}: {subject} is {was} again"),
+        Undone::Foreign(None) => format!("{stage}: {subject} no longer exists: left so; it was {was}"),
+        Undone::Foreign(Some(now)) => {
+            let now = if now.contains('\n') { "changed" } else { now };
+            format!("{stage}: {subject} is {now}, which somebody else has set since: left so; it was {was}")
+        }
+        Undone::Refused(cause) => {
+            format!("{stage}: {subject}: refused: {cause}; it was {was}")
+        }
+    }
 }
 
 /// Does `work`, then has systemd and irqbalance reload the drop-ins that it changed.

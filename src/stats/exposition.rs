@@ -159,26 +159,13 @@ fn help(entry: &MetricEntry, lead: &mut String) -> String {
 
 fn add_metric(block: &ReadBlock, metric: &Read, help: String, page: &mut Page) {
     let entry = &metric.entry;
-    let name = SPELT_OUT.iter().find(|(short, _)| *short == entry.name).map_or(entry.name.as_str(), |(_, long)| long);
-    let (name, unit) = name.strip_suffix("_ppm").map_or((name, entry.unit.as_str()), |bare| (bare, "ppm"));
-    // The base unit in Prometheus, and the divisor that converts to it.
-    let (unit, divisor) = match unit {
-        "ns" => ("_seconds", 1e9),
-        "bytes" => ("_bytes", 1.0),
-        "ppb" => ("_ratio", 1e9),
-        "ppm" => ("_ratio", 1e6),
-        _ => ("", 1.0),
-    };
-    // The base unit takes the place of the unit at the end of the name.
-    let bare = name.strip_suffix(entry.unit.as_str()).map_or(name, |bare| bare.trim_end_matches('_'));
-    let prefix = if matches!(block.name.as_str(), "core" | "io") { format!("{}_", block.name) } else { String::new() };
     let grows = entry.kind == Kind::Counter || GROWING.contains(&entry.name.as_str());
     let (kind, total) = match entry.kind {
         Kind::Histogram => ("histogram", ""),
         _ if grows => ("counter", "_total"),
         _ => ("gauge", ""),
     };
-    let name = format!("ordain_{prefix}{bare}{unit}{total}");
+    let (name, divisor) = name_and_divisor(block, entry, total);
     let block_label = match block.name.as_str() {
         "core" | "io" => format!(",core=\"{}\"", block.instance),
         "ingress" => format!(",ingress=\"{}\"", block.instance),
@@ -196,15 +183,38 @@ fn add_metric(block: &ReadBlock, metric: &Read, help: String, page: &mut Page) {
             if entry.elements.is_empty() || times.count() > 0 {
                 histogram(&name, &labels, &times, series);
             }
-        } else if let Some(value) = metric.value(index) {
-            // `u64::MAX` stands for unknown, as does 0 in a gauge with elements. In a signed value, they are -1 and 0.
-            let is_known = value != u64::MAX && (entry.kind == Kind::Counter || entry.elements.is_empty() || value > 0);
-            if is_known || SIGNED.contains(&entry.name.as_str()) {
-                let value = if SIGNED.contains(&entry.name.as_str()) { signed(value) } else { real(value) };
-                line(series, &name, &labels, value / divisor);
-            }
+        } else if let Some(value) = metric.value(index).and_then(|stored| known_value(entry, stored)) {
+            line(series, &name, &labels, value / divisor);
         }
     }
+}
+
+/// A metric's name in Prometheus, which ends with `suffix`, and the divisor that converts its values to the base unit.
+fn name_and_divisor(block: &ReadBlock, entry: &MetricEntry, suffix: &str) -> (String, f64) {
+    let name = SPELT_OUT.iter().find(|(short, _)| *short == entry.name).map_or(entry.name.as_str(), |(_, long)| long);
+    let (name, unit) = name.strip_suffix("_ppm").map_or((name, entry.unit.as_str()), |bare| (bare, "ppm"));
+    let (unit, divisor) = match unit {
+        "ns" => ("_seconds", 1e9),
+        "bytes" => ("_bytes", 1.0),
+        "ppb" => ("_ratio", 1e9),
+        "ppm" => ("_ratio", 1e6),
+        _ => ("", 1.0),
+    };
+    // The base unit takes the place of the unit at the end of the name.
+    let bare = name.strip_suffix(entry.unit.as_str()).map_or(name, |bare| bare.trim_end_matches('_'));
+    let prefix = if matches!(block.name.as_str(), "core" | "io") { format!("{}_", block.name) } else { String::new() };
+    (format!("ordain_{prefix}{bare}{unit}{suffix}"), divisor)
+}
+
+/// The number that a stored word stands for; `None` if it stands for unknown.
+fn known_value(entry: &MetricEntry, stored: u64) -> Option<f64> {
+    if SIGNED.contains(&entry.name.as_str()) {
+        // Every word is a value here: `u64::MAX` is -1.
+        return Some(signed(stored));
+    }
+    let is_gauge_with_elements = entry.kind != Kind::Counter && !entry.elements.is_empty();
+    let is_unknown = stored == u64::MAX || (is_gauge_with_elements && stored == 0);
+    if is_unknown { None } else { Some(real(stored)) }
 }
 
 fn element_label(entry: &MetricEntry) -> &'static str {

@@ -10,6 +10,7 @@ use std::slice;
 use ordain_os::simulated::Fix;
 use ordain_types::Span;
 
+use super::peers::Question;
 use super::spares::Standing;
 use super::state::{Fetch, Purpose, Source, Store, Trouble, Unconfirmed, Writing};
 use super::write::Written;
@@ -106,6 +107,23 @@ impl<F: Files> Store<F> {
     }
 
     fn begin_fetch(&mut self) {
+        let Some((purpose, question)) = self.choose_fetch() else { return };
+        self.history.last_purpose = Some(purpose);
+        let (first, last) = question.numbers.clone().into_inner();
+        // The neighbours at both ends are fetched too, to compare the peer's history with this one.
+        let has_next = self.history.in_use.numbers().contains(last + 1);
+        let wanted = Wanted {
+            id: self.random.u64(..),
+            peer: question.peer,
+            first: (first - 1).max(1),
+            last: if has_next { last + 1 } else { last },
+        };
+        self.output(Source::Peer).origin = Origin::default();
+        self.history.fetch = Some(Fetch { purpose, question, wanted, received: Numbers::default() });
+    }
+
+    /// What to ask a peer for next: numbers to store, or numbers to search. `None` if there is nothing to ask.
+    fn choose_fetch(&mut self) -> Option<(Purpose, Question)> {
         let in_use = &self.history.in_use;
         let average_len = (in_use.bytes() / in_use.numbers().count().max(1)).max(1);
         // A little less than a file, so that a fetch rarely leaves a second, tiny one.
@@ -119,24 +137,16 @@ impl<F: Files> Store<F> {
         }
         let purposes =
             if is_turn_of_search { [Purpose::Search, Purpose::Store] } else { [Purpose::Store, Purpose::Search] };
-        let peers = &mut self.history.peers;
-        let with_question = |purpose| match purpose {
-            Purpose::Store => Some((purpose, peers.next_question(&missing, most)?)),
-            Purpose::Search => Some((purpose, peers.any_question(&to_search, &mut self.random)?)),
-        };
-        let Some((purpose, question)) = purposes.into_iter().find_map(with_question) else { return };
-        self.history.last_purpose = Some(purpose);
-        let (first, last) = question.numbers.clone().into_inner();
-        // The neighbours at both ends are fetched too, to compare the peer's history with this one.
-        let has_next = self.history.in_use.numbers().contains(last + 1);
-        let wanted = Wanted {
-            id: self.random.u64(..),
-            peer: question.peer,
-            first: (first - 1).max(1),
-            last: if has_next { last + 1 } else { last },
-        };
-        self.output(Source::Peer).origin = Origin::default();
-        self.history.fetch = Some(Fetch { purpose, question, wanted, received: Numbers::default() });
+        for purpose in purposes {
+            let question = match purpose {
+                Purpose::Store => self.history.peers.next_question(&missing, most),
+                Purpose::Search => self.history.peers.any_question(&to_search, &mut self.random),
+            };
+            if let Some(question) = question {
+                return Some((purpose, question));
+            }
+        }
+        None
     }
 
     /// The peer has answered for all numbers before `next`.

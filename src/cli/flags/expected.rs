@@ -43,6 +43,19 @@ fn choose(votes: &InstanceVotes, known: Option<Instance>) -> Option<Instance> {
     if is_named { known } else { votes.majority() }
 }
 
+/// The error for votes from which no instance can be chosen.
+fn why_no_instance(cluster: &Cluster, votes: &InstanceVotes) -> Error {
+    let said = cluster.heard(&[None; SERVERS_MAX], votes, Instance::NONE);
+    if said.lacks_majority() {
+        return Error::unreachable(said.to_string());
+    }
+    match votes.heard().next() {
+        // The servers that answer have no instance.
+        Some((server, _)) => QueryError::NotMember(server).into(),
+        None => QueryError::Unreachable.into(),
+    }
+}
+
 impl Expected {
     /// A reader of the cluster's own instance: the one given, or the majority's, or the one that this host remembers.
     pub(crate) fn reader(
@@ -70,15 +83,7 @@ impl Expected {
         };
         let time_left = Span::new(timeout.get() - first_wait.get());
         reader.ask_all(&mut votes, time_left, |votes| choose(votes, known).is_some())?;
-        let Some(own) = choose(&votes, known) else {
-            // Either too few servers name the same instance, or those that answer have none, or nobody answers.
-            let said = cluster.heard(&[None; SERVERS_MAX], &votes, Instance::NONE);
-            return Err(match votes.heard().next() {
-                _ if said.lacks_majority() => Error::unreachable(said.to_string()),
-                Some((server, _)) => QueryError::NotMember(server).into(),
-                None => QueryError::Unreachable.into(),
-            });
-        };
+        let Some(own) = choose(&votes, known) else { return Err(why_no_instance(cluster, &votes)) };
         if let Some(given) = self.instance.filter(|given| *given != own) {
             return Err(restored(cluster, given, own).unwrap_or_else(|| differs(given, own)));
         }

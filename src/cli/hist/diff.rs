@@ -204,15 +204,7 @@ impl Comparison {
     }
 
     fn json(&self) -> String {
-        let (verdict, chance) = match self.verdict {
-            Verdict::Slower { chance, .. } => ("slower", Some(chance)),
-            // A lost request is slower than any answer, and programs know only these four words.
-            _ if self.after.lost_share() > self.before.lost_share() => ("slower", None),
-            _ if self.may_have_later_losses() => ("cannot_tell", None),
-            Verdict::Faster { chance, .. } => ("faster", Some(chance)),
-            Verdict::Same => ("same", None),
-            Verdict::CannotTell => ("cannot_tell", None),
-        };
+        let (verdict, chance) = self.json_verdict();
         let thousandths = |value: f64| (value * 1_000.0).round() / 1_000.0;
         let row = |measure: &Measure| Row {
             tag: measure.tag.clone(),
@@ -223,7 +215,7 @@ impl Comparison {
             noise: thousandths(measure.noise()),
         };
         let left_out = |tag: &Option<String>, point, why| JsonLeftOut { tag: tag.clone(), point, why };
-        let (lost, numbers): (Vec<&Measure>, Vec<&Measure>) =
+        let (lost, comparable): (Vec<&Measure>, Vec<&Measure>) =
             self.measures.iter().partition(|measure| has_lost(measure));
         let lost = lost.iter().map(|measure| left_out(&measure.tag, measure.point, Percentile::Lost));
         let too_few = self.left_out.iter().map(|few| left_out(&few.tag, few.point, Percentile::TooFew));
@@ -234,10 +226,23 @@ impl Comparison {
             passed: self.passes(),
             before: self.before.json(),
             after: self.after.json(),
-            measures: numbers.into_iter().map(row).collect(),
+            measures: comparable.into_iter().map(row).collect(),
             left_out: lost.chain(too_few).collect(),
         };
         serde_json::to_string(&json).expect("a verdict has string keys only")
+    }
+
+    /// The verdict's word. If the latencies decide it and differ, also the chance that equal sides differ as much.
+    fn json_verdict(&self) -> (&'static str, Option<f64>) {
+        match self.verdict {
+            Verdict::Slower { chance, .. } => ("slower", Some(chance)),
+            // A lost request is slower than any answer, and programs know only these four words.
+            _ if self.after.lost_share() > self.before.lost_share() => ("slower", None),
+            _ if self.may_have_later_losses() => ("cannot_tell", None),
+            Verdict::Faster { chance, .. } => ("faster", Some(chance)),
+            Verdict::Same => ("same", None),
+            Verdict::CannotTell => ("cannot_tell", None),
+        }
     }
 
     /// The counts of all runs together, and the median run's percentiles.

@@ -17,27 +17,13 @@ pub(super) fn name(command: &Command) -> &str {
 /// The page of a command whose definition is built.
 pub(super) fn render(command: &Command) -> String {
     let mut page = Roff::new();
-    let source = concat!("Ordain ", env!("CARGO_PKG_VERSION"));
-    let no_date = "\"\"";
-    page.control("TH", [name(command).to_uppercase().as_str(), "1", no_date, source, "Ordain Manual"]);
-    // `nh` turns hyphenation off, and `ad l` the padding of lines. Newer versions of groff reset both at each
-    // paragraph, from `HY` and `AD`.
-    page.control("nr", ["HY", "0"]).control("nh", []).control("ds", ["AD", "l"]).control("ad", ["l"]);
+    preamble(&mut page, command);
     page.control("SH", ["NAME"]).text([roman(format!("{} - {}", name(command), about(command)))]);
     synopsis(&mut page, command);
-    let help = command
-        .get_after_help()
-        .map(ToString::to_string)
-        .unwrap_or_default()
-        .replace(". Exit status", ".\n\nExit status");
+    let help = text_after_help(command);
     let (examples, rest): (Vec<_>, Vec<_>) = help.split("\n\n").partition(|text| text.starts_with("Example"));
     let (statuses, notes): (Vec<_>, Vec<_>) = rest.into_iter().partition(|text| text.starts_with("Exit status"));
-    if command.has_subcommands() {
-        page.control("SH", ["COMMANDS"]);
-    }
-    for sub in command.get_subcommands() {
-        page.control("TP", []).text([bold(name(sub)), roman("(1)")]).text([roman(about(sub))]);
-    }
+    subcommands(&mut page, command);
     page.control("SH", ["OPTIONS"]);
     for arg in arguments(command) {
         option(&mut page, arg);
@@ -61,6 +47,31 @@ pub(super) fn render(command: &Command) -> String {
         page.text([bold("ordain"), roman("(1),")]);
     }
     page.text([italic("/usr/share/doc/ordain")]).render()
+}
+
+/// The title line, and the layout of the whole page.
+fn preamble(page: &mut Roff, command: &Command) {
+    let source = concat!("Ordain ", env!("CARGO_PKG_VERSION"));
+    let no_date = "\"\"";
+    page.control("TH", [name(command).to_uppercase().as_str(), "1", no_date, source, "Ordain Manual"]);
+    // `nh` turns hyphenation off, and `ad l` the padding of lines. Newer versions of groff reset both at each
+    // paragraph, from `HY` and `AD`.
+    page.control("nr", ["HY", "0"]).control("nh", []).control("ds", ["AD", "l"]).control("ad", ["l"]);
+}
+
+/// The text after a command's help, with the exit status as a paragraph of its own.
+fn text_after_help(command: &Command) -> String {
+    let text = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    text.replace(". Exit status", ".\n\nExit status")
+}
+
+fn subcommands(page: &mut Roff, command: &Command) {
+    if command.has_subcommands() {
+        page.control("SH", ["COMMANDS"]);
+    }
+    for sub in command.get_subcommands() {
+        page.control("TP", []).text([bold(name(sub)), roman("(1)")]).text([roman(about(sub))]);
+    }
 }
 
 fn about(command: &Command) -> String {

@@ -352,7 +352,23 @@ impl Voter {
 
     /// R-KEEP-VOTES: frees the votes that neither this replica needs after `settled`, nor a peer without a vote cursor.
     pub(super) fn acknowledge(&mut self, settled: CallNo) -> Result<(), ServeError> {
-        // First mark the waypoints from which this replica could start again. The marked ones are at the front.
+        self.mark_waypoints(settled);
+        let can_move = self.waypoints.front().is_some_and(|waypoint| waypoint.after.is_some());
+        if can_move && self.peers.is_stale(self.read_at) {
+            self.peers.refresh()?;
+        }
+        let slowest = self.slowest_awaited_peer().unwrap_or(settled.seq);
+        // The cursor moves to the latest marked waypoint from which that peer could start too.
+        let count = self.waypoints.partition_point(|waypoint| waypoint.after.is_some_and(|after| after <= slowest));
+        if let Some(waypoint) = self.waypoints.drain(..count).next_back() {
+            self.compared = waypoint.checkpoint.read;
+            self.subscription.acknowledge(Position::new(self.instance, waypoint.checkpoint.read).into())?;
+        }
+        Ok(())
+    }
+
+    /// Marks the waypoints from which this replica could start again after `settled`. The marked ones are at the front.
+    fn mark_waypoints(&mut self, settled: CallNo) {
         let marked = self.waypoints.partition_point(|waypoint| waypoint.after.is_some());
         for waypoint in self.waypoints.range_mut(marked..) {
             let mut suffices = waypoint.checkpoint.suffices_after(settled);
@@ -364,10 +380,10 @@ impl Voter {
             }
             waypoint.after = Some(settled.seq);
         }
-        let can_move = self.waypoints.front().is_some_and(|waypoint| waypoint.after.is_some());
-        if can_move && self.peers.is_stale(self.read_at) {
-            self.peers.refresh()?;
-        }
+    }
+
+    /// The lowest acknowledgement of the peers for which this replica keeps the votes; `None` if there are none.
+    fn slowest_awaited_peer(&self) -> Option<ParticipantSeq> {
         // A peer without a vote cursor may never read the votes, so they are kept for it only while there is room. If
         // it misses some, it does not start.
         // If it is another shard's vote that finds no room, only the listing shows that.
@@ -377,13 +393,7 @@ impl Voter {
             keeps_for_peers = false;
         }
         let without_cursor = self.peers.iter().filter(|peer| !peer.votes && keeps_for_peers);
-        let slowest = without_cursor.map(|peer| peer.acked).min().unwrap_or(settled.seq);
-        let count = self.waypoints.partition_point(|waypoint| waypoint.after.is_some_and(|after| after <= slowest));
-        if let Some(waypoint) = self.waypoints.drain(..count).next_back() {
-            self.compared = waypoint.checkpoint.read;
-            self.subscription.acknowledge(Position::new(self.instance, waypoint.checkpoint.read).into())?;
-        }
-        Ok(())
+        without_cursor.map(|peer| peer.acked).min()
     }
 }
 

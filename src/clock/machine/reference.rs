@@ -24,22 +24,26 @@ impl Clock {
         // A trusted member follows only members with lower ids, which rules out cycles.
         let is_trusted_member = self.is_trusted() && self.is_member;
         let is_lower_member = index < me.index() && report.is_member;
+        let rules_out_cycle = is_lower_member || !is_trusted_member;
         // Do not start following a peer because of a report from before it fell silent.
         let is_followed = self.role == ServerId::from_index(index).map_or(Role::Free, Role::Follows);
         let age_max = if is_followed { self.fresh_for() } else { self.settings.interval.max(self.live_for()) };
-        // The peer must trust its clock, and be the reference or follow a third server. Our readings of it must be
-        // precise.
+        let is_peer_trusted = report.eps.is_some();
+        // The peer is the reference, or follows a third server.
+        let has_other_reference = report.reference.is_some_and(|reference| reference != me);
         self.is_live(now, index)
             && self.age(now, index, &report) < age_max
-            && report.eps.is_some()
-            && report.reference != Some(me)
-            && report.reference.is_some()
+            && is_peer_trusted
+            && has_other_reference
             && !self.suspects(now, index)
-            && (is_lower_member || !is_trusted_member)
-            && peer
-                .offset
-                .bounds(now)
-                .is_some_and(|bounds| half_width(bounds) <= self.error_limit(self.round_trip(index)).get())
+            && rules_out_cycle
+            && self.has_precise_offset(now, index)
+    }
+
+    /// Whether the offset to the server at `index` is known within the error that its round trip allows.
+    fn has_precise_offset(&self, now: Reading, index: usize) -> bool {
+        let Some(bounds) = self.peers[index].offset.bounds(now) else { return false };
+        half_width(bounds) <= self.error_limit(self.round_trip(index)).get()
     }
 
     /// Whether a peer recently gave an inconsistent reading. If most live peers did, that is no evidence against them.
@@ -56,15 +60,7 @@ impl Clock {
         let found = self.others().find(|index| self.is_candidate(here, *index));
         if let Some(index) = found {
             self.eligible_since = None;
-            let Some(server) = ServerId::from_index(index) else { return };
-            if self.role != Role::Follows(server) {
-                self.counters.handovers += u64::from(self.line.is_some());
-                self.previous_bound =
-                    self.eps(here).filter(|_| self.is_trusted()).map(|eps| DatedBound { eps, at: here });
-                self.role = Role::Follows(server);
-                self.correction = Correction::default();
-                self.steer(here, index);
-            }
+            self.follow_candidate(here, index);
             return;
         }
         if let Role::Follows(_) = self.role {
@@ -77,6 +73,20 @@ impl Clock {
         } else {
             self.start_cluster_time(now, eligible);
         }
+    }
+
+    /// Begins to follow the server at `index`, unless this one follows it already.
+    fn follow_candidate(&mut self, here: Reading, index: usize) {
+        let Some(server) = ServerId::from_index(index) else { return };
+        if self.role == Role::Follows(server) {
+            return;
+        }
+        self.counters.handovers += u64::from(self.line.is_some());
+        let trusted_eps = self.eps(here).filter(|_| self.is_trusted());
+        self.previous_bound = trusted_eps.map(|eps| DatedBound { eps, at: here });
+        self.role = Role::Follows(server);
+        self.correction = Correction::default();
+        self.steer(here, index);
     }
 
     /// Stops following, and continues from the current cluster time and error bound.
@@ -119,32 +129,45 @@ impl Clock {
 
     /// For a trusted clock with no peer to follow: is the reference while it is `eligible`, and otherwise runs free.
     fn lead_or_run_free(&mut self, here: Reading, eligible: bool) {
-        if eligible && self.role != Role::Reference {
-            self.counters.handovers += 1;
-            // A follower's rate was an estimate. If references kept theirs, the errors would add up with each takeover.
-            // Peers still take this line for a follower's, so their bounds allow for the bend. A former reference that
-            // has followed nobody since keeps its correction, because its peers may not have noticed the break.
-            if let Some(eps) = self.eps(here) {
-                self.carried_bound = DatedBound { eps, at: here };
-            }
-            if !self.settings.mutation().is(OmittedTerm::KeptRate) {
-                self.line = self.cluster(here).map(|at| Line::through(here, at, self.correction.rate_ppb()));
-            }
+        if !eligible {
+            self.role = Role::Free;
+            return;
         }
-        self.role = if eligible { Role::Reference } else { Role::Free };
-        if eligible && self.is_followed_by_all(here) {
-            // Any next reference is one of these peers, so bound how far they can get from this clock before a switch
-            // shows.
-            let unnoticed_for = Span::new(self.settings.silence.get() + self.settings.interval.get());
-            let live = self.live_peers(here);
-            let distance = live
-                .filter_map(|index| self.distance(here, index))
-                .max()
-                .map(|distance| distance.saturating_add(self.max_deviation(unnoticed_for)));
-            let peers = self.live_set(here);
-            self.carried_bound = DatedBound { eps: Span::new(distance.unwrap_or(0)), at: here };
-            self.followers = Some(Followers { peers, at: here });
+        if self.role != Role::Reference {
+            self.take_over_as_reference(here);
         }
+        if self.is_followed_by_all(here) {
+            self.renew_carried_bound(here);
+        }
+    }
+
+    fn take_over_as_reference(&mut self, here: Reading) {
+        self.counters.handovers += 1;
+        // A follower's rate was an estimate. If references kept theirs, the errors would add up with each takeover.
+        // Peers still take this line for a follower's, so their bounds allow for the bend. A former reference that
+        // has followed nobody since keeps its correction, because its peers may not have noticed the break.
+        if let Some(eps) = self.eps(here) {
+            self.carried_bound = DatedBound { eps, at: here };
+        }
+        if !self.settings.mutation().is(OmittedTerm::KeptRate) {
+            self.line = self.cluster(here).map(|at| Line::through(here, at, self.correction.rate_ppb()));
+        }
+        self.role = Role::Reference;
+    }
+
+    /// For a reference that all live peers follow: takes its bound from their distances, and records who they are.
+    fn renew_carried_bound(&mut self, here: Reading) {
+        // Any next reference is one of these peers, so bound how far they can get from this clock before a switch
+        // shows.
+        let unnoticed_for = Span::new(self.settings.silence.get() + self.settings.interval.get());
+        let live = self.live_peers(here);
+        let distance = live
+            .filter_map(|index| self.distance(here, index))
+            .max()
+            .map(|distance| distance.saturating_add(self.max_deviation(unnoticed_for)));
+        let peers = self.live_set(here);
+        self.carried_bound = DatedBound { eps: Span::new(distance.unwrap_or(0)), at: here };
+        self.followers = Some(Followers { peers, at: here });
     }
 
     /// Whether a majority recently reported following this server, and no other live peer follows a different one.

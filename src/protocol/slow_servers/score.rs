@@ -15,6 +15,7 @@ const DOUBLINGS_MAX: u32 = 5;
 /// The evidence against one server.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Score {
+    /// Before a verdict, the lead of the bad samples over the good. During one, the good samples that must still come.
     value: u32,
     is_bad: bool,
     doublings: u32,
@@ -34,24 +35,39 @@ impl Score {
 
     /// Adds a sample that took so many `intervals`. A verdict takes `needed` more bad samples than good ones.
     pub(super) fn add(&mut self, now: LocalTime, is_bad_sample: bool, intervals: u32, needed: u32) {
-        // Before a verdict, `value` counts up to `needed`. During one, it is the good samples that must still come. It
-        // then starts at twice `needed` or more, so that no single sample ends a verdict.
-        let weight = if self.is_bad { intervals.min(needed).max(1) } else { 1 };
-        if !is_bad_sample {
-            self.value = self.value.saturating_sub(weight);
-            if self.is_bad && self.value == 0 {
-                self.is_bad = false;
-                self.cleared = Some(now);
-            }
-        } else if self.is_bad {
-            self.value = (self.value + BAD_WEIGHT * weight).min((2 * needed) << self.doublings);
+        if self.is_bad {
+            let weight = intervals.min(needed).max(1);
+            self.add_during_verdict(now, is_bad_sample, weight, needed);
+        } else if !is_bad_sample {
+            self.value = self.value.saturating_sub(1);
         } else if self.value + 1 < needed {
             self.value += 1;
         } else {
-            let is_relapse = self.cleared.is_some_and(|cleared| now.since(cleared) < RELAPSE);
-            self.doublings = if is_relapse { (self.doublings + 1).min(DOUBLINGS_MAX) } else { 0 };
-            self.is_bad = true;
-            self.value = (2 * needed) << self.doublings;
+            self.begin_verdict(now, needed);
+        }
+    }
+
+    fn begin_verdict(&mut self, now: LocalTime, needed: u32) {
+        let is_relapse = self.cleared.is_some_and(|cleared| now.since(cleared) < RELAPSE);
+        self.doublings = if is_relapse { (self.doublings + 1).min(DOUBLINGS_MAX) } else { 0 };
+        self.is_bad = true;
+        self.value = self.good_samples_to_clear(needed);
+    }
+
+    const fn good_samples_to_clear(&self, needed: u32) -> u32 {
+        // A sample weighs at most `needed`, so no single one ends a new verdict.
+        (2 * needed) << self.doublings
+    }
+
+    fn add_during_verdict(&mut self, now: LocalTime, is_bad_sample: bool, weight: u32, needed: u32) {
+        if is_bad_sample {
+            self.value = (self.value + BAD_WEIGHT * weight).min(self.good_samples_to_clear(needed));
+            return;
+        }
+        self.value = self.value.saturating_sub(weight);
+        if self.value == 0 {
+            self.is_bad = false;
+            self.cleared = Some(now);
         }
     }
 }

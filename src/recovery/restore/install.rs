@@ -197,23 +197,35 @@ impl<'a> Install<'a> {
         let mut stopped = stopped.into_iter().collect::<Result<Vec<_>, _>>()?;
         // A retired server that belongs to no instance has nothing to give up.
         stopped.retain(|server| all.contains(server.id) || self.id.is_some() || !server.holding.instances().is_empty());
-        let known = [&[self.header.parent, self.header.instance], self.confirmed].concat();
-        for Stopped { id, holding, .. } in stopped.iter().filter(|server| all.contains(server.id)) {
-            let own = &holding.journals[holding.own()];
-            if own.location == Location::Elsewhere {
-                let there = own.journal.path();
-                let here = site.config.journal_dir(*id);
-                return Err(misused(format!(
-                    "server {id} has its journal in {}, and journal.dir is {} here. If its unit sets journal.dir, give \
-                         the same --set; if the journal is to move, move its directory `segments` first",
-                    there.display(),
-                    here.display()
-                )));
-            }
+        for server in stopped.iter().filter(|server| all.contains(server.id)) {
+            self.check_journal_dir(server)?;
         }
-        // No other instance than the parent is given up, unless the operator has named it.
+        self.check_given_up_instances(&stopped)?;
+        Ok(stopped)
+    }
+
+    /// Fails if a server's journal is not where this configuration expects it.
+    fn check_journal_dir(&self, server: &Stopped<'_>) -> Result<(), Error> {
+        let Stopped { id, holding, .. } = server;
+        let own = &holding.journals[holding.own()];
+        if own.location == Location::Elsewhere {
+            let there = own.journal.path();
+            let here = self.site.config.journal_dir(*id);
+            return Err(misused(format!(
+                "server {id} has its journal in {}, and journal.dir is {} here. If its unit sets journal.dir, give \
+                 the same --set; if the journal is to move, move its directory `segments` first",
+                there.display(),
+                here.display()
+            )));
+        }
+        Ok(())
+    }
+
+    /// No other instance than the parent is given up, unless the operator has named it.
+    fn check_given_up_instances(&self, stopped: &[Stopped<'_>]) -> Result<(), Error> {
+        let known = [&[self.header.parent, self.header.instance], self.confirmed].concat();
         let Some(server) = stopped.iter().find(|server| !server.unconfirmed(&known).is_empty()) else {
-            return Ok(stopped);
+            return Ok(());
         };
         let held = Vec::from_iter(server.unconfirmed(&known).iter().map(ToString::to_string)).join(",");
         Err(misused(format!(

@@ -50,16 +50,7 @@ enum Outcome {
 /// Compares a replay that has ended at the number `cut` with the point that was asked for. With a rival branch, it is
 /// good only if both branches would give the same result.
 fn judge(stop: Stop, cut: u64, to: Option<Point>, rival: Option<&Rival>) -> Outcome {
-    let is_undisputed = |rival: &Rival| match to {
-        Some(Point::Number(last)) => last <= rival.undisputed,
-        // The first transaction after the fork may lie before that time in one branch, and after it in the other.
-        Some(Point::Time(time)) => {
-            let is_fork_next = rival.fork.theirs.order == cut + 1;
-            cut < rival.undisputed || (cut == rival.undisputed && is_fork_next && time < rival.fork.theirs.ts)
-        }
-        None => false,
-    };
-    if rival.is_some_and(|rival| !is_undisputed(rival)) {
+    if rival.is_some_and(|rival| !is_undisputed(rival, cut, to)) {
         return Outcome::Disputed;
     }
     match (stop, to) {
@@ -71,6 +62,19 @@ fn judge(stop: Stop, cut: u64, to: Option<Point>, rival: Option<&Rival>) -> Outc
         (Stop::End, Some(Point::Number(last))) => Outcome::EndsBeforeNumber(last),
         (Stop::End, Some(Point::Time(_))) => Outcome::EndsBeforeTime,
     }
+}
+
+/// Whether a replay up to `to`, which has ended at the number `cut`, would give the same result in the rival branch.
+fn is_undisputed(rival: &Rival, cut: u64, to: Option<Point>) -> bool {
+    to.is_some_and(|to| match to {
+        Point::Number(last) => last <= rival.undisputed,
+        // The first transaction after the fork may lie before that time in one branch, and after it in the other.
+        Point::Time(time) => {
+            let is_fork_next = rival.fork.theirs.order == cut + 1;
+            let rival_stops_too = is_fork_next && time < rival.fork.theirs.ts;
+            cut < rival.undisputed || (cut == rival.undisputed && rival_stops_too)
+        }
+    })
 }
 
 /// Continues `recovered` within a lineage, to a point or to the end.
@@ -164,19 +168,8 @@ fn replay<F: Files>(
     }
     let mut stop = Stop::End;
     let mut visit = |transaction: &TransactionView<'_>| {
-        let last = recovered.ledger().last_order();
-        if transaction.order != last.next() {
-            stop = Stop::Hole(transaction.order.get() - 1);
-        } else if to.is_some_and(|to| to.is_before(transaction.order.get(), transaction.ts)) {
-            stop = Stop::Reached(transaction.ts);
-        } else {
-            // Only now is it certain that these changes came before the cut.
-            if let Some(roster) = rosters.get(&last) {
-                recovered.adopt(roster);
-            }
-            if !recovered.replay(transaction) {
-                stop = Stop::Differs;
-            }
+        if let ControlFlow::Break(why) = replay_one(recovered, transaction, &rosters, to) {
+            stop = why;
         }
         if stop == Stop::End { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
@@ -184,9 +177,40 @@ fn replay<F: Files>(
     Ok(stop)
 }
 
+/// Applies the next transaction of the archives, or says why the replay stops at it.
+#[inline(always)]
+fn replay_one(
+    recovered: &mut RecoveredState,
+    transaction: &TransactionView<'_>,
+    rosters: &BTreeMap<OrderNo, Roster>,
+    to: Option<Point>,
+) -> ControlFlow<Stop> {
+    let last = recovered.ledger().last_order();
+    if transaction.order != last.next() {
+        return ControlFlow::Break(Stop::Hole(transaction.order.get() - 1));
+    }
+    if to.is_some_and(|to| to.is_before(transaction.order.get(), transaction.ts)) {
+        return ControlFlow::Break(Stop::Reached(transaction.ts));
+    }
+    // Only now is it certain that these changes came before the cut.
+    if let Some(roster) = rosters.get(&last) {
+        recovered.adopt(roster);
+    }
+    let fits = recovered.replay(transaction);
+    if fits { ControlFlow::Continue(()) } else { ControlFlow::Break(Stop::Differs) }
+}
+
 /// What cursors need of a ledger, and no file has: the archives were full, say, or their copy begins later.
 fn unarchived(ledger: &Ledger, in_files: &Numbers) -> Loose {
     let mut loose = Loose::default();
+    add_from_backlogs(ledger, in_files, &mut loose);
+    // A backlog lacks what was acknowledged while its backup was written. Those records may still be retained.
+    add_needed_records(ledger, in_files, &mut loose);
+    loose
+}
+
+/// Adds the transactions in the backlogs that no file has.
+fn add_from_backlogs(ledger: &Ledger, in_files: &Numbers, loose: &mut Loose) {
     for (participant, numbers) in ledger.sequences_in_backlogs() {
         let mut next = *numbers.start();
         while next <= *numbers.end() {
@@ -205,7 +229,10 @@ fn unarchived(ledger: &Ledger, in_files: &Numbers) -> Loose {
             next = page.next;
         }
     }
-    // A backlog lacks what was acknowledged while its backup was written. Those records may still be retained.
+}
+
+/// Adds the retained records that a cursor needs and no file has.
+fn add_needed_records(ledger: &Ledger, in_files: &Numbers, loose: &mut Loose) {
     let retained = Numbers::from(ledger.retained_from().get()..=ledger.last_order().get());
     for record in retained.without(in_files).ranges().flatten().filter_map(|order| ledger.record(OrderNo::new(order))) {
         let is_needed = ledger.is_needed(None, record.order().get())
@@ -214,7 +241,6 @@ fn unarchived(ledger: &Ledger, in_files: &Numbers) -> Loose {
             loose.add(record.encode(&mut [0; TRANSACTION_MAX]), in_files);
         }
     }
-    loose
 }
 
 /// The rosters that are newer than the ledger: the last one after each order number.

@@ -50,12 +50,11 @@ impl Order {
             record_depth(ingress, ring.len(), out);
             let ingress = u8::try_from(ingress).unwrap_or(u8::MAX);
             let mut left = ring.len().min(TAKE_MAX);
-            // Take small batches, as long as the reply ring could hold an immediate answer to every request.
             while left > 0
-                && let Some(replies) = out.replies.get_mut(usize::from(ingress))
+                && let Some(answerable) = answerable_batch(ingress, out)
             {
-                let batch = [TOGETHER, 1].into_iter().find(|count| replies.has_room(count * LONGEST_ANSWER));
-                let popped = ring.pop_weighted(batch.unwrap_or(0).min(left), |slot| {
+                // The closure returns how many requests its slot holds: one, or a run of them.
+                let popped = ring.pop_weighted(answerable.min(left), |slot| {
                     arrivals.add_n(slot.at, slot.count().into(), |arrived_at, count| {
                         record_wait(replica, now.local.since(arrived_at), count, out);
                     });
@@ -64,6 +63,7 @@ impl Order {
                     slot.count().into()
                 });
                 if popped == 0 {
+                    // There is no room for an answer, so the other requests wait for a later turn.
                     break;
                 }
                 // A run is taken whole, so it may exceed what was left.
@@ -75,6 +75,15 @@ impl Order {
         out.metrics.under_way_high.raise(wide(replica.under_way()));
         taken
     }
+}
+
+/// How many requests of an ingress to take next, so that its reply ring could hold an immediate answer to each:
+/// [`TOGETHER`], 1 or 0. `None` if it has no reply ring.
+#[inline(always)]
+fn answerable_batch(ingress: u8, out: &mut Out) -> Option<usize> {
+    let replies = out.replies.get_mut(usize::from(ingress))?;
+    let largest = [TOGETHER, 1].into_iter().find(|count| replies.has_room(count * LONGEST_ANSWER));
+    Some(largest.unwrap_or(0))
 }
 
 /// Records how many requests wait in the ring of an ingress.

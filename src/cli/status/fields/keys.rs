@@ -85,23 +85,16 @@ impl Keys {
     }
 
     pub(crate) fn of(supervisor: &ReadBlock) -> Option<Self> {
-        let key = |id, revocations, digest| {
-            let term = |at| supervisor.metric(digest)?.value(at)?.try_into().ok();
-            let id = supervisor.value(id).filter(|id| *id != 0)?;
-            let revocations = supervisor.value(revocations).unwrap_or(0);
-            Some(KeyDigest { id: KeyId(id), revocations, terms: std::array::from_fn(|at| term(at).unwrap_or(0)) })
-        };
-        let second = |(slot, id)| Some((slot, key(id, "key_second_revocations", "key_second_digest")?));
-        let second = [(KeySlot::Next, "key_next"), (KeySlot::Old, "key_old")].into_iter().find_map(second);
-        let ring = RingDigest { current: key("key_current", "key_revocations", "key_digest")?, second };
-        let users = supervisor.metric("old_key_user")?.values().zip(supervisor.metric("old_key_idle_ms")?.values());
-        let user = |((_, id), (_, idle_ms))| (id != 0).then(|| OldUser { id: digits(id), name: None, idle_ms });
+        let second = second_key(supervisor);
+        let current = key_digest(supervisor, "key_current", "key_revocations", "key_digest")?;
+        let ring = RingDigest { current, second };
+        let old_users = old_users(supervisor)?;
         // A short datagram cuts an answer off, and `key_second_digest` is the last row about keys. Without that row the
         // age is left out, so that `new` makes no digest of an incomplete keyring.
         let age_ms = supervisor.metric("key_second_digest").and(supervisor.value("key_age_ms"));
         let file_refused = supervisor.value("key_file_refused").map(|refused| refused == 1);
         Some(Self {
-            old_users: users.filter_map(user).collect(),
+            old_users,
             file_refused,
             rights: Rights::of(supervisor),
             ..Self::new(ring, age_ms)
@@ -112,6 +105,32 @@ impl Keys {
     pub(crate) fn words(&self) -> String {
         self.ring.to_string()
     }
+}
+
+/// The key that the three named metrics describe; `None` if its id is missing or 0.
+fn key_digest(supervisor: &ReadBlock, id_name: &str, revocations_name: &str, digest_name: &str) -> Option<KeyDigest> {
+    let term = |at| supervisor.metric(digest_name)?.value(at)?.try_into().ok();
+    let id = supervisor.value(id_name).filter(|id| *id != 0)?;
+    let revocations = supervisor.value(revocations_name).unwrap_or(0);
+    Some(KeyDigest { id: KeyId(id), revocations, terms: std::array::from_fn(|at| term(at).unwrap_or(0)) })
+}
+
+/// The key that a server accepts besides its current one: the next, or else the old.
+fn second_key(supervisor: &ReadBlock) -> Option<(KeySlot, KeyDigest)> {
+    for (slot, id_name) in [(KeySlot::Next, "key_next"), (KeySlot::Old, "key_old")] {
+        if let Some(key) = key_digest(supervisor, id_name, "key_second_revocations", "key_second_digest") {
+            return Some((slot, key));
+        }
+    }
+    None
+}
+
+/// The principals that were heard last with an old key; `None` if their metrics are missing.
+fn old_users(supervisor: &ReadBlock) -> Option<Vec<OldUser>> {
+    let ids = supervisor.metric("old_key_user")?.values().map(|(_, id)| id);
+    let idle_times = supervisor.metric("old_key_idle_ms")?.values().map(|(_, idle_ms)| idle_ms);
+    let filled = ids.zip(idle_times).filter(|(id, _)| *id != 0);
+    Some(filled.map(|(id, idle_ms)| OldUser { id: digits(id), name: None, idle_ms }).collect())
 }
 
 pub(crate) fn digits(principal: u64) -> String {

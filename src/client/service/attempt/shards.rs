@@ -143,16 +143,8 @@ impl Turn<'_> {
     pub(super) fn check_declaration(&self, decision: &Decision) -> Result<(), ServeError> {
         let Some(voter) = &self.voter else { return Ok(()) };
         let Attempt { number, shards, has_voted, has_witnessed, .. } = &*self.attempt;
-        let split = |what: String| {
-            Err(ServeError::Together(format!(
-                "this replica commits transaction {} {}, but {what}, so it may have taken effect at only some shards; \
-                 check that, and {ADVICE}",
-                number.order,
-                manner(shards)
-            )))
-        };
         if *decision == Decision::Unvoted && !shards.is_empty() {
-            return split("another replica has applied it without a vote".to_owned());
+            return Err(self.may_be_split("another replica has applied it without a vote"));
         }
         let has_committed_alone = |vote: &&Vote| vote.source == Source::Witness && vote.says.is_ok();
         if matches!(decision, Decision::No(_))
@@ -168,7 +160,7 @@ impl Turn<'_> {
         if *has_witnessed
             && let Some(vote) = voter.tally.other_votes(*number).iter().find(|vote| vote.source == Source::Witness)
         {
-            return split(format!("participant {} has finished it without this one", vote.service));
+            return Err(self.may_be_split(&format!("participant {} has finished it without this one", vote.service)));
         }
         // The other shards count this replica's vote, since the one that has made it void did not go to them.
         if *has_voted
@@ -176,8 +168,20 @@ impl Turn<'_> {
             && vote.source == Source::Replica
             && !shards.iter().all(|shard| vote.shards.contains(shard))
         {
-            return split(format!("another replica of its service commits it {}", manner(&vote.shards)));
+            let evidence = format!("another replica of its service commits it {}", manner(&vote.shards));
+            return Err(self.may_be_split(&evidence));
         }
         Ok(())
+    }
+
+    /// The error for a call that may have taken effect at only some shards.
+    #[cold]
+    fn may_be_split(&self, evidence: &str) -> ServeError {
+        ServeError::Together(format!(
+            "this replica commits transaction {} {}, but {evidence}, so it may have taken effect at only some shards; \
+             check that, and {ADVICE}",
+            self.attempt.number.order,
+            manner(&self.attempt.shards)
+        ))
     }
 }

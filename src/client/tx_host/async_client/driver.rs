@@ -123,21 +123,27 @@ impl Driver {
         for job in self.held.take().into_iter().chain(self.queue.try_iter()) {
             let Job::Order(mut request) = job else { continue };
             request.deadline = request.deadline.min(until);
-            let submitted = loop {
-                // Uncollected results take the room that this request needs.
-                lost.extend(std::iter::from_fn(|| client.next_sent()).filter_map(failure));
-                match self.submit_one(client, &request) {
-                    Ok(None) => drop(client.turn(request.deadline)),
-                    submitted => break submitted,
-                }
-            };
-            if let Err(error) = submitted {
-                lost.push((request.tx, error));
-            }
+            self.submit_blocking(client, &request, &mut lost);
         }
         client.forget_calls();
         lost.extend(client.drain(until.since(clock::monotonic())).into_iter().filter_map(failure));
         client.report_lost(&lost);
+    }
+
+    /// Drives the client until it takes or refuses the request. Adds that refusal and earlier failures to `lost`.
+    fn submit_blocking(&self, client: &mut Client, request: &Request, lost: &mut Vec<(TxId, SendError)>) {
+        loop {
+            // Uncollected results take the room that this request needs.
+            lost.extend(std::iter::from_fn(|| client.next_sent()).filter_map(failure));
+            match self.submit_one(client, request) {
+                Ok(Some(_)) => return,
+                Ok(None) => drop(client.turn(request.deadline)),
+                Err(error) => {
+                    lost.push((request.tx, error));
+                    return;
+                }
+            }
+        }
     }
 
     /// Returns when the next turn is due. Results come first, because they free capacity for requests.
