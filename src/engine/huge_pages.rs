@@ -199,24 +199,43 @@ fn mappings() -> Vec<Range<usize>> {
 /// The private anonymous mappings that hold tables, among the lines of proc(5).
 fn tables(lines: impl Iterator<Item = impl AsRef<str>>) -> Vec<Range<usize>> {
     let mut guard_end = None;
-    let mut table = |line: &str| {
+    let mut tables = Vec::new();
+    for line in lines {
+        let Some(Mapping { range, access, is_file, name }) = Mapping::parse(line.as_ref()) else { continue };
+        // A thread's stack begins behind a guard page. Most of a stack, and the end of a small heap, are never used.
+        let is_stack = guard_end == Some(range.start);
+        let is_guard = access == "---p" && range.len() < TABLE_LEAST;
+        guard_end = is_guard.then_some(range.end);
+
+        let least = if is_stack || name.is_some() { LEAST } else { TABLE_LEAST };
+        let is_ours = access == "rw-p" && !is_file && name.is_none_or(|name| name == "[heap]");
+        if is_ours && range.len() >= least {
+            tables.push(range);
+        }
+    }
+    tables
+}
+
+/// One line of `/proc/self/maps`.
+struct Mapping<'a> {
+    range: Range<usize>,
+    access: &'a str,
+    is_file: bool,
+    name: Option<&'a str>,
+}
+
+impl<'a> Mapping<'a> {
+    /// Parses `START-END ACCESS OFFSET DEVICE INODE [NAME]`.
+    fn parse(line: &'a str) -> Option<Self> {
         let mut fields = line.split_ascii_whitespace();
         let (start, end) = fields.next()?.split_once('-')?;
         let access = fields.next()?;
         let start = usize::from_str_radix(start, 16).ok()?;
         let end = usize::from_str_radix(end, 16).ok()?;
-        let range = start..end;
         let inode = fields.nth(2)?;
-        let is_file = inode != "0";
         let name = fields.next();
-        // A thread's stack begins behind a guard page. Most of a stack, and the end of a small heap, are never used.
-        let is_stack = guard_end == Some(range.start);
-        guard_end = (access == "---p" && range.len() < TABLE_LEAST).then_some(range.end);
-        let least = if is_stack || name.is_some() { LEAST } else { TABLE_LEAST };
-        let is_ours = access == "rw-p" && !is_file && name.is_none_or(|name| name == "[heap]");
-        (is_ours && range.len() >= least).then_some(range)
-    };
-    lines.filter_map(|line| table(line.as_ref())).collect()
+        Some(Self { range: start..end, access, is_file: inode != "0", name })
+    }
 }
 
 fn huge_bytes() -> usize {

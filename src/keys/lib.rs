@@ -477,30 +477,39 @@ fn read_private(path: &Path, missing: impl Fn(PathBuf) -> KeyError) -> Result<St
         io::ErrorKind::NotFound => missing(path.to_owned()),
         _ => io_error(path, error),
     };
-    let (file, metadata, forbidden_bits) = match regular::open(path) {
-        // systemd's copy is always private, so check the permissions of the configured file, if they can be read.
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            let copy = systemd_credential(path).ok_or_else(|| fail(error))?;
-            (copy, fs::metadata(path).ok(), GROUP_OR_OTHERS)
-        }
-        opened => {
-            let file = opened.map_err(fail)?;
+    let file = match regular::open(path) {
+        Ok(file) => {
             let metadata = file.metadata().map_err(fail)?;
             // Whoever has opened root's file is root, or in its group.
             let forbidden_bits = if metadata.uid() == 0 { GROUP_OR_OTHERS & !GROUP_READS } else { GROUP_OR_OTHERS };
-            (file, Some(metadata), forbidden_bits)
+            refuse_exposed(path, &metadata, forbidden_bits)?;
+            file
         }
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            let copy = systemd_credential(path).ok_or_else(|| fail(error))?;
+            // systemd's copy is always private, so check the permissions of the configured file, if they can be read.
+            if let Ok(metadata) = fs::metadata(path) {
+                refuse_exposed(path, &metadata, GROUP_OR_OTHERS)?;
+            }
+            copy
+        }
+        Err(error) => return Err(fail(error)),
     };
-    let mode = metadata.map_or(0, |metadata| metadata.mode() & 0o7777);
-    if mode & forbidden_bits != 0 {
-        return Err(KeyError::Exposed { path: path.to_owned(), mode });
-    }
     let mut bytes = Vec::new();
     let read = file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(fail)?;
     if u64::try_from(read).unwrap_or(u64::MAX) > FILE_BYTES_MAX {
         return Err(KeyError::NotText(path.to_owned()));
     }
     decode(&bytes).ok_or_else(|| KeyError::NotText(path.to_owned()))
+}
+
+/// Fails if the mode of the file at `path` has any of the `forbidden_bits`.
+fn refuse_exposed(path: &Path, metadata: &fs::Metadata, forbidden_bits: u32) -> Result<(), KeyError> {
+    let mode = metadata.mode() & 0o7777;
+    if mode & forbidden_bits != 0 {
+        return Err(KeyError::Exposed { path: path.to_owned(), mode });
+    }
+    Ok(())
 }
 
 /// Decodes text as editors and shells save it: UTF-8 or UTF-16, with or without a byte order mark.

@@ -122,6 +122,35 @@ impl Ranking {
             self.0[at] = Some((rank, state));
         }
     }
+
+    /// Offers either `slowest`, its participant's slowest cursor so far, or the `next` cursor. Returns the other, whose
+    /// standing is open until all cursors of its participant have been seen.
+    fn offer_one_of(&mut self, slowest: BacklogState, next: BacklogState) -> BacklogState {
+        if slowest.cursor.participant() != next.cursor.participant() {
+            self.offer(slowest, Standing::Slowest);
+            next
+        } else if slowest.acked > next.acked {
+            self.offer(slowest, Standing::Ahead);
+            next
+        } else {
+            self.offer(next, Standing::Ahead);
+            slowest
+        }
+    }
+
+    /// The rows to publish: the ranked cursors, with `oldest` among them.
+    fn rows_with(&self, oldest: Option<BacklogState>) -> [Option<BacklogState>; FULLEST] {
+        let mut fullest = self.0.map(|row| row.map(|(_, state)| state));
+        // An alert needs the oldest cursor, however small its backlog is.
+        if oldest.is_some() && !fullest.contains(&oldest) {
+            fullest[FULLEST - 1] = oldest;
+        }
+        // The fullest comes first, equal shares go by cursor, and empty rows come last.
+        fullest.sort_unstable_by_key(|row| {
+            std::cmp::Reverse(row.map(|state| (share(&state), std::cmp::Reverse(state.cursor))))
+        });
+        fullest
+    }
 }
 
 /// Publishes how many participants are registered, and the fullest of these cursors, which come by id.
@@ -135,19 +164,10 @@ pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &
     let mut last_counted = None;
     for state in states {
         let participant = state.cursor.participant();
-        // The slowest cursor so far is offered once all cursors of its participant have been seen.
-        match slowest {
-            Some(held) if held.cursor.participant() != participant => {
-                ranking.offer(held, Standing::Slowest);
-                slowest = Some(state);
-            }
-            Some(held) if held.acked > state.acked => {
-                ranking.offer(held, Standing::Ahead);
-                slowest = Some(state);
-            }
-            Some(_) => ranking.offer(state, Standing::Ahead),
-            None => slowest = Some(state),
-        }
+        slowest = Some(match slowest {
+            Some(held) => ranking.offer_one_of(held, state),
+            None => state,
+        });
         // A participant's cursors share one quota, so it counts once. Vote sequences have room of their own.
         if last_counted != Some(participant) && !votes::is_vote_cursor(state.cursor) {
             last_counted = Some(participant);
@@ -164,15 +184,7 @@ pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &
     if let Some(state) = slowest {
         ranking.offer(state, Standing::Slowest);
     }
-    let mut fullest = ranking.0.map(|row| row.map(|(_, state)| state));
-    // An alert needs the oldest cursor, however small its backlog is.
-    if oldest.is_some() && !fullest.contains(&oldest) {
-        fullest[FULLEST - 1] = oldest;
-    }
-    // The fullest comes first, equal shares go by cursor, and empty rows come last.
-    fullest.sort_unstable_by_key(|row| {
-        std::cmp::Reverse(row.map(|state| (share(&state), std::cmp::Reverse(state.cursor))))
-    });
+    let fullest = ranking.rows_with(oldest);
     to.cursors.set(cursors);
     to.registered_participants.set(participants);
     to.backlog_quotas_bytes.set(quotas);

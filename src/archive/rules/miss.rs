@@ -106,13 +106,17 @@ impl Suspicions {
             return Some(new.before);
         }
         for slot in &mut self.0 {
-            slot.take_if(|known| is_confirmed(known) && new.at.since(known.at) >= FORGOTTEN_AFTER);
+            if slot.is_some_and(|known| is_confirmed(&known) && new.at.since(known.at) >= FORGOTTEN_AFTER) {
+                *slot = None;
+            }
         }
-        let earlier = self.0.iter().flatten().filter(|known| known.sought == new.sought);
-        let covering = earlier.clone().filter(|known| asked < known.before);
-        let is_covered = covering.clone().next().is_some();
-        let gone_before = covering.filter(|known| is_confirmed(known)).map(|known| known.before).max();
-        let mut has_chased = earlier.clone().any(|known| new.at.since(known.at) >= CHASE_MAX);
+
+        // The peers may by now have confirmed what an earlier read of the same thing has suspected.
+        let covers_asked = |known: &Suspicion| asked < known.before;
+        let is_covered = self.about(new.sought).any(covers_asked);
+        let confirmed = self.about(new.sought).filter(|known| covers_asked(known) && is_confirmed(known));
+        let gone_before = confirmed.map(|known| known.before).max();
+        let mut has_chased = self.about(new.sought).any(|known| new.at.since(known.at) >= CHASE_MAX);
         if Fix::EndChase.is_undone() {
             has_chased = false;
         }
@@ -125,6 +129,11 @@ impl Suspicions {
         }
         // A reader without a cursor that has followed a growing hole for `CHASE_MAX` skips all of it, confirmed or not.
         if gone_before.is_some() && has_chased && asker == Asker::Reader { Some(new.before) } else { gone_before }
+    }
+
+    /// The suspicions of reads that have looked for `sought`.
+    fn about(&self, sought: Sought) -> impl Iterator<Item = &Suspicion> {
+        self.0.iter().flatten().filter(move |known| known.sought == sought)
     }
 }
 

@@ -189,14 +189,7 @@ impl Source {
         if let Some(refusal) = refused_sends::warning(&seen.servers) {
             return Some(Error::no(format!("no server of {} answers, and {refusal}", config.path().display())));
         }
-        let files: Vec<PathBuf> = files(config).collect();
-        let range = files.first().zip(files.last()).map(|(first, last)| {
-            if first == last {
-                first.display().to_string()
-            } else {
-                format!("{} to {}", first.display(), last.display())
-            }
-        });
+        let range = file_range(config);
         // A closed port is reported at once, so a silent server may still be running.
         let others = if seen.servers.iter().any(|server| server.not_told == Some("no_answer")) {
             ". If servers run on other hosts, check whether this one reaches their client ports (UDP), and whether the cluster key \
@@ -208,7 +201,7 @@ impl Source {
             "no server of {} answers, and none has run on this host: none of {} is there; start one with `ordain serve`, or \
              give the --set state_dir=... that it was started with{others}",
             config.path().display(),
-            range.unwrap_or_default()
+            range
         )))
     }
 }
@@ -250,10 +243,33 @@ fn collect_cluster(config: &Config, cluster: &Result<Connector, Error>) -> Serve
         Ok(connector) => remote::all(connector.cluster(), &unknown),
         Err(_) => unknown.iter().map(no_key).collect(),
     };
+    let (mut servers, unread) = combine_all(local, asked, &files);
+    other_instances::mark(&mut servers, remembered);
+
+    // The file of a server that has moved says nothing about it. All that is known is why it has not answered.
+    for index in 0..servers.len() {
+        if has_moved(index, &servers)
+            && let Some(why) = servers[index].not_told
+        {
+            servers[index] =
+                if why == "no_key" { no_key(&index) } else { Report::unavailable(id(index), files.len(), why) };
+        }
+    }
+    keys::name_users(&mut servers, config);
+    ServerReports { servers, is_cluster: true, unread }
+}
+
+/// One report for each server, and the errors of unreadable files. `local` has what was found in each of the `files`.
+/// `asked` has, in the same order, an answer for each server whose file does not show it live.
+fn combine_all(
+    local: Vec<Result<Report, ReadError>>,
+    asked: Vec<Report>,
+    files: &[PathBuf],
+) -> (Vec<Report>, Vec<Error>) {
     let mut asked = asked.into_iter();
     let mut unread = Vec::new();
     let mut servers = Vec::new();
-    for (found, file) in local.into_iter().zip(&files) {
+    for (found, file) in local.into_iter().zip(files) {
         match found {
             Ok(report) if is_live(&report) => servers.push(report),
             found => {
@@ -262,20 +278,21 @@ fn collect_cluster(config: &Config, cluster: &Result<Connector, Error>) -> Serve
             }
         }
     }
-    other_instances::mark(&mut servers, remembered);
+    (servers, unread)
+}
 
-    // A server that has ended here, and that others still hear, runs elsewhere now. Its file says nothing about it.
-    for index in 0..servers.len() {
-        let report = &servers[index];
-        let has_ended = report.running == Some(false) && report.written_ago_ms.is_some_and(|ms| ms > MOVED_MS);
-        let has_moved = has_ended && hearer(id(index).into(), &servers).is_some();
-        if has_moved && let Some(why) = report.not_told {
-            servers[index] =
-                if why == "no_key" { no_key(&index) } else { Report::unavailable(id(index), files.len(), why) };
-        }
-    }
-    keys::name_users(&mut servers, config);
-    ServerReports { servers, is_cluster: true, unread }
+/// Whether a server runs on another host now: it has ended here, and others still hear it.
+fn has_moved(index: usize, servers: &[Report]) -> bool {
+    let report = &servers[index];
+    let has_ended = report.running == Some(false) && report.written_ago_ms.is_some_and(|ms| ms > MOVED_MS);
+    has_ended && hearer(id(index).into(), servers).is_some()
+}
+
+/// The paths of a cluster's stats files, as "FIRST to LAST".
+fn file_range(config: &Config) -> String {
+    let files: Vec<PathBuf> = files(config).collect();
+    let (Some(first), Some(last)) = (files.first(), files.last()) else { return String::new() };
+    if first == last { first.display().to_string() } else { format!("{} to {}", first.display(), last.display()) }
 }
 
 /// The report of a server whose stats file does not show it live, from its `answer` and what was `found` in the file. A

@@ -100,12 +100,17 @@ pub(super) fn heirs(servers: &[Report]) -> Option<String> {
     let missing: Vec<u64> = servers.iter().filter(|server| !is_live(server)).filter_map(|server| server.id).collect();
     let start = format!("the order was read from disk by {}", named(heirs().filter_map(|heir| heir.id)));
     let awaited = if missing.is_empty() { "the others".to_owned() } else { named(missing) };
+    let then = end_of_wait(servers, first)?;
+    Some(format!("{start}, and waits for {awaited}; {then}"))
+}
+
+/// When the heirs will go on without the missing servers, in words. `heir` is one of them.
+fn end_of_wait(servers: &[Report], heir: &Report) -> Option<String> {
     let voters = servers.iter().filter(|server| is_heir(server) || is_member(server)).count();
     let needed = majority_of(servers.len());
     // A bare majority waits for one more server. The shortest wait that is left decides when it goes on.
-    let waiting = servers.iter().filter_map(of_live).filter(|journal| journal.one_more_wait_ms.is_some());
-    let left = |journal: &Journal| Some((journal.patience_ms? - journal.one_more_wait_ms?).max(0.0));
-    let then = match waiting.map(|journal| left(journal).unwrap_or(f64::INFINITY)).min_by(f64::total_cmp) {
+    let shortest_wait = servers.iter().filter_map(of_live).filter_map(wait_left_ms).min_by(f64::total_cmp);
+    let words = match shortest_wait {
         Some(0.0) => {
             "the majority goes on alone now, unless it has heard of an epoch that its journals lack".to_owned()
         }
@@ -119,12 +124,19 @@ pub(super) fn heirs(servers: &[Report]) -> Option<String> {
             let none = if stateless.is_empty() { String::new() } else { format!(" ({} found none)", named(stateless)) };
             format!("it takes {needed} of {} servers with their state{none}, however long it waits", servers.len())
         }
-        None => match first.journal.as_ref()?.patience_ms {
+        None => match heir.journal.as_ref()?.patience_ms {
             Some(patience) => format!("a bare majority goes on after {} (journal.patience)", long(patience)),
             None => "a bare majority is not enough (journal.patience = never)".to_owned(),
         },
     };
-    Some(format!("{start}, and waits for {awaited}; {then}"))
+    Some(words)
+}
+
+/// How much longer a server waits for one more, which may be for ever. `None` if it is not in that wait.
+fn wait_left_ms(journal: &Journal) -> Option<f64> {
+    let waited = journal.one_more_wait_ms?;
+    let Some(limit) = journal.patience_ms else { return Some(f64::INFINITY) };
+    Some((limit - waited).max(0.0))
 }
 
 /// The member whose view of a power cut is shown: among those with a journal, one that does not expect the order to

@@ -25,9 +25,14 @@ impl Reader {
         // All transactions up to `early` are before `time`. None that is retained from `late` on is.
         let mut late = self.page(lookup.at(u64::MAX), 1, &mut records)?.next.max(1);
         let mut early = Bookmark::new(participant, Position::new(self.instance, ParticipantSeq::default()));
+        // If number `late` is gone, this is where the retained numbers resume.
         let mut gone_before = None;
-        // `unknown` counts the numbers after `early` up to `late - 1`, and each query at least halves it.
-        while let Some(unknown @ 1..) = late.checked_sub(early.position().seq.get() + 1) {
+        // A binary search: each query at least halves the numbers that lie strictly between `early` and `late`.
+        loop {
+            let unknown = late.saturating_sub(early.position().seq.get() + 1);
+            if unknown == 0 {
+                break;
+            }
             let middle = late - unknown.div_ceil(2);
             records.clear();
             let page = self.page(lookup.at(middle), 1, &mut records)?;

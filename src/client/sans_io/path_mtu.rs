@@ -139,24 +139,29 @@ pub(super) struct PathMtu {
 impl PathMtu {
     /// Records the reply, from any server, to a request with data that took this path.
     pub(super) fn on_data_arrived(&mut self, flight: &InFlight, now: LocalTime) {
-        // One stall must count once, so a request counts only if it was sent after the last counted one was answered.
-        // One that was resent because of another (`was_held`) also counts, from its third attempt on.
-        let is_new_round = flight.sent >= self.round_ended || (flight.was_held && flight.attempts > 2);
         if flight.attempts <= 1 {
             // Data of this length gets through at the first attempt, so the earlier losses had another cause.
             if flight.data_len >= self.round_len {
                 self.rounds = 0;
             }
-        } else if flight.was_cut && is_new_round && flight.resent >= self.round_ended {
-            // It got through only as a retry in pieces. After `ROUNDS` of those, the size drops to that of its last
-            // attempt.
-            self.rounds = (self.rounds + 1) % ROUNDS;
-            self.round_ended = now;
-            self.round_len = flight.data_len;
-            if self.rounds == 0 {
-                let steps = if flight.is_urgent { TO_SMALLEST } else { flight.attempts - 1 };
-                self.outbound.step_down(steps, now);
-            }
+            return;
+        }
+        // One stall must count once, so a request counts only if it was sent after the last counted one was answered.
+        // One that was resent because of another (`was_held`) also counts, from its third attempt on.
+        let is_new_round = flight.sent >= self.round_ended || (flight.was_held && flight.attempts > 2);
+        let counts_as_round = flight.was_cut && is_new_round && flight.resent >= self.round_ended;
+        if !counts_as_round {
+            return;
+        }
+        // It got through only as a retry in pieces. After `ROUNDS` of those, the size drops to that of its last
+        // attempt.
+        self.rounds = (self.rounds + 1) % ROUNDS;
+        self.round_ended = now;
+        self.round_len = flight.data_len;
+        let was_last_round = self.rounds == 0;
+        if was_last_round {
+            let steps = if flight.is_urgent { TO_SMALLEST } else { flight.attempts - 1 };
+            self.outbound.step_down(steps, now);
         }
     }
 

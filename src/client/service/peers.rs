@@ -95,11 +95,15 @@ impl Peers {
             Some(sequence) if !others.is_empty() => self.registry.cursors_of(sequence)?,
             _ => Vec::new(),
         };
+        // A replica that votes has a second cursor, on the sequence of votes.
+        let voter_of = |replica: CursorId| voters.iter().find(|it| Some(it.cursor) == votes::vote_cursor(replica));
+
         let earlier = std::mem::take(&mut self.listed);
         for state in others {
-            let votes = voters.iter().any(|voter| Some(voter.cursor) == votes::vote_cursor(state.cursor));
+            let votes = voter_of(state.cursor).is_some();
             // A cursor that moves belongs to a live reader, and not to a replica that has yet to start.
-            if !votes && earlier.iter().any(|peer| peer.cursor == state.cursor && peer.acked < state.acked) {
+            let has_moved = || earlier.iter().any(|peer| peer.cursor == state.cursor && peer.acked < state.acked);
+            if !votes && has_moved() {
                 self.moved_without_votes = Some(state.cursor);
             }
             self.listed.push(Peer { cursor: state.cursor, acked: state.acked, votes });
@@ -107,8 +111,7 @@ impl Peers {
         self.is_reported = cursors.iter().any(|state| state.cursor == votes::stopped_cursor(self.own));
         self.last_call = cursors.first().map_or(self.last_call, |state| state.last);
 
-        let own_votes = voters.iter().find(|state| Some(state.cursor) == votes::vote_cursor(self.own));
-        let votes_full_at = own_votes.filter(|state| state.is_full()).map(|state| state.last);
+        let votes_full_at = voter_of(self.own).filter(|state| state.is_full()).map(|state| state.last);
         // A full backlog may be a passing state. It is stuck only if no vote was added between two listings.
         self.are_votes_stuck = votes_full_at.is_some() && votes_full_at == self.votes_full_at;
         self.votes_full_at = votes_full_at;

@@ -12,7 +12,7 @@ use super::error::ServeError;
 use super::peers::Peers;
 use super::search::{Search, read_retained};
 use super::settings::{Progress, Settings, VotePosition};
-use super::store::{Record, Store};
+use super::store::{Record, Store, StoredId};
 use super::vote::{CallNo, Checkpoint, Rejection, YES_MAX};
 use super::voter::{Membership, Voter};
 use crate::query::error::QueryError;
@@ -172,7 +172,8 @@ impl Start {
                 settings.warn(format_args!(
                     "the cluster has all calls of this store, but has lost transaction {}, a vote that decided one of them; \
                      start the replica from an older copy",
-votes.bookmark().landmark.order));
+                    votes.bookmark().landmark.order
+                ));
                 return Err(error.into());
             }
             Err(error) => return Err(error.into()),
@@ -291,7 +292,6 @@ votes.bookmark().landmark.order));
             for call in batch.iter().take_while(|call| call.seq <= applied.seq) {
                 let number = CallNo::from(call.bookmark());
                 let id = ids.get(&key_of(&call));
-                let has_own_id = id.is_some_and(|id| id.order == call.order);
                 if id.is_none()
                     && call.seq == applied.seq
                     && let Some(position) = &mut self.progress.votes
@@ -304,14 +304,10 @@ votes.bookmark().landmark.order));
                 // The votes on a call that the checkpoint mentions may lie before it.
                 let record = if call.order > checkpoint.mentioned { store.find(call.order)? } else { None };
                 match record {
-                    Some(record) if record.is_declined() => {
-                        self.audit.push(number, Effect::Declined(digest(&record, id.filter(|_| has_own_id))));
+                    Some(record) => {
+                        let own_id = id.filter(|id| id.order == call.order);
+                        self.audit.push(number, recorded_effect(record, own_id));
                     }
-                    Some(Record { result: Err(reason), verdict, .. }) => {
-                        self.audit.push(number, Effect::Rejected(Rejection::Failed { reason, verdict }));
-                    }
-                    Some(record) if has_own_id => self.audit.push(number, Effect::Applied(digest(&record, id))),
-                    Some(record) => self.audit.push(number, Effect::Answered(digest(&record, None))),
                     // This call cannot be compared. The audit allows no gap, so it begins anew behind it.
                     None => self.audit = Audit::after(number),
                 }
@@ -319,6 +315,19 @@ votes.bookmark().landmark.order));
         }
         let audit = if self.audit.unsettled() == 0 { Audit::after(applied) } else { std::mem::take(&mut self.audit) };
         Ok(Next::Done(Started::Voting(Box::new(Voter::open(settings, *membership, checkpoint)?), audit)))
+    }
+}
+
+/// What a call did, as its record shows. `own_id` is the stored id, unless another call with that id has stored it.
+fn recorded_effect(record: Record, own_id: Option<&StoredId>) -> Effect {
+    if record.is_declined() {
+        return Effect::Declined(digest(&record, own_id));
+    }
+    match record {
+        Record { result: Err(reason), verdict, .. } => Effect::Rejected(Rejection::Failed { reason, verdict }),
+        record if own_id.is_some() => Effect::Applied(digest(&record, own_id)),
+        // Without an id of its own, the call may have been a repeat that got its original's result.
+        record => Effect::Answered(digest(&record, None)),
     }
 }
 

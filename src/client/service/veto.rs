@@ -146,14 +146,14 @@ impl Connector {
         let deadline = clock::monotonic().plus(timeout);
         let sequence = votes::sequence_of(service).ok_or(FailCallError::NoVotes)?;
         let mut registry = Registry::from(self.reader(timeout).map_err(RegistryError::Query)?);
-        let voters = registry.cursors_of(sequence)?.into_iter().filter(|state| votes::is_vote_cursor(state.cursor));
-        let cursor = voters.max_by_key(|state| state.acked).ok_or(FailCallError::NoVotes)?;
+        let cursor = furthest_voter(&mut registry, sequence)?;
         // Only now: a replica adds its own cursor first, so this listing has at least one.
         let replicas = registry.cursors_of(service)?;
         if seq.get() == 0 || replicas.iter().all(|state| state.last < seq) {
             return Err(FailCallError::NoSuchCall);
         }
 
+        // Read the call itself, for its order number and its participants.
         let connector = self.clone().with_instance(registry.instance());
         let mut calls = read_retained(&connector, service, ParticipantSeq::new(seq.get() - 1))?;
         let batch = calls.next_batch(1, time_left(deadline)?).map_err(ServeError::from)?;
@@ -163,6 +163,7 @@ impl Connector {
         let transaction = batch.iter().find(|call| call.seq == seq).ok_or(FailCallError::NoSuchCall)?;
         let call = CallNo::from(transaction.bookmark());
 
+        // Veto the call if the votes so far leave it open. A vote may still come first, so read on afterwards.
         let mut observer = Observer::open(&connector, service, &cursor, call, deadline)?;
         let mut decision = observer.decision(call, cursor.last)?;
         if decision == Decision::Open {
@@ -172,13 +173,7 @@ impl Connector {
             if matches!(answer, Ok(_) | Err(OutcomeError::Declined(_))) {
                 return Err(FailCallError::Succeeded);
             }
-            let message = Message {
-                service,
-                shards: audience(&transaction),
-                author: Author::default(),
-                checkpoint: observer.tally.checkpoint(),
-                body: Body::Veto { call, reason: reason.to_owned() },
-            };
+            let message = veto(service, call, &transaction, observer.tally.checkpoint(), reason);
             let number = send(&connector, &message, sequence, time_left(deadline)?)?;
             decision = observer.decision(call, number)?;
         }
@@ -187,13 +182,7 @@ impl Connector {
             let is_awaited = matches!(decision, Decision::Awaits(_))
                 && observer.tally.own_vote(call).is_some_and(|(_, own)| own.shards.contains(&shard));
             if is_awaited && registry.cursors_of(shard).is_ok_and(|cursors| cursors.is_empty()) {
-                let message = Message {
-                    service: shard,
-                    shards: audience(&transaction),
-                    author: Author::default(),
-                    checkpoint: Checkpoint::default(),
-                    body: Body::Veto { call: CallNo { seq, ..call }, reason: reason.to_owned() },
-                };
+                let message = veto(shard, CallNo { seq, ..call }, &transaction, Checkpoint::default(), reason);
                 let number = send(&connector, &message, sequence, time_left(deadline)?)?;
                 decision = observer.decision(call, number)?;
             }
@@ -208,9 +197,22 @@ impl Connector {
     }
 }
 
-/// The operator does not know which participants commit together, so all are told. The others take no notice.
-fn audience(call: &Transaction<'_>) -> Vec<NodeId> {
-    call.parts().map(|(id, _)| id).collect()
+/// The cursor of the replica that has acknowledged the most votes in `sequence`.
+fn furthest_voter(registry: &mut Registry, sequence: NodeId) -> Result<BacklogState, FailCallError> {
+    let voters = registry.cursors_of(sequence)?.into_iter().filter(|state| votes::is_vote_cursor(state.cursor));
+    voters.max_by_key(|state| state.acked).ok_or(FailCallError::NoVotes)
+}
+
+/// The message that fails `transaction` in the name of `service`, which knows it as `call`.
+fn veto(service: NodeId, call: CallNo, transaction: &Transaction<'_>, checkpoint: Checkpoint, reason: &str) -> Message {
+    Message {
+        service,
+        // The operator does not know which participants commit together, so all are told. The others take no notice.
+        shards: transaction.parts().map(|(id, _)| id).collect(),
+        author: Author::default(),
+        checkpoint,
+        body: Body::Veto { call, reason: reason.to_owned() },
+    }
 }
 
 /// Returns the message's number in `sequence`.

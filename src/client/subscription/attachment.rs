@@ -86,16 +86,19 @@ impl Attachment {
 
     /// Notes that the server has sent a page, and measures the round trip by it if possible.
     pub(super) fn on_answer(&mut self, now: LocalTime, page: &Transactions<'_>) {
+        let was_asked_once = self.tries == 1;
+        let was_asked_again = self.tries > 1;
         // A page with bytes may have been pushed before the SUBSCRIBE arrived. The answer to a repeated one only bounds
         // the round trip. It counts if the subscriber is idle, or renewals would flood a slow server.
-        let is_sample = page.bytes.is_empty() && (self.tries == 1 || (self.tries > 1 && !page.more));
+        let is_sample = page.bytes.is_empty() && (was_asked_once || (was_asked_again && !page.more));
         // If the estimate includes the length of an outage, the first sample without a retry replaces it.
-        if is_sample && self.tries == 1 && self.has_timed_outage {
+        if is_sample && was_asked_once && self.has_timed_outage {
             self.has_timed_outage = false;
             self.round_trip = RttEstimator::new(INITIAL_TIMEOUT);
         }
         if is_sample || !self.round_trip.is_measured() {
-            self.has_timed_outage |= self.tries > 1 && self.waited >= ROUND_TRIP_MAX;
+            let may_be_outage = was_asked_again && self.waited >= ROUND_TRIP_MAX;
+            self.has_timed_outage |= may_be_outage;
             self.round_trip.sample(self.waited.min(ROUND_TRIP_MAX));
         }
         self.tries = 0;

@@ -169,24 +169,12 @@ impl Search {
     /// The obstacle that a majority agrees on, once the other servers have had their chance. `next` is the number
     /// that the subscriber needs: a poor server may have brought it past what the others lacked.
     pub(super) fn verdict(&self, next: u64) -> Option<Obstacle> {
-        let is_current = |said: &Obstacle| !matches!(said, Obstacle::Gone(from) if *from <= next);
-        let said = || self.obstacles.iter().flatten().copied().filter(is_current);
         let abstaining = self.without_archive.filter(|server| self.obstacles[server.index()].is_none());
-        let have_all_replied = said().count() + abstaining.len() == self.servers.len();
+        let have_all_replied = self.current_obstacles(next).count() + abstaining.len() == self.servers.len();
         // A server of an older release says "gone" without asking its peers, so a silent one's archive gets more time.
         let has_waited = have_all_replied || self.rounds >= ROUNDS_TO_CATCH_UP;
-        let is_agreed = |one: &Obstacle| {
-            let mut voices = said().filter(|other| one.agrees(*other)).count();
-            if has_waited && matches!(one, Obstacle::Gone(_)) {
-                voices += abstaining.len();
-            }
-            voices >= majority_of(self.servers.len())
-        };
-        let mut agreed = said().filter(is_agreed).max()?;
-        if matches!(agreed, Obstacle::Gone(_)) {
-            // What one server still has is not gone.
-            agreed = said().filter(|said| matches!(said, Obstacle::Gone(_))).min()?;
-        }
+        let counted_as_gone = if has_waited { abstaining.len() } else { 0 };
+        let agreed = self.majority_obstacle(next, counted_as_gone)?;
         let is_final = match agreed {
             Obstacle::Behind(_) => self.is_majority_behind_since(ROUNDS_TO_CATCH_UP),
             _ if Fix::CountReplyWithoutArchive.is_undone() && !abstaining.is_empty() => {
@@ -195,6 +183,30 @@ impl Search {
             _ => have_all_replied || self.rounds >= ROUNDS_FOR_SILENT,
         };
         is_final.then_some(agreed)
+    }
+
+    /// The obstacles that servers have named, without the holes that a subscriber at `next` has passed.
+    fn current_obstacles(&self, next: u64) -> impl Iterator<Item = Obstacle> {
+        let is_current = move |said: &Obstacle| !matches!(said, Obstacle::Gone(from) if *from <= next);
+        self.obstacles.iter().flatten().copied().filter(is_current)
+    }
+
+    /// The obstacle that a majority names. `counted_as_gone` more servers side with any that says "gone".
+    fn majority_obstacle(&self, next: u64, counted_as_gone: usize) -> Option<Obstacle> {
+        let is_gone = |obstacle: &Obstacle| matches!(obstacle, Obstacle::Gone(_));
+        let has_majority = |one: &Obstacle| {
+            let mut voices = self.current_obstacles(next).filter(|other| one.agrees(*other)).count();
+            if is_gone(one) {
+                voices += counted_as_gone;
+            }
+            voices >= majority_of(self.servers.len())
+        };
+        let agreed = self.current_obstacles(next).filter(has_majority).max()?;
+        if is_gone(&agreed) {
+            // What one server still has is not gone.
+            return self.current_obstacles(next).filter(is_gone).min();
+        }
+        Some(agreed)
     }
 
     /// Forgets a verdict that was reported, so that the next takes another round.

@@ -68,25 +68,32 @@ impl Sockets {
         let may_be_too_long = errno == libc::EMSGSIZE || (errno == libc::EINVAL && sent.count > 1);
         // Such a socket's rule is `LastResort` too, although it shows `Allowed` for a while.
         let is_fragmenting = *fragmenting & (1 << sent.socket) != 0;
-        if may_be_too_long && (is_fragmenting || port.socket.fragments() == Fragments::LastResort) {
-            let path_max = route::path_payload_max(to).filter(|path_max| *path_max < sent.segment.into());
-            if let Some(payload_max) = path_max
-                && low_mtus.len() < REPORTS_MAX
+        let needs_fragments = may_be_too_long && (is_fragmenting || port.socket.fragments() == Fragments::LastResort);
+        if !needs_fragments {
+            if let Some(source) = source
+                && NO_SOURCE.contains(&errno)
             {
+                port.locals.forget(source);
+            }
+            return;
+        }
+
+        // The path explains the refusal only if it carries less than was sent.
+        if let Some(payload_max) = route::path_payload_max(to)
+            && payload_max < usize::from(sent.segment)
+        {
+            if low_mtus.len() < REPORTS_MAX {
                 low_mtus.push(super::LowMtu { socket: sent.socket, to, payload_max });
             }
-            if path_max.is_some_and(|path_max| path_max < PAYLOAD_MIN) {
+            if payload_max < PAYLOAD_MIN {
+                // The sender cannot adapt to so low an MTU, so the kernel fragments for a while.
                 port.socket.set_fragments(Fragments::Allowed);
                 *fragmenting |= 1 << sent.socket;
                 *fragmenting_until = clock::monotonic().plus(FRAGMENT_FOR);
             }
-            // A datagram that fails again is lost, and its receiver asks for it again.
-            let _ = port.socket.send_in_fragments_with(&mut port.spare, source, to, datagrams);
-        } else if let Some(source) = source
-            && NO_SOURCE.contains(&errno)
-        {
-            port.locals.forget(source);
         }
+        // A datagram that fails again is lost, and its receiver asks for it again.
+        let _ = port.socket.send_in_fragments_with(&mut port.spare, source, to, datagrams);
     }
 
     /// The next report for one of `sockets`, a bit mask of indexes.

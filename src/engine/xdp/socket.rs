@@ -232,6 +232,15 @@ pub(super) struct Kicked {
 }
 
 impl Sender {
+    /// Gives a socket its send ring. `slot` is its index among the sockets that share `pool`, and selects its frames.
+    fn new(fd: &Arc<OwnedFd>, pool: &Arc<Pool>, offsets: libc::xdp_ring_offset, slot: usize) -> io::Result<Self> {
+        setsockopt(fd, SendSize, &SEND_FRAMES)?;
+        setsockopt(fd, sockopt::SndBuf, &(SEND_FRAMES * FRAME))?;
+        // An entry has two words: an address and a length.
+        let ring = Ring::map(fd, libc::XDP_PGOFF_TX_RING.cast_unsigned(), offsets, SEND_FRAMES, 2)?;
+        Ok(Self { fd: Arc::clone(fd), ring, pool: Arc::clone(pool), first_frame: slot * SEND_FRAMES, unsent: 0 })
+    }
+
     /// Lets `write` fill a frame and return its length. Returns false if no frame is free.
     pub(super) fn push(&mut self, kicked: &mut Kicked, write: impl FnOnce(&mut [u8]) -> usize) -> bool {
         let next = self.ring.producer().load(Relaxed);
@@ -345,22 +354,14 @@ pub(super) fn open(device: u32, queue: u32, sizes: Sizes) -> io::Result<Vec<(Rec
     let owner = Arc::new(raw_socket(libc::AF_XDP, 0)?);
     let send_frames = if queue == 0 { sizes.sockets * SEND_FRAMES } else { 0 };
     let pool = Arc::new(Pool::new(&owner, sizes, send_frames)?);
-    let open = |slot| {
+    let open_socket = |slot| {
         // The first socket has registered the pool. The others share it, and inherit its flags when they bind.
         let fd = if slot == 0 { Arc::clone(&owner) } else { Arc::new(raw_socket(libc::AF_XDP, 0)?) };
         let offsets = getsockopt(&fd, Offsets)?;
         setsockopt(&fd, ReceiveSize, &sizes.receive)?;
         // An entry of a socket's own rings has two words: an address and a length.
         let ring = Ring::map(&fd, libc::XDP_PGOFF_RX_RING.cast_unsigned(), offsets.rx, sizes.receive, 2)?;
-        let mut sender = None;
-        if queue == 0 {
-            setsockopt(&fd, SendSize, &SEND_FRAMES)?;
-            setsockopt(&fd, sockopt::SndBuf, &(SEND_FRAMES * FRAME))?;
-            let ring = Ring::map(&fd, libc::XDP_PGOFF_TX_RING.cast_unsigned(), offsets.tx, SEND_FRAMES, 2)?;
-            let fd = Arc::clone(&fd);
-            let pool = Arc::clone(&pool);
-            sender = Some(Sender { fd, ring, pool, first_frame: slot * SEND_FRAMES, unsent: 0 });
-        }
+        let sender = if queue == 0 { Some(Sender::new(&fd, &pool, offsets.tx, slot)?) } else { None };
         let address = libc::sockaddr_xdp {
             sxdp_family: libc::AF_XDP.try_into().map_err(io::Error::other)?,
             sxdp_flags: if slot == 0 { libc::XDP_USE_NEED_WAKEUP } else { libc::XDP_SHARED_UMEM },
@@ -373,7 +374,7 @@ pub(super) fn open(device: u32, queue: u32, sizes: Sizes) -> io::Result<Vec<(Rec
         Errno::result(unsafe { libc::bind(fd.as_raw_fd(), (&raw const address).cast(), len) })?;
         Ok((Receiver { fd, ring, pool: Arc::clone(&pool), drops_seen: 0 }, sender))
     };
-    (0..sizes.sockets).map(open).collect()
+    (0..sizes.sockets).map(open_socket).collect()
 }
 
 #[cfg(test)]

@@ -97,15 +97,7 @@ pub fn svg_of_part(
 
 /// The time origin of each log: the earliest start among the logs that overlap.
 pub fn zeros<'a>(logs: impl Iterator<Item = &'a Log>) -> Vec<Timestamp> {
-    let times = |log: &Log| {
-        let start = log.points().map(|point| point.at).min().or_else(|| log.events.first().map(|(at, _)| *at));
-        // A server's start comes just before its first row.
-        let near = |at: &Timestamp| start.is_some_and(|start| start.since(*at) <= Span::secs(2));
-        let start = log.events.iter().map(|(at, _)| *at).filter(near).chain(start).min();
-        let end = log.points().map(Point::end).max();
-        start.unwrap_or_default()..end.or(start).unwrap_or_default()
-    };
-    let mut all: Vec<(usize, Range<Timestamp>)> = logs.map(times).enumerate().collect();
+    let mut all: Vec<(usize, Range<Timestamp>)> = logs.map(time_covered).enumerate().collect();
     all.sort_by_key(|(_, time)| time.start);
     let mut zeros = vec![Timestamp::default(); all.len()];
     let mut zero = Timestamp::default();
@@ -119,6 +111,19 @@ pub fn zeros<'a>(logs: impl Iterator<Item = &'a Log>) -> Vec<Timestamp> {
         zeros[index] = zero;
     }
     zeros
+}
+
+/// The time from a log's start to the end of its last row. A log without rows ends where it starts.
+fn time_covered(log: &Log) -> Range<Timestamp> {
+    let event_times = || log.events.iter().map(|(at, _)| *at);
+    let first_row = log.points().map(|point| point.at).min();
+    let Some(first) = first_row.or_else(|| event_times().next()) else {
+        return Timestamp::default()..Timestamp::default();
+    };
+    // A server's start comes just before its first row.
+    let start = event_times().filter(|at| first.since(*at) <= Span::secs(2)).fold(first, Ord::min);
+    let end = log.points().map(Point::end).max().unwrap_or(start);
+    start..end
 }
 
 /// The range of the time axis, in seconds: from 0 to the end of the last row. If only a stretch of the logs is drawn,

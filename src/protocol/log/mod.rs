@@ -564,26 +564,33 @@ impl Streams {
         positions: &[StreamRow],
         is_further: bool,
     ) -> bool {
-        let is_listed = |(row, position): (&Row, &StreamRow)| {
-            // A later configuration is installed next, so each of its streams must be held here or be new.
-            let is_known = self.row_of(row.stream).is_some() || Some(row.stream.opened) > own_epoch;
-            row.stream == position.stream
-                && row.open == position.fin.is_none()
-                && (is_known || Some(theirs.epoch) <= own_epoch)
-        };
-        // A snapshot that has delivered more in all cannot have delivered less of any one stream.
-        let moves_forward = |position: &StreamRow| {
-            let Some(held) = self.row_of(position.stream).map(|row| self.all[row].snapshot_row()) else { return true };
-            !is_further || (held.next, held.offset) <= (position.next, position.offset)
-        };
         if !(theirs.rows().len()..=self.all.len()).contains(&positions.len()) {
             return false;
         }
-        // Streams that the configuration does not list are carried from earlier epochs, so they are closed.
         let (listed, carried) = positions.split_at(theirs.rows().len());
-        theirs.rows().iter().zip(listed).all(is_listed)
-            && carried.iter().all(|position| position.fin.is_some())
-            && positions.iter().all(|position| is_possible(position) && moves_forward(position))
+        let is_later_epoch = Some(theirs.epoch) > own_epoch;
+        for (row, position) in theirs.rows().iter().zip(listed) {
+            let matches_row = row.stream == position.stream && row.open == position.fin.is_none();
+            // A later configuration is installed next, so each of its streams must be held here or be new.
+            let is_held_or_new = self.row_of(row.stream).is_some() || Some(row.stream.opened) > own_epoch;
+            if !matches_row || (is_later_epoch && !is_held_or_new) {
+                return false;
+            }
+        }
+        // Streams that the configuration does not list are carried from earlier epochs, so they are closed.
+        if carried.iter().any(|position| position.fin.is_none()) {
+            return false;
+        }
+        // A snapshot that has delivered more in all cannot have delivered less of any one stream.
+        let moves_back = |position: &StreamRow| self.has_delivered_past(position) && is_further;
+        positions.iter().all(|position| is_possible(position) && !moves_back(position))
+    }
+
+    /// Whether the stream of `position` is held here, and is delivered beyond that position.
+    fn has_delivered_past(&self, position: &StreamRow) -> bool {
+        let Some(row) = self.row_of(position.stream) else { return false };
+        let held = self.all[row].snapshot_row();
+        (held.next, held.offset) > (position.next, position.offset)
     }
 
     /// Takes the cuts and the new streams of a snapshot of epoch `theirs`, and its delivery positions if it

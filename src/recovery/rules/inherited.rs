@@ -141,29 +141,19 @@ impl<F: Files> InheritedArchives<F> {
     fn find_lacking(&mut self, ledger: &Ledger, first_needed: u64) -> Result<Sequences, Error> {
         let mut found: Sequences =
             ledger.sequences_in_archives().map(|(participant, _)| (participant, Numbers::default())).collect();
-        let mut note = |sequence: Option<NodeId>, number: u64| {
-            if let Some(numbers) = found.get_mut(&sequence) {
-                numbers.insert(number..=number);
-            }
-        };
-        let mut note_all = |transaction: &TransactionView<'_>| {
-            note(None, transaction.order.get());
-            for (participant, seq) in transaction.parts() {
-                note(Some(participant), seq.get());
-            }
-        };
+        // A number may be in three places: among the unarchived transactions, in a file, or in a retained record.
         for transaction in self.archives.unarchived.transactions() {
-            note_all(&transaction);
+            note_transaction(&mut found, &transaction);
         }
         let mut visit = |transaction: &TransactionView<'_>| {
-            note_all(transaction);
+            note_transaction(&mut found, transaction);
             ControlFlow::Continue(())
         };
         self.archives.read(|copies| copies.follow(&self.pieces, first_needed, &mut visit))?;
         for record in (ledger.retained_from().get()..=self.cut).filter_map(|order| ledger.record(OrderNo::new(order))) {
-            note(None, record.order().get());
+            note_number(&mut found, None, record.order().get());
             for part in record.parts() {
-                note(Some(part.id), part.seq.get());
+                note_number(&mut found, Some(part.id), part.seq.get());
             }
         }
         let lacking = ledger
@@ -218,5 +208,20 @@ impl<F: Files> InheritedArchives<F> {
             "cursors need transactions that only archives hold, and no archive here has numbers {}",
             parts.join("; ")
         ))
+    }
+}
+
+/// Notes a transaction's order number, and its number in the sequence of each participant.
+fn note_transaction(found: &mut Sequences, transaction: &TransactionView<'_>) {
+    note_number(found, None, transaction.order.get());
+    for (participant, seq) in transaction.parts() {
+        note_number(found, Some(participant), seq.get());
+    }
+}
+
+/// Adds a number to its sequence, if that is one of those in `found`.
+fn note_number(found: &mut Sequences, sequence: Option<NodeId>, number: u64) {
+    if let Some(numbers) = found.get_mut(&sequence) {
+        numbers.insert(number..=number);
     }
 }

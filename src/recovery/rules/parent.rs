@@ -87,18 +87,7 @@ impl<F: Files> Parent<F> {
         notices: Notices,
     ) -> Result<(), Error> {
         let lineage = lineage_of(&self.sources.recovered);
-        let ledger = self.sources.recovered.ledger();
-        // These instances provably share a transaction with ours, so each may be a successor.
-        let kin = self.archives.read(|copies| copies.kin_of(vec![lineage.instance]))?;
-        let is_newer = |piece: &&Piece| {
-            // A successor may have earlier times than what it has cut off, if that was ordered by a clock that ran ahead.
-            let since = if kin.contains(&piece.name.instance) { start_time } else { ledger.time() };
-            lineage.shared_with(piece.name.instance).is_none() && piece.last.ts > since
-        };
-        let pieces = self.archives.files().iter().filter_map(|file| file.piece.as_ref());
-        let mut newer: Vec<Piece> = pieces.filter(is_newer).cloned().collect();
-        newer.sort_by_key(|piece| piece.name.instance);
-
+        let newer = self.newer_pieces_outside(&lineage, start_time)?;
         for pieces in newer.chunk_by(|one, next| one.name.instance == next.name.instance) {
             let other = pieces[0].name.instance;
             let found = format!(
@@ -108,16 +97,12 @@ impl<F: Files> Parent<F> {
             let advice = "To leave all that it has ordered behind";
             // Without `--to`, the operator has not agreed to leave anything behind.
             if request.to.is_none() {
-                let cut = ledger.last_order();
+                let cut = self.sources.recovered.ledger().last_order();
                 return Err(refused(format!("{found}. {advice}, give --to with a number up to {cut}")));
             }
             // Whoever names a backup has chosen its history. A directory stands for the newest.
             let is_history_chosen = choice.is_none() || request.confirmed.contains(&other);
-            // All files of the other instance are compared, since its first ones may hold only what it has inherited.
-            let mut contradicts_ledger = false;
-            for piece in pieces {
-                contradicts_ledger |= self.archives.read(|copies| copies.contradicts(&lineage.anchors, piece))?;
-            }
+            let contradicts_ledger = self.any_contradicts(&lineage, pieces)?;
             if contradicts_ledger && !is_history_chosen {
                 let why = format!("{found}. It has other transactions before --to. {advice}, add --yes {other}");
                 return Err(refused(why));
@@ -125,5 +110,32 @@ impl<F: Files> Parent<F> {
             notices.warn(format_args!("{found}. This restore leaves all that it has ordered behind"));
         }
         Ok(())
+    }
+
+    /// The archived pieces of instances outside `lineage` that end later than the ledger, sorted by instance. For a
+    /// possible successor, it is enough to end after `start_time`.
+    fn newer_pieces_outside(&mut self, lineage: &Lineage, start_time: Timestamp) -> Result<Vec<Piece>, Error> {
+        let ledger = self.sources.recovered.ledger();
+        // These instances provably share a transaction with ours, so each may be a successor.
+        let kin = self.archives.read(|copies| copies.kin_of(vec![lineage.instance]))?;
+        let is_newer = |piece: &&Piece| {
+            // A successor may have earlier times than what it has cut off, if a clock that ran ahead ordered that.
+            let since = if kin.contains(&piece.name.instance) { start_time } else { ledger.time() };
+            lineage.shared_with(piece.name.instance).is_none() && piece.last.ts > since
+        };
+        let pieces = self.archives.files().iter().filter_map(|file| file.piece.as_ref());
+        let mut newer: Vec<Piece> = pieces.filter(is_newer).cloned().collect();
+        newer.sort_by_key(|piece| piece.name.instance);
+        Ok(newer)
+    }
+
+    /// Whether any of another instance's `pieces` forks from `lineage`. All are compared, since its first ones may
+    /// hold only what it has inherited.
+    fn any_contradicts(&mut self, lineage: &Lineage, pieces: &[Piece]) -> Result<bool, Error> {
+        let mut contradicts = false;
+        for piece in pieces {
+            contradicts |= self.archives.read(|copies| copies.contradicts(&lineage.anchors, piece))?;
+        }
+        Ok(contradicts)
     }
 }

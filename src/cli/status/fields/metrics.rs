@@ -3,7 +3,7 @@
 //! **Invariants**: what is not known is null, never an invented number. **Not here**: the fields with a meaning of
 //! their own ([`crate::status::report`]).
 use ordain_stats::cells::Kind;
-use ordain_stats::read::{ReadBlock, Snapshot};
+use ordain_stats::read::{Read, ReadBlock, Snapshot};
 use serde_json::{Map, Value, json};
 
 /// Gauges that may be below zero.
@@ -20,29 +20,39 @@ fn number(name: &str, value: Option<u64>) -> Value {
 
 /// Everything in a file: `{"order": {..}, "core.order": {..}}`.
 pub(crate) fn metrics(read: &Snapshot) -> Map<String, Value> {
-    let of_block = |block: &ReadBlock| {
-        let metrics = block.metrics.iter().map(|metric| {
-            let names = &metric.entry.elements;
-            let one = |element: usize| match metric.entry.kind {
-                Kind::Counter | Kind::Gauge => number(&metric.entry.name, metric.value(element)),
-                Kind::Histogram => metric.distribution(element).map_or(Value::Null, |times| {
-                    json!({
-                        "count": times.count(),
-                        "sum": times.sum(),
-                        "p50": times.quantile(0.5),
-                        "p9999": times.quantile(0.9999),
-                        "max": times.max(),
-                    })
-                }),
-            };
-            let all = names.iter().enumerate().map(|(at, name)| (name.clone(), one(at)));
-            let value = if names.is_empty() { one(0) } else { Value::Object(all.collect()) };
-            (metric.entry.name.clone(), value)
-        });
-        Value::Object(metrics.collect())
-    };
     let name = |block: &ReadBlock| {
         if block.instance.is_empty() { block.name.clone() } else { format!("{}.{}", block.name, block.instance) }
     };
     read.blocks.iter().map(|block| (name(block), of_block(block))).collect()
+}
+
+/// A block's metrics, by name.
+fn of_block(block: &ReadBlock) -> Value {
+    Value::Object(block.metrics.iter().map(|metric| (metric.entry.name.clone(), of_metric(metric))).collect())
+}
+
+/// A metric's only value, or its elements by name.
+fn of_metric(metric: &Read) -> Value {
+    let names = &metric.entry.elements;
+    if names.is_empty() {
+        return of_element(metric, 0);
+    }
+    Value::Object(names.iter().enumerate().map(|(index, name)| (name.clone(), of_element(metric, index))).collect())
+}
+
+/// A number, or the summary of a histogram.
+fn of_element(metric: &Read, element: usize) -> Value {
+    match metric.entry.kind {
+        Kind::Counter | Kind::Gauge => number(&metric.entry.name, metric.value(element)),
+        Kind::Histogram => {
+            let Some(times) = metric.distribution(element) else { return Value::Null };
+            json!({
+                "count": times.count(),
+                "sum": times.sum(),
+                "p50": times.quantile(0.5),
+                "p9999": times.quantile(0.9999),
+                "max": times.max(),
+            })
+        }
+    }
 }
