@@ -11,7 +11,9 @@ use std::process::ExitCode;
 
 use ordain_client::retry_token::RetryToken;
 use ordain_client::trace::{DataHash, Extra, Line};
-use ordain_client::tx_host::{Ask, Client, Options, OrderError, Place, Proof, Provisional, SendError, Sent, SubmitError};
+use ordain_client::tx_host::{
+    Ask, Client, Options, OrderError, Place, Proof, Provisional, SendError, Sent, SubmitError,
+};
 use ordain_client::{Connector, OutcomeError, seed};
 use ordain_os::clock;
 use ordain_types::{Cause, DATA_MAX, Instance, NodeId, PARTICIPANTS_MAX, Span, TxId};

@@ -143,7 +143,13 @@ fn check_instance(expected: &Expected, known: Option<Instance>, running: Option<
 
 /// Waits up to [`END_MAX`] for this host's `processes` to end, and prints each server that has stopped. Returns what
 /// is wrong with each of the others.
-fn await_ends(addresses: &[SocketAddr], reports: &[Report], outcomes: &[Outcome], processes: &BTreeMap<u8, Process>, own: Option<Instance>) -> Result<Vec<String>, Error> {
+fn await_ends(
+    addresses: &[SocketAddr],
+    reports: &[Report],
+    outcomes: &[Outcome],
+    processes: &BTreeMap<u8, Process>,
+    own: Option<Instance>,
+) -> Result<Vec<String>, Error> {
     let mut problems = Vec::new();
     let until = clock::monotonic().plus(END_MAX);
     for (id, address) in (1_u8..).zip(addresses) {

@@ -331,11 +331,7 @@ fn revert(host: &Host, stages: &Stages) -> Result<ExitCode, Error> {
 /// One line about the attempt to undo a change. A value of several lines is not quoted.
 fn describe_undo(change: &Change, undone: &Undone) -> String {
     let subject = match &change.knob {
-        Knob::Kernel(name)
-        | Knob::File(name)
-        | Knob::Rings(name)
-        | Knob::Coalescing(name)
-        | Knob::Stamps(name) => name,
+        Knob::Kernel(name) | Knob::File(name) | Knob::Rings(name) | Knob::Coalescing(name) | Knob::Stamps(name) => name,
     };
     let stage = &change.stage;
     let was = match change.before.as_deref() {

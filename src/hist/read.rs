@@ -397,8 +397,7 @@ impl Reader {
         } else if let Some(seconds) = seconds_after(comment, "[BaseTime:") {
             self.base_s = Some(seconds);
         } else if let Some(seconds) = seconds_after(comment, "[Event:") {
-            let words =
-                comment.trim_start_matches("[Event:").trim_start().split_once(' ').map_or("", |(_, text)| text);
+            let words = comment.trim_start_matches("[Event:").trim_start().split_once(' ').map_or("", |(_, text)| text);
             let at = timestamp(seconds + self.base_s.or(self.implied_base_s).or(self.start_s).unwrap_or(0.0));
             return Ok(Some(Item::Event(at, words.trim_end_matches(']').to_owned())));
         } else if comment.starts_with(runs::BEGAN) {

@@ -251,7 +251,8 @@ impl<F: Fn()> Worker<F> {
             }
             let published = load(&self.shared.published);
             if published > synced {
-                synced_at = self.write_and_sync(&mut writer, &mut pacer, published - synced, &mut synced, &mut joined)?;
+                synced_at =
+                    self.write_and_sync(&mut writer, &mut pacer, published - synced, &mut synced, &mut joined)?;
                 continue;
             }
             if is_closed {

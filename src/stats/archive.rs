@@ -193,7 +193,9 @@ impl Archive {
             }
             Concern::Failed => "has failed: its log has the error".to_owned(),
             Concern::DiskFull => "is full, and stores nothing: free space on its disk".to_owned(),
-            Concern::FullForCursors => format!("is full, and stores nothing more, since cursors need its {needed}: {FIX}"),
+            Concern::FullForCursors => {
+                format!("is full, and stores nothing more, since cursors need its {needed}: {FIX}")
+            }
             Concern::HalfFullForCursors => {
                 format!("is more than half full with what cursors need, {needed} of {limit}: {FIX}")
             }
@@ -216,4 +218,17 @@ enum Concern {
     HalfFullForCursors,
     Unreadable,
     Lost,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_archives_share_a_warning_only_if_they_are_full_for_one_reason() {
+        let empty = Archive::read(|_| Some(0)).unwrap();
+        let full = |needed_bytes| Archive { health: Health::Full, bytes: 100, needed_bytes, ..empty };
+        assert!(full(90).shares_concern_with(&full(80)));
+        assert!(!full(90).shares_concern_with(&full(10)));
+    }
 }

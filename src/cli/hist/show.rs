@@ -153,7 +153,15 @@ struct Layout {
 }
 
 impl Layout {
-    fn line(&self, count: &str, refused: &str, unanswered: &str, seconds: &str, cells: [String; 6], name: &str) -> String {
+    fn line(
+        &self,
+        count: &str,
+        refused: &str,
+        unanswered: &str,
+        seconds: &str,
+        cells: [String; 6],
+        name: &str,
+    ) -> String {
         let lost = if self.has_losses { format!(" {refused:>10} {unanswered:>10}") } else { String::new() };
         format!("{count:>10}{lost} {seconds:>9} {}  {name}\n", cells.map(|cell| format!("{cell:>8}")).join(" "))
     }

@@ -86,7 +86,13 @@ fn with_act_list(text: &str) -> String {
 }
 
 /// The list of the setting `key`, with `new_entry` in place of the entries of `name`. Warns of each that is lost.
-fn with_entry_replaced(key: &str, list: &str, name: &str, new_entry: Option<&str>, warnings: &mut Vec<String>) -> String {
+fn with_entry_replaced(
+    key: &str,
+    list: &str,
+    name: &str,
+    new_entry: Option<&str>,
+    warnings: &mut Vec<String>,
+) -> String {
     let is_lost = |entry: &&str| acl::name_in(entry) == Some(name) && Some(*entry) != new_entry;
     warnings.extend(acl::entries(list).filter(is_lost).map(|entry| format!("{key} loses `{entry}`")));
     let others = acl::entries(list).filter(|entry| acl::name_in(entry) != Some(name));

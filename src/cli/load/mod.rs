@@ -159,7 +159,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 }
 
 /// Adds a warning if the instance changed during the run, a server named another one, or this host refused a send.
-fn warn_of_cluster(generator: &Generator, first_instance: Instance, last_instance: Instance, warnings: &mut Vec<String>) {
+fn warn_of_cluster(
+    generator: &Generator,
+    first_instance: Instance,
+    last_instance: Instance,
+    warnings: &mut Vec<String>,
+) {
     if last_instance != first_instance {
         warnings
             .push(format!("the order ended during the run: instance {first_instance} was followed by {last_instance}"));

@@ -53,7 +53,11 @@ fn source_toward(local: IpAddr, peer: SocketAddr) -> Option<SocketAddr> {
 impl Device {
     /// The device that has the address `local`. If that stands for all addresses, it is the one that leads to `peer`.
     fn of(local: SocketAddr, peer: Option<SocketAddr>) -> Result<Self, XdpError> {
-        let own = if local.ip().is_unspecified() { peer.and_then(|peer| source_toward(local.ip(), peer)) } else { Some(local) };
+        let own = if local.ip().is_unspecified() {
+            peer.and_then(|peer| source_toward(local.ip(), peer))
+        } else {
+            Some(local)
+        };
         let no_route = || XdpError::new("no route to a server shows which device to use", USE_IO_URING);
         let own = own.ok_or_else(no_route)?;
         let all = device::addresses();

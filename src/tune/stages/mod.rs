@@ -329,7 +329,8 @@ impl Checker<'_> {
             return;
         }
         let read = device::stamps(name).map(|now| (now, stamping(now)));
-        let effect = "documented: clocks are read with the delay of an interrupt, which widens the bound on their error";
+        let effect =
+            "documented: clocks are read with the delay of an interrupt, which widens the bound on their error";
         let fix = |_| format!("hwstamp_ctl -i {name} -r 1");
         self.check_device("stamps", name, Knob::Stamps(name.to_owned()), read, effect, fix);
     }

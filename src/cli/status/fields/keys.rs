@@ -93,12 +93,7 @@ impl Keys {
         // age is left out, so that `new` makes no digest of an incomplete keyring.
         let age_ms = supervisor.metric("key_second_digest").and(supervisor.value("key_age_ms"));
         let file_refused = supervisor.value("key_file_refused").map(|refused| refused == 1);
-        Some(Self {
-            old_users,
-            file_refused,
-            rights: Rights::of(supervisor),
-            ..Self::new(ring, age_ms)
-        })
+        Some(Self { old_users, file_refused, rights: Rights::of(supervisor), ..Self::new(ring, age_ms) })
     }
 
     /// The keys in a few words.

@@ -477,7 +477,8 @@ impl Turn<'_> {
         let Some(peers) = self.voter().peers.refresh()? else { return Ok(Repeat::Unknown) };
         // A cursor without votes may also be a plain subscriber's, or wait for its replica's first start. Those give no result.
         let peer_may_answer = peers.without_votes().any(|peer| !peers.is_late(peer));
-        let peer_has_applied = peer_may_answer && self.answers.ask(&self.call, self.settings.service, RESULT)?.is_some();
+        let peer_has_applied =
+            peer_may_answer && self.answers.ask(&self.call, self.settings.service, RESULT)?.is_some();
         if peer_may_answer && !peer_has_applied {
             if clock::monotonic().since(self.attempt.begun_at) < PEER_TIMEOUT {
                 return Ok(Repeat::Unknown);
