@@ -109,6 +109,7 @@ impl Reader<'_> {
         }
     }
 
+    /// Reads the `[[server]]` entries. `offset` locates them in the file, for an error.
     fn server_list(&mut self, offset: usize, value: &DeValue<'_>) {
         let misshapen = |place, value: &DeValue<'_>| {
             let expected = "each server as an entry of its own, headed [[server]]".to_owned();

@@ -148,6 +148,7 @@ pub(crate) struct ServerKey {
 pub(crate) struct ServerRows(Vec<Entry>);
 
 impl ServerRows {
+    /// Adds one `[[server]]` entry. Its unknown keys and wrong values go to `faults`.
     pub(crate) fn add(&mut self, place: ValueSource, keys: Vec<ServerKey>, faults: &mut Faults) {
         let mut entry = Entry { place, values: [const { None }; KEYS.len()], has_wrong_value: false };
         for ServerKey { name, text, place } in keys {

@@ -148,6 +148,7 @@ pub(crate) struct Written {
 }
 
 impl Written {
+    /// Reads the instance file in `dir`, and verifies its checksum. Returns `None` only if there is no such file.
     pub(crate) fn read(dir: &Path) -> Result<Option<Self>, InstanceFileError> {
         let path = dir.join("instance");
         let mut bytes = Vec::new();

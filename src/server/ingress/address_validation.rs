@@ -155,6 +155,7 @@ impl Addresses {
         Self { secret, last_id, last: None, proofs: Table::new(), accounts: Table::new(), reserve: 0, refill_at }
     }
 
+    /// A keyed hash of a caller's principal and address, which differs for each purpose.
     fn hash(&self, purpose: Purpose, caller: Caller) -> u64 {
         let (kind, period) = match purpose {
             Purpose::Cookie { period } => (0, period),

@@ -61,10 +61,11 @@ impl Ingress {
         let ClientEnvelope { principal, session, .. } = envelope;
         let caller = Caller { address, principal };
         let generation = self.keys.generation();
+        // The longest datagram that reaches this client. 0 means that no limit is known.
         let room = self.path_mtus.limit(address.ip(), room_of(datagram), self.now).unwrap_or(0);
         let encrypts = is_encrypted || (self.encryption != Encryption::Off && can_encrypt(datagram));
-        let replies = if encrypts { Encryption::On } else { Encryption::Off };
-        let extras = Extras::default().with(replies);
+        let reply_encryption = if encrypts { Encryption::On } else { Encryption::Off };
+        let extras = Extras::default().with(reply_encryption);
         let reply = Reply {
             address,
             principal,
@@ -117,7 +118,7 @@ impl Ingress {
             Seen::Unknown => self.on_unconnected(caller, reply, body),
         };
         if verdict == Action::Read {
-            let extras = Extras::of_client(datagram).with(replies);
+            let extras = Extras::of_client(datagram).with(reply_encryption);
             self.read_or_queue(&envelope, body, Reply { trust: Trust::Proved, extras, ..reply });
         }
     }

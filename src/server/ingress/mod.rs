@@ -262,6 +262,7 @@ impl Ingress {
         Self {
             sockets: 0,
             keys: setup.keys,
+            // A ring that nothing fills, until `reloading` replaces it.
             new_keys: ring(1).1,
             denials: Denials::default(),
             encryption: Encryption::Off,
@@ -395,10 +396,10 @@ impl Ingress {
         if !request.retry && (source.limit.is_some() || self.narrow.is_some()) {
             self.note_size_limit(reply.address, source.limit);
         }
-        let reserved =
+        let reserved_slots =
             if source.is_heavy { (self.requests.ring().capacity() / RESERVE_ONE_IN).saturating_sub(1) } else { 0 };
         // The head takes one slot, and its tail may take those that are not reserved for other principals.
-        let Some(tail_max) = self.requests.room(reserved + RUN_MAX).checked_sub(reserved + 1) else {
+        let Some(tail_max) = self.requests.room(reserved_slots + RUN_MAX).checked_sub(reserved_slots + 1) else {
             self.refuse(reply, request.request, Refusal::Overloaded, 0);
             return;
         };
@@ -611,13 +612,15 @@ impl Ingress {
 
     /// Sends this role's own replies, and then the answers and pages of `order`. Returns their number.
     fn send_replies(&mut self, io: &mut dyn Io) -> usize {
-        let stop_sender = self.stop_sender.take().map(|reply| {
+        let stop_reply = self.stop_sender.take().map(|reply| {
             // The word 0 confirms that the server is stopping.
             let word = if self.stop.is_with_all() { 0 } else { self.stop_word().max(1) };
             (reply, StopWord { word })
         });
         let Self { packets, replies, pages, refusals, keys, metrics, now, about, looks, addresses, .. } = self;
         metrics.addresses_evicted.set(addresses.evicted());
+        // `packets` calls this for each datagram that it closes. The datagram is emptied even if the anti-amplification
+        // limit of its address keeps it from being sent.
         let mut send = |packet: &mut Packet| {
             if packet.len == 0 {
                 return;
@@ -631,12 +634,13 @@ impl Ingress {
                 packet.len = 0;
             }
         };
-        let mut count = refusals.len() + looks.len();
+        // This role's own replies name no instance and grant no credit. A "look" is a status query.
+        let mut reply_count = refusals.len() + looks.len();
         for (reply, look) in looks.drain(..) {
             let status = about.answer(&look, *now, &mut self.status_reply, &mut self.status_metrics);
             packets.add(&reply, Instance::NONE, 0, status, &mut send);
         }
-        if let Some((reply, word)) = stop_sender {
+        if let Some((reply, word)) = stop_reply {
             let mut bytes = [0; REPLY_MAX];
             let mut body = BodyWriter::new(&mut bytes);
             let fits = word.put(&mut body);
@@ -651,14 +655,15 @@ impl Ingress {
             packets.add(&reply, Instance::NONE, 0, body.bytes(), &mut send);
         }
 
-        let waiting = replies.len() as u64;
-        metrics.told_depth.set(waiting);
-        metrics.told_high.raise(waiting);
-        let mut queued = Run::default();
-        let record = |at, count: u32| metrics.answer_wait_ns.record_n(now.since(at).get(), count.into());
+        let ring_depth = replies.len() as u64;
+        metrics.told_depth.set(ring_depth);
+        metrics.told_high.raise(ring_depth);
+        // Answers that were queued at the same time share one record in the histogram.
+        let mut ring_waits = Run::default();
+        let record_wait = |at, count: u32| metrics.answer_wait_ns.record_n(now.since(at).get(), count.into());
         replies.pop_batch(TAKE_MAX, |slot| {
-            count += usize::from(slot.count);
-            queued.add_n(slot.at, slot.count.into(), record);
+            reply_count += usize::from(slot.count);
+            ring_waits.add_n(slot.at, slot.count.into(), record_wait);
             if slot.bytes[0] == Timing::KIND {
                 timing::add_ring_wait(slot);
             }
@@ -667,13 +672,13 @@ impl Ingress {
                 None => packets.add(&slot.reply, slot.instance, slot.grant, slot.message(), &mut send),
             }
         });
-        queued.end(record);
-        count += pages.pop_batch(TAKE_MAX, |slot| {
+        ring_waits.end(record_wait);
+        reply_count += pages.pop_batch(TAKE_MAX, |slot| {
             packets.add(&slot.reply, slot.instance, 0, slot.message(), &mut send);
         });
-        metrics.told.add(count as u64);
+        metrics.told.add(reply_count as u64);
         packets.send_all(&mut send);
-        count
+        reply_count
     }
 }
 

@@ -91,6 +91,7 @@ impl Reassembly {
         if partial.present[..piece.total].contains(&false) {
             return None;
         }
+        // The request is whole, so its place in the table is free again.
         partial.key = None;
         *is_overtaken = partial.is_overtaken;
         Some(SendView::new(RequestView { retry: partial.is_retry, ..piece.request }, &partial.data[..piece.total]))

@@ -152,6 +152,7 @@ impl Packet {
         }
     }
 
+    /// Seals and sends the datagram. It is empty afterwards, even if it could not be sent.
     pub(super) fn send(&mut self, io: &mut dyn Io, keys: &mut ClientKeys, metrics: &metrics::Ingress) {
         if self.len == 0 {
             return;

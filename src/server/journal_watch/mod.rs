@@ -140,6 +140,7 @@ impl JournalWatch {
         }
     }
 
+    /// Logs when the journal's syncs become slow, and when they have caught up.
     fn check_stall(&mut self, order: &Order, stats: &mut StatsFile, now: LocalTime) {
         let has_health = |health: Health| order.journal_state.get() == health as u64;
         let is_slow = order.journal_unsynced_ns.get() >= SLOW_SYNC.get();

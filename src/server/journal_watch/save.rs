@@ -159,7 +159,7 @@ impl Keeper {
         let mut rng = fastrand::Rng::with_seed(getrandom::u64().map_err(|cause| format!("getrandom: {cause}"))?);
         let since = clock::monotonic();
         let instance = replica.instance();
-        let last = replica.ledger().last_order();
+        let last_order = replica.ledger().last_order();
         let stopping = Stopping::new(&replica, self.read, self.synced(), named);
         let dir = self.dir.clone();
         let progress = self.progress.clone();
@@ -180,12 +180,12 @@ impl Keeper {
                     warn!("the journal in {dir} was not this server's latest, and was moved to {}", aside.display());
                 }
                 let ms = clock::monotonic().since(since).get() / 1_000_000;
-                info!("state saved in {dir}: instance {instance} up to number {last}, in {ms} ms");
+                info!("state saved in {dir}: instance {instance} up to number {last_order}, in {ms} ms");
                 Ok(Some(mark))
             }
             Saved::Beside(beside) => Err(format!(
                 "{dir} now holds a newer journal, or another's, which is left for the next start; check what is mounted there. \
-                 Instance {instance} up to number {last} was written to {}",
+                 Instance {instance} up to number {last_order} was written to {}",
                 beside.display()
             )),
         }

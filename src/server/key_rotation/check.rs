@@ -90,9 +90,9 @@ pub(super) fn check(before: &Keyring, after: &Keyring, ask: &AskPeers) -> Result
     // The new keys first: a peer that has switched would count a question with the old one as a use of it.
     let peers = ask([after, before]);
     let mut known = peers.iter().filter_map(|(id, keys)| Some((*id, (*keys)?)));
-    let cut = known.clone().find(|(_, peer)| in_force.is_in_touch(peer) && !offered.is_in_touch(peer));
+    let cut_off_peer = known.clone().find(|(_, peer)| in_force.is_in_touch(peer) && !offered.is_in_touch(peer));
     let is_related = in_force.keys().any(|key| offered.accepts(key.id));
-    if let Some((id, _)) = cut {
+    if let Some((id, _)) = cut_off_peer {
         return Err(if is_related { ReloadError::CutsOff(id) } else { ReloadError::Foreign });
     }
     // Nobody is cut off, but the keys must also be this cluster's: they work with those in force, or with a peer's. A

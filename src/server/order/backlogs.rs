@@ -126,12 +126,12 @@ impl Order {
     pub(super) fn serve_backlogs(&mut self, now: Now) -> bool {
         let mut may_have_appended = false;
         // A reader's landmark that this order lacks may show a rollback. `note_fit` may append a barrier to find out.
-        while let Some((landmark, fit)) = self.readers.next_misfit() {
+        while let Some((landmark, fit)) = self.readers.pop_misfit() {
             if self.may_number() {
                 may_have_appended |= self.replica.note_fit(now, landmark, fit);
             }
         }
-        while let Some(pending) = self.readers.next_backlog() {
+        while let Some(pending) = self.readers.pop_backlog() {
             may_have_appended = true;
             match self.why_not_backlog(now, &pending) {
                 Some(reason) => self.refuse_backlog(pending.waiter, reason),
@@ -290,6 +290,8 @@ impl Order {
         }
     }
 
+    /// Asks the replica to change a cursor. `Ok` means only that the client is not declined: the change may not be
+    /// ordered yet, or not even begun.
     fn begin_change(&mut self, now: Now, pending: &Pending, change: Change) -> Result<(), Declined> {
         let cursor = pending.message.subject();
         if let Change::Add { .. } | Change::AddCursor { .. } = change {

@@ -168,6 +168,7 @@ struct Sender {
 }
 
 impl Sender {
+    /// The thread's loop: sends batches until it is told to end and the ring is empty.
     fn run(mut self, mut batches: Consumer<Batch>, waiting: Waiting) {
         let spin = match waiting {
             Waiting::Spin => Span::new(u64::MAX),

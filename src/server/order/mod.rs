@@ -266,6 +266,7 @@ impl Order {
         Self::with_replica(setup, replica)
     }
 
+    /// Creates the role around `replica`. Optional parts, such as the journal and encryption, begin switched off.
     fn with_replica(setup: OrderSetup, mut replica: Replica<Waiter>) -> Self {
         let OrderSetup { settings, socket, peers, keys, payload_max, read, events, clock, .. } = setup;
         let OrderSetup { done, stop, slow, slice, .. } = setup;
@@ -324,6 +325,7 @@ impl Order {
             done,
             stop,
             keys,
+            // A ring that nothing fills, until `reloading` replaces it.
             new_keys: ring(1).1,
             encryption: Encryption::Off,
             plain: vec![0; PAYLOAD_MAX].into(),
@@ -498,7 +500,9 @@ impl Order {
 
     /// Whether the role may end: a stop was requested, and the order does not need this server (R-LEAVE). It then waits
     /// up to [`DRAIN_MAX`] for its clients' answers, and up to [`LINGER_MAX`] until no peer's entry waits here.
-    fn is_done(&mut self, now: Now) -> bool {
+    ///
+    /// Also sets the gauge `needed`, and starts or resets that wait, which `self.linger` times.
+    fn poll_stop(&mut self, now: Now) -> bool {
         if !self.replica.is_draining() {
             return false;
         }
@@ -510,18 +514,19 @@ impl Order {
         let is_needed = self.replica.stays(now) != Stays::No;
         self.out.metrics.needed.set(u64::from(is_needed));
         if is_needed {
+            // The wait begins anew once the order can do without this server.
             self.linger = None;
             return false;
         }
         // When all turn out to stop, linger anew: the others must hear from this server after that.
         let ends_order = self.replica.ends_order();
-        let since = match self.linger {
+        let free_since = match self.linger {
             Some(linger) if linger.ends_order == ends_order => linger.since,
             _ => now.local,
         };
-        self.linger = Some(Linger { since, ends_order });
-        let waited = now.local.since(since.plus(self.replica.max_round_trip(now.local)));
-        waited >= self.linger_time()
+        self.linger = Some(Linger { since: free_since, ends_order });
+        let waited_beyond_round_trip = now.local.since(free_since.plus(self.replica.max_round_trip(now.local)));
+        waited_beyond_round_trip >= self.linger_time()
     }
 
     /// How long a server that is free to end waits, beyond a round trip.
@@ -629,7 +634,7 @@ impl Order {
         } else {
             self.note_non_member(from, datagram.from, now);
         }
-        self.answer_stranger(peer, datagram, queued_before);
+        self.answer_at_source(peer, datagram, queued_before);
     }
 
     /// Records that a member is alive, and when it last heard this server.
@@ -644,12 +649,12 @@ impl Order {
     }
 
     /// Answers at the source address of a datagram, if ordinary replies would not reach its sender. That is done once
-    /// in a turn at most. The replica's reply, if any, has the index `reply` in the queue.
+    /// in a turn at most. The replica's reply, if any, has the index `reply_index` in the queue.
     #[inline(always)]
-    fn answer_stranger(&mut self, peer: ServerId, got: &Received<'_>, reply: usize) {
+    fn answer_at_source(&mut self, peer: ServerId, got: &Received<'_>, reply_index: usize) {
         let is_unlisted = self.out.peers[peer.index()].is_none();
-        if is_unlisted && self.out.waiting.len() > reply && self.out.to_unknown.is_none() {
-            self.out.to_unknown = Some(outbox::Redirect { index: reply, socket: got.socket, to: got.from });
+        if is_unlisted && self.out.waiting.len() > reply_index && self.out.to_unknown.is_none() {
+            self.out.to_unknown = Some(outbox::Redirect { index: reply_index, socket: got.socket, to: got.from });
         }
         // The sender is a second process with the id of a running server, so it is told that it is kept out.
         if self.out.is_second_process {
@@ -709,7 +714,7 @@ impl Role for Order {
             self.take_archive_news(now);
         }
 
-        let taken = self.take_requests(now);
+        let requests_taken = self.take_requests(now);
         // `more_input` is what the engine reports. Requests may also still wait in the rings.
         let has_more_input = more_input || self.has_requests();
         if self.replica.under_way() > 0 {
@@ -738,7 +743,7 @@ impl Role for Order {
         let wake_archive = self.poll_archive(now, began.oscillator);
         let wake_clock = self.poll_clock(began);
         let wake_metrics = self.publish_when_due(began, now);
-        if self.is_done(now) {
+        if self.poll_stop(now) {
             return self.finish(began, now);
         }
         self.out.replies.iter_mut().for_each(Outlet::flush);
@@ -746,7 +751,7 @@ impl Role for Order {
 
         // These two ask for the next turn at once only after they have queued something, which counts as work.
         let wake_background = wake_archive.min(wake_clock);
-        let work = taken + protocol.work + readers.work + usize::from(wake_background == AT_ONCE);
+        let work = requests_taken + protocol.work + readers.work + usize::from(wake_background == AT_ONCE);
         let wake = protocol.wake.min(readers.wake).min(wake_background).min(wake_metrics);
         Turn::new(work, if has_more_input { AT_ONCE } else { wake.min(now.local.plus(TURN_EVERY)) })
     }

@@ -1,5 +1,8 @@
 //! Takes the replica's output: seals and queues datagrams for peers, and encodes replies into the rings to ingress.
 //!
+//! The *tap* is the simulator's view of this output; a real server has none. The anti-replay *marker* gives each
+//! datagram its packet number.
+//!
 //! **Limits**: [`OUT_MAX`] queued datagrams. **Not here**: sending them (`peer_queue`).
 use std::net::SocketAddr;
 
@@ -131,6 +134,7 @@ impl Outbox<Waiter> for Out {
         Some(&mut slot[ENVELOPE_LEN..][..len])
     }
 
+    /// Seals and queues the datagram whose body the caller has written into `body_space`.
     fn datagram_in_place(&mut self, to: To, sender: Sender, body_len: usize) {
         debug_assert!(self.waiting.len() < OUT_MAX, "`body_space` has found room");
         let start = self.queued_bytes();
@@ -140,23 +144,26 @@ impl Outbox<Waiter> for Out {
             tap.datagram(to, sender, body);
         }
         let is_probe = PathMessage::is_probe(body);
+        // The replica does not know which MACs and ciphers this server offers, so they are added to its features.
         let sender = Sender { speaks: sender.speaks.with(self.macs.offer()).with(self.sealer.offer), ..sender };
         // Where a path's size matters, nothing may make a datagram longer than the replica has planned.
         let has_room_for_nonce = !is_probe
             && self.narrow.is_empty()
             && OVERHEAD + aegis::NONCE_LEN + body_len <= self.payload_max.min(slot.len());
-        let len = if has_room_for_nonce && self.sealer.wants_aegis(sender, to.one(), body_len) {
+        let datagram_len = if has_room_for_nonce && self.sealer.wants_aegis(sender, to.one(), body_len) {
             // Whichever thread sends it encrypts it.
             Sealer::begin_aegis(&self.clock_view, self.anti_replay.marker(), slot, sender, to.one(), body_len)
         } else if let Some(key) = self.macs.key(to.one(), body_len)
             && self.sealer.cipher(to.one()).is_none()
         {
+            // It goes in clear, with an AES tag.
             self.metrics.peer_aes_tags.add(1);
             self.clock_view.seal(self.anti_replay.marker(), slot, sender, to.one(), body_len, key)
         } else {
+            // The general case: the sealer decides whether these recipients get it encrypted.
             self.sealer.seal(&self.clock_view, self.anti_replay.marker(), slot, sender, to.one(), body_len)
         };
-        self.waiting.push(Queued { to, is_probe, start, end: start + len });
+        self.waiting.push(Queued { to, is_probe, start, end: start + datagram_len });
     }
 
     #[inline(always)]
@@ -179,6 +186,8 @@ impl Outbox<Waiter> for Out {
         self.answer_run(waiter, answer, 1);
     }
 
+    /// Queues the answers to `count` consecutive requests, of which `answer` is the first. Those that do not fit the
+    /// ring are dropped and counted.
     #[inline(always)]
     fn answer_run(&mut self, mut waiter: Waiter, answer: &Answer<'_>, count: u32) {
         self.show(|tap| tap.answer_run(waiter.into(), &{ *answer }, count));
@@ -238,6 +247,7 @@ impl Outbox<Waiter> for Out {
         });
     }
 
+    /// Queues a REFUSED for the client, and forgets the request as a late retry.
     fn refuse(&mut self, waiter: Waiter, refused: &Refused) {
         self.show(|tap| tap.refuse(waiter.into(), refused));
         self.forget_late_retry(&refused.key);
@@ -262,8 +272,8 @@ impl Outbox<Waiter> for Out {
         }
         // Request 0 stands for an OPEN. Its refusal names the instance, because a server that opens no session still
         // counts towards the majority from which the client learns that.
-        let named = if refused.key.request.get() == 0 { self.instance } else { lost };
-        self.reply(waiter, named, refused.grant, |body| {
+        let named_instance = if refused.key.request.get() == 0 { self.instance } else { lost };
+        self.reply(waiter, named_instance, refused.grant, |body| {
             let fits = message.put(body);
             debug_assert!(fits.is_ok(), "a REFUSED fits every slot");
         });

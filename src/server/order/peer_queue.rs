@@ -44,6 +44,7 @@ impl Out {
         (address != NOWHERE).then_some((socket, address))
     }
 
+    /// Sends the queued datagram at `index` to each of its recipients.
     #[inline]
     fn send_one(&mut self, index: usize, io: &mut dyn Io) {
         let Queued { to, is_probe, start, end } = self.waiting[index];

@@ -170,12 +170,13 @@ impl Order {
         metrics.retries_checked.set(u64::from(ledger.checks_retries()));
     }
 
+    /// Publishes how full the ledger's tables are, each with its limit.
     #[inline(never)]
     fn publish_usage(&self, now: Now) {
         let ledger = self.replica.ledger();
         let metrics = &self.out.metrics;
         let limits = ledger.limits();
-        let (sessions, of_one) = ledger.sessions_in_use(now.clock);
+        let (sessions, principal_sessions) = ledger.sessions_in_use(now.clock);
         let (ids, ids_limit) = ledger.largest_quota(self.replica.id_share(now));
         for (gauge, value) in [
             (&metrics.records_used, ledger.records_len()),
@@ -186,7 +187,7 @@ impl Order {
             (&metrics.principal_ids_limit, ids_limit),
             (&metrics.sessions_used, sessions),
             (&metrics.sessions_limit, limits.sessions),
-            (&metrics.principal_sessions_used, of_one),
+            (&metrics.principal_sessions_used, principal_sessions),
             (&metrics.principal_sessions_limit, limits.sessions_per_key),
         ] {
             gauge.set(wide(value));
@@ -243,6 +244,7 @@ impl Order {
         out.metrics.cursors_dropped.set(logged);
     }
 
+    /// Publishes the state of flow control and the ledger's limits, and less often the largest principals' shares.
     fn publish_flow(&mut self, now: LocalTime) {
         let limits = self.replica.ledger().limits().words();
         let flow = self.replica.flow();

@@ -208,6 +208,7 @@ impl Out {
         self.relay(sender, Relay { verb, bytes: &[], ..message });
     }
 
+    /// Passes a question to its participant's responders if the asker has the right, and notes the way back.
     fn pass_question(&mut self, question: Relay<'_>, fit: Fit, from: Waiter) {
         let id = question.subject.participant;
         let principal = from.reply.principal;

@@ -1,5 +1,9 @@
 //! Passes a run of requests to the replica (R-RUN). Wherever it is split, the next request is the head of the rest.
 //!
+//! A *run* is consecutive requests of one session. Its first is the *head*, and the others are its *tail*. A request's
+//! `since` is an order number from before its first attempt. A *late retry* is one of which only an archive can tell
+//! whether it was ordered.
+//!
 //! **Why `&{ *head }`.** Rare paths get a copy of the head. Its own address is then never taken, so the usual path can
 //! keep it in registers.
 use ordain_protocol::replica::{Consent, Now, Replica, Request, Submission};
@@ -50,7 +54,10 @@ pub(super) fn submit(replica: &mut Replica<Waiter>, now: Now, slot: &RequestSlot
     }
 }
 
-/// Handles the head. Returns how many requests of the tail went with it.
+/// Submits the head, with as much of the tail as needs no check of its own. Or else the head alone is dropped, refused,
+/// or held for a search of the archive.
+///
+/// Returns how many requests of the tail went with it. The head is dealt with in any case, so 0 is no failure.
 #[inline(always)]
 fn submit_part(
     replica: &mut Replica<Waiter>,
@@ -73,20 +80,21 @@ fn submit_part(
         return 0;
     }
     if let Some(&landmark) = slot.landmark() {
-        if let Some(cut) = slot.cut() {
+        if let Some(cut_order) = slot.cut() {
             // A restore may have lost some transactions of the run and kept others, so each is judged by itself.
             tail.limit(0);
-            if let Some(after) = search_before_cut(replica, &{ *head }, cut, out) {
+            if let Some(after_order) = search_before_cut(replica, &{ *head }, cut_order, out) {
                 // If the archive does not have it, it is submitted again, and its landmark is checked then.
                 let access = access::judge(replica, now.local, &{ *head }, slot, waiter, out);
                 if access == Access::Submit {
-                    out.hold_late_retry(replica, now, slot, &{ *head }, after, waiter);
+                    out.hold_late_retry(replica, now, slot, &{ *head }, after_order, waiter);
                 }
                 return 0;
             }
         }
         let fits = replica.check_landmark(now, &{ *head }, landmark, waiter, out);
         if !fits {
+            // The replica has refused it, or leaves it to its retry.
             return 0;
         }
     }
@@ -97,11 +105,12 @@ fn submit_part(
         if access == Access::Denied {
             return 0;
         }
+        // Only the head was judged, so it goes alone.
         tail.limit(0);
     } else if !writers.is_open() {
         // The first request that is not permitted becomes the next head, and is judged then.
-        let permitted = tail.clone().take_while(|entry| writers.permits_naming(principal, entry.participants)).count();
-        tail.limit(permitted);
+        let permitted_count = tail.clone().take_while(|entry| writers.permits_naming(principal, entry.participants)).count();
+        tail.limit(permitted_count);
     }
     // R-LATE: only an archive may know whether an earlier attempt was ordered, if the entry after `since` is no longer
     // retained. Whatever its `since`, a retransmission may repeat a transaction of which the ledger has only the id.
@@ -110,13 +119,13 @@ fn submit_part(
         && out.late.is_some()
     {
         std::hint::cold_path();
-        if let Some(after) = late_retry_after(replica, &{ *head }) {
-            out.hold_late_retry(replica, now, slot, &{ *head }, after, waiter);
+        if let Some(after_order) = late_retry_after(replica, &{ *head }) {
+            out.hold_late_retry(replica, now, slot, &{ *head }, after_order, waiter);
             return 0;
         }
         // Any of the others may be late.
-        let certainly_new = tail.clone().take_while(|entry| replica.ledger().is_unknown_since(entry.tx, since)).count();
-        tail.limit(certainly_new);
+        let certainly_new_count = tail.clone().take_while(|entry| replica.ledger().is_unknown_since(entry.tx, since)).count();
+        tail.limit(certainly_new_count);
     }
     replica.submit(now, head, tail, waiter, out)
 }

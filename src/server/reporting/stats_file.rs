@@ -275,6 +275,7 @@ impl StatsFile {
         self.refresh();
     }
 
+    /// Publishes the rates per second since the last call, and keeps the totals for the next.
     fn update_rates(&mut self, metrics: &RoleMetrics, engine: &WorkerReport, now: LocalTime) {
         let elapsed = now.since(self.since);
         let stamped = metrics.order.stamped.get();

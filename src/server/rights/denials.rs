@@ -148,7 +148,7 @@ impl DenialLog {
         self.learnt = None;
     }
 
-    /// The lines to log now.
+    /// Takes the roles' notes from their rings, and returns the lines to log now.
     pub(crate) fn poll(
         &mut self,
         config: &Config,
@@ -157,6 +157,7 @@ impl DenialLog {
         now: LocalTime,
     ) -> Vec<String> {
         if self.names.len() > NAMES_MAX {
+            // This bounds the memory for names. `learn_names` then finds the configured ones again.
             self.names.clear();
             self.learnt = None;
         }

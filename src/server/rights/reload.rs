@@ -79,7 +79,8 @@ impl RightsReload {
         remarks
     }
 
-    /// Returns whether the newest rights are in force.
+    /// Frees the old rights once `order` has let go of them, and publishes the metrics of those in force. Returns
+    /// whether the newest rights are in force.
     pub(crate) fn poll(&mut self, metrics: &Supervisor) -> bool {
         let is_taken = self.old.as_ref().is_some_and(|old| Arc::strong_count(old) == 1);
         if is_taken {

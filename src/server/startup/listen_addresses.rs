@@ -58,6 +58,7 @@ pub(crate) fn addresses(
     })
 }
 
+/// Resolves a server's host to the addresses to listen at, those of this host first. Fails if this host has none.
 fn find(server: &Server, peers: &[Option<SocketAddr>]) -> Result<Vec<OwnAddress>, StartError> {
     let Server { id, host, peer_port, .. } = server;
     let found = resolve_all(host, *peer_port);
@@ -86,10 +87,10 @@ fn find(server: &Server, peers: &[Option<SocketAddr>]) -> Result<Vec<OwnAddress>
         );
     }
     if own.len() > ADDRESSES_MAX {
-        let left: Vec<_> = own.drain(ADDRESSES_MAX..).map(|own| own.address).collect();
+        let omitted: Vec<_> = own.drain(ADDRESSES_MAX..).map(|own| own.address).collect();
         warn!(
             "server {id} does not listen at {}: give its name {host} at most {ADDRESSES_MAX} addresses",
-            listed(&left)
+            listed(&omitted)
         );
     }
     Ok(own)

@@ -1,5 +1,8 @@
 //! Reads the journal at the start, says what was found, and starts the thread that goes on with it.
 //!
+//! The *lineage* is a file in the state directory that says which journal this server had. It exposes a journal that is
+//! missing or an old copy.
+//!
 //! **Why also with the journal off.** A clean stop leaves a journal that holds one checkpoint.
 //! **Not here**: which journal may be used (`journal::start`), replaying records (`protocol`), writing at a stop
 //! (`journal_watch::save`).
@@ -75,12 +78,12 @@ pub(super) fn start(
         stats.block().disk_finding.set(objection as u64);
         stats.warn("no_state", &objection_message(plan, objection));
     }
-    let order = sleepers[plan.order_worker()].waker();
+    let order_waker = sleepers[plan.order_worker()].waker();
     // A worker may spin at real-time priority, and every vote waits for this thread.
     let pinned: Vec<usize> = plan.map.threads().filter_map(|worker| worker.cpu).collect();
     if let Some(job) = job {
         // It wakes several times for each sync, and must not wait each time until a busy thread's slice has ended.
-        let spawn = || thread::spawn(job, plan.journal_ring(), affinity::shorten_slice, move || order.wake());
+        let spawn = || thread::spawn(job, plan.journal_ring(), affinity::shorten_slice, move || order_waker.wake());
         let link = affinity::away_from(&pinned, spawn);
         started.link = Some(link.map_err(|cause| StartError::System { what: "the journal's thread", cause })?);
     }
@@ -213,6 +216,8 @@ impl<'a> Recovery<'a> {
         let lineage_read = self.ensure_lineage();
         let known = self.known(settings);
         let progress = Progress::default();
+        // An unread lineage counts as a journal that cannot be opened. `journal::start` decides whether a problem ends
+        // the start, or the server goes on without its state.
         let opened = lineage_read.and_then(|()| self.open_journal(&progress));
         let Start { journal, state, instance, problem, aside } = journal::start(&known, opened, |journal| {
             let mut replica = self.replica(settings);
@@ -220,13 +225,16 @@ impl<'a> Recovery<'a> {
             self.log_recovered(journal.found(), &recovered, &replica);
             Ok((replica, Some(recovered)))
         })?;
+        // A stop interrupts the reading, and that must not be reported as a problem of the journal.
         self.unless_stopped()?;
         if let Some(problem) = problem {
             self.report(&problem, aside.as_deref(), stats);
         }
+        // If no state was recovered, the server begins with an empty replica.
         let (mut replica, recovered) = state.unwrap_or_else(|| (self.replica(settings), None));
         replica.remember(instance);
         settings.remembered = instance;
+        // How far the journal reached when it was read, before this process writes to it.
         let read = journal.as_ref().map(Journal::mark).unwrap_or_default();
         let job = match journal {
             Some(mut journal) if known.is_on => {
@@ -246,6 +254,7 @@ impl<'a> Recovery<'a> {
         }
         let is_in_memory = known.is_on && space::is_in_memory(&self.dir);
         let lineage = self.lineage;
+        // `start` fills in `link` and `builder` when it spawns their threads.
         Ok((Started { replica, recovered, link: None, builder: None, is_in_memory, read, lineage, progress }, job))
     }
 
@@ -365,23 +374,25 @@ impl<'a> Recovery<'a> {
         Space { reserved: without_data.reserved.max(found.allocated_bytes), ..without_data }
     }
 
+    /// Replays the journal's records into `replica`. Fails if the server is told to stop meanwhile.
     fn replay(&mut self, journal: &mut Journal<Dir>, replica: &mut Replica<Waiter>) -> Result<Recovered, JournalError> {
         // The tables are filled much faster once they are in huge pages. A later call reports how that went.
         let _ = huge_pages::advise();
-        let most = journal.found().records;
+        let records_max = journal.found().records;
         let mut failure = None;
         let read = |visit: &mut dyn FnMut(Record<'_>) -> bool| {
-            let mut done = 0_u64;
+            let mut replayed = 0_u64;
             let result = journal.read(&mut |record| {
-                done += 1;
-                if done.is_multiple_of(RECORDS_UNWATCHED) {
-                    self.report_progress(|| format!("{done} of at most {most} records are replayed"));
+                replayed += 1;
+                if replayed.is_multiple_of(RECORDS_UNWATCHED) {
+                    self.report_progress(|| format!("{replayed} of at most {records_max} records are replayed"));
                     if (self.plan.is_stopped)() {
                         return false;
                     }
                 }
                 visit(record)
             });
+            // This closure cannot return an error, so the first one is kept for afterwards.
             if failure.is_none() {
                 failure = result.err();
             }

@@ -85,6 +85,7 @@ pub fn before_restart(since: LocalTime, is_stopped: &dyn Fn() -> bool) {
     }
 }
 
+/// How long and how often to try again after `error`, or `None` if the start fails at once.
 fn retry_of(error: &StartError) -> Option<Retry> {
     let network = |timeout, what| Retry { timeout, interval: Duration::from_millis(200), what };
     match error {

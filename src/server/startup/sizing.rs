@@ -196,6 +196,7 @@ impl<'a> Plan<'a> {
         self.config.settings().limits.ring_depth
     }
 
+    /// The replica's settings. `before` is what the instance file held at the start.
     pub(super) fn settings(&self, seed: u64, table_seed: u64, before: &Remembered) -> Result<Settings, StartError> {
         let configured = self.config.settings();
         let compared = self.config.shared();
@@ -407,6 +408,7 @@ impl<'a> Plan<'a> {
         if protocol.servers > 1 { protocol.limits.bytes() + self.data_limits().bytes() } else { 0 }
     }
 
+    /// The memory of this server's tables, rings and buffers.
     pub(super) fn bytes(&self, protocol: &Settings) -> usize {
         let per_ingress = self.depth() * (size_of::<RequestSlot>() + size_of::<Outgoing>())
             + queries::QUERY_SLOTS * (size_of::<QuerySlot>() + ingress::QUOTA_BYTES)
@@ -436,6 +438,7 @@ impl<'a> Plan<'a> {
 /// How much memory each of the memory-intensive settings accounts for.
 pub(super) fn shares(plan: &Plan<'_>, protocol: &Settings) -> Vec<(&'static str, usize)> {
     let all = plan.bytes(protocol);
+    // A setting's share is what the total shrinks by when that setting is made very small.
     let without = |change: fn(&mut Settings)| {
         let mut less = protocol.clone();
         change(&mut less);

@@ -217,6 +217,7 @@ impl Alarms {
         }
     }
 
+    /// Logs what concerns all archives together: a stall, or a hole, which is a range that none of them has.
     fn check_all_archives(&mut self, archive: &Archive, stats: &mut StatsFile) {
         if archive.stall() != self.stall {
             self.stall = archive.stall();
@@ -315,6 +316,7 @@ impl Alarms {
         }
     }
 
+    /// Logs when cluster time, the order's timestamps or this host's wall clock go wrong, and when they recover.
     fn check_wall_clocks(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
         let offset = metrics.order.clock_offset_ns.get().cast_signed();
         let majority_offset = metrics.order.clock_majority_offset_ns.get().cast_signed();
@@ -345,6 +347,7 @@ impl Alarms {
         }
     }
 
+    /// Logs when retries are at risk, because records are retained too briefly or retries are not checked.
     fn check_retention(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime, has_quorum: bool) {
         let retention_ns = metrics.order.retention_ns.get();
         let checked = metrics.order.retries_checked.get();
@@ -377,6 +380,7 @@ impl Alarms {
         }
     }
 
+    /// Samples the request counters, and logs the start and the end of a burst of refusals.
     fn check_refusals(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
         let before = self.counted;
         self.counted = RequestCounts::read(metrics, now);
@@ -461,6 +465,7 @@ impl Report {
         }
     }
 
+    /// Logs the one-time warnings, and every `REPORT_EVERY` what the server waits for and what it has dropped.
     pub(super) fn poll(&mut self, server: &mut Assembly, engine: &WorkerReport, is_ready: bool, now: LocalTime) {
         let metrics = &server.counts;
         let stats = &mut server.figures;

@@ -51,6 +51,7 @@ struct History {
 }
 
 impl History {
+    /// Adds `sample` to what is known of turns and of safety to stop, and returns the readiness that follows.
     fn judge(&mut self, sample: Sample, now: LocalTime) -> Readiness {
         // A stopping server takes no turns while it saves its state.
         if sample.turns != self.turns || sample.is_stopping {

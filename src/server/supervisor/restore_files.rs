@@ -30,6 +30,7 @@ impl FileRestorer {
         }
     }
 
+    /// Writes the removed or damaged files again, and logs the repair or its failure.
     pub(crate) fn check(&mut self, server: &mut Assembly) {
         let mut restored = Vec::new();
         let failure = restore(server, &mut restored).err();

@@ -452,16 +452,16 @@ impl Timekeeper {
         if self.clock.turn(self.read_clocks(now.oscillator)) {
             for server in ServerSet::all(SERVERS_MAX).filter(|server| self.has_peer(server)) {
                 let request = self.clock.ask(self.hook.reading(clock::oscillator()), server);
-                if let Some(left) = self.send(mine, marker, server, ClockMessage::Request(request)) {
-                    self.clock.left(server, request, left);
+                if let Some(sent_at) = self.send(mine, marker, server, ClockMessage::Request(request)) {
+                    self.clock.left(server, request, sent_at);
                 }
             }
         }
         self.update_view(now.oscillator);
         // The clock's next timer is a reading of the oscillator, but the caller needs a local time.
-        let left = self.clock.due().since(here);
+        let until_due = self.clock.due().since(here);
         // The local clock may be off by a thousandth. If the timer still fires early, another turn follows.
-        self.again = now.local.plus(Span::new(left.get().saturating_add(left.get() / 1_000)));
+        self.again = now.local.plus(Span::new(until_due.get().saturating_add(until_due.get() / 1_000)));
         self.again
     }
 
@@ -501,12 +501,12 @@ impl Timekeeper {
         // This is the injected drift in 1e-9: what the faulty oscillator gains in one second of the host's.
         let drift = self.hook.reading(now.plus(Span::secs(1))).less(here) - 1_000_000_000;
         let line = self.clock.line();
-        let shown = self.clock.cluster(here);
-        to.cluster_ns.set(shown.map_or(0, Timestamp::get));
+        let cluster_time = self.clock.cluster(here);
+        to.cluster_ns.set(cluster_time.map_or(0, Timestamp::get));
         to.rate_ppb.set(line.map_or(0, |line| line.rate_ppb().saturating_add(drift)).cast_unsigned());
-        let (slew, left) = line.map_or((0, Span::default()), |line| line.slew(here));
+        let (slew, slew_remaining) = line.map_or((0, Span::default()), |line| line.slew(here));
         to.slew_ppb.set(slew.cast_unsigned());
-        to.slew_for_ns.set(left.get());
+        to.slew_for_ns.set(slew_remaining.get());
         to.error_ns.set(standing.eps.filter(|_| standing.distrust.is_none()).map_or(u64::MAX, Span::get));
         to.aging_ppb.set(self.clock.aging_ppb().cast_unsigned());
         to.reference.set(self.reference(standing.role));
@@ -557,11 +557,11 @@ impl Timekeeper {
         metrics.clock_error_ns.set(standing.eps.map_or(u64::MAX, Span::get));
         metrics.clock_drift_ppb.set(standing.drift_ppb.cast_unsigned());
         let wall = self.stamps.wall_at(now.oscillator).get();
-        let shown = self.clock.cluster(here).map_or(0, Timestamp::get);
-        metrics.clock_offset_ns.set(if shown == 0 { 0 } else { wall.wrapping_sub(shown) });
+        let cluster_ns = self.clock.cluster(here).map_or(0, Timestamp::get);
+        metrics.clock_offset_ns.set(if cluster_ns == 0 { 0 } else { wall.wrapping_sub(cluster_ns) });
         let majority_offset = self.clock.majority_offset(self.read_clocks(now.oscillator));
         metrics.clock_majority_offset_ns.set(majority_offset.cast_unsigned());
-        metrics.clock_cluster_ns.set(shown);
+        metrics.clock_cluster_ns.set(cluster_ns);
         metrics.clock_sync_wait.set(self.sync_wait() as u64);
         metrics.clock_stamps.set(u64::from(self.received_dated) | (u64::from(self.sent_dated) << 1));
         let (device, refused) = self.stamps.device();

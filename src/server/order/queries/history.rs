@@ -1,5 +1,9 @@
 //! Answers a reader whose history is not plainly this server's, in place of serving it (R-LANDMARK).
 //!
+//! A *landmark* names the last transaction that a reader has seen: its order number, and a stamp that tells histories
+//! apart. A *cut* is where another instance's order parts from this one's. A *misfit* is a reader whose landmark this
+//! order lacks, or that has a cut.
+//!
 //! **Invariants**: such a reader gets no transaction and no subscription, and its acknowledgement frees nothing.
 //! **Not here**: the verdict (`protocol::ledger`).
 use ordain_protocol::ledger::Seen;
@@ -82,13 +86,15 @@ fn lagging_page(
 }
 
 impl Readers {
-    /// A landmark of this turn that the order does not have.
-    pub(in crate::order) fn next_misfit(&mut self) -> Option<(Landmark, Fit)> {
+    /// Removes and returns a reader's landmark of this turn that the order does not have.
+    pub(in crate::order) fn pop_misfit(&mut self) -> Option<(Landmark, Fit)> {
         self.misfits.pop()
     }
 
     /// Sends a HISTORY, which tells the reader how what it has seen fits this order. A reader of transactions that is
     /// only ahead of this server, in the same instance, gets an empty page instead.
+    ///
+    /// The landmark of a reader of this instance is also queued for the replica, which gets it through `pop_misfit`.
     pub(super) fn answer_misfit(
         &mut self,
         source: Source<'_>,
@@ -112,9 +118,9 @@ impl Readers {
         // A reader follows only an instance whose ancestry names its own. If the reader's is no ancestor, such as
         // another restore's, it is added for this reply as a branch that ends at the cut.
         let own_ancestry = source.ledger.ancestry();
-        let branch = cut.filter(|cut| !own_ancestry.has(cut.parent));
-        let ancestry = branch.map_or(*own_ancestry, |cut| own_ancestry.with_branch(cut.parent, cut.order));
+        let foreign_cut = cut.filter(|cut| !own_ancestry.has(cut.parent));
+        let reply_ancestry = foreign_cut.map_or(*own_ancestry, |cut| own_ancestry.with_branch(cut.parent, cut.order));
         let history = source.ledger.history_for(seen.landmark, fit);
-        self.pager.send_history(source, link, slot.reply, &history, &ancestry);
+        self.pager.send_history(source, link, slot.reply, &history, &reply_ancestry);
     }
 }

@@ -241,7 +241,7 @@ impl Readers {
         &mut self.pager.past_the_end
     }
 
-    pub(super) fn next_backlog(&mut self) -> Option<Pending> {
+    pub(super) fn pop_backlog(&mut self) -> Option<Pending> {
         self.backlogs.pop()
     }
 
@@ -318,6 +318,7 @@ impl Readers {
     #[inline(never)]
     fn take(&mut self, source: Source<'_>, now: LocalTime) -> (usize, LocalTime) {
         for taken in 0..PAGES_A_TURN {
+            // First the request that an earlier turn put off, then those that waited for the archive, then new ones.
             let Some((link, slot)) = self.held.take().or_else(|| self.parked.pop()).or_else(|| self.pop()) else {
                 return (taken, LocalTime::NEVER);
             };
@@ -397,6 +398,7 @@ impl Readers {
             Err(Unread::Elsewhere) if self.pager.cache.has_archive() => return Err(ELSEWHERE),
             Err(Unread::Elsewhere) => return Err(NO_ARCHIVE),
             Err(Unread::Pending) => {
+                // A request that cannot wait is counted but gets no reply. Its client repeats it.
                 if self.parked.push(link, slot, now).is_err() {
                     self.counters.refused += 1;
                 }
@@ -438,6 +440,7 @@ impl Readers {
         self.replace(row, new)
     }
 
+    /// Starts, renews or cancels the subscription of a session.
     fn subscribe(
         &mut self,
         source: Source<'_>,
@@ -502,6 +505,7 @@ impl Readers {
         }
     }
 
+    /// Sends the subscriber in `row` its next page, or removes it if it has expired or can no longer be served here.
     #[inline(never)]
     fn push_to(&mut self, row: usize, source: Source<'_>, now: LocalTime) {
         let subscriber = self.table.get(row);

@@ -1,6 +1,9 @@
 //! Builds the messages for readers, and queues them for ingress: pages of records, pages of whole transactions, and
 //! refusals.
 //!
+//! A page's positions (`from`, `next`, `end`) count in the sequence that is read: order numbers for the whole order, or
+//! one participant's sequence numbers. `link` is the index of the reader's ingress.
+//!
 //! **Invariants**: a page fits its reader's path. The caller has checked that the ring has space.
 use ordain_protocol::ledger::{Filled, Ledger, put_record};
 use ordain_types::{Instance, PARTICIPANTS_MAX, updated};
@@ -170,16 +173,16 @@ impl Pager {
         let mut writer = RecordsWriter::message(&mut self.bytes[..page_max], query.id);
         let filled = if self.cache.is_concerned(source.ledger, query.lookup) {
             // The part at which the page became full, if it did.
-            let mut cut = None;
+            let mut full_at_part = None;
             let mut first_part = part;
             let page = self.cache.read(source.ledger, query.lookup, query.limit.into(), |bytes| {
                 let Ok(Some((transaction, _))) = TransactionView::split(bytes) else {
-                    cut = Some(0);
+                    full_at_part = Some(0);
                     return false;
                 };
-                cut = put_record(&mut writer, &transaction, first_part);
+                full_at_part = put_record(&mut writer, &transaction, first_part);
                 first_part = 0;
-                cut.is_none()
+                full_at_part.is_none()
             })?;
             if page.gone_below && part > 0 {
                 // The record that `part` refers to is gone, so the page must begin with a whole one.
@@ -187,7 +190,7 @@ impl Pager {
             }
             let count = writer.count();
             let len = writer.finish(&page);
-            Filled { count, len, page, part: cut.unwrap_or(0), looked: 0 }
+            Filled { count, len, page, part: full_at_part.unwrap_or(0), looked: 0 }
         } else {
             source.ledger.page(query.lookup, part, query.limit, writer)
         };
@@ -208,26 +211,27 @@ impl Pager {
         let _ = self.send_page(source, link, to, read, None);
     }
 
-    /// Builds a page of transactions in the ring's slot, and sends it. Returns it without its bytes. `spent` is the
-    /// credit that a subscription has used before it.
+    /// Builds a page of transactions in the ring's slot, and sends it. Returns its head. `spent_before` is the credit,
+    /// in bytes, that a subscription has used so far; a single READ has `None`. On an error, nothing is sent.
     pub(super) fn send_page(
         &mut self,
         source: Source<'_>,
         link: usize,
         to: Reply,
         read: &Read,
-        spent: Option<u64>,
+        spent_before: Option<u64>,
     ) -> Result<Transactions<'static>, Unread> {
         let page_max = self.page_max(&to);
         let Self { links, cache, past_the_end, .. } = self;
         let pushed = links[link].sheets.try_push_with(|slot| {
             let message = &mut slot.bytes[..page_max];
-            let (mut head, len) = fill(cache, source.ledger, read, &mut message[HEAD_LEN + Transactions::HEAD_LEN..])?;
-            let cost = if len == 0 { 0 } else { len as u64 + PAGE_CHARGE };
-            head.spent = spent.map_or(0, |before| before.saturating_add(cost));
+            // The transactions go first, behind the space for the heads, which depend on how much has fitted.
+            let (mut head, transactions_len) = fill(cache, source.ledger, read, &mut message[HEAD_LEN + Transactions::HEAD_LEN..])?;
+            let credit_cost = if transactions_len == 0 { 0 } else { transactions_len as u64 + PAGE_CHARGE };
+            head.spent = spent_before.map_or(0, |before| before.saturating_add(credit_cost));
             let head = with_standing(head, source, &to, past_the_end);
             let mut body = BodyWriter::new(message);
-            let fits = head.put_in_place(&mut body, len);
+            let fits = head.put_in_place(&mut body, transactions_len);
             debug_assert!(fits.is_ok(), "it was built to fit");
             slot.len = body.len();
             slot.reply = to;
@@ -235,6 +239,7 @@ impl Pager {
             Ok(head)
         });
         debug_assert!(pushed.is_ok(), "the caller checked for space");
+        // The outer error is a full ring. Should that happen, it counts as a page that is not ready yet.
         pushed.unwrap_or(Err(Unread::Pending))
     }
 
@@ -259,36 +264,36 @@ fn fill(
 ) -> Result<(Transactions<'static>, usize), Unread> {
     let Read { query: Query { id, limit, lookup }, offset, .. } = *read;
     // As many of the shortest transactions as fit, and two more: the first and the last may be there only in part.
-    let most = usize::from(limit).min(space.len() / transaction_len(1, 0) + 2);
+    let transactions_max = usize::from(limit).min(space.len() / transaction_len(1, 0) + 2);
     let mut len = 0;
     // Where the page begins in its first transaction, and where it ends in its last if that does not fit.
-    let mut skipped = 0;
-    let mut cut = 0;
-    let mut order = 0;
-    let page = cache.read(ledger, lookup, most, |whole| {
-        order = order_of(whole).unwrap_or_default().get();
+    let mut first_offset = 0;
+    let mut next_offset = 0;
+    let mut last_order = 0;
+    let page = cache.read(ledger, lookup, transactions_max, |whole| {
+        last_order = order_of(whole).unwrap_or_default().get();
         // The reader's offset applies only to the page's first transaction, and only if it lies within that.
         let start = if len == 0 && usize::from(offset) < whole.len() { offset } else { 0 };
         let rest = &whole[usize::from(start)..];
         let count = rest.len().min(space.len() - len);
         space[len..len + count].copy_from_slice(&rest[..count]);
         len += count;
-        skipped += start;
+        first_offset += start;
         if count < rest.len() {
-            cut = start + u16::try_from(count).unwrap_or(0);
+            next_offset = start + u16::try_from(count).unwrap_or(0);
         }
         count == rest.len()
     })?;
-    if page.gone_below && skipped > 0 {
+    if page.gone_below && first_offset > 0 {
         // The transaction that `offset` refers to is gone, so the page must begin with a whole one.
         return fill(cache, ledger, &Read::new(read.query, 0), space);
     }
-    let from = Cursor::new(page.from, skipped);
-    let next = Cursor::new(page.next, cut);
+    let from = Cursor::new(page.from, first_offset);
+    let next = Cursor::new(page.next, next_offset);
     let more = page.more;
     let gone_below = page.gone_below;
     // An id may be used again between two pages, so the reader must know whose bytes these are.
-    let end = if matches!(lookup, Lookup::Tx(_)) { order } else { end_of(ledger, lookup) };
+    let end = if matches!(lookup, Lookup::Tx(_)) { last_order } else { end_of(ledger, lookup) };
     Ok((updated!(Transactions::default(), id, more, gone_below, from, next, end), len))
 }
 
