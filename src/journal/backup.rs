@@ -64,6 +64,7 @@ impl Header {
         [words.map(u64::to_le_bytes).as_flattened(), text.as_bytes()].concat()
     }
 
+    /// Parses a header: five words, then the servers, hosts and revocations as text. `None` if it is invalid.
     fn decode(bytes: &[u8]) -> Option<Self> {
         let words: &[_; HEADER_WORDS] = bytes.as_chunks().0.first_chunk()?;
         let [_version, instance, parent, written, cluster] = words.map(u64::from_le_bytes);

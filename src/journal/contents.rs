@@ -35,6 +35,7 @@ impl Contents {
         self.delivered_ts > cut || self.max_ts > cut.max(written)
     }
 
+    /// Adds one record to the summary.
     pub(super) fn note(&mut self, Record { kind, body }: Record<'_>) {
         match kind {
             Kind::Frame => {

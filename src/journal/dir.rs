@@ -384,6 +384,7 @@ impl Storage for Dir {
             self.segments = Some(open_segments(self.path.join(&self.name))?);
         }
         let segments = self.segments()?;
+        // The file gets its name only once it is filled. A crash may have left an earlier one under the temporary name.
         if_exists(unlink(segments, NEW_FILE))?;
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC;
         let new = File::from(openat(segments, NEW_FILE, flags, Mode::S_IRUSR | Mode::S_IWUSR)?);

@@ -3,6 +3,9 @@
 //! **Why it can tell.** Each block says how many blocks were synced when it was written. A power cut spoils only blocks
 //! that were not synced, so no block that it leaves can count more than are readable. If one does, synced data is lost.
 //! **Limits**: loss that takes all later blocks with it looks like a torn tail. R-ONE-MORE guards against that.
+//!
+//! The *chain* is the blocks that follow each other without a break. A block's `sequence` counts blocks, not entries.
+//! A *spare* is a file that is allocated, and has no block of the chain yet.
 
 use std::io;
 use std::path::PathBuf;
@@ -167,6 +170,8 @@ impl<S: Storage> Journal<S> {
         }
     }
 
+    /// Lists the files into `self.files` and `self.found`. Fails at the first that is missing, or does not fit its
+    /// header or this journal.
     fn read_headers(&mut self) -> Result<(), Stop> {
         let Self { files, found, .. } = self;
         let mut listed = files.storage.list()?;
@@ -248,6 +253,7 @@ impl<S: Storage> Journal<S> {
         Ok(has_checkpoint)
     }
 
+    /// Passes each record from the last complete checkpoint on to `visit`, until that returns false.
     fn replay(&mut self, visit: &mut dyn FnMut(Record<'_>) -> bool) -> Result<(), Stop> {
         if let Some(damage) = self.found.damage {
             return Err(damage.into());

@@ -99,6 +99,7 @@ impl<S: Storage> Journal<S> {
             files.journal = usual.journal;
         }
         let mut last_unsound = None;
+        // The reader's list may end at the first damaged file, so it is made anew.
         files.lens.clear();
         for ((file, len), header) in listed.into_iter().zip(&headers) {
             while files.end() < file {

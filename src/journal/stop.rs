@@ -119,12 +119,12 @@ impl Stopping {
         // This process may have started from an old copy, and its epochs then say nothing about the original. Of another
         // journal only what is delivered counts: its last frames may have been cut.
         let contents = found.checkpoint.unwrap_or_default();
-        let is_twin = mark.journal == self.read.journal;
-        let other_ts = if is_twin { contents.max_ts } else { contents.delivered_ts };
+        let is_same_journal = mark.journal == self.read.journal;
+        let other_ts = if is_same_journal { contents.max_ts } else { contents.delivered_ts };
         let has_more = other_ts > self.max_ts;
         // Another process has written more to this journal than this one has read. That goes before a vote that this
         // process has only from its predecessor.
-        let is_longer = is_twin && mark.blocks > self.read.blocks && mark.writer != self.synced.writer;
+        let is_longer = is_same_journal && mark.blocks > self.read.blocks && mark.writer != self.synced.writer;
         other.epoch > own.epoch || has_more || (is_longer && !self.is_member)
     }
 
@@ -155,6 +155,7 @@ impl Stopping {
                 if written.is_ok() {
                     written = writer.write(&records);
                 }
+                // After an error, the records are dropped unwritten.
                 records.clear();
             }
             records.extend_from_slice(head);

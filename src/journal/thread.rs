@@ -232,15 +232,16 @@ impl<F: Fn()> Worker<F> {
         self.shared.is_closed.load(Ordering::Acquire)
     }
 
+    /// Writes and syncs what the order thread publishes, until the link is closed. In between, it recycles files.
     fn write<S: Storage>(&mut self, mut writer: Writer<S>) -> io::Result<()> {
         let mut joined = Vec::with_capacity(PAYLOAD_MAX);
-        let mut synced = 0;
+        let mut synced_bytes = 0;
         let mut synced_at = clock::monotonic();
         let mut checked_at = synced_at;
         let mut pacer = Pacer::new(synced_at);
         self.publish_mark(writer.synced());
         loop {
-            // This is read before `published`, so the last records before a close are not missed.
+            // This is read before `published_bytes`, so the last records before a close are not missed.
             let is_closed = self.is_closed();
             let now = clock::monotonic();
             if is_closed || now.since(checked_at) >= CHECK_EVERY {
@@ -249,10 +250,10 @@ impl<F: Fn()> Worker<F> {
                 writer.recycle()?;
                 checked_at = now;
             }
-            let published = load(&self.shared.published);
-            if published > synced {
+            let published_bytes = load(&self.shared.published);
+            if published_bytes > synced_bytes {
                 synced_at =
-                    self.write_and_sync(&mut writer, &mut pacer, published - synced, &mut synced, &mut joined)?;
+                    self.write_and_sync(&mut writer, &mut pacer, published_bytes - synced_bytes, &mut synced_bytes, &mut joined)?;
                 continue;
             }
             if is_closed {
@@ -268,6 +269,7 @@ impl<F: Fn()> Worker<F> {
             if now.since(synced_at) < IDLE {
                 thread::park_timeout(Duration::from_nanos(IDLE.get()));
             } else {
+                // Without the seal, damage to the last write would look like a torn tail.
                 writer.seal()?;
                 store(&self.shared.sync_interval_ns, 0);
                 thread::park_timeout(Duration::from_nanos(CHECK_EVERY.get()));

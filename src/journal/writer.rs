@@ -2,6 +2,8 @@
 //!
 //! **Invariants.** Files have consecutive numbers after any crash, since each change of a name is synced before the
 //! next. Only the file that is being written has unsynced blocks. A spare file follows it, so that its loss leaves a gap.
+//!
+//! A *spare* is a file that is allocated ahead of its use. The *tail* is where the next block goes.
 
 use std::collections::VecDeque;
 use std::io;
@@ -162,6 +164,7 @@ pub struct Writer<S> {
 }
 
 impl<S: Storage> Writer<S> {
+    /// Syncs the files that were read, and adds or removes files to fit `space`. The writer appends at `tail`.
     pub(super) fn start(
         mut files: Files<S>,
         mut tail: Tail,
@@ -199,6 +202,7 @@ impl<S: Storage> Writer<S> {
             space: Space { file_bytes, ..space },
             synced: tail.mark(files.journal),
             has_grown: false,
+            // A replay begins at the last checkpoint. Without one, all files are needed.
             needed_from: tail.checkpoint.position().map_or(files.first, |checkpoint| checkpoint.block.file),
             is_sealed: true,
             has_failed: false,

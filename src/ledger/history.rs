@@ -188,10 +188,10 @@ impl Ledger {
 
     /// Whether a number of a participant's sequence was given at or before a cut. In doubt, only if nothing was lost.
     fn is_within(&self, id: NodeId, seq: ParticipantSeq, cut: Cut) -> bool {
-        let (last, order) = self.participant(id).unwrap_or_default();
-        if last <= seq || order <= cut.order {
+        let (last_seq, last_order) = self.participant(id).unwrap_or_default();
+        if last_seq <= seq || last_order <= cut.order {
             // The end of the sequence decides.
-            return seq <= last && order <= cut.order;
+            return seq <= last_seq && last_order <= cut.order;
         }
         let Some(first) = self.first_from(Lookup::Participant(id, seq)) else { return cut.is_lossless };
         // `first` is the oldest known transaction from that number on, and order numbers rise along a sequence.

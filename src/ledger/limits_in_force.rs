@@ -183,10 +183,10 @@ impl Ledger {
         for data in data.into_iter().chain(self.data_capacity()) {
             larger.reserve_data(data);
         }
-        let row = self.limits_row();
+        let limits_row = self.limits_row();
         let snapshot = self.begin_snapshot();
         let mut loader = SnapshotLoader::new();
-        let prepared = larger.prepare(&row);
+        let prepared = larger.prepare(&limits_row);
         let mut load = |row: &Row| loader.row(&mut larger, row).is_ok();
         let sent = self.tell(&snapshot, 0, u64::MAX, &mut load);
         let whole = loader.finish(&mut larger);

@@ -148,26 +148,26 @@ impl Ledger {
 
     /// `scan` for the whole order, from number `asked` or the oldest that is left.
     fn scan_order(&self, asked: u64, most: usize, mut take: impl FnMut(Found<'_>, bool) -> bool) -> (Page, usize) {
-        let end = self.last_order().get() + 1;
+        let end_order = self.last_order().get() + 1;
         let from = asked.max(self.retained_from().get());
         if let Some(backlog) = self.data.backlogs.get(None) {
             let kept_from = backlog.row.gone.seq.saturating_add(1).max(asked);
             // The backlog is read only where it reaches further back than the records.
             if kept_from < from {
                 let next = self.scan_backlog(backlog, asked, kept_from, most, take);
-                return (Page { more: next < end, gone_below: kept_from > asked, from: kept_from, next }, 1);
+                return (Page { more: next < end_order, gone_below: kept_from > asked, from: kept_from, next }, 1);
             }
         }
         let mut count = 0;
-        for order in (from..end).take(most) {
+        for order in (from..end_order).take(most) {
             let Some(record) = self.record(OrderNo::new(order)) else { break };
             if !take(Found::Retained(record), order == asked) {
                 break;
             }
             count += 1;
         }
-        let next = from.min(end) + count as u64;
-        (Page { more: next < end, gone_below: from > asked, from, next }, count + 1)
+        let next = from.min(end_order) + count as u64;
+        (Page { more: next < end_order, gone_below: from > asked, from, next }, count + 1)
     }
 
     /// Passes up to `most` transactions of a participant to `take`, as `scan_backlog` does, from number `asked` or the
@@ -179,28 +179,28 @@ impl Ledger {
         most: usize,
         mut take: impl FnMut(Found<'_>, bool) -> bool,
     ) -> (Page, usize) {
-        let end = self.last_of(Some(id)) + 1;
-        if asked >= end {
-            return (Page { more: false, gone_below: false, from: asked, next: end }, 0);
+        let end_seq = self.last_of(Some(id)) + 1;
+        if asked >= end_seq {
+            return (Page { more: false, gone_below: false, from: asked, next: end_seq }, 0);
         }
         let backlog = self.data.backlogs.get(id);
-        // This is the first number from `asked` on that the backlog has, or `end` if it has none.
-        let kept_from = backlog.map_or(end, |backlog| backlog.row.gone.seq.saturating_add(1).clamp(asked, end));
+        // This is the first number from `asked` on that the backlog has, or `end_seq` if it has none.
+        let kept_from = backlog.map_or(end_seq, |backlog| backlog.row.gone.seq.saturating_add(1).clamp(asked, end_seq));
         // A backlog can be read forwards, so it is preferred to a walk along the records.
         if let Some(backlog) = backlog
             && kept_from == asked
         {
             let next = self.scan_backlog(backlog, asked, asked, most, take);
-            return (Page { more: next < end, gone_below: false, from: asked, next }, 0);
+            return (Page { more: next < end_seq, gone_below: false, from: asked, next }, 0);
         }
         let mut links = [Link::NONE; PAGE_RECORDS_MAX];
         let Walk { oldest, found, looked } = self.links(id, ParticipantSeq::new(asked), &mut links[..most]);
         // If the whole sequence is past retention, continue after its last number.
-        let from = oldest.map_or(end, ParticipantSeq::get).min(kept_from);
+        let from = oldest.map_or(end_seq, ParticipantSeq::get).min(kept_from);
         let mut next = from;
         if let Some(backlog) = backlog
             && from == kept_from
-            && from < end
+            && from < end_seq
         {
             // The number that was asked for is gone, and the backlog has the oldest that is left.
             next = self.scan_backlog(backlog, asked, from, most, take);
@@ -212,7 +212,7 @@ impl Ledger {
                 next += 1;
             }
         }
-        (Page { more: next < end, gone_below: from > asked, from, next }, looked + found)
+        (Page { more: next < end_seq, gone_below: from > asked, from, next }, looked + found)
     }
 
     /// Passes up to `most` transactions of a backlog to `take`, from number `from` on. Returns the number after the

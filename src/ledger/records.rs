@@ -302,28 +302,28 @@ impl Records {
         self.put_row(ts, self.hashed(tx), first, wanted)
     }
 
-    /// Drops the oldest records until one with `wanted` parts fits, and counts that one. Returns how many it dropped,
+    /// Drops the oldest records until one with `new_parts` fits, and counts that one. Returns how many it dropped,
     /// and the ids remembered before it. The counts stay within the lengths of the rings, so they cannot wrap.
     #[inline(always)]
-    fn make_room(&mut self, wanted: usize) -> (u64, Retained) {
+    fn make_room(&mut self, new_parts: usize) -> (u64, Retained) {
         let mut dropped = 0;
         if self.len == self.len_max {
             // In the steady state, the new record just replaces the oldest.
-            let oldest = self.row(self.len.wrapping_sub(1));
+            let oldest_row = self.row(self.len.wrapping_sub(1));
             // The spare rows lie between it and the newest, so the prefetch for new rows does not reach it.
-            prefetch_item(&self.rows, oldest.wrapping_add(AHEAD));
-            let parts_len = self.parts_len.wrapping_sub(self.rows[oldest].parts.into()).wrapping_add(wanted);
+            prefetch_item(&self.rows, oldest_row.wrapping_add(AHEAD));
+            let parts_len = self.parts_len.wrapping_sub(self.rows[oldest_row].parts.into()).wrapping_add(new_parts);
             if parts_len <= self.parts_max {
                 self.parts_len = parts_len;
                 return (1, self.retained());
             }
         }
-        if self.parts_len.wrapping_add(wanted) > self.parts_max {
-            dropped = self.evict_for_parts(wanted);
+        if self.parts_len.wrapping_add(new_parts) > self.parts_max {
+            dropped = self.evict_for_parts(new_parts);
         }
         let retained = self.retained();
         self.len = self.len.wrapping_add(1);
-        self.parts_len = self.parts_len.wrapping_add(wanted);
+        self.parts_len = self.parts_len.wrapping_add(new_parts);
         self.ids_len = self.ids_len.wrapping_add(1).min(self.len_max);
         (dropped, retained)
     }
@@ -375,7 +375,7 @@ impl Records {
         }
     }
 
-    /// Completes the record whose `wanted` parts were put from `first` on. Returns how many records that drops.
+    /// Completes the record whose `new_parts` were put from index `first` on. Returns how many records that drops.
     #[inline(always)]
     #[expect(clippy::cast_possible_truncation, reason = "limits are checked to fit 32 bits")]
     pub(super) fn put_row(
@@ -383,23 +383,23 @@ impl Records {
         ts: Timestamp,
         HashedTx { tx, hash }: HashedTx,
         first: usize,
-        wanted: usize,
+        new_parts: usize,
     ) -> u64 {
-        let (dropped, retained) = self.make_room(wanted);
+        let (dropped, retained) = self.make_room(new_parts);
         debug_assert!(
             self.len <= self.len_max && self.parts_len <= self.parts_max,
             "more is retained than the limits allow"
         );
-        let parts = u8::try_from(wanted).expect("checked: at most 64 participants");
-        let mut next = self.newest.wrapping_add(1);
-        if next >= self.rows.len() {
+        let parts = u8::try_from(new_parts).expect("checked: at most 64 participants");
+        let mut next_row = self.newest.wrapping_add(1);
+        if next_row >= self.rows.len() {
             core::hint::cold_path();
-            next = 0;
+            next_row = 0;
         }
-        self.newest = next;
+        self.newest = next_row;
         self.last = OrderNo::new(retained.last + 1);
-        self.rows[next] = Row { ts, tx, first_part: first as u32, parts, data: DataRef::NONE };
-        prefetch_item(&self.rows, next.wrapping_add(AHEAD));
+        self.rows[next_row] = Row { ts, tx, first_part: first as u32, parts, data: DataRef::NONE };
+        prefetch_item(&self.rows, next_row.wrapping_add(AHEAD));
         prefetch_item(&self.parts, first.wrapping_add(AHEAD));
         self.by_tx.insert(hash, retained);
         dropped

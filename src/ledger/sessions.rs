@@ -145,6 +145,7 @@ pub(super) struct Sessions {
 }
 
 impl Sessions {
+    /// An empty table with room for `limits.sessions`, and for a snapshot's copy of each.
     pub(super) fn new(limits: &Limits, hasher: TableHasher) -> Self {
         let rows = limits.sessions;
         let free = || (0..u32::try_from(rows).expect("limits are checked to fit 32 bits")).rev().collect::<Vec<_>>();
@@ -236,6 +237,7 @@ impl Sessions {
         row.touched = position;
     }
 
+    /// The slow path of `enter`. Returns the session's row.
     #[inline(never)]
     fn find_or_create(
         &mut self,
@@ -248,7 +250,7 @@ impl Sessions {
             Some(Err(refusal)) => Err(refusal),
             Some(Ok(row)) => {
                 let index = row as usize;
-                self.keep(row);
+                self.copy_for_snapshot(row);
                 self.rows[index].last_used = now;
                 self.rows[index].touched = position;
                 self.by_use.touch(&mut self.links, row);
@@ -489,6 +491,7 @@ impl Sessions {
         }
     }
 
+    /// Adds a session, and returns its row. At a limit, it first evicts sessions that are no longer in use.
     #[cold]
     fn create(&mut self, principal: Principal, id: SessionId, now: Timestamp, position: u64) -> Result<u32, Refusal> {
         if self.too_old(id.created, now) || id.created.since(now) > CREATED_AHEAD_MAX || self.has_ended(id) {
@@ -505,7 +508,7 @@ impl Sessions {
         let key = self.find_key(principal).unwrap_or_else(|| self.add_key(principal));
         let row = self.free.pop().expect("below the limit, so a row is free");
         let index = row as usize;
-        self.keep(row);
+        self.copy_for_snapshot(row);
         self.rows[index] =
             Row { id, last_used: now, highest: RequestNo::new(0), principal, touched: position, key, used: true };
         self.windows[index] = [0; WINDOW];
@@ -554,7 +557,7 @@ impl Sessions {
 
     /// Copies a row before it changes, if a snapshot may need the original.
     #[inline]
-    fn keep(&mut self, row: u32) {
+    fn copy_for_snapshot(&mut self, row: u32) {
         let index = row as usize;
         if self.keeping != 0 && self.versions[index] != self.keeping {
             self.versions[index] = self.keeping;
@@ -568,7 +571,7 @@ impl Sessions {
     }
 
     fn remove(&mut self, row: u32) {
-        self.keep(row);
+        self.copy_for_snapshot(row);
         self.rows[row as usize].used = false;
         let Row { id, key, .. } = self.rows[row as usize];
         self.index.remove(self.hasher.session(id), row);

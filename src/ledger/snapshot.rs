@@ -19,6 +19,8 @@
 //! **Limits**: one snapshot at a time. It is [`Overtaken`] when a record that it still needs is gone. That happens if
 //! records arrive faster than they are sent, or if a full retention's worth arrives before all participants are sent.
 //! **Not here**: which servers send and receive, and the entries after the snapshot (`state_transfer`).
+//!
+//! A *snapshot position* numbers the places for rows, of which many stay empty. It is no position in the order.
 
 use alloc::boxed::Box;
 use alloc::vec;
@@ -137,8 +139,8 @@ impl Ledger {
         let stride = data_rows + RECORD_ROWS + ids_per_record;
         let required = Some(self.required).filter(|features| *features != Features::NOTHING);
         // The head is followed by one row each for the required features, data and the count of ids, if in force.
-        let heads = 1 + u64::from(required.is_some()) + u64::from(data.is_some()) + u64::from(ids.is_some());
-        let records_end = heads + wide(self.records.len()) * stride;
+        let head_rows = 1 + u64::from(required.is_some()) + u64::from(data.is_some()) + u64::from(ids.is_some());
+        let records_end = head_rows + wide(self.records.len()) * stride;
         let participants_end = records_end + wide(self.participants.rows());
         let sessions_end = participants_end + wide(self.sessions.rows()) * SESSION_ROWS;
         let tombstones = self.sessions.tombstones().held();
@@ -148,7 +150,7 @@ impl Ledger {
         Snapshot {
             number: self.snapshots,
             head,
-            records_start: heads,
+            records_start: head_rows,
             records_end,
             participants_end,
             sessions_end,
@@ -207,9 +209,9 @@ impl Ledger {
         let mut steps = 0;
         while position < end && steps < steps_max {
             if (snapshot.records_start..snapshot.records_end).contains(&position) {
-                let last = end.min(snapshot.records_end);
-                position = self.emit_record_rows(snapshot, position..last, &mut put)?;
-                if position < last {
+                let range_end = end.min(snapshot.records_end);
+                position = self.emit_record_rows(snapshot, position..range_end, &mut put)?;
+                if position < range_end {
                     // `put` has refused a row.
                     break;
                 }
@@ -278,9 +280,9 @@ impl Ledger {
         let ids = ids.unwrap_or(0);
         let data_rows = data.map_or(0, |_| DATA_ROWS);
         let ids_per_record = stride - data_rows - RECORD_ROWS;
-        let first_record = (within.start - records_start) / stride;
-        let records_end = (within.end - records_start).div_ceil(stride);
-        for index in first_record..records_end {
+        let first_index = (within.start - records_start) / stride;
+        let end_index = (within.end - records_start).div_ceil(stride);
+        for index in first_index..end_index {
             // A record's positions hold its data, then its parts, then its share of the ids.
             let data_at = records_start + index * stride;
             let parts_at = data_at + data_rows;
@@ -302,11 +304,11 @@ impl Ledger {
                     }
                 }
             }
-            // The ids that earlier records have not carried are those of the last `left` numbers before the first
+            // The ids that earlier records have not carried are those of the last `ids_left` numbers before the first
             // record.
-            let left = ids.saturating_sub(index * ids_per_record);
-            for position in wanted(ids_at, ids_per_record.min(left)) {
-                let order = OrderNo::new(head.first.get() - left + (position - ids_at));
+            let ids_left = ids.saturating_sub(index * ids_per_record);
+            for position in wanted(ids_at, ids_per_record.min(ids_left)) {
+                let order = OrderNo::new(head.first.get() - ids_left + (position - ids_at));
                 let (ts, tx) = self.records.held_id(order).ok_or(Overtaken)?;
                 if !put(&Row::Id(ts, tx)) {
                     return Ok(position);

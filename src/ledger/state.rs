@@ -109,6 +109,7 @@ impl Ledger {
         Self::with_hasher(limits, TableHasher::new(seed))
     }
 
+    /// An empty ledger whose tables are sized for `limits`, which are also the limits in force.
     pub(super) fn with_hasher(limits: Limits, hasher: TableHasher) -> Self {
         let mut hashes = Box::new([0; HASHES_KEPT]);
         hashes[0] = INITIAL_HASH;
@@ -518,16 +519,16 @@ impl Ledger {
         }
         let order = self.records.last().next();
         let first_part = self.records.parts_next();
-        let head = prefix.head(self.hash, order, entry);
+        let head_digest = prefix.head(self.hash, order, entry);
         // Where the compiler knows the length, it unrolls the loops over participants.
         let unrolled = match entry.participants.len() {
-            2 => self.put_known_parts::<2>(entry.participants, order, prefix, head),
-            1 => self.put_known_parts::<1>(entry.participants, order, prefix, head),
-            3 => self.put_known_parts::<3>(entry.participants, order, prefix, head),
+            2 => self.put_known_parts::<2>(entry.participants, order, prefix, head_digest),
+            1 => self.put_known_parts::<1>(entry.participants, order, prefix, head_digest),
+            3 => self.put_known_parts::<3>(entry.participants, order, prefix, head_digest),
             _ => None,
         };
         let digest = match unrolled {
-            None => self.put_parts(entry.participants, entry.principal, share, prefix, head),
+            None => self.put_parts(entry.participants, entry.principal, share, prefix, head_digest),
             Some(digest) => Some(digest),
         };
         let Some(mut digest) = digest else {

@@ -210,7 +210,7 @@ impl Pacer {
         self.usual = Span::new((7 * usual + sample) / 8);
     }
 
-    /// The state for the next round, if this one is over.
+    /// Decides whether to begin pacing. Returns the state for the next round, if this one is over.
     fn judge_unpaced(&self) -> Option<State> {
         let round = self.round;
         // Only an unbroken run of beats measures the quota. The time before it would dilute the stalls.
@@ -235,7 +235,8 @@ impl Pacer {
         }))
     }
 
-    /// The state for the next round, if this one is over.
+    /// Decides whether the interval grows or shrinks, or pacing ends, and adjusts the length of the next rest.
+    /// Returns the state for the next round, if this one is over.
     fn judge_paced(&mut self, pace: Pace, now: LocalTime) -> Option<State> {
         let round = self.round;
         let is_at_limit = pace.interval == pace.limit;

@@ -229,22 +229,22 @@ impl Ledger {
 
     /// The command that frees a backlog up to this order number, if that is at least a quarter of its quota.
     #[must_use]
-    pub fn archived(&self, participant: Option<NodeId>, last: OrderNo) -> Option<Archived> {
+    pub fn archived(&self, participant: Option<NodeId>, last_archived: OrderNo) -> Option<Archived> {
         let backlogs = &self.data.backlogs;
         let backlog = backlogs.get(participant)?;
         if backlog.has_gap() {
             return None;
         }
         let row = backlog.row;
-        // A binary search finds the last sequence number whose order number is at most `last`.
-        let mut low = row.acked.seq;
-        let mut high = row.end.seq;
-        while low < high {
-            let middle = low + (high - low) / 2;
-            let (next, _) = backlogs.head_after(backlog, backlogs.after(backlog, middle))?;
-            if next <= last { low = middle + 1 } else { high = middle }
+        // A binary search finds the last sequence number whose order number is at most `last_archived`.
+        let mut low_seq = row.acked.seq;
+        let mut high_seq = row.end.seq;
+        while low_seq < high_seq {
+            let middle_seq = low_seq + (high_seq - low_seq) / 2;
+            let (next_order, _) = backlogs.head_after(backlog, backlogs.after(backlog, middle_seq))?;
+            if next_order <= last_archived { low_seq = middle_seq + 1 } else { high_seq = middle_seq }
         }
-        let through = backlogs.after(backlog, low);
+        let through = backlogs.after(backlog, low_seq);
         let (_, oldest) = backlogs.head_after(backlog, row.acked)?;
         if through.cell - row.acked.cell < row.quota / 4 {
             return None;

@@ -4,6 +4,10 @@
 //! **Which are outdated.** An add, if its client has not seen the backlog's last removal or change of quota or rule. A
 //! remove, if it has not seen the cursor's add. Before the archive's format, any add or remove outdates both.
 //! **Invariants**: no outcome at delivery depends on cells, since a snapshot may have left them out.
+//!
+//! **Numbers.** `seq`, `after` and `reach` count in a backlog's sequence. `seen`, `changed_at` and a row's `added_at`
+//! are positions: counts of delivered entries, commands included. A cell is the unit of a backlog's memory (`backlog`).
+//! A cursor's *rule* is its `drop_after`.
 use ordain_types::{NodeId, OrderNo, ParticipantSeq, Span, Timestamp, updated};
 use ordain_wire::command::{Change, Declined, NO_QUOTA, QUOTA_MIN, REGISTERED_MAX};
 use ordain_wire::data::cursor::{CURSORS_MAX, CursorId};
@@ -192,6 +196,11 @@ impl Ledger {
     }
 
     /// The command that adds a cursor, or changes its quota or rule; `None` if that would change nothing.
+    ///
+    /// What the command's `added_at` and `cell` carry depends on where a new cursor asks to start:
+    /// - in the archives: the timestamp of its first transaction, and the last archived order number with `FLAG`;
+    /// - in the backlog: the position at which the backlog was added, and the cell of the start;
+    /// - anywhere else, or nowhere: zeros.
     fn plan_add(
         &self,
         id: CursorId,
@@ -199,26 +208,25 @@ impl Ledger {
         archived: Option<InArchive>,
         limits: DataLimits,
     ) -> Result<Option<CursorChange>, Declined> {
-        let from_memory = self.judge_add(id, change, None, limits);
-        if let Err(Declined::Gone) = from_memory
-            && let Some(InArchive { ts, through: Some(through) }) = archived
+        let without_archives = self.judge_add(id, change, None, limits);
+        if let Err(Declined::Gone) = without_archives
+            && let Some(InArchive { ts: start_ts, through: Some(last_archived) }) = archived
         {
             // The cursor can start in the archives. What follows them may be too much for the backlog, but only until
             // they have synced it, so the client should ask again.
-            let add = self.judge_add(id, change, Some(through), limits).map_err(|_| Declined::NotNow)?;
-            // With the flag, `cell` carries the last archived order number, and `added_at` the start's timestamp.
-            let command = CursorChange { id, change, added_at: ts.get(), cell: CursorChange::FLAG | through.get() };
+            let add = self.judge_add(id, change, Some(last_archived), limits).map_err(|_| Declined::NotNow)?;
+            let command = CursorChange { id, change, added_at: start_ts.get(), cell: CursorChange::FLAG | last_archived.get() };
             return Ok(add.map(|_| command));
         }
-        let Some(add) = from_memory? else { return Ok(None) };
+        let Some(add) = without_archives? else { return Ok(None) };
         let mut command = CursorChange::new(id, change);
         // Delivery may not search cells, so the command names the cell of a start within the backlog.
         if let Some(backlog) = self.data.backlogs.get(id.participant())
-            && let Some(after) = add.after
-            && after >= backlog.row.gone.seq
+            && let Some(after_seq) = add.after
+            && after_seq >= backlog.row.gone.seq
         {
             command.added_at = backlog.row.added_at;
-            command.cell = self.data.backlogs.after(backlog, after).cell;
+            command.cell = self.data.backlogs.after(backlog, after_seq).cell;
         }
         Ok(Some(command))
     }
@@ -238,15 +246,15 @@ impl Ledger {
     }
 
     /// Decides what an add will do; `None` if it would change nothing. A majority has archived all from the cursor's
-    /// start up to `archived`.
+    /// start up to `last_archived`.
     fn judge_add(
         &self,
         id: CursorId,
         change: Change,
-        archived: Option<OrderNo>,
+        last_archived: Option<OrderNo>,
         limits: DataLimits,
     ) -> Result<Option<Add>, Declined> {
-        let (bytes, seen, after, drop_after) = match change {
+        let (asked_bytes, seen, after, drop_after) = match change {
             Change::Add { quota, seen } if id.is_named() || id.participant().is_some() => (quota, seen, None, None),
             Change::AddCursor { quota, seen, after, drop_after } if id.is_named() => (quota, seen, after, drop_after),
             _ => return Err(Declined::Unsupported),
@@ -254,7 +262,7 @@ impl Ledger {
         let backlogs = &self.data.backlogs;
         let backlog = backlogs.get(id.participant());
         let old_quota = backlog.map(Quota::of).unwrap_or_default();
-        let quota = self.data.quota_for(id, bytes, backlog, limits);
+        let quota = self.data.quota_for(id, asked_bytes, backlog, limits);
         let cursor = self.data.cursors.get(id);
         let old_drop_after = cursor.map(|cursor| cursor.drop_after);
         let drop_after = drop_after.or(old_drop_after).unwrap_or_default();
@@ -271,8 +279,8 @@ impl Ledger {
         if self.data.is_orphan(id) {
             return Err(Declined::NotRegistered);
         }
-        let used = backlog.map_or(0, Backlog::used);
-        if quota.cells < used.max((QUOTA_MIN / CELL) as u64) {
+        let used_cells = backlog.map_or(0, Backlog::used);
+        if quota.cells < used_cells.max((QUOTA_MIN / CELL) as u64) {
             return Err(Declined::QuotaTooSmall);
         }
         let pool = self.data.pool_of(id.participant());
@@ -290,7 +298,7 @@ impl Ledger {
         // An add never moves a cursor that exists.
         let after = if cursor.is_none() { after.map(ParticipantSeq::get) } else { None };
         let reach = match after {
-            Some(after) => Some(self.reach_for(id.participant(), after, quota.cells - used, archived)?),
+            Some(after) => Some(self.reach_for(id.participant(), after, quota.cells - used_cells, last_archived)?),
             None => None,
         };
         Ok(Some(Add { quota, after, reach, drop_after }))
@@ -305,22 +313,22 @@ impl Ledger {
         mut room: u64,
         archived: Option<OrderNo>,
     ) -> Result<u64, Declined> {
-        let last = self.last_of(participant);
-        if after > last {
+        let last_seq = self.last_of(participant);
+        if after > last_seq {
             return Err(Declined::PastTheEnd);
         }
         let backlog = self.data.backlogs.get(participant);
-        let backlog_start = backlog.map_or(last, |backlog| backlog.row.acked.seq);
+        let start_seq = backlog.map_or(last_seq, |backlog| backlog.row.acked.seq);
         if let Some(slowest) = backlog.and_then(|backlog| self.data.slowest_in_archive(backlog)) {
             // The archives keep all from that cursor up to the backlog, which therefore need not grow.
             let is_covered = slowest.acked.seq <= after || archived.is_some();
-            return if is_covered { Ok(backlog_start) } else { Err(Declined::Gone) };
+            return if is_covered { Ok(start_seq) } else { Err(Declined::Gone) };
         }
         // The archives count only if no gap lies between them and the retained records.
         let archived = archived.filter(|through| self.retained_from() <= through.next());
-        let mut earlier = backwards(&self.records, participant, self.order_at(participant, backlog_start));
+        let mut earlier = backwards(&self.records, participant, self.order_at(participant, start_seq));
         // Each round moves the start back to `seq`, for which the backlog must take the transaction `seq + 1`.
-        for seq in (after..backlog_start).rev() {
+        for seq in (after..start_seq).rev() {
             let record = earlier.next();
             let is_rest_archived = archived.is_some_and(|through| record.is_none_or(|it| it.order() <= through));
             if is_rest_archived {
@@ -388,11 +396,11 @@ impl Ledger {
         let slowest = self.data.cursors.slowest(participant).copied();
         let covered_by = slowest.filter(|slowest| add.after.is_none_or(|after| slowest.acked.seq <= after));
 
-        let index = self.set_quota(participant, add.quota.cells);
+        let backlog_index = self.set_quota(participant, add.quota.cells);
         match add.reach {
-            Some(reach) => self.reach_back(index, reach, add.quota.cells),
+            Some(reach) => self.reach_back(backlog_index, reach, add.quota.cells),
             // The participant may not have applied what is still retained. Half of the quota stays free for what comes.
-            None if old_backlog.is_none() => self.reach_back(index, 0, add.quota.cells / 2),
+            None if old_backlog.is_none() => self.reach_back(backlog_index, 0, add.quota.cells / 2),
             None => {}
         }
 
@@ -406,7 +414,7 @@ impl Ledger {
                 cursor.since = now;
             }
             Err(cursor_index) => {
-                let backlog_start = self.data.backlogs.all()[index].row.acked;
+                let backlog_start = self.data.backlogs.all()[backlog_index].row.acked;
                 let mut cursor = self.new_cursor(command, add, backlog_start, covered_by);
                 cursor.acked = start_within.unwrap_or(cursor.acked);
                 self.data.cursors.all.insert(cursor_index, cursor);
@@ -417,13 +425,13 @@ impl Ledger {
         let keeps_quota = old_backlog.is_some_and(|old| Quota::of(&old) == add.quota);
         let only_joins = self.data.has_archive_format && keeps_quota && is_new_cursor && covered_by.is_some();
         if !only_joins {
-            self.data.backlogs.row_mut(index).changed_at = self.delivered();
+            self.data.backlogs.row_mut(backlog_index).changed_at = self.delivered();
         }
-        self.data.backlogs.cap_mut(index).is_set = add.quota.is_cap;
+        self.data.backlogs.cap_mut(backlog_index).is_set = add.quota.is_cap;
         self.data.cursors.reindex();
-        self.data.follow_new_cursors(index);
+        self.data.follow_new_cursors(backlog_index);
         self.data.share_rule(command.id);
-        assert!(self.data.has_cursor(index), "every backlog has a cursor");
+        assert!(self.data.has_cursor(backlog_index), "every backlog has a cursor");
     }
 
     /// The cursor that an add makes, with the cell of the backlog's start. Its number is the one that it asked for, or
@@ -458,7 +466,7 @@ impl Ledger {
         }
     }
 
-    /// Resizes a backlog, or makes an empty one. Returns its index.
+    /// Resizes a backlog to `quota` cells, or makes an empty one. Returns its index.
     pub(super) fn set_quota(&mut self, participant: Option<NodeId>, quota: u64) -> usize {
         if let Some(room) = self.room_for_quota(participant, quota) {
             self.data.backlogs.reserve(room);

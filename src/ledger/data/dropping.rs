@@ -80,7 +80,8 @@ impl DataState {
         (!self.backlogs.all()[index].has_room(cells)).then_some(index)
     }
 
-    /// Makes room for the entry at `position`. If there is none to be had, the entry is refused for `cause`.
+    /// Makes room for `cells` in the backlog at `index` by dropping cursors, for the entry at `position`. Otherwise its
+    /// sender is told to retry, or the entry is refused for `cause`.
     #[cold]
     fn make_room(&mut self, index: usize, cells: u64, now: Timestamp, position: u64, cause: Cause) -> Result<(), Why> {
         // For `GRACE` after a backlog fills, senders are told to retry if the archives or a sign of life may free it.

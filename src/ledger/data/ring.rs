@@ -147,9 +147,9 @@ impl DataRing {
         assert!(self.retained <= self.limit.min(self.cells), "retained data would be overwritten");
         // Expired items stay readable for a snapshot until the new one needs their cells.
         while self.held.wrapping_add(cells) > self.cells {
-            let (order, freed) = self.oldest_of(self.held);
+            let (oldest_order, freed) = self.oldest_of(self.held);
             self.held -= freed;
-            self.overwritten = order;
+            self.overwritten = oldest_order;
         }
         let end = start.wrapping_add(cells);
         // An item that runs on into the slack counts as if it had wrapped around.

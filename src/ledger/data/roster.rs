@@ -178,23 +178,23 @@ impl Ledger {
         let known = self.data.backlogs.get(participant).copied();
         let cells = (quota / CELL as u64).max(known.map_or(0, |backlog| backlog.used()));
         let has_cursor_in_archive = known.is_some_and(|backlog| self.data.slowest_in_archive(&backlog).is_some());
-        let backlog = self.set_quota(participant, cells);
+        let backlog_index = self.set_quota(participant, cells);
         // As in `reach_for`, a backlog with a cursor in the archive does not grow backwards.
         if !has_cursor_in_archive {
-            let slowest = cursors.iter().map(|listed| listed.acked).min().unwrap_or(last);
-            self.reach_back(backlog, slowest, cells);
+            let slowest_seq = cursors.iter().map(|listed| listed.acked).min().unwrap_or(last);
+            self.reach_back(backlog_index, slowest_seq, cells);
         }
         for listed in cursors {
-            self.adopt_cursor(backlog, listed);
+            self.adopt_cursor(backlog_index, listed);
         }
-        self.data.backlogs.cap_mut(backlog).is_set = is_capped;
+        self.data.backlogs.cap_mut(backlog_index).is_set = is_capped;
         self.data.cursors.reindex();
-        self.data.follow_new_cursors(backlog);
+        self.data.follow_new_cursors(backlog_index);
     }
 
     /// Adds a roster's cursor to the backlog at this index. One that exists keeps its place, and takes only
     /// the roster's `drop_after`, whose time begins anew.
-    fn adopt_cursor(&mut self, backlog: usize, listed: &Listed) {
+    fn adopt_cursor(&mut self, backlog_index: usize, listed: &Listed) {
         let Listed { id, drop_after, .. } = *listed;
         let data = &mut self.data;
         let now = data.service_time(self.time);
@@ -206,7 +206,7 @@ impl Ledger {
             }
             Err(index) => index,
         };
-        let backlog = data.backlogs.all()[backlog];
+        let backlog = data.backlogs.all()[backlog_index];
         let seq = listed.acked.min(backlog.row.end.seq);
         // A cursor before the start of its backlog reads from the archive. The backlog then cannot tell the timestamp
         // of its next transaction, so the roster's is kept.

@@ -277,23 +277,23 @@ impl DataLoader {
 
     /// Loads the row of the next backlog; `None` if it is out of turn, or contradicts the ledger.
     pub(crate) fn backlog(&mut self, ledger: &mut Ledger, row: &BacklogRow) -> Option<()> {
-        let last = ledger.last_of(row.participant());
+        let last_seq = ledger.last_of(row.participant());
         let backlogs = &mut ledger.data.backlogs;
         let count = backlogs.all().len();
-        let room = (backlogs.capacity() / CELL) as u64 - backlogs.quotas();
+        let free_cells = (backlogs.capacity() / CELL) as u64 - backlogs.quotas();
         // The previous backlog must have all its cells, and this one must sort after all so far.
         let is_next =
             self.is_filled(backlogs) && backlogs.index(row.participant()) == Err(count) && count < BACKLOG_SLOTS;
         let is_valid = may_be_gone(row, row.gone)
             && row.acked.precedes(row.end)
-            && row.end.seq == last
+            && row.end.seq == last_seq
             && (FIRST_CELL..CELL_END).contains(&row.end.cell)
             && row.id == row.participant().unwrap_or_default();
         if !is_next || !is_valid {
             return None;
         }
-        let used = row.end.cell - row.acked.cell;
-        if row.quota < used.max(1) || row.quota > room {
+        let used_cells = row.end.cell - row.acked.cell;
+        if row.quota < used_cells.max(1) || row.quota > free_cells {
             return None;
         }
         backlogs.insert(count, *row);
@@ -390,7 +390,7 @@ impl DataLoader {
         backlogs.all().last().is_none_or(|last| last.row.end.cell == self.cell)
     }
 
-    /// Checks that all has come, or says what differs.
+    /// Indexes the loaded cursors, and checks that all has come. The error names what differs.
     pub(crate) fn finish(&self, ledger: &mut Ledger) -> Result<(), &'static str> {
         let data = &mut ledger.data;
         data.cursors.reindex();

@@ -67,12 +67,13 @@ impl Ledger {
             participants,
         };
         self.note_delivery(&entry);
+        // Nothing may refuse this transaction, so a full backlog leaves its older half to the archive.
         self.relieve(participants, archived.data.len());
 
         let prefix = Prefix::Plain;
         let first_part = self.records.parts_next();
-        let head = prefix.head(self.hash, archived.order, &entry);
-        let digest = self.put_parts(participants, principal, IdShare::ALL, prefix, head).expect("the table has room");
+        let head_digest = prefix.head(self.hash, archived.order, &entry);
+        let digest = self.put_parts(participants, principal, IdShare::ALL, prefix, head_digest).expect("the table has room");
         let tx = self.records.hashed(archived.tx);
         self.counters.records_dropped += self.records.put_row(archived.ts, tx, first_part, participants.len());
         if !archived.data.is_empty() {

@@ -202,22 +202,22 @@ impl Ledger {
     #[inline(never)]
     pub fn warm_frame(&mut self, frame: &[u8]) {
         let mut entries = Entries::of(frame);
-        let last = self.records.last().get();
-        let mut count = 0_u64;
+        let last_order = self.records.last().get();
+        let mut entries_seen = 0_u64;
         while let Some(head) = entries.next() {
             self.warm(core::iter::once(head));
-            count = count.wrapping_add(1);
+            entries_seen = entries_seen.wrapping_add(1);
             if !entries.is_in_tail() {
                 continue;
             }
             let mut tail = entries.tail();
             for entry in &mut tail {
-                count = count.wrapping_add(1);
+                entries_seen = entries_seen.wrapping_add(1);
                 // The first few are needed at once. Each later one is prefetched `AHEAD` entries before its turn.
-                if count <= AHEAD {
+                if entries_seen <= AHEAD {
                     self.records.warm(entry.tx);
                 } else {
-                    self.records.warm_at(last.wrapping_add(count - AHEAD), entry.tx);
+                    self.records.warm_at(last_order.wrapping_add(entries_seen - AHEAD), entry.tx);
                 }
                 self.participants.warm(entry.participants);
             }

@@ -31,11 +31,12 @@ pub enum Copied {
     State { is_whole: bool },
 }
 
-/// `most` limits the bytes of an archive's copy. `config` is this host's, if it has one that can be read.
+/// Copies what `from` holds to `to`: an archive, or else the state of a stopped server.
+/// `bytes_max` limits the bytes of an archive's copy. `config` is this host's, if it has one that can be read.
 pub fn run(
     from: &Path,
     to: &Path,
-    most: Option<u64>,
+    bytes_max: Option<u64>,
     config: Option<&Config>,
     notices: Notices,
 ) -> Result<Copied, Error> {
@@ -54,7 +55,7 @@ pub fn run(
     }
     // The archive of a new cluster is empty, and its schedule should not fail for that.
     if is_empty || Copy::open(from).map_err(unreadable)?.is_some() {
-        return mirror::run(from, to, most.unwrap_or(u64::MAX), config, notices).map(Copied::Archive);
+        return mirror::run(from, to, bytes_max.unwrap_or(u64::MAX), config, notices).map(Copied::Archive);
     }
     let mut holding = Holding::at(from)?;
     let own = holding.journals.swap_remove(holding.own());
@@ -65,7 +66,7 @@ pub fn run(
             from.display()
         )));
     }
-    if most.is_some() {
+    if bytes_max.is_some() {
         return Err(Error::usage(format!("--size is for archives, and {} has a journal", from.display())));
     }
     if to.symlink_metadata().is_ok() {

@@ -74,7 +74,7 @@ pub struct Pruning {
 }
 
 impl Pruning {
-    /// Leaves `keep` whole backups. `new` is one of them, even if the clock was set back.
+    /// Chooses what to delete so that `keep` whole backups stay. `new` is one of them, even if the clock was set back.
     pub fn plan(dir: &Path, new: &Path, keep: usize, owner: &Owner<'_>, notices: Notices) -> Result<Self, Error> {
         let mut plan = Self { kept: vec![new.to_owned()], deleted: Vec::new() };
         let mut foreign = 0;

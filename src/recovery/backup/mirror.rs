@@ -3,6 +3,8 @@
 //! **Invariants**: it never puts two branches of an instance into one directory, and never replaces a file by one with fewer
 //! transactions. It succeeds only if each file that it has written is sound, and the copy has no hole. It deletes nothing
 //! in a server's archive, nothing of another cluster, and nothing before the next new file needs the room.
+//!
+//! In the names here, `source` lists the files of the archive, and `held` those that the copy has.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -360,6 +362,7 @@ impl Mirror<'_> {
         Ok(())
     }
 
+    /// Copies and deletes files as planned. Once a file to be copied has vanished, it deletes no more.
     fn carry_out(&mut self, steps: &[Step]) -> io::Result<Pass> {
         permissions::make_dir(self.to)?;
         file::remove_stale_drafts(self.to)?;
@@ -385,6 +388,8 @@ impl Mirror<'_> {
         Ok(pass)
     }
 
+    /// Checks one file of the source, and copies it. Damage, or a disk failure during the check, does not end the run:
+    /// it is noted in `self.damaged` or `self.unread`.
     fn copy_file(&mut self, name: Name) -> io::Result<()> {
         let path = self.from.join(name.to_string());
         if !path.metadata()?.is_file() {

@@ -78,14 +78,15 @@ impl Plan<'_> {
 }
 
 impl<'a> Install<'a> {
-    /// `own` is the ledger that was read from the file.
-    pub fn plan(self, own: RecoveredState) -> Result<Plan<'a>, Error> {
+    /// Locks the servers, and decides what each gets.
+    /// `file_state` is the ledger that was read from the file.
+    pub fn plan(self, file_state: RecoveredState) -> Result<Plan<'a>, Error> {
         let site = self.site;
-        if own.servers() != site.servers() {
+        if file_state.servers() != site.servers() {
             return Err(misused(format!(
                 "the file is installed with a configuration of its {} servers, and this has {}; copy the new \
                  configuration here first, also to a host that you give up",
-                own.servers(),
+                file_state.servers(),
                 site.servers()
             )));
         }
@@ -99,13 +100,13 @@ impl<'a> Install<'a> {
             servers.iter().any(|(server, _)| !server.unconfirmed(&[self.header.instance]).is_empty());
         // Otherwise no state is replaced, so nothing can be lost.
         if gives_first_state || gives_up_something {
-            self.check_later_journals(holdings, own.ledger(), gives_first_state)?;
+            self.check_later_journals(holdings, file_state.ledger(), gives_first_state)?;
         }
-        self.warn(own.ledger(), gives_first_state);
+        self.warn(file_state.ledger(), gives_first_state);
         let mut first_state = None;
         if gives_first_state {
-            let inherited = self.inherited(&own)?;
-            let successor = Successor::again(own).expect("it has the servers of a configuration");
+            let inherited = self.inherited(&file_state)?;
+            let successor = Successor::again(file_state).expect("it has the servers of a configuration");
             first_state = Some(FirstState { successor, servers: founders, inherited });
         }
         Ok(Plan { install: self, servers, first_state })
@@ -248,6 +249,7 @@ impl<'a> Install<'a> {
         self.site.local_ids().into_iter().any(|id| is_same_path(self.file, &kept_for(id)))
     }
 
+    /// Carries out each server's step, side by side.
     /// `first` is needed if a server's step is [`Step::First`].
     pub(super) fn apply(
         &self,
@@ -257,7 +259,7 @@ impl<'a> Install<'a> {
         let config = &self.site.config;
         let mut revoked = Revoked::default();
         revoked.add(&self.header.revoked).map_err(|cause| Error::io(self.file.display(), cause))?;
-        let is_all = servers.iter().filter(|(_, step)| *step != Step::Retire).count() == self.site.servers();
+        let covers_all_servers = servers.iter().filter(|(_, step)| *step != Step::Retire).count() == self.site.servers();
         let installed = side_by_side(servers, |(server, step)| self.apply_to(server, step, first, &revoked));
         let installed = installed.into_iter().collect::<Result<Vec<_>, Error>>()?;
         let names = Vec::from_iter(revoked.lacking_in(&self.site.ring));
@@ -271,18 +273,19 @@ impl<'a> Install<'a> {
         }
         // `ordain restore` keeps the successor's file here, so that a repeat can finish. It goes once all servers have
         // it.
-        let kept = unfinished_path(&config.state_dir(ServerId::default()), self.header.instance);
-        if !kept.exists() {
+        let kept_file = unfinished_path(&config.state_dir(ServerId::default()), self.header.instance);
+        if !kept_file.exists() {
             return Ok(installed);
         }
-        if !is_all {
-            self.site.notices.note(format_args!("{} is left; delete it once all servers have it", kept.display()));
-        } else if let Err(cause) = std::fs::remove_file(&kept) {
-            self.site.notices.note(format_args!("{} is left ({cause}); delete it", kept.display()));
+        if !covers_all_servers {
+            self.site.notices.note(format_args!("{} is left; delete it once all servers have it", kept_file.display()));
+        } else if let Err(cause) = std::fs::remove_file(&kept_file) {
+            self.site.notices.note(format_args!("{} is left ({cause}); delete it", kept_file.display()));
         }
         Ok(installed)
     }
 
+    /// Carries out one server's step. Unless the server retires, this also checks that its files let it start.
     fn apply_to(
         &self,
         mut server: Stopped<'_>,

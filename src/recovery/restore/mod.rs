@@ -89,6 +89,7 @@ impl Restore<'_> {
         )))
     }
 
+    /// Draws the successor's instance, gathers what this host shows, and has the rules judge the restore.
     fn plan_successor(
         &self,
         mut parent: Parent,
@@ -153,17 +154,17 @@ impl Restore<'_> {
         let (header, state) = file::read(&path)?;
         let cut = state.ledger().ancestry().parent().unwrap_or_default();
         let instance = header.instance;
-        let is_same = self.request.confirmed.contains(&header.parent)
+        let is_same_request = self.request.confirmed.contains(&header.parent)
             && self.out.is_none()
             && self.request.is_lossless == cut.is_lossless;
         // Sources that reach further ask for more. Those that end earlier count only with --to, since the interrupted
         // install may have moved the newest away.
-        let has_other_cut = |last| last > cut.order || (self.request.to.is_some() && last != cut.order);
-        let fits = state.servers() == self.site.servers();
-        if is_same && fits && !self.reach_in(header.parent)?.is_some_and(has_other_cut) {
+        let has_other_cut = |last_order| last_order > cut.order || (self.request.to.is_some() && last_order != cut.order);
+        let has_same_server_count = state.servers() == self.site.servers();
+        if is_same_request && has_same_server_count && !self.reach_in(header.parent)?.is_some_and(has_other_cut) {
             return Ok(SuccessorFile { path, header, state });
         }
-        let finish = if fits {
+        let finish = if has_same_server_count {
             format!("Finish it with `{}`", self.install_command(&path))
         } else {
             format!("Configure its {} servers again to finish it", state.servers())

@@ -2,6 +2,9 @@
 //!
 //! **Invariants**: it changes nothing. Journals and backups need neither the configuration nor the key.
 //! **Limits**: two ledgers are in memory at a time, as in a server, unless the host has room for all.
+//!
+//! A *source* is a path that the operator gives. The *parent* is the instance that is restored, and the *cut* is the
+//! last order number that its successor takes over. A *holding* is the files of one server, with all its journals.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -47,32 +50,32 @@ pub(super) fn parent(
     only: Option<Instance>,
 ) -> Result<(Parent, Directories), Error> {
     let notices = site.notices;
-    let (mut archives, mut states) = Archives::among(paths, Depth::Ends, notices)?;
+    let (mut archives, mut state_paths) = Archives::among(paths, Depth::Ends, notices)?;
     let mut backups = Vec::new();
     for dir in paths {
         let listed = folder::list(dir)?;
         if !listed.is_empty() {
             backups.extend(listed);
-            states.retain(|path| path != dir);
+            state_paths.retain(|path| path != dir);
             add_copies_under(dir, &mut archives, notices)?;
         }
     }
     let mut instance_to_read = only;
     // Until a successor has a backup of its own, its file takes the place of its parent's.
     let mut choice = None;
-    if !backups.is_empty() && !has_successor(&states)? {
+    if !backups.is_empty() && !has_successor(&state_paths)? {
         let chosen = choose_among(backups, request, site, &mut archives)?;
-        states.push(chosen.base.path.clone());
+        state_paths.push(chosen.base.path.clone());
         if only == Some(chosen.newest.header.instance) {
             // The base may be an ancestor's backup, and must not be passed over for that.
             instance_to_read = Some(chosen.base.header.instance);
         }
         choice = Some(chosen);
     }
-    if states.is_empty() {
+    if state_paths.is_empty() {
         return Err(misused("an archive has no cursors and not all sequences; give a backup too, however old"));
     }
-    let (sources, directories) = journals_and_backups(&states, Some(&site.config), instance_to_read, notices)?;
+    let (sources, directories) = journals_and_backups(&state_paths, Some(&site.config), instance_to_read, notices)?;
     Ok((Parent::at_cut(sources, archives, choice.as_ref(), request, notices)?, directories))
 }
 
@@ -135,6 +138,9 @@ fn choose_among(
     Ok(choice)
 }
 
+/// Reads the backups and replays the journals at `paths`. Returns the state that reaches furthest, and what was found
+/// out about the directories.
+///
 /// Describes each source in a notice. A directory without a state is passed over, as is any instance but `only`.
 pub fn journals_and_backups(
     paths: &[PathBuf],
@@ -146,10 +152,12 @@ pub fn journals_and_backups(
         return Err(Error::usage("standard input is one source; give - once"));
     }
     let (files, dirs): (Vec<_>, Vec<_>) = paths.iter().partition(|path| file::is_file(path));
+    // The directories are only inspected here. Their journals are replayed after the files are read.
     let holdings = side_by_side(dirs, |path| Ok((path.clone(), holding(path, config, notices)?)));
     let holdings = holdings.into_iter().collect::<Result<Vec<_>, Error>>()?;
     let state_dirs = holdings.iter().map(|(_, holding)| holding.state_dir.clone()).collect();
     let in_use = holdings.iter().find(|(_, holding)| holding.is_in_use()).map(|(path, _)| path.clone());
+    // A lineage file says which journal a server had last, so those of this host can show that one is an old copy.
     let mut journals = Journals::of(holdings, &config.map(lineages_on_host).unwrap_or_default(), only);
     drop_duplicates(&mut journals);
     let is_whole = journals.describe(notices);
@@ -167,6 +175,7 @@ pub fn journals_and_backups(
             newest.add_file(path.clone(), header, recovered)?;
         }
     }
+    // Each server's own journal is a source. Any other, such as one that lies aside, counts only if it reaches further.
     add_journals(&mut newest, journals.own, notices)?;
     let sources = newest.finish(journals.others)?;
     if paths != [sources.newest.clone()] {

@@ -68,9 +68,11 @@ fn lock(config: &Config, id: ServerId) -> Result<InstanceFile, Error> {
 }
 
 impl<'a> Stopped<'a> {
+    /// Locks a server's state directory, if that exists, reads what it holds, and warns of what is wrong with it.
     /// Fails if the files are another cluster's or another server's.
     pub fn lock(config: &'a Config, id: ServerId, notices: Notices) -> Result<Self, Error> {
-        let doubt = Marker::new(config, id, &config.keyring()?).doubt();
+        // The marker remembers which state directory the server has used.
+        let wrong_dir_warning = Marker::new(config, id, &config.keyring()?).doubt();
         let is_missing =
             config.state_dir(id).symlink_metadata().is_err_and(|cause| cause.kind() == io::ErrorKind::NotFound);
         let file = if is_missing { None } else { Some(lock(config, id)?) };
@@ -95,7 +97,7 @@ impl<'a> Stopped<'a> {
             let last = holding.lineage.elsewhere(&dir).unwrap_or(&dir).display();
             format!("the journal that it had is not in {last}; if that disk is only not mounted, mount it first")
         });
-        for text in doubt.into_iter().chain(missing_journal).chain(holding.problems()) {
+        for text in wrong_dir_warning.into_iter().chain(missing_journal).chain(holding.problems()) {
             notices.warn(format_args!("server {id}: {text}"));
         }
         Ok(Self { config, id, holding, damage, file })
@@ -107,6 +109,7 @@ impl<'a> Stopped<'a> {
         self.holding.instances().into_iter().filter(|held| !known.contains(held)).collect()
     }
 
+    /// Moves aside the journals that `next` does not keep, and writes the first state if `next` has one.
     /// Returns the instance of each journal that it has moved aside, and where that is now. The server belongs to `next`
     /// only after [`Self::commit`].
     pub fn replace(&mut self, next: Next<'_>) -> Result<Vec<(Option<Instance>, PathBuf)>, Error> {
@@ -117,9 +120,9 @@ impl<'a> Stopped<'a> {
         let failed = |cause| Error::file("state_dir", dir, cause);
         if let Some(instance) = next.instance() {
             // While this file exists, the server does not start.
-            let marker = unfinished_path(dir, instance);
+            let unfinished_file = unfinished_path(dir, instance);
             let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
-            File::options().append(true).create(true).custom_flags(flags).open(marker).map_err(failed)?;
+            File::options().append(true).create(true).custom_flags(flags).open(unfinished_file).map_err(failed)?;
             sync_dir(dir).map_err(failed)?;
         }
         let mut moved = Vec::new();

@@ -101,16 +101,16 @@ impl InheritedArchives {
 
         let present = [self.pieces_in(&dir), self.needed_in(&dir)].concat();
         // A server keeps a sixteenth free for its open files.
-        let allowed = (limit - limit / 16).saturating_sub(bytes_of(&present));
-        let mut room = allowed.min(spare_room(&dir, &config.journal_dir(id)).map_err(failed)?);
+        let allowed_bytes = (limit - limit / 16).saturating_sub(bytes_of(&present));
+        let mut room_bytes = allowed_bytes.min(spare_room(&dir, &config.journal_dir(id)).map_err(failed)?);
         let mut left_out = numbers_in(&given).within(0..=self.cut).without(&numbers_in(present));
         let mut chosen = Vec::new();
         // The newest come first, so a lack of room costs the oldest history.
         for piece in cover(&given, &left_out) {
-            if piece.size > room {
+            if piece.size > room_bytes {
                 break;
             }
-            room -= piece.size;
+            room_bytes -= piece.size;
             let sound = self.archives.read(|copies| copies.verify(piece))?;
             if sound.as_ref() != Some(piece) {
                 notices.warn(format_args!("{} is damaged", piece.name));

@@ -100,6 +100,7 @@ pub fn choose<F: Files>(
 ) -> Result<Choice, Error> {
     assert!(!backups.is_empty());
     let mut clusters = clusters_of(backups);
+    // These tell which cluster the operator means.
     let is_confirmed: &Clue<'_> = &|header| confirmed.contains(&header.instance);
     let has_own_key: &Clue<'_> = &|header| keys.contains(&header.cluster);
     let has_own_key_and_hosts: &Clue<'_> = &|header| has_own_key(header) && header.servers == addresses;

@@ -75,6 +75,7 @@ impl<F: Files> InheritedArchives<F> {
         };
 
         let Some(first_needed) = inherited.first_needed(ledger) else {
+            // Cursors need nothing of the archives, so what was saved from the ledger for them is dropped.
             inherited.archives.unarchived = Loose::default();
             return Ok(inherited);
         };

@@ -197,6 +197,7 @@ impl<S: Storage> Evidence<'_, S> {
                 format!("the file was written at {}, and instance {instance} may have ordered since", rfc3339(written));
             signs.push((Fix::ExpireSuccessorFile, sign));
         }
+        // The first sign counts, unless a mutation has switched its rule off.
         for (rule, sign) in signs {
             if rule.is_undone() {
                 continue;

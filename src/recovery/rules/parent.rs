@@ -46,7 +46,7 @@ impl<F: Files> Parent<F> {
         notices: Notices,
     ) -> Result<(), Error> {
         let recovered = &mut self.sources.recovered;
-        let start = recovered.ledger().last_order();
+        let start_order = recovered.ledger().last_order();
         // Cluster time may have run ahead of the clock that has dated a backup.
         let start_time =
             self.sources.headers.iter().map(|header| header.written).fold(recovered.ledger().time(), Ord::min);
@@ -54,7 +54,7 @@ impl<F: Files> Parent<F> {
         // A later backup shows which way the history has gone from here.
         let later = choice.filter(|choice| choice.newest.path != choice.base.path).map(|choice| &choice.newest);
         // The later backup counts only if its history includes all that this ledger has.
-        let later = later.filter(|later| later.lineage.shared_with(lineage.instance) >= Some(start.get()));
+        let later = later.filter(|later| later.lineage.shared_with(lineage.instance) >= Some(start_order.get()));
         if let Some(later) = later {
             lineage = Lineage { anchors: [&later.lineage.anchors[..], &lineage.anchors].concat(), ..later.lineage };
             let path = later.path.display();
@@ -64,7 +64,7 @@ impl<F: Files> Parent<F> {
         if let Stop::Reached(time) = continue_to(&mut self.archives, recovered, &lineage, request.to, notices)? {
             self.first_lost_at = Some(time);
         }
-        if recovered.ledger().last_order() > start {
+        if recovered.ledger().last_order() > start_order {
             self.sources.newest = "the archive".into();
         }
         if let Some(later) = later {

@@ -55,6 +55,7 @@ pub struct Approved<F = Dir> {
 }
 
 impl<F: Files> Plan<F> {
+    /// Checks what the restore would lose. A parent that runs, or is not confirmed as ended, fails only `approve`.
     /// `header` is that of the successor's file, and so gives its instance and its servers.
     pub fn new<S: Storage>(
         parent: Parent<F>,

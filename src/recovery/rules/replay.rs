@@ -153,16 +153,18 @@ fn check_start<F: Files>(
     Ok(())
 }
 
+/// Appends the transactions of `history` to `recovered`, up to `to`, and returns why it stopped. Beforehand, it saves
+/// in `archives.unarchived` what cursors need and only the ledger has.
 fn replay<F: Files>(
     archives: &mut Archives<F>,
     history: &History,
     recovered: &mut RecoveredState,
     to: Option<Point>,
 ) -> Result<Stop, Error> {
-    let first = recovered.ledger().last_order().get() + 1;
+    let first_order = recovered.ledger().last_order().get() + 1;
     let rosters = later_rosters(archives, history, recovered)?;
     let in_files = numbers_in(&history.pieces);
-    if in_files.contains(first) {
+    if in_files.contains(first_order) {
         // Acknowledgements are not replayed, so backlogs overflow, and leave their older part to the archive.
         archives.unarchived = unarchived(recovered.ledger(), &in_files);
     }
@@ -173,7 +175,7 @@ fn replay<F: Files>(
         }
         if stop == Stop::End { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     };
-    archives.read(|copies| copies.follow(&history.pieces, first, &mut visit))?;
+    archives.read(|copies| copies.follow(&history.pieces, first_order, &mut visit))?;
     Ok(stop)
 }
 

@@ -96,7 +96,7 @@ fn which_to_leave_out(known: &Loaded, new: &Loaded) -> String {
 }
 
 impl<S: Storage> Candidate<S> {
-    /// Replays it, if it has a complete checkpoint.
+    /// Replays the journal, and describes it in a notice. `None` if it has no complete checkpoint.
     pub fn load(self, notices: Notices) -> Result<Option<Loaded>, Error> {
         let Self { path, held, age } = self;
         let found = *held.journal.found();
@@ -131,8 +131,8 @@ impl<S: Storage> Candidate<S> {
         }
         let server = found.server.unwrap_or(0);
         let servers = recovered.servers();
-        let is_copy = recovered.voters().is_empty() && age == Age::Current && found.damage.is_none();
-        let copy = if is_copy { ", which had only copied the order, and had no vote" } else { "" };
+        let had_no_vote = recovered.voters().is_empty() && age == Age::Current && found.damage.is_none();
+        let copy = if had_no_vote { ", which had only copied the order, and had no vote" } else { "" };
         notices.note(format_args!(
             "{}: the journal of server {server} of {servers}{copy}; {}",
             path.display(),
