@@ -78,6 +78,7 @@ impl Numbers {
         let mut rest = Self::default();
         'ranges: for range in self.ranges() {
             let (mut first, last) = range.into_inner();
+            // Each `cut` is a range of `other` that overlaps this one. `first` is the lowest number not dealt with yet.
             let start = other.0.partition_point(|cut| *cut.end() < first);
             for cut in other.0[start..].iter().take_while(|cut| *cut.start() <= last) {
                 if *cut.start() > first {

@@ -85,6 +85,7 @@ impl Scan {
     }
 
     fn fill_window(&mut self, files: &mut impl Files, len: usize) -> io::Result<()> {
+        // What a read leaves unfilled must be zeros, and not bytes of the window before.
         self.window.clear();
         self.window.resize(len, 0);
         match files.read(&self.name, self.offset.into(), &mut self.window) {
@@ -165,6 +166,7 @@ fn is_whole(files: &mut impl Files, name: Name, size: u64) -> Result<bool, Fault
     Ok(sound_bytes == end as usize && count == name.last + 1 - name.first && last_ts == Some(name.ts))
 }
 
+/// Whether the size, the header and the first sound record of a file without an index are as its name allows.
 fn begins_well(files: &mut impl Files, name: Name, size: u64) -> Result<bool, Fault> {
     // Its server may have only just created it, so any part of the header will do.
     let mut header = [0; HEADER_LEN as usize];

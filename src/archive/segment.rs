@@ -1,6 +1,9 @@
 //! Looks up transactions in one file, open or closed: by order number, by participant, or by id.
 //!
 //! **Invariant**: every byte that is used has passed its checksum.
+//!
+//! **Terms.** A *record* is a transaction behind its checksum. An *offset* counts bytes of the file, while places in
+//! the index count *words* of four bytes. A *run* is a participant's consecutive sequence numbers in this file.
 
 use ordain_types::{NodeId, TxId};
 use ordain_wire::transaction::TransactionView;

@@ -20,6 +20,7 @@ const PARTS_MAX: usize = 1 << 18;
 /// A participant's consecutive transactions in one file. If its sequence begins again, only the last run counts.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Run {
+    /// A number in the participant's sequence.
     pub(crate) first: u64,
     pub(crate) count: u32,
     /// In a closed file, where its offsets begin among all. In an open one, where its last is.
@@ -106,7 +107,7 @@ impl Writer {
         u64::from(self.len) + (len + 4 * words + words / 32 + 64) as u64
     }
 
-    /// Seals and writes the records that follow the last, as long as the file stays within `size`. Returns their bytes.
+    /// Seals and writes the records that follow the last, as long as the file stays within `size`. Returns their size.
     /// `restarts` is told of each sequence that begins.
     pub(crate) fn append(
         &mut self,

@@ -5,6 +5,9 @@
 //!
 //! **Invariant**: no two marks of a chain contradict each other, unless its anchors did.
 //! **Limits**: a few small reads for a closed file. Memory grows with the number of files, not with their size.
+//!
+//! **Terms.** A *piece* is the sound transactions of one file. A *mark* identifies a transaction, and with it the
+//! history up to there. *Anchors* are marks that are known to be of the history. Numbers are order numbers.
 
 pub(crate) mod origin;
 mod piece;
@@ -111,24 +114,24 @@ impl Chain {
 
     /// Compares a piece with this history. `sources` are the directories that [`Piece::source`] counts.
     pub fn judge<F: Files>(&self, sources: &mut [F], piece: &Piece) -> Result<Fit, Fault> {
-        let mut witnesses = piece.marks();
+        let mut their_marks = piece.marks();
         // The newest number that both have is either the piece's last, or one of our marks within it.
         for (order, _) in self.marks.range(piece.first.order..=piece.last.order).rev() {
             if let Some(theirs) = piece.mark_at(&mut sources[piece.source], *order)? {
-                witnesses.push(theirs);
+                their_marks.push(theirs);
                 break;
             }
         }
-        witnesses.sort_by_key(|mark| Reverse(mark.order));
+        their_marks.sort_by_key(|mark| Reverse(mark.order));
 
         let mut conflict = None;
         let mut shared = 0;
-        for theirs in witnesses {
+        for theirs in their_marks {
             match self.judge_mark(sources, theirs)? {
                 Fit::Forked(fork) => conflict = Some(fork),
                 Fit::Unproven => {}
                 Fit::Proven => {
-                    // It vouches for all earlier witnesses.
+                    // It vouches for all earlier marks.
                     shared = theirs.order;
                     break;
                 }

@@ -59,6 +59,8 @@ impl Piece {
         Self::scan_with(files, name, through, OnError::Skip)
     }
 
+    /// Reads a file without its index, up to the order number `through`. `None` if it has no sound transaction up to
+    /// there.
     fn scan_with(files: &mut impl Files, name: Name, through: u64, on_error: OnError) -> Result<Option<Self>, Fault> {
         let size = files.size(&name)?;
         let mut scan = Scan::new(name, size, on_error);

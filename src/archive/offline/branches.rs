@@ -1,4 +1,6 @@
 //! Sorts files into the histories that they are of, and says what each of those lacks.
+//!
+//! **Terms.** A *piece* is the sound transactions of one file. Numbers are order numbers.
 
 use std::collections::BTreeMap;
 

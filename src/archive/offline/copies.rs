@@ -2,6 +2,9 @@
 //!
 //! **Invariant**: a file that cannot be read is an error, and never counts as damaged.
 //! Only one that was deleted meanwhile is passed over.
+//!
+//! **Terms.** A *source* is one of the directories. A *piece* is the sound transactions of one file. Numbers are order
+//! numbers.
 
 use std::collections::VecDeque;
 use std::ops::ControlFlow;

@@ -1,4 +1,7 @@
 //! Finds the files that are of a ledger's history: those of its instance, and those of each ancestor up to its cut.
+//!
+//! **Terms.** A *piece* is the sound transactions of one file. A *mark* identifies a transaction, and with it the
+//! history up to there. *Anchors* are marks that are known to be of the history. Numbers are order numbers.
 
 use ordain_types::Instance;
 use ordain_wire::history::Ancestry;

@@ -4,6 +4,10 @@
 //! finds it again, as soon as its peers have answered.
 //!
 //! While a peer is silent, known holes stay and no new one is reported.
+//!
+//! **Terms.** A *hole* is a range of missing order numbers. A *horizon* pairs a count of delivered entries with the
+//! oldest order number that was still in memory then. A peer has *passed* it once its archive has seen that many
+//! entries.
 
 use ordain_os::simulated::Fix;
 use ordain_types::majority_of;
@@ -15,7 +19,9 @@ use crate::numbers::Numbers;
 /// After so many entries, no ledger had the numbers before `below`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Horizon {
+    /// A count of entries.
     pub(crate) delivered: u64,
+    /// An order number.
     pub(crate) below: u64,
 }
 
@@ -29,8 +35,9 @@ pub(crate) struct SharedHoles {
 }
 
 impl SharedHoles {
-    /// Returns the shared holes. `lacking` has the numbers that no file of this archive has, or may still yield, and
-    /// `oldest` is the first number that it is meant to keep.
+    /// Works out the shared holes anew, remembers them, and returns them. `lacking` has the order numbers that no file
+    /// of this archive has, or may still yield, and `oldest` is the first that it is meant to keep. `horizon` is the
+    /// present one.
     pub(crate) fn update(&mut self, lacking: &Numbers, oldest: u64, horizon: Horizon, peers: &[&Witness]) -> &Numbers {
         // A peer that lags may still have the numbers in its ledger, and store them. So a horizon, below which no
         // ledger has any, counts only once all peers have passed it.
@@ -38,9 +45,10 @@ impl SharedHoles {
             self.passed = self.awaited;
             self.awaited = horizon;
         }
-        let below = self.passed.below.min(horizon.below);
-        let mut shared = lacking.within(reach(oldest, peers)..=below.saturating_sub(1));
+        let in_memory_from = self.passed.below.min(horizon.below);
+        let mut shared = lacking.within(reach(oldest, peers)..=in_memory_from.saturating_sub(1));
         if !Fix::AskPeersBeforeHole.is_undone() {
+            // Keep only what each peer with a readable archive lacks too.
             for peer in peers.iter().filter(|peer| peer.claim().is_some()) {
                 shared = shared.shared_with(&peer.lacked());
             }

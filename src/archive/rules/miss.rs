@@ -1,6 +1,9 @@
 //! Decides what a reader is told when this server lacks the transaction that it has asked for (R-GONE).
 //!
 //! Clients treat the numbers that a page skips as deleted. So a page skips only what is known to be gone.
+//!
+//! **Terms.** A *suspicion* is a finding of "gone" that the peers must confirm. Its `delivered`, like `peers_seen`,
+//! counts entries. `asked` and `before` are numbers of transactions.
 
 use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, NodeId, Span, TxId};

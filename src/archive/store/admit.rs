@@ -5,6 +5,9 @@
 //! *saved*: written into new files.
 //!
 //! **Limits**: [`AT_ONCE`] files with each view, the newest first, so that a large archive stores the order at once.
+//!
+//! **Terms.** A *spare* is a file that is not in use. Its *standing* says why. The *head* is the open file for the
+//! ledger's transactions. A *piece* is what a read of one file has found. Numbers are order numbers.
 
 use std::io;
 use std::ops::ControlFlow;

@@ -10,6 +10,9 @@
 //! - a read without an error has shown that it is a duplicate, junk, or of another branch of the order;
 //! - its name alone rules out this history, so that nothing would be taken from it even if it could be read; or
 //! - it is scrap.
+//!
+//! **Terms.** A *spare* is a file that is not in use. It is *surplus* if this history loses nothing with it. Other
+//! files go *in turn*: the oldest first. Numbers are order numbers.
 
 use ordain_os::simulated::Fix;
 use ordain_types::{Span, Timestamp};

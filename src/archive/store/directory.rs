@@ -1,4 +1,8 @@
 //! Notices the files that others have added, changed or deleted.
+//!
+//! **Terms.** A *spare* is a file that is not in use, and its *standing* says why. A *marker* is an empty `.unproven`
+//! file, which says that a copied file is not yet shown to be of this history. `doubts` has the files that need such
+//! proof, by the names of their markers.
 
 use std::collections::BTreeSet;
 
@@ -16,6 +20,8 @@ pub(super) const COPY_STALL_MAX: Span = Span::secs(60);
 const REREAD_BYTES: u64 = 128 << 20;
 
 impl<F: Files> Store<F> {
+    /// Brings the store in line with the directory: forgets files that are gone, rechecks those that have changed or
+    /// were unreadable, and adds new ones as spares that are yet to be judged.
     pub(super) fn list_directory(&mut self) -> Result<(), Trouble> {
         let (markers, listed): (BTreeSet<Name>, BTreeSet<Name>) =
             self.files.list()?.into_iter().partition(|name| name.kind == Kind::Unproven);
@@ -42,6 +48,7 @@ impl<F: Files> Store<F> {
             self.history.spares.put(Spare { changed_at, ..Spare::new(*name, size, Standing::Unjudged) });
         }
         self.history.is_listed = true;
+        // Update `limit_bytes`. The 0 asks for room for no further file.
         self.measure_disk(0)?;
         Ok(())
     }

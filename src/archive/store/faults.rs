@@ -1,6 +1,9 @@
 //! Takes files out of use: after an error, or because they are of a history that the cluster has lost.
 //!
 //! **Invariant**: trouble with one file hides no other, and a failed write hides nothing that was written before it.
+//!
+//! **Terms.** A *spare* is a file that is not in use. Its *standing* says why. To *withdraw* a file makes it a spare.
+//! The *head* is the open file for the ledger's transactions.
 
 use std::io;
 use std::ops::RangeInclusive;
@@ -103,6 +106,7 @@ impl<F: Files> Store<F> {
         let removed = self.scrap(trial);
         written.map_err(Trouble::Disk).and(removed)?;
         self.files.sync_found(&Vec::from_iter(self.history.unsynced.iter().copied()))?;
+        // The files that were found while the disk took no sync are durable now.
         self.history.unsynced.clear();
 
         // Readers may have borrowed these spares in place. Only what no file in use has is saved, so that ends here.
@@ -133,6 +137,7 @@ impl<F: Files> Store<F> {
         // Spares that this file made useless may be needed now, and the ledger may still have its transactions.
         if withdrawn.is_some() {
             self.history.spares.judge_again(|standing| matches!(standing, Standing::Redundant | Standing::Rival(_)));
+            // Both caches may rest on the withdrawn file.
             self.history.hints.clear();
             self.history.sequences.clear();
             self.restart_feed();

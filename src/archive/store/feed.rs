@@ -3,6 +3,10 @@
 //! **A lost history.** If a cluster is rolled back, it gives numbers again that the archive has. So a feed begins with a
 //! transaction that is here already, and every file that it passes is compared with it. Histories that have parted never
 //! meet again, so one transaction that is equal vouches for all before it.
+//!
+//! **Terms.** A *spare* is a file that is not in use. The *head* is the open file for the ledger's transactions. At a
+//! *fork*, `ours` is from the ledger, `theirs` is from a file, and `shared` is the last number known to be in both.
+//! Numbers are order numbers.
 
 use ordain_os::simulated::Fix;
 

@@ -4,6 +4,10 @@
 //! must be equal. The new file then passes the same check as one that is found in the directory.
 //!
 //! **Limits**: one fetch at a time.
+//!
+//! **Terms.** A *spare* is a file that is not in use. Files are *unconfirmed* if the ledger has skipped their end, so
+//! that only a peer can check them. An *inquiry* searches what peers send on behalf of a reader. Numbers are order
+//! numbers.
 
 use std::slice;
 

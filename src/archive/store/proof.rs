@@ -4,6 +4,10 @@
 //! all its starts since then: a rollback comes with a start, which would contradict a file of the lost branch.
 //! **Why a marker.** After a restart, the file would look like the server's own. Those need no proof, since a full
 //! archive leaves files that touch no other. An operator vouches for a file by deleting its marker.
+//!
+//! **Terms.** A *spare* is a file that is not in use. A *piece* is what a read of one file has found. A *marker* is an
+//! empty `.unproven` file, which says that a copied file is not yet shown to be of this history. `doubts` has the files
+//! that need such proof, by the names of their markers.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

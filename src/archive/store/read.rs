@@ -4,6 +4,10 @@
 //! read. The right file is found by walking back from the newest, because a sequence that has begun again has its
 //! numbers twice. Hints let a reader that goes on skip that walk.
 //! **Limits**: a slice of a read looks into [`SLICE_FILES`] files.
+//!
+//! **Terms.** A *walk* is one read's way through the files, and counts in order numbers. `asked`, `found.from` and
+//! `found.next` count in the sequence that is read: a participant's, or the whole order. A *run* is a participant's
+//! sequence numbers in one file. An *inquiry* searches what only peers have.
 
 use std::ops::RangeInclusive;
 

@@ -1,4 +1,8 @@
 //! Sums the archive up in a status.
+//!
+//! **Terms.** A *spare* is a file that is not in use. The *head* is the open file for the ledger's transactions. The
+//! *view* is what the server has last told this thread. A *survey* sorts the numbers that cursors need into held, gone
+//! and unknown. Numbers are order numbers, unless they are said to be of a sequence.
 
 use ordain_os::simulated::Fix;
 use ordain_types::{OrderNo, Timestamp};
@@ -16,14 +20,17 @@ use crate::rules::held::{self, Evidence, Retained};
 use crate::rules::holes::Horizon;
 
 impl<F: Files> Store<F> {
+    /// Checks what this archive can claim, and builds its status. The checks may read files, sync the head, and take a
+    /// faulty file out of use. They also update the shared holes and the lost numbers.
     pub(super) fn status(&mut self) -> Status {
         // This may find a file damaged, so it comes before all claims.
         let survey = self.survey();
-        let keeping = self.attempt(|store| store.keeping(&survey)).unwrap_or(Keeping::Unknown);
+        let keeping = self.attempt(|store| store.sync_and_judge_keeping(&survey)).unwrap_or(Keeping::Unknown);
         let needed_from = self.needed_from(&survey);
-        let hole = self.shared_hole();
+        let hole = self.update_shared_holes();
 
         let history = &mut self.history;
+        // A number no longer counts as lost once it is back, or has expired anyway.
         history.lost = history.lost.without(history.in_use.numbers()).within(history.expired_through + 1..=u64::MAX);
 
         let history = &self.history;
@@ -51,6 +58,8 @@ impl<F: Files> Store<F> {
             seen: self.view.delivered,
             oldest: OrderNo::new(held.first().unwrap_or(0)),
             oldest_ts: history.in_use.first().and_then(|file| file.extent.first_ts).unwrap_or_default(),
+            // Peers take this archive to lack all outside these two bounds. An empty one may still get what the ledger
+            // passes on, and one that is storing has no upper bound.
             may_hold_from: OrderNo::new(
                 may_hold.first().unwrap_or(self.view.retained_from.get().min(history.feed.through)),
             ),
@@ -59,6 +68,7 @@ impl<F: Files> Store<F> {
             from: OrderNo::new(from),
             synced: OrderNo::new(synced),
             keeping,
+            // In these cases the survey is not enough, and `keeping` speaks only for the sequence in `view.need`.
             is_of_one_sequence: survey.presence() == Presence::Gone || self.retained() != Retained::WillBeStored,
             needed_from: OrderNo::new(needed_from),
             is_short: self.history.is_short,
@@ -122,16 +132,16 @@ impl<F: Files> Store<F> {
             synced = synced.without(&(head.writer.name.first..=head.writer.last).into());
             synced.insert(head.writer.name.first..=head.writer.synced);
         }
-        let delivered = history.feed.through.min(self.view.last.get());
-        match synced.within(self.readable_from()..=delivered).ranges().next_back() {
+        let last_claimable = history.feed.through.min(self.view.last.get());
+        match synced.within(self.readable_from()..=last_claimable).ranges().next_back() {
             Some(range) => range.into_inner(),
             // There are none, so the range is empty, and begins after what has expired.
-            None => (history.expired_through + 1, history.expired_through.min(delivered)),
+            None => (history.expired_through + 1, history.expired_through.min(last_claimable)),
         }
     }
 
-    /// The newest of the holes that all archives share (R-HOLE).
-    fn shared_hole(&mut self) -> Option<Hole> {
+    /// Updates the holes that all archives share (R-HOLE), and returns the newest.
+    fn update_shared_holes(&mut self) -> Option<Hole> {
         if Fix::ReportSharedHoles.is_undone() {
             return None;
         }
@@ -155,23 +165,26 @@ impl<F: Files> Store<F> {
         if is_storing { Retained::WillBeStored } else { Retained::NeededThrough(self.view.freed_seq) }
     }
 
-    /// How much this archive has of what cursors need (R-HELD). It syncs the head first if the answer rests on it.
-    fn keeping(&mut self, survey: &Survey) -> Result<Keeping, Trouble> {
+    /// Judges how much this archive has of what cursors need (R-HELD), and logs a loss. It syncs the head first if the
+    /// answer rests on it. `seqs_to_check` and `need.last_seq` count in one cursor's sequence; `relied_on` and
+    /// `need.last` are order numbers.
+    fn sync_and_judge_keeping(&mut self, survey: &Survey) -> Result<Keeping, Trouble> {
         let Some(need) = self.view.need else {
+            // Cursors need nothing, so the results of earlier searches for their sequences are of no more use.
             self.history.sequences.clear();
             return Ok(Keeping::Whole);
         };
         let presence = survey.presence();
-        let looked_up = held::to_look_up(need, presence, self.retained());
+        let seqs_to_check = held::to_look_up(need, presence, self.retained());
         let mut relied_on = survey.held.clone();
         // The lookup goes beyond the survey's end, so the answer rests on all later files too.
-        if looked_up.last() > Some(need.last_seq) {
+        if seqs_to_check.last() > Some(need.last_seq) {
             relied_on.insert(need.last.get() + 1..=u64::MAX);
         }
         self.sync_relied_on(&relied_on)?;
         let evidence = Evidence {
             presence,
-            first_lacking: self.lacking_of_sequence(need, &looked_up)?.first(),
+            first_lacking: self.lacking_of_sequence(need, &seqs_to_check)?.first(),
             is_unsynced: !self.never_synced().shared_with(&relied_on).is_empty(),
             expects_more: self.expects(&survey.unknown),
         };

@@ -1,4 +1,7 @@
 //! Measures the archive's size and age and its disk, and deletes the files that `deletion` then names.
+//!
+//! **Terms.** A *spare* is a file that is not in use. The *head* is the open file for the ledger's transactions.
+//! Numbers are order numbers.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};

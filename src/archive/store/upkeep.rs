@@ -1,6 +1,9 @@
 //! Does what is due whenever a new view comes.
 //!
 //! Each step stands alone: trouble in one is dealt with at once, and the next still runs.
+//!
+//! **Terms.** The *view* is what the server has last told this thread. A *spare* is a file that is not in use. The
+//! *head* is the open file for the ledger's transactions.
 
 use ordain_types::Span;
 
@@ -22,6 +25,7 @@ impl<F: Files> Store<F> {
     pub(crate) fn exchange(&mut self, view: &View) -> Status {
         let is_first_view = view.instance != self.view.instance || view.generation != self.view.generation;
         if is_first_view {
+            // This ledger may have another history, so all files are listed and judged anew.
             self.close();
             self.history = History::default();
             self.history.feed.start = Some(view.last.get() + 1);

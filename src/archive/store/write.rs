@@ -1,6 +1,9 @@
 //! Writes transactions into files, whatever their source.
 //!
 //! **Invariant**: a file's origin names the transaction before it only if both came from the same source.
+//!
+//! **Terms.** A *spare* is a file that is not in use. The *head* is the open file for the ledger's transactions. The
+//! *feed* is their source.
 
 use ordain_types::Timestamp;
 
@@ -86,6 +89,8 @@ impl<F: Files> Store<F> {
         Name { first, last: 0, ts: Timestamp::default(), instance: self.view.instance, salt, kind: Kind::Open }
     }
 
+    /// Creates a source's next file, which will begin with `first`. The feed's file also reserves its disk space, and
+    /// may get the list of cursors.
     fn open_file(&mut self, source: Source, first: Mark) -> Result<(), Trouble> {
         assert!(self.output(source).file.is_none(), "a source has one open file");
         let before = self.output(source).origin.before.filter(|before| before.order + 1 == first.order);

@@ -27,9 +27,9 @@ struct Task {
     feed_id: u64,
     below: OrderNo,
     /// An archive that has seen so many entries does not delete what it gets.
-    seen: u64,
+    entries_at_start: u64,
     /// The next number of the sequence; `None` once all before `below` is passed on.
-    next: Option<u64>,
+    next_seq: Option<u64>,
 }
 
 impl Task {
@@ -61,7 +61,7 @@ impl Task {
         });
         batch.id = self.feed_id;
         // The task is done at the end of the sequence, or at `below`, from where the archive has everything.
-        self.next = (page.more && last_order < self.below.get()).then_some(page.next);
+        self.next_seq = (page.more && last_order < self.below.get()).then_some(page.next);
     }
 }
 
@@ -89,7 +89,7 @@ impl Backfill {
     /// The backlog of which the archive has all that comes before its newest hole.
     pub(super) fn done(&self, status: &Status) -> Option<Filling> {
         let task = self.task?;
-        (task.next.is_none() && self.batch.is_some() && task.holds_for(status)).then_some(task.backlog)
+        (task.next_seq.is_none() && self.batch.is_some() && task.holds_for(status)).then_some(task.backlog)
     }
 
     /// The first number of the backlog that is being archived now.
@@ -113,14 +113,14 @@ impl Backfill {
                 backlog,
                 feed_id: status.feed_id,
                 below: status.from,
-                seen: ledger.delivered(),
-                next: Some(backlog.seq),
+                entries_at_start: ledger.delivered(),
+                next_seq: Some(backlog.seq),
             });
         }
         // Until the archive has seen as many entries as the task, it might delete what it gets.
         if let Some(task) = &mut self.task
-            && status.seen >= task.seen
-            && let Some(number) = task.next
+            && status.seen >= task.entries_at_start
+            && let Some(number) = task.next_seq
             && let Some(mut batch) = self.batch.take()
         {
             task.fill(&mut batch, number, ledger);

@@ -2,6 +2,8 @@
 //!
 //! **Why every server does.** No server is special, and a command that comes second does nothing.
 //! **Why only on first use.** The archive's format keeps older builds out, so it waits for the first cursor.
+//!
+//! **Terms.** `first`, `last`, `from` and `synced` are order numbers. `seen` and `changed_at` count delivered entries.
 
 use ordain_archive::rules::reports::{Access, Reliance};
 use ordain_os::simulated::Fix;

@@ -3,6 +3,10 @@
 //! **Limits**: [`Buffers::count`] chunks. Readers wait while half of them are being read for readers or peers, and late
 //! retries while a quarter are theirs. A first read is short, and each read ahead is twice as long.
 //! **Not here**: what a reader is told of a transaction that is not found (`ordain_archive::rules::miss`).
+//!
+//! **Terms.** A *slot* holds one *chunk*, the result of one read. A *suspicion* is a finding of "gone" that the peers
+//! must confirm. Bare numbers count in the sequence that is read: a participant's, or the whole order. `delivered` and
+//! `peers_seen` count entries.
 
 use ordain_archive::holdings::Presence;
 use ordain_archive::rules::miss::{Lack, Miss, Sought, Suspicion, Suspicions, judge_miss};
@@ -216,17 +220,17 @@ impl Cache {
             Access::Here => {}
             // What a cursor needs comes back when the archives are turned on again.
             Access::AllOff if !ledger.is_needed(participant, position.first_in(ledger) - 1) => return Ok(None),
-            Access::AllOff | Access::NotHere | Access::Unheard => return Err(self.elsewhere()),
+            Access::AllOff | Access::NotHere | Access::Unheard => return Err(self.refuse_read()),
         }
         let index = match self.slots.iter().position(|slot| slot.has(position)) {
             Some(index) => index,
-            None => self.answer_to(self.ask_for(ledger, position, asker, FIRST_READ))?,
+            None => self.find_or_queue_read(self.ask_for(ledger, position, asker, FIRST_READ))?,
         };
         let mut from = asked;
         if !self.slots[index].has(position) {
-            let lack = self.lack(ledger, position, index);
+            let lack = self.note_lack(ledger, position, index);
             match judge_miss(lack) {
-                Miss::AskElsewhere => return Err(self.elsewhere()),
+                Miss::AskElsewhere => return Err(self.refuse_read()),
                 Miss::GoneBefore(next) => return Ok(Some(Page { more: true, gone_below: true, from: next, next })),
                 Miss::ReadFromLedger => return Ok(None),
                 Miss::ReadFromChunk => from = lack.resumes,
@@ -247,18 +251,20 @@ impl Cache {
         Ok(Some(Page { more: next < end, gone_below: from > asked, from, next }))
     }
 
-    /// Gathers what is known of a number that the read in a slot has not found.
-    fn lack(&mut self, ledger: &Ledger, position: Position, index: usize) -> Lack {
+    /// Gathers what is known of a number that the read in slot `index` has not found. A "gone" that the peers have not
+    /// confirmed counts as unknown, and may be noted as a suspicion for a repeat of the read.
+    fn note_lack(&mut self, ledger: &Ledger, position: Position, index: usize) -> Lack {
         let Position { participant, number: asked } = position;
         let slot = &self.slots[index];
         let Chunk { found, ask, .. } = slot.loaded().expect("it has answered");
         // The read says nothing of what has left the ledger since.
-        let mut resumes = if found.from > asked { found.from.min(slot.in_ledger) } else { slot.in_ledger };
+        // So the first later number that may exist is at most where the ledger began then.
+        let mut resumes = if found.from > asked { found.from.min(slot.ledger_first_at_send) } else { slot.ledger_first_at_send };
         let mut presence = found.presence;
         if presence == Presence::Gone {
             let suspicion = Suspicion {
                 sought: Sought::Sequence(participant),
-                before: slot.in_ledger,
+                before: slot.ledger_first_at_send,
                 delivered: ledger.delivered(),
                 at: self.now,
             };
@@ -271,7 +277,9 @@ impl Cache {
             asked,
             presence,
             resumes,
+            // An empty chunk has no first number.
             in_chunk: (found.from < found.next).then_some(found.from),
+            // Where the ledger begins now, which may be later than when the read was sent.
             in_ledger: position.first_for(ask.asker, ledger),
             needed_from: ledger.slowest(participant).map(|cursor| cursor.acked.get() + 1),
         }
@@ -281,10 +289,10 @@ impl Cache {
     pub(super) fn find(&mut self, ledger: &Ledger, tx: TxId, after: Option<OrderNo>) -> Result<Search<'_>, Unread> {
         match self.access {
             Access::Here => {}
-            Access::NotHere | Access::Unheard => return Err(self.elsewhere()),
+            Access::NotHere | Access::Unheard => return Err(self.refuse_read()),
             Access::AllOff => return Ok(Search::Gone),
         }
-        let index = self.answer_to(Ask { after, ..Ask::new(Lookup::Tx(tx), Asker::Reader, 0) })?;
+        let index = self.find_or_queue_read(Ask { after, ..Ask::new(Lookup::Tx(tx), Asker::Reader, 0) })?;
         let chunk = self.slots[index].loaded().expect("it has answered");
         let Found { presence, through, peers_seen, .. } = chunk.found;
         // A "gone" needs the peers' confirmation for the number at which the search has stopped. A last place could be
@@ -315,7 +323,7 @@ impl Cache {
         }
     }
 
-    const fn elsewhere(&mut self) -> Unread {
+    const fn refuse_read(&mut self) -> Unread {
         self.counters.refused_reads += 1;
         Unread::Elsewhere
     }
@@ -333,7 +341,7 @@ impl Cache {
     }
 
     /// The slot with the thread's answer, which is asked for if there is none.
-    fn answer_to(&mut self, ask: Ask) -> Result<usize, Unread> {
+    fn find_or_queue_read(&mut self, ask: Ask) -> Result<usize, Unread> {
         for (index, slot) in self.slots.iter_mut().enumerate() {
             if slot.loaded().is_some() && slot.is_for(ask) {
                 if slot.is_fresh(self.now) {

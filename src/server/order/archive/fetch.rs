@@ -141,7 +141,8 @@ impl Fetcher {
         self.partial.drain(..taken);
     }
 
-    /// The next FETCH, if one is due.
+    /// Begins, gives up or ends a fetch, according to what the thread wants. Returns the next FETCH if one is due, and
+    /// counts it as sent.
     pub(super) fn poll(
         &mut self,
         wanted: Option<Wanted>,

@@ -14,6 +14,9 @@
 //! it says so, and sends readers and late retries to those that have one.
 //! **Not here**: the files (`ordain_archive`), what the archives decide together (`ordain_archive::rules`), and
 //! what a command does (`protocol::ledger`).
+//!
+//! **Terms.** In an *exchange*, the thread gets a *view* of the ledger and the peers, and returns its *status*. The
+//! *feed* passes it new transactions. An archive is *whole* if it has all that cursors need.
 
 mod backfill;
 mod backlogs;
@@ -244,6 +247,7 @@ impl Order {
                 }
             }
         }
+        // What has come back may let other work go on, so the next poll is due at once.
         archive.due = Due::default();
         if wakes_readers {
             self.wake_archive_readers(now.local);
@@ -284,6 +288,8 @@ impl Order {
         self.poll_archive_now(now, oscillator)
     }
 
+    /// Does one round of all work for the archives, and returns when the next is due. Only a member answers late
+    /// retries, talks to peers, and sends views.
     #[inline(never)]
     fn poll_archive_now(&mut self, now: Now, oscillator: Reading) -> LocalTime {
         let stamped = self.replica.counters().stamped;
@@ -439,6 +445,7 @@ impl Order {
             delivered: ledger.delivered(),
             retained_from: ledger.retained_from(),
             last: ledger.last_order(),
+            // The ledger's oldest and newest transactions, with which files are compared.
             anchors: [ledger.retained_from(), ledger.last_order()].map(|order| mark_of(ledger, order)),
             in_memory_from,
             need,
@@ -446,6 +453,7 @@ impl Order {
             keep_from: ledger.keep_from(),
             is_current: archive.is_ledger_current,
             now: now.local,
+            // The age of files is judged by this. It is never behind the time of the ledger.
             clock: if self.clock.is_known() { now.clock.max(ledger.time()) } else { ledger.time() },
             wall: self.clock.wall(oscillator),
             peers: archive.peers.archives(),

@@ -1,4 +1,7 @@
 //! Tells the peers and the operator how this server's archive stands, and takes what the peers say.
+//!
+//! **Terms.** A *report* says which order numbers an archive has, and how many entries it has `seen`. The *holding*
+//! that goes with it has its *keeping*: how much it has of what cursors need.
 
 use ordain_archive::rules::gone::without_holding;
 use ordain_archive::rules::reports::{Heard, Word};
@@ -110,6 +113,7 @@ impl Order {
         self.out.others.into_iter().map(word_of).max().unwrap_or(Word::NoArchive)
     }
 
+    /// Builds this server's report and holding from the thread's last status.
     fn own_report(&self, now: LocalTime) -> Heard {
         let status = &self.archive.status;
         let health = match self.archive_health(now) {
@@ -125,6 +129,7 @@ impl Order {
             oldest: status.may_hold_from,
             from: status.from,
             synced: status.synced,
+            // Without a finished backfill, both of these are 0.
             backlog: backfilled.map_or(0, |backlog| super::backfill::code(backlog.of)),
             backfilled: backfilled.map(|backlog| backlog.first).unwrap_or_default(),
         };
@@ -219,6 +224,7 @@ impl Order {
         if are_needed { self.archive.peers.redundancy() } else { ArchiveRedundancy::Safe }
     }
 
+    /// Sets the archive's metrics.
     pub(in crate::order) fn publish_archive(&mut self, now: Now) {
         let reads = self.readers.cache().counters;
         let redundancy = self.archive_redundancy();

@@ -3,6 +3,9 @@
 //! **Invariant**: a request that was refused here meanwhile does not go on, since its client may rely on the refusal.
 //! **Limits**: [`PER_CHUNK`] requests for each chunk wait, a quarter of them of one principal. Clients repeat the others.
 //! **Not here**: what becomes of it (`ordain_archive::rules::late`).
+//!
+//! **Terms.** A request's *place* is where it stands in the order. Its *token* (`since`) is the last order number that
+//! its client knew before sending it.
 
 use std::collections::VecDeque;
 
@@ -163,6 +166,8 @@ impl Out {
         }
     }
 
+    /// Sends a retry the place that the archive has found, without histories, in as many replies as its participants
+    /// take.
     fn answer_from_archive(&mut self, retry: &Waiting, found: &TransactionView<'_>) {
         let instance = retry.slot.instance;
         let total = u8::try_from(found.parts().len()).unwrap_or(u8::MAX);

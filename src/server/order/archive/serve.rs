@@ -2,6 +2,9 @@
 //!
 //! **Invariant**: each FETCH is answered: with transactions, with the next number that is here, or with "cannot tell".
 //! **Limits**: [`BURST`] datagrams for each FETCH. One FETCH of each peer waits for the disk, for up to [`WAIT_MAX`].
+//!
+//! **Terms.** A *burst* is the datagrams that answer one FETCH. A `Cursor` here is an order number and a byte offset in
+//! that transaction.
 
 use ordain_protocol::replica::{Outbox as _, To};
 use ordain_protocol::transport::path_mtu::BASE_MTU;

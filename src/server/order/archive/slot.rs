@@ -80,7 +80,7 @@ pub(super) struct Slot {
     state: State,
     pub(super) purpose: Purpose,
     /// The first number of the sequence that the ledger had when the read was sent.
-    pub(super) in_ledger: u64,
+    pub(super) ledger_first_at_send: u64,
     first_used_at: Option<LocalTime>,
     /// When it was loaded, or a page was last served from it.
     touched_at: LocalTime,
@@ -95,7 +95,7 @@ impl Slot {
             chunk: Some(Chunk::new(bytes)),
             state: State::Void,
             purpose: Purpose::Awaited,
-            in_ledger: 0,
+            ledger_first_at_send: 0,
             first_used_at: None,
             touched_at: LocalTime::default(),
             next_number: 0,
@@ -135,7 +135,7 @@ impl Slot {
         let mut chunk = self.chunk.take()?;
         chunk.ask = ask;
         chunk.retained_from = ledger.retained_from();
-        self.in_ledger = Position::of(ask.lookup).map_or(0, |position| position.first_for(ask.asker, ledger));
+        self.ledger_first_at_send = Position::of(ask.lookup).map_or(0, |position| position.first_for(ask.asker, ledger));
         self.state = State::Reading(ask);
         Some(chunk)
     }
