@@ -97,24 +97,24 @@ impl ForeignClock {
     /// Adds a sample. It begins a new line if the clock was stepped, or if the present line is old enough.
     pub fn look(&mut self, sample: &Look) {
         self.last = Some(*sample);
-        let Some(now) = &mut self.now else {
+        let Some(stretch) = &mut self.now else {
             self.now = Some(Stretch::new(sample, 0, RATE_MAX_PPB));
             return;
         };
-        let low = now.low;
-        let high = now.high;
-        let elapsed = sample.after.since(now.own);
-        now.hold(sample);
-        let widened_by = low.saturating_sub(now.low).max(now.high.saturating_sub(high));
+        let low_before = stretch.low;
+        let high_before = stretch.high;
+        let elapsed = sample.after.since(stretch.own);
+        stretch.hold(sample);
+        let widened_by = low_before.saturating_sub(stretch.low).max(stretch.high.saturating_sub(high_before));
         let width = sample.after.less(sample.before);
         let drift_max = part(elapsed.get().min(i64::MAX.unsigned_abs()).cast_signed(), RATE_MAX_PPB);
         // A step is a deviation that neither the sample's width nor drift explains. It cannot be told at a wild rate.
-        let was_set = now.error_ppb < WILD_PPB && widened_by > SET.saturating_add(width).saturating_add(drift_max);
-        self.set += u64::from(was_set);
+        let was_stepped = stretch.error_ppb < WILD_PPB && widened_by > SET.saturating_add(width).saturating_add(drift_max);
+        self.set += u64::from(was_stepped);
         // A line through an imprecise sample would be off, so wait a little for one about as precise as the last.
-        let may_begin_line = width <= now.width.saturating_mul(2) || elapsed.get() >= 4 * STRETCH.get();
-        if was_set || (elapsed >= STRETCH && may_begin_line) {
-            let (rate_ppb, error_ppb) = now.rate(sample);
+        let may_begin_line = width <= stretch.width.saturating_mul(2) || elapsed.get() >= 4 * STRETCH.get();
+        if was_stepped || (elapsed >= STRETCH && may_begin_line) {
+            let (rate_ppb, error_ppb) = stretch.rate(sample);
             self.before = self.now;
             self.now = Some(Stretch::new(sample, rate_ppb, error_ppb));
         }

@@ -266,20 +266,20 @@ impl PeerOffset {
             self.known = Some(fresh);
             return Consistency::Fits;
         };
-        let both = known.intersection(&fresh, now, drift);
-        let Some((outlier, count)) = self.outlier else {
-            let Some(both) = both else {
+        let narrowed = known.intersection(&fresh, now, drift);
+        let Some((outlier, confirmations)) = self.outlier else {
+            let Some(narrowed) = narrowed else {
                 self.outlier = Some((fresh, 1));
                 return Consistency::Inconsistent;
             };
-            self.known = Some(both);
+            self.known = Some(narrowed);
             return Consistency::Fits;
         };
-        match (both, outlier.intersection(&fresh, now, drift)) {
+        match (narrowed, outlier.intersection(&fresh, now, drift)) {
             // The reading agrees with both intervals, so it decides nothing.
             (Some(known), Some(outlier)) => {
                 self.known = Some(known);
-                self.outlier = Some((outlier, count));
+                self.outlier = Some((outlier, confirmations));
                 Consistency::Fits
             }
             // The reading sides with the known interval, so the outlier was wrong.
@@ -290,9 +290,9 @@ impl PeerOffset {
             }
             // It sides with the outlier. A refined reading has been counted already.
             (None, Some(outlier)) => {
-                let count = count + u8::from(sampling == Sampling::New);
-                self.outlier = Some((outlier, count));
-                if count < CONFIRM { Consistency::Inconsistent } else { self.jump(now, known, outlier) }
+                let confirmations = confirmations + u8::from(sampling == Sampling::New);
+                self.outlier = Some((outlier, confirmations));
+                if confirmations < CONFIRM { Consistency::Inconsistent } else { self.jump(now, known, outlier) }
             }
             // It agrees with neither. Any of the three may be true, so the bounds must cover them all.
             (None, None) => {

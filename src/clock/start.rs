@@ -1,5 +1,8 @@
 //! Decides where cluster time starts, from the wall clocks and the order's last timestamp.
 //!
+//! **Terms.** A wall clock is *doubted* if its host has just booted and no time service is known to have set it. It is
+//! *trusted* once it is synchronised, or its host has run for long enough.
+//!
 //! **Why wait.** After a boot a wall clock may be hours off until a time service sets it. Timestamps never go back, so
 //! a start that is too late outlasts its cause.
 //! **Why start below the order's time.** That is the way back from timestamps that are ahead: they then run at half

@@ -275,6 +275,7 @@ impl Window {
     }
 
     /// Adjusts the window from the measurements since the last update.
+    /// `bound` is the failure timeout D.
     pub(super) fn update(&mut self, now: LocalTime, bound: Option<Span>, slowest_peer: ServerLag) {
         let intervals = now.since(self.updated_at).get() / INTERVAL.get();
         self.updated_at = now;

@@ -1,5 +1,8 @@
 //! Requests, answers and takes readings of the peers' oscillators, and steers a follower's cluster time by them.
 //!
+//! **Terms.** The *reference* is the server whose cluster time the others follow. *eps* bounds the error of cluster
+//! time.
+//!
 //! **Limits**: a peer is answered once in [`ANSWER_EVERY`]. **Not here**: the arithmetic of readings (`peer_offset`).
 
 use ordain_types::{Incarnation, Reading, ServerId, Span, Timestamp};
@@ -29,6 +32,7 @@ impl Clock {
     }
 
     /// Builds the reply to a request that arrived at `received`; `None` if no reply is due.
+    /// Records the reply's time, which limits how soon that peer gets the next.
     pub fn answer(
         &mut self,
         now: Reading,

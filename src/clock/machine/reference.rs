@@ -1,5 +1,8 @@
 //! Decides whom this server follows, when it becomes the reference, and when it starts cluster time.
 //!
+//! **Terms.** The *reference* is the server whose cluster time the others follow. *eps* bounds the error of cluster
+//! time. A peer's report has an eps only if that peer trusts its clock.
+//!
 //! **Invariant**: a trusted server follows only lower ids and no server follows an untrusted one, so there are no
 //! cycles.
 
@@ -227,16 +230,16 @@ impl Clock {
         let settled_at = if must_wait { since.plus(self.known_after()) } else { since };
 
         // This server is untrusted too.
-        let mut untrusted = 1;
+        let mut untrusted_count = 1;
         for (index, report) in reports() {
             let is_current = report.since >= settled_at && self.age(here, index, &report) < self.fresh_for();
             if report.eps.is_some() || !is_current {
                 return false;
             }
-            untrusted += 1;
+            untrusted_count += 1;
         }
         // Any server that has cluster time is then cut off from a majority.
-        untrusted >= majority_of(self.settings.servers)
+        untrusted_count >= majority_of(self.settings.servers)
     }
 
     /// The lowest live member guesses the time if cluster time is slow to start. Numbering must not wait for readings

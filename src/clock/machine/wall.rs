@@ -115,11 +115,12 @@ impl Clock {
     }
 
     /// The time at which to start cluster time, or `None` to wait for more wall clocks, or for better ones.
+    /// Records when a wait for better ones begins.
     pub(super) fn starting_time(&mut self, now: Now, waited: Span) -> Option<Timestamp> {
         let here = now.here;
-        let is_older = |index: usize| !self.peers[index].shares_wall;
-        let is_awaited = |index: usize| !is_older(index) && self.fresh_wall(here, index).is_none();
-        let has_older_peer = self.live_peers(here).any(is_older);
+        let is_older_release = |index: usize| !self.peers[index].shares_wall;
+        let is_awaited = |index: usize| !is_older_release(index) && self.fresh_wall(here, index).is_none();
+        let has_older_peer = self.live_peers(here).any(is_older_release);
         let is_overdue = waited >= PATIENCE;
 
         // An older release never tells its wall clock, and soon starts from it alone. So absent servers are not awaited.
@@ -131,11 +132,11 @@ impl Clock {
             Missing::Awaited
         };
         let clocks = self.wall_clocks(now);
-        let shown = clocks.start(missing)?;
+        let majority_time = clocks.start(missing)?;
         // The wait counts from when a majority is in touch, since a time service needs the network too.
         let since = self.awaits_sync_since.unwrap_or(here);
         let patience = if here.since(since) < self.sync_wait { Patience::Left } else { Patience::Over };
-        match start::judge(&clocks, shown, self.not_before, patience, self.settings.mutation()) {
+        match start::judge(&clocks, majority_time, self.not_before, patience, self.settings.mutation()) {
             // Such a peer tells no wall clock, so `judge` cannot know that it does not pace timestamps.
             Start::At(time) if has_older_peer => Some(time.max(self.not_before)),
             Start::At(time) => Some(time),

@@ -1,6 +1,10 @@
 //! Paxos phase 2 (R-PROPOSE, R-AGREE, R-LEARN): members accept a value once they hold its bases, and a majority's votes
 //! decide it.
 //!
+//! **Terms.** A *value* is a proposed next configuration. A stream's *base* is the number of its frames that a server
+//! must hold to install a configuration. An *heir* is a restarted process that votes in its predecessor's name, from
+//! that one's journal.
+//!
 //! **Why the bases first.** If only the proposer held a value's frames and then died, the value could be decided but
 //! never installed (S9). So every acceptor holds the frames, and a majority has them before any server installs.
 //! The same goes for the slots of its new streams: only delivery frees one, which may need a dead
@@ -70,6 +74,7 @@ impl<W: Copy> Replica<W> {
         // A value that nobody has the capacity to install would stop all delivery, which alone frees capacity.
         let fits = |value: &Configuration| self.streams.has_room_for(value);
 
+        // Both sets hold only servers that have reported.
         let heirs = change.reporters() & change.heirs();
         let members = change.reporters() - heirs;
         if !heirs.is_empty() && !self.quorum.is_majority(members) {
@@ -141,11 +146,11 @@ impl<W: Copy> Replica<W> {
         } else if self.state.change.is_send_due(now.local) {
             self.state.change.send_at(now.local.plus(self.retry_interval()));
             let request = ValueRequest { epoch: self.epoch(), digest };
-            let mut asked = SERVERS_MAX;
+            let mut voters_to_ask = SERVERS_MAX;
             if self.settings.mutation().is(RemovedRule::AskOneVoter) {
-                asked = 1;
+                voters_to_ask = 1;
             }
-            for voter in voters.into_iter().take(asked) {
+            for voter in voters.into_iter().take(voters_to_ask) {
                 self.send_message(To::One(voter), out, |body| request.put(body));
             }
         }

@@ -1,5 +1,10 @@
 //! R-CHOOSE: the next configuration, from a majority's reports.
 //!
+//! **Terms.** A *row* is a configuration's record of one stream. A stream's *base* is the number of its frames that a
+//! server must hold to install a configuration. A closed stream ends at its base, which is called its *cut*. An *heir*
+//! is a restarted process that votes in its predecessor's name, from that one's journal. A `mutation` removes a rule,
+//! so that a test can show why it is needed.
+//!
 //! **Why any choice is safe.** A majority acknowledged every decided frame of this epoch before fencing, so at least
 //! one report includes it. Hence no decided frame lies past the largest reported length, which becomes the base or cut.
 //! A new stream begins above every timestamp that any reporter ever accepted.
@@ -75,8 +80,10 @@ impl Reports<'_> {
     }
 }
 
-/// The next configuration. `reports` are by server. Any beyond those are of heirs: they count, but their server's member
-/// is dead.
+/// Builds the configuration that follows `current`: which streams stay open, open or close, and who is promoted.
+/// `reports` has the members' reports by server index, and any heirs' from `SERVERS_MAX` on. An heir's report counts
+/// for lengths, timestamps and suspicions, but does not show that its server's member is alive. `proposer` is a server
+/// index, which only a mutation uses. Returns `None` if `Configuration::new` refuses the result.
 #[must_use]
 pub fn choose(
     current: &Configuration,
@@ -89,10 +96,11 @@ pub fn choose(
     let reports = Reports { all: reports, proposer, mutation };
 
     // A member that has reported is alive, so it is neither replaced nor closed on suspicion.
-    let all = ServerSet::all(current.servers());
-    let silent = all.filter(|server| reports.of_member(server.index()).is_none());
-    let promoted = silent.filter(|server| wishes.admit[server.index()].get() != 0);
-    let suspected = silent.filter(|server| reports.accusers(server) >= current.majority());
+    let servers = ServerSet::all(current.servers());
+    let unreported = servers.filter(|server| reports.of_member(server.index()).is_none());
+    let promoted = unreported.filter(|server| wishes.admit[server.index()].get() != 0);
+    let suspected = unreported.filter(|server| reports.accusers(server) >= current.majority());
+    // A promoted learner gets a new stream, and its predecessor's is closed. So its server may get two rows.
     let opening = promoted | ServerSet::from_bits(wishes.open);
     let mut replaced = promoted;
     if mutation.is(RemovedRule::ContinueStream) {
@@ -102,12 +110,12 @@ pub fn choose(
 
     // The open rows come first, by server.
     let mut rows = Rows::new();
-    for server in all {
-        if let Some(index) = current.open_row(server)
+    for server in servers {
+        if let Some(row_index) = current.open_row(server)
             && !closing.contains(server)
         {
-            let row = current.rows()[index];
-            let mut base = reports.longest(index);
+            let row = current.rows()[row_index];
+            let mut base = reports.longest(row_index);
             if mutation.is(RemovedRule::NoBaseForOpen) {
                 base = row.base;
             }
@@ -117,9 +125,10 @@ pub fn choose(
             add_row(&mut rows, Row { stream, ts0: reports.start_timestamp(), open: true, base: FrameNo::default() });
         }
     }
-    for (index, row) in current.rows().iter().enumerate() {
+    // Then come the rows that this change closes. Those that were closed earlier are no longer listed.
+    for (row_index, row) in current.rows().iter().enumerate() {
         if row.open && closing.contains(row.stream.server) {
-            add_row(&mut rows, Row { open: false, base: reports.longest(index), ..*row });
+            add_row(&mut rows, Row { open: false, base: reports.longest(row_index), ..*row });
         }
     }
 

@@ -1,5 +1,9 @@
 //! R-ENTER: puts a configuration in force.
 //!
+//! **Terms.** A stream's *base* is the number of its frames that a server must hold to install a configuration. A
+//! closed stream ends at its base, which is called its *cut*. An *heir* is a restarted process that votes in its
+//! predecessor's name, from that one's journal.
+//!
 //! **Why nothing is flushed.** Streams that stay open keep their numbering, frames and unfinished entries. An immediate
 //! header acknowledges all held frames in the new epoch, which decides those sent during the change.
 //! **Invariants**: the next configuration is installed only when every base is held (I3), so a closed stream is
@@ -84,6 +88,7 @@ impl<W: Copy> Replica<W> {
         }
 
         self.poll_idempotency(now);
+        // Headers of the new epoch that arrived before it was installed count now.
         for server in self.quorum.all() {
             if let Some(header) = self.state.peers.take_early_header(server, new.epoch) {
                 self.apply_header(now, &header, Route::Direct, HeaderKind::Vote, out);

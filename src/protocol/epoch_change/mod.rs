@@ -86,9 +86,10 @@ impl<W: Copy> Replica<W> {
                 self.poll_heir(now);
             }
             self.run_paxos(now, out);
-            let fence = self.fence();
+            // The fence is the promised ballot, or 0 if there is none.
+            let fence_before = self.fence();
             due = due.min(self.poll_leader(now));
-            if self.fence() != fence {
+            if self.fence() != fence_before {
                 // A new ballot may need no message to go on: in a cluster of one, the own report is a majority.
                 self.run_paxos(now, out);
             }

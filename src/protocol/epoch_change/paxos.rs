@@ -1,6 +1,10 @@
 //! One run of single-decree Paxos, as one server's acceptor, proposer and learner. It makes every decision of the run
 //! from its arguments alone, so `model` can explore it exhaustively.
 //!
+//! **Terms.** A *value* is a proposed next configuration, and the *fence* is the promised ballot. A stream's *base* is
+//! the number of its frames that a server must hold to install a configuration. An *heir* is a restarted process that
+//! votes in its predecessor's name, from that one's journal.
+//!
 //! **Invariants**, asserted in release: the promised ballot only rises; an epoch has one next configuration.
 //! **Limits**: one report and one vote per server.
 //! **Not here**: the bytes of the messages (`prepare`, `accept`), and who begins a ballot (`leader`).

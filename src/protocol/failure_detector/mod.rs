@@ -290,14 +290,14 @@ impl FailureDetector {
         // Writers are judged anew below. A suspect without a stream stays one until `on_heard`.
         let mut silent = (self.suspects - writers) | vacant;
         let mut late = ServerSet::EMPTY;
-        let mut next = LocalTime::NEVER;
+        let mut next_deadline = LocalTime::NEVER;
         for row in streams.open_rows().filter(|row| Some(*row) != streams.own_row()) {
             let server = streams[row].id.server;
             if self.read_until.since(view.heard(server)) >= timeouts.silence() {
                 self.silent_at[server.index()] = now.local;
             }
             match self.judge_writer(now, &streams[row], view) {
-                Finding::InTime { due } => next = next.min(due),
+                Finding::InTime { due } => next_deadline = next_deadline.min(due),
                 Finding::Late(waited) => {
                     late.insert(server);
                     self.note_wait(server, waited);
@@ -316,20 +316,20 @@ impl FailureDetector {
             if due <= self.read_until {
                 silent.insert(server);
             } else {
-                next = next.min(due);
+                next_deadline = next_deadline.min(due);
             }
         }
-        let new = (silent | late) - self.suspects - vacant;
-        for server in new {
+        let new_suspects = (silent | late) - self.suspects - vacant;
+        for server in new_suspects {
             self.raised[server.index()] = Raised { at: now.local, d: timeouts.d };
         }
         self.lagging = self.lagging_at(self.read_until, view);
         self.suspects = silent | late;
         self.silent = silent;
-        self.deadline = next;
+        self.deadline = next_deadline;
         // An entry accepted later cannot time out before D from now.
-        self.check_at = next.min(now.local.plus(timeouts.promise()));
-        new
+        self.check_at = next_deadline.min(now.local.plus(timeouts.promise()));
+        new_suspects
     }
 
     /// R-SUSPECT for the writer of an open stream. A deadline has passed only once all input up to it has been read.

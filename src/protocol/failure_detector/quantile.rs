@@ -183,8 +183,8 @@ pub fn points(delays: &Delays, largest_counts: bool) -> Option<Points> {
         return None;
     }
     // Quorum mode may always ignore one sample, so that a single spike does not slow down suspicion for a minute.
-    let spared = u64::from(!largest_counts);
-    let seen = delays.exceeded_by(&BEYOND.map(|beyond| allowed(samples, beyond).max(spared)));
+    let ignored_samples_min = u64::from(!largest_counts);
+    let measured = delays.exceeded_by(&BEYOND.map(|beyond| allowed(samples, beyond).max(ignored_samples_min)));
     let [largest] = delays.exceeded_by(&[0]);
     let tails = [TAIL, TAIL + 1].map(|from| Tail::fit(delays, samples, from));
     let extrapolate = |index: usize| {
@@ -196,7 +196,7 @@ pub fn points(delays: &Delays, largest_counts: bool) -> Option<Points> {
     let mut points = [0; POINTS];
     for (index, point) in points.iter_mut().enumerate() {
         let is_measured = index <= TAIL || is_measurable(samples, BEYOND[index]);
-        let value = if is_measured { seen[index] } else { extrapolate(index) };
+        let value = if is_measured { measured[index] } else { extrapolate(index) };
         // An extrapolated value may lie below the measured one before it.
         highest = value.max(highest);
         *point = u32::try_from(highest).unwrap_or(u32::MAX);

@@ -327,25 +327,25 @@ impl Bound {
     /// The delay of the two hops from `sender` via `relay` to here. With only one other server left there is no relay,
     /// so that server's own retransmission takes its place.
     fn two_hops(&self, sender: usize, relay: usize, now: LocalTime) -> Option<Span> {
-        let second = self.own[relay].as_ref();
+        let second_hop = self.own[relay].as_ref();
         let fresh = |reported: &&PeerSketch| now.since(reported.at) < SILENT_AFTER;
-        let first = if sender == relay {
-            second
+        let first_hop = if sender == relay {
+            second_hop
         } else {
             self.reported[relay][sender].as_ref().filter(fresh).map(|reported| &reported.points)
         };
-        if let (Some(first), Some(second)) = (first, second) {
+        if let (Some(first_hop), Some(second_hop)) = (first_hop, second_hop) {
             return Some(match self.hops {
-                Hops::Independent => sum_point(first, second, self.limits.missed),
-                Hops::AnyDependence => sum_point_dependent(first, second, self.limits.missed),
+                Hops::Independent => sum_point(first_hop, second_hop, self.limits.missed),
+                Hops::AnyDependence => sum_point_dependent(first_hop, second_hop, self.limits.missed),
             });
         }
         // A sketch is missing, so the worst links here and at the relay stand in for the hops. A hop that nobody has
         // measured counts as long as the other.
-        let here = self.own_d();
-        let there = self.stated[relay];
-        let hop = |delay: u32| u64::from(if delay == 0 { here.max(there) } else { delay });
-        (here.max(there) > 0).then(|| Span::new(hop(here) + hop(there)))
+        let worst_here_ns = self.own_d();
+        let worst_at_relay_ns = self.stated[relay];
+        let hop = |delay: u32| u64::from(if delay == 0 { worst_here_ns.max(worst_at_relay_ns) } else { delay });
+        (worst_here_ns.max(worst_at_relay_ns) > 0).then(|| Span::new(hop(worst_here_ns) + hop(worst_at_relay_ns)))
     }
 }
 

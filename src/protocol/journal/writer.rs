@@ -1,5 +1,8 @@
 //! Decides which records are appended, and which votes they have made safe to send.
 //!
+//! **Terms.** The *delivery position* is the timestamp and server of the last delivered entry. After a *gap*, the
+//! records no longer lead to the server's state, and only a new checkpoint makes them do so again.
+//!
 //! **Invariants**: a record follows all that it builds on. So votes and configurations follow every frame that was held
 //! at their time, and the delivery position. That position follows the frames that it covers.
 
@@ -356,7 +359,8 @@ impl Journal {
         has_all_changes && self.checkpoint.is_none() && is_due
     }
 
-    /// Returns whether all changes are appended.
+    /// Appends new frames, the delivery position if it is due, and then changed votes and profiles. After a gap it
+    /// appends nothing. Returns whether all changes are appended.
     #[inline]
     fn append_changes<W>(&mut self, source: &mut Source<'_>, out: &mut impl Outbox<W>) -> bool {
         // A value may need the memory of streams that are delivered. If recovery had to deliver those again, it might
@@ -392,7 +396,7 @@ impl Journal {
             self.start = None;
             self.whole_at = Some(self.appended);
         }
-        let before = self.appended;
+        let appended_before = self.appended;
         let mut delivered = streams.last_delivered();
         let is_complete = loop {
             let unwritten = streams.live_mut().iter_mut().filter(|stream| stream.journaled < stream.len());
@@ -405,14 +409,14 @@ impl Journal {
             // Room must remain for a second record: the delivery position that follows the frames.
             if out.journal_room() < frame.len() + 2 * HEAD_LEN + DELIVERED_LEN {
                 // The position that is appended below must not cover a frame that is left out.
-                let written = first_unwritten(stream).unwrap_or_default().get().saturating_sub(1);
-                delivered = delivered.min((Timestamp::new(written), stream.id.server));
+                let written_through_ts = first_unwritten(stream).unwrap_or_default().get().saturating_sub(1);
+                delivered = delivered.min((Timestamp::new(written_through_ts), stream.id.server));
                 break false;
             }
             self.append(Kind::Frame, frame, out);
             stream.journaled = stream.journaled.next();
         };
-        let has_new_frames = self.appended > before;
+        let has_new_frames = self.appended > appended_before;
         let is_position_due = delivered > self.delivered && (delivery == Delivery::Always || has_new_frames);
         if is_position_due {
             let is_appended = self.append_delivered(delivered, out);
@@ -592,6 +596,8 @@ impl Journal {
         }
     }
 
+    /// Begins a snapshot of the ledger, and appends the checkpoint's first record. If there is no room for that record,
+    /// it ends the snapshot again, and no checkpoint has begun.
     #[cold]
     fn begin_checkpoint<W>(&mut self, source: &mut Source<'_>, out: &mut impl Outbox<W>) {
         let Source { configuration, streams, ledger, hlc, incarnation, predecessors, votes, .. } = source;
@@ -613,6 +619,7 @@ impl Journal {
         if self.mutation.is(RemovedRule::CheckpointWithoutVotes) {
             self.ballots = votes.ballots();
         }
+        // This counts the appended changes of the profiles, so zero has the profiles appended again too.
         self.profiles = 0;
         self.has_missed_turn = self.since_checkpoint >= self.distance();
         if !self.has_turn() {
@@ -627,17 +634,17 @@ impl Journal {
     /// Appends the next slices of the checkpoint, and its end. Returns true if more could be appended at once.
     #[inline(never)]
     fn append_slices<W>(&mut self, ledger: &mut Ledger, out: &mut impl Outbox<W>) -> bool {
-        let wanted_size =
+        let wanted_bytes =
             usize::try_from(self.options.checkpoint_bytes / 8).unwrap_or(usize::MAX).clamp(SLICE_MIN, SLICE_MAX);
         let hurries = self.is_checkpoint_urgent() || self.checkpoint.as_ref().is_some_and(|it| it.is_behind(ledger));
         let slices = if hurries { SLICES_HURRIED } else { 1 };
         for _ in 0..slices {
             let room = out.journal_room();
-            let unsynced = usize::try_from(self.appended - self.synced).unwrap_or(0);
-            let size = wanted_size.min(room.saturating_sub(HEAD_LEN));
+            let unsynced_bytes = usize::try_from(self.appended - self.synced).unwrap_or(0);
+            let slice_bytes = wanted_bytes.min(room.saturating_sub(HEAD_LEN));
             // Half of the room stays free for frames and configurations.
-            let has_room = size >= SLICE_MIN && unsynced < room;
-            let waits_for_sync = !hurries && unsynced >= SLICES_UNSYNCED * size;
+            let has_room = slice_bytes >= SLICE_MIN && unsynced_bytes < room;
+            let waits_for_sync = !hurries && unsynced_bytes >= SLICES_UNSYNCED * slice_bytes;
             if !has_room || waits_for_sync {
                 return false;
             }
@@ -647,7 +654,7 @@ impl Journal {
                 self.end_checkpoint(ledger, out);
                 return false;
             }
-            match checkpoint.next_slice(ledger, &mut self.buffer[..size]) {
+            match checkpoint.next_slice(ledger, &mut self.buffer[..slice_bytes]) {
                 // The positions that this slice has scanned held no row.
                 Ok(0) => {}
                 Ok(len) => {

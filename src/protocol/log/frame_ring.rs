@@ -279,22 +279,22 @@ impl FrameRing {
     #[cold]
     fn compact_for(&mut self, len: usize) -> bool {
         let numbers = (self.first.get()..=self.last.get()).map(FrameNo::new);
-        let mut used = 0;
-        let mut end = 0;
+        let mut used_bytes = 0;
+        let mut end_offset = 0;
         for held in numbers.clone().filter_map(|number| self.held(number)) {
-            used += held.range().len();
-            end = end.max(held.range().end);
+            used_bytes += held.range().len();
+            end_offset = end_offset.max(held.range().end);
         }
-        let count = self.last.next().get() - self.first.get();
-        if used + len > self.size() || count >= self.frames_max() {
+        let frame_count = self.last.next().get() - self.first.get();
+        if used_bytes + len > self.size() || frame_count >= self.frames_max() {
             return false;
         }
         // Rotating only up to the end of the highest frame also closes the gap where the ring wrapped.
         let head = self.held(self.first).map_or(0, |oldest| oldest.start);
-        self.bytes[..end].rotate_left(head);
+        self.bytes[..end_offset].rotate_left(head);
         for number in numbers {
             let held = &mut self.frames[self.slot(number)];
-            held.start = (held.start + end - head) % end;
+            held.start = (held.start + end_offset - head) % end_offset;
         }
         true
     }

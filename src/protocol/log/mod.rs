@@ -557,6 +557,8 @@ impl Streams {
     }
 
     /// Whether the streams of a snapshot match its configuration, and those that are held here.
+    /// `is_further` says that the snapshot has delivered more than this server. A position's `fin` is the last frame of
+    /// a closed stream.
     pub(super) fn fits_snapshot(
         &self,
         own_epoch: Option<Epoch>,

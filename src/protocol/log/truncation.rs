@@ -31,18 +31,18 @@ impl Truncation<'_> {
     pub(crate) fn apply(self, streams: &mut Streams) {
         let Self { quorum, acks, detector, left, has_timeout, redundancy, retransmit } = self;
         let me = quorum.me();
-        let own = streams.own_row();
+        let own_row = streams.own_row();
         for (row, stream) in streams.listed_mut().iter_mut().enumerate() {
-            let mut everywhere = acks.everywhere(row);
+            let mut held_by_all_through = acks.everywhere(row);
             // Only a writer runs short of room here. In other streams, delivered frames give way on arrival (R-ROOM).
-            if Some(row) != own {
-                let delivered = FrameNo::new(stream.head_frame().get() - 1);
-                stream.store.drop_through(everywhere.min(delivered));
+            if Some(row) != own_row {
+                let delivered_through = FrameNo::new(stream.head_frame().get() - 1);
+                stream.store.drop_through(held_by_all_through.min(delivered_through));
                 continue;
             }
             if redundancy == Redundancy::Always {
                 // Every frame is sent twice, so it stays until its retransmission has left.
-                everywhere = everywhere.min(retransmit.sent_through(me));
+                held_by_all_through = held_by_all_through.min(retransmit.sent_through(me));
             }
             let by_majority = || acks.held_by_majority(row, quorum.all() - detector.silent(), me);
             let unsuspected = quorum.all() - detector.suspects() - left;
@@ -50,7 +50,7 @@ impl Truncation<'_> {
             let if_short = || acks.held_by_all(row, unsuspected).min(by_majority());
             // Without failure handling no server is left behind, so the writer waits for all.
             let if_exhausted = || if has_timeout { by_majority() } else { FrameNo::default() };
-            stream.discard(everywhere, if_short, if_exhausted);
+            stream.discard(held_by_all_through, if_short, if_exhausted);
         }
     }
 }

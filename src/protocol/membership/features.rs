@@ -175,7 +175,7 @@ impl Negotiation<'_> {
         supports: impl Fn(Incarnation, Announcement) -> bool,
     ) -> bool {
         let Some(configuration) = self.configuration else { return false };
-        let supports = |member, heard: Announcement| {
+        let judge_member = |member, heard: Announcement| {
             if heard.is_missing()
                 && let Some(features) = self.profiles.features(member)
             {
@@ -189,7 +189,7 @@ impl Negotiation<'_> {
             judged_at = LocalTime::default();
         }
         self.settings.supports(feature)
-            && self.features.members_support(feature, judged_at, self.quorum.peers(), configuration, supports)
+            && self.features.members_support(feature, judged_at, self.quorum.peers(), configuration, judge_member)
     }
 
     /// Whether the members support `feature`. One that has died must not keep it out of force, so each is judged by

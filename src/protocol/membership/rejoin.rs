@@ -107,6 +107,7 @@ impl<W: Copy> Replica<W> {
         if !self.instance_loss.may_join(exists.instance) {
             return;
         }
+        // `standing` is the incarnation that the sender's configuration names for this server.
         if exists.standing == self.incarnation {
             if exists.epoch == Epoch::new(0) {
                 // Its CONFIG is in the same datagram.

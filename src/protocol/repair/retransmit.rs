@@ -1,5 +1,8 @@
 //! Retransmits this server's frames, and relays the frames of other servers (R-REPAIR).
 //!
+//! **Terms.** *eta* is the retransmission timeout, and *omega* the reordering window. A *row* is a stream's index in
+//! the log.
+//!
 //! **Why.** A server that lacks a frame may not know that it exists, and its writer may be down. So the writer
 //! retransmits a frame after eta to each peer that has not acknowledged it. After eta + omega, any other server that
 //! holds the frame relays it. The server next to the writer goes first, and each further one a slot later, with random
@@ -155,12 +158,12 @@ impl Retransmitter {
         // Usually all frames are acknowledged in time, and then the server need not wake up for the timer.
         let is_pending = |row: usize| {
             let stream = &view.streams[row];
-            let done = if is_sent_twice(view, row) {
+            let done_through = if is_sent_twice(view, row) {
                 self.sent_through(stream.id.server)
             } else {
                 acks.held_by_all(row, recipients)
             };
-            done < stream.len() && is_watched(view, row)
+            done_through < stream.len() && is_watched(view, row)
         };
         Some(if view.streams.open_rows().any(is_pending) { due } else { LocalTime::NEVER })
     }
@@ -183,9 +186,9 @@ impl Retransmitter {
         }
         let is_own = writer == view.quorum.me();
         let sends_all_twice = is_sent_twice(view, row);
-        let sent = self.sent[writer.index()][peer.index()];
+        let sent_through = self.sent[writer.index()][peer.index()];
         // What the peer holds is skipped, unless every frame gets its redundant copy.
-        let done_through = if sends_all_twice { sent } else { sent.max(view.held(peer, row)) };
+        let done_through = if sends_all_twice { sent_through } else { sent_through.max(view.held(peer, row)) };
         let first = done_through.next().max(stream.store.first());
         // R-QUIET delays no acknowledgement to a frame's writer, so only a relay allows for that.
         let (last_sendable, waits_from) = if Some(row) == view.streams.own_row() {
@@ -195,7 +198,7 @@ impl Retransmitter {
         };
         let delay =
             if is_own { Span::default() } else { relay_delay(view.settings, writer, self.jitter[writer.index()]) };
-        let result = &self.results[peer.index()];
+        let probe_result = &self.results[peer.index()];
         let mut next = first;
         let mut probe_bytes = self.probes[peer.index()].bytes[writer.index()];
         let mut is_probe_full = false;
@@ -209,8 +212,8 @@ impl Retransmitter {
             }
             // The frame is lost if the peer has read past it and still lacks it. A relay leaves even that to the
             // writer, unless the peer is cut off from there.
-            let is_cut_off = result.heard[writer.index()] < frame.last_ts || view.suspects.contains(writer);
-            let is_lost = due <= result.until && (is_own || is_cut_off);
+            let is_cut_off = probe_result.heard[writer.index()] < frame.last_ts || view.suspects.contains(writer);
+            let is_lost = due <= probe_result.until && (is_own || is_cut_off);
             // A frame that is only overdue goes in the probe, which takes one frame, or as many as fit one body.
             let goes_in_probe = !sends_all_twice && !is_lost;
             if goes_in_probe {

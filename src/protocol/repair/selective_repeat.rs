@@ -209,21 +209,21 @@ impl SelectiveRepeat {
         let len = received.len.get();
         // The reorder buffer takes frames up to `reach` ahead of `len`. A sweep covers at most `window` frames.
         let reach = received.early.reach();
-        let behind = self.known.get().saturating_sub(len);
+        let frames_behind = self.known.get().saturating_sub(len);
         let has_timed_out = matches!(self.phase, Phase::Pulling { .. });
         // The window doubles unless the last sweep has timed out, but not beyond the most that may be wanted below.
-        let window = if has_timed_out { reach } else { (2 * self.sweep.window).min(2 * behind).max(reach) };
-        let wanted = if behind > reach {
+        let window = if has_timed_out { reach } else { (2 * self.sweep.window).min(2 * frames_behind).max(reach) };
+        let frames_wanted = if frames_behind > reach {
             // New frames are out of reach and are dropped, so also ask for those that will be written meanwhile.
-            2 * behind
+            2 * frames_behind
         } else {
             // Frames after the last buffered one may still be in flight. The very next frame, 1 ahead, shows no gap if
             // it is buffered: it waits for room in the ring.
             let is_buffered = |ahead: &u64| received.early.get(FrameNo::new(len + ahead)).is_some();
-            let last_buffered = (2..=behind).rev().find(is_buffered);
-            last_buffered.unwrap_or(behind)
+            let last_buffered_ahead = (2..=frames_behind).rev().find(is_buffered);
+            last_buffered_ahead.unwrap_or(frames_behind)
         };
-        let last = (len + wanted.min(window)).min(received.fin.map_or(u64::MAX, FrameNo::get));
+        let last = (len + frames_wanted.min(window)).min(received.fin.map_or(u64::MAX, FrameNo::get));
         self.sweep = Sweep { window, next: len + 1, last, target, due: None, earliest_reply: now.plus(round_trip) };
         let burst = self.sweep.burst(received, now);
         self.on_pull_sent(burst.as_slice().last().map_or(received.len, |(_, to)| *to), now, eta);

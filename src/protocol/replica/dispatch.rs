@@ -86,6 +86,7 @@ impl<W: Copy> Replica<W> {
         is_newest
     }
 
+    /// Passes a message to its handler. One that has no handler for its origin is counted and dropped.
     #[inline(never)]
     fn on_message(&mut self, now: Now, origin: Origin, message: &PeerMessage<'_>, out: &mut impl Outbox<W>) {
         use PeerMessage as M;

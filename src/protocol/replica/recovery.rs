@@ -221,6 +221,7 @@ impl<W: Copy, O: Outbox<W>> Recovery<'_, W, O> {
         })
     }
 
+    /// The first pass: loads a record if it is part of the checkpoint, and skips it otherwise.
     fn load_record(&mut self, record: Record<'_>, loader: &mut SnapshotLoader) -> Result<Loaded, RecoveryError> {
         // The first record must begin the checkpoint, and no other may begin before that one ends.
         let is_first = self.replica.state.configuration.is_none();
@@ -251,6 +252,7 @@ impl<W: Copy, O: Outbox<W>> Recovery<'_, W, O> {
     /// Loads a checkpoint's first record, as a stateless process loads the preamble of a snapshot.
     fn load_head(&mut self, body: &[u8]) -> Result<(), RecoveryError> {
         const INVALID: RecoveryError = Invalid("a checkpoint");
+        // The body: a count in one byte, that many incarnations of 8 bytes each, then rows.
         let (count, rest) = body.split_first().ok_or(INVALID)?;
         let (incarnations, rest) = rest.split_at_checked(8 * usize::from(*count)).ok_or(INVALID)?;
         let mut head = Preamble::default();

@@ -1,5 +1,9 @@
 //! R-DELIVER: the total order is the merge of the streams by (timestamp, server).
 //!
+//! **Terms.** A *row* is a stream's index in the log. A stream's *head* is its first undelivered entry. A *run* is a
+//! series of entries with consecutive timestamps: a full entry, also called its head, and a *tail* of entries in a
+//! shorter form.
+//!
 //! **Why it is right.** An entry is delivered when every open stream has promised past it, so nothing smaller can
 //! follow, and when it is decided, so no crash of a minority can lose it. Both together are one round trip.
 //! **Why by frames.** Neither promises nor acknowledgements change during delivery. So the rule is applied in full to one
@@ -73,19 +77,19 @@ impl<W: Copy> Replica<W> {
         if self.merge().row_missing_frames().is_some() || self.awaits_first_snapshot() {
             return Delivery::Waiting;
         }
-        let promised = self.merge().promises().min().unwrap_or(Timestamp::new(u64::MAX));
-        let mut delivered = 0;
+        let promised_ts = self.merge().promises().min().unwrap_or(Timestamp::new(u64::MAX));
+        let mut entries_in_turn = 0;
         while let Some((row, ts)) = self.streams.smallest() {
             // The first test is a shortcut for the second, which states the rule in full.
-            let is_deliverable = ts <= promised && self.merge().is_decided(row, self.streams[row].head_frame());
+            let is_deliverable = ts <= promised_ts && self.merge().is_decided(row, self.streams[row].head_frame());
             if !is_deliverable && !self.merge().blocked_at(row, ts).is_deliverable() {
                 return Delivery::Waiting;
             }
-            if !out.goes_on(delivered) {
+            if !out.goes_on(entries_in_turn) {
                 return self.on_delivery_interrupted(now, out);
             }
-            let end = self.merge().last_deliverable(row, promised);
-            if self.deliver_frame(now, row, end, &mut delivered, out) == FrameDelivery::Interrupted {
+            let through_ts = self.merge().last_deliverable(row, promised_ts);
+            if self.deliver_frame(now, row, through_ts, &mut entries_in_turn, out) == FrameDelivery::Interrupted {
                 return self.on_delivery_interrupted(now, out);
             }
             // The next frame of this closed stream may be missing (S39).
@@ -111,15 +115,16 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// Delivers the head of `row`, which must satisfy R-DELIVER, and the following entries of its frame up to `end`.
-    /// Adds their number to `delivered`, which counts the entries of the turn.
+    /// Delivers the head of `row`, which must satisfy R-DELIVER, and the following entries of its frame up to
+    /// `through_ts`. Answers this server's requests among them, and adds the count of all to `entries_in_turn`. Stops
+    /// early if the turn's time is up or memory is short; the stream then goes on with the first entry that is left.
     #[inline(never)]
     fn deliver_frame(
         &mut self,
         now: Now,
         row: usize,
-        end: Timestamp,
-        delivered: &mut u32,
+        through_ts: Timestamp,
+        entries_in_turn: &mut u32,
         out: &mut impl Outbox<W>,
     ) -> FrameDelivery {
         let stream = &self.streams[row];
@@ -127,35 +132,36 @@ impl<W: Copy> Replica<W> {
             panic!("stream {} lost its undelivered frame {}", stream.id, stream.head_frame());
         };
         let id = stream.id;
-        let oldest = stream.head().unwrap_or_default();
+        let first_ts = stream.head().unwrap_or_default();
         // The ring lends its bytes, so that the replica can change while they are read. Every exit gives them back.
-        let bytes = self.streams[row].store.lend();
-        let frame = bytes.get(held.range()).unwrap_or_default();
+        let ring_bytes = self.streams[row].store.lend();
+        let frame = ring_bytes.get(held.range()).unwrap_or_default();
         if first_offset == FRAME_HEAD_LEN {
+            // Nothing of this frame is delivered yet. This block only prefetches, and changes no outcome.
             self.ledger.warm_frame(frame);
             let stream = &self.streams[row];
             if let Some(next) = stream.store.held(stream.head_frame().next()) {
-                let next_frame = bytes.get(next.range()).unwrap_or_default();
+                let next_frame = ring_bytes.get(next.range()).unwrap_or_default();
                 self.ledger.warm_later_frame(next_frame);
                 // This loads the bytes behind the next frame, where the one after it probably lies.
                 prefetch_bytes(next_frame, next_frame.len(), next_frame.len());
             }
         }
         let format = Format::of(frame);
-        let mut in_tails = 0;
+        let mut entries_in_tails = 0;
         let timing = self.timing(now, held.came(), id.server == self.settings.me);
         let mut entries = Entries::from(frame, first_offset);
-        let mut so_far = *delivered;
-        let is_own = self.streams.is_awaited(id, oldest);
+        let mut entries_so_far = *entries_in_turn;
+        let is_own = self.streams.is_awaited(id, first_ts);
         // Timestamps that run ahead of the clock do not show an entry's age, so the caller is told their lead.
-        if is_own && (oldest > now.clock || self.is_paced()) {
+        if is_own && (first_ts > now.clock || self.is_paced()) {
             core::hint::cold_path();
-            out.stamped_ahead(oldest.plus(timing.held).since(now.clock));
+            out.stamped_ahead(first_ts.plus(timing.held).since(now.clock));
         }
         let origin = Origin { stream: id, format, is_own };
-        let previous = self.streams.last_delivered();
+        let position_before = self.streams.last_delivered();
         // This asserts the order. Timestamps rise within a frame, so the first and the last entry stand for all.
-        self.streams.note_delivered((oldest, id.server));
+        self.streams.note_delivered((first_ts, id.server));
 
         let outcome = loop {
             let entry_offset = entries.offset();
@@ -164,50 +170,53 @@ impl<W: Copy> Replica<W> {
             let is_control = entry.participants.is_empty();
             let may_allocate = is_control || (!data.is_empty() && self.ledger.may_grow_for_data());
             if may_allocate && !self.request_memory_for(now, &entry, data, out) {
-                if so_far == *delivered {
+                if entries_so_far == *entries_in_turn {
                     // This is the first entry, which was noted as delivered too early.
-                    self.streams[row].store.take_back(bytes);
-                    self.streams.undo_delivered(previous);
+                    self.streams[row].store.take_back(ring_bytes);
+                    self.streams.undo_delivered(position_before);
                     return FrameDelivery::Interrupted;
                 }
                 // Step back, so that the stream goes on with this entry.
                 entries = Entries::from(frame, entry_offset);
                 break FrameDelivery::Interrupted;
             }
+            // R-ONCE: `since` names an order number from before the entry's first attempt, if the entry has one.
             self.ledger.expect(since);
             if entries.is_in_tail() {
+                // The entry heads a run. As much of its tail as the limits allow is delivered with it.
                 let mut tail = entries.tail();
-                tail.limit(out.tail_max(so_far));
-                self.limit_tail(&entry, &mut tail, end, is_own);
+                tail.limit(out.tail_max(entries_so_far));
+                self.limit_tail(&entry, &mut tail, through_ts, is_own);
                 let tail_len = self.deliver_run(origin, &entry, data, Some(&mut tail), out);
                 entries.catch_up(&tail);
-                so_far += tail_len;
-                in_tails += tail_len as usize;
+                entries_so_far += tail_len;
+                entries_in_tails += tail_len as usize;
             } else {
                 self.deliver_run(origin, &entry, data, None, out);
             }
-            so_far += 1;
-            if entries.next_ts().is_none_or(|ts| ts > end) {
+            entries_so_far += 1;
+            if entries.next_ts().is_none_or(|ts| ts > through_ts) {
                 break FrameDelivery::Done;
             }
-            if !out.goes_on(so_far) {
+            if !out.goes_on(entries_so_far) {
                 break FrameDelivery::Interrupted;
             }
         };
 
-        let count = so_far - *delivered;
-        *delivered = so_far;
+        let entries_of_frame = entries_so_far - *entries_in_turn;
+        *entries_in_turn = entries_so_far;
         let next_offset = entries.offset();
-        self.streams[row].store.take_back(bytes);
-        if count > 1 {
+        self.streams[row].store.take_back(ring_bytes);
+        if entries_of_frame > 1 {
+            // The ledger's time is the timestamp of the entry that was delivered last.
             self.streams.note_delivered((self.ledger.time(), id.server));
         }
         if !is_own {
             // Flow control is told the length that the entries would have outside a run.
-            let saved_by_runs = in_tails * (ENTRY_HEAD_LEN - TailEntry::FIXED_LEN);
-            self.flow.merged(count, next_offset - first_offset + saved_by_runs);
+            let saved_by_runs = entries_in_tails * (ENTRY_HEAD_LEN - TailEntry::FIXED_LEN);
+            self.flow.merged(entries_of_frame, next_offset - first_offset + saved_by_runs);
         }
-        self.count_completions(now, oldest, count, &timing);
+        self.count_completions(now, first_ts, entries_of_frame, &timing);
         self.streams[row].advance(next_offset);
         outcome
     }
@@ -257,8 +266,8 @@ impl<W: Copy> Replica<W> {
         if tail_len > 0 {
             out.merged_tail(origin.stream, head.ts, tail_len);
         }
-        for previous in order_before.get()..self.ledger.last_order().get() {
-            out.delivered(OrderNo::new(previous + 1), &self.ledger);
+        for previous_order in order_before.get()..self.ledger.last_order().get() {
+            out.delivered(OrderNo::new(previous_order + 1), &self.ledger);
         }
         out.delivered_run(&self.ledger);
         if origin.is_own {
@@ -283,16 +292,16 @@ impl<W: Copy> Replica<W> {
             self.ledger.warm_answers(OrderNo::new(order_before.get() + 1));
         }
         // One pass is enough, unless a retry has split the run in the in-flight table.
-        let mut finished = 0;
-        while finished < tail_len {
-            let request = first_request + u64::from(finished);
-            let verdict = DetailedOutcome::Numbered(OrderNo::new(order_before.get() + 1 + u64::from(finished)));
+        let mut finished_count = 0;
+        while finished_count < tail_len {
+            let request = first_request + u64::from(finished_count);
+            let verdict = DetailedOutcome::Numbered(OrderNo::new(order_before.get() + 1 + u64::from(finished_count)));
             let is_last_numbered = matches!(last_verdict, Some(DetailedOutcome::Numbered(_)));
-            let numbered_left = tail_len + u32::from(is_last_numbered) - finished;
-            finished += self.finish_own(request, Some(verdict), numbered_left, Prediction::Unconfirmed, out);
+            let numbered_left = tail_len + u32::from(is_last_numbered) - finished_count;
+            finished_count += self.finish_own(request, Some(verdict), numbered_left, Prediction::Unconfirmed, out);
         }
         // The last request remains, unless it was answered with those before it.
-        if finished == tail_len {
+        if finished_count == tail_len {
             self.finish_own(first_request + u64::from(tail_len), last_verdict, 1, prediction, out);
         }
     }

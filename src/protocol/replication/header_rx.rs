@@ -33,16 +33,17 @@ impl<W: Copy> Replica<W> {
     /// overtaken).
     #[inline(never)]
     pub(crate) fn on_header(&mut self, now: Now, from: Sender, stamps: Stamps, header: &Header) -> bool {
+        // The echo is the send time of the newest header that the peer has had from this server.
         let echoed = header.echo.as_slice().get(self.settings.me.index()).copied().unwrap_or_default();
         // An echo above all that this process has sent is of a predecessor whose clock was ahead. It would pass for an
         // answer to headers yet to be sent.
-        let echo = if echoed <= self.state.heartbeat.last_sent() { echoed } else { Timestamp::default() };
+        let credible_echo = if echoed <= self.state.heartbeat.last_sent() { echoed } else { Timestamp::default() };
         if !self.is_named(from) || (header.from, header.inc) != (from.server, from.incarnation) {
-            self.state.heirs.on_header(now.local, from, echo);
+            self.state.heirs.on_header(now.local, from, credible_echo);
             return false;
         }
         let writers = self.state.configuration.as_ref().map(Configuration::writers).unwrap_or_default();
-        let one_way = self.round_trip(from.server).unwrap_or_default().get() / 2;
+        let one_way_ns = self.round_trip(from.server).unwrap_or_default().get() / 2;
         let Some(peer) = self.state.peers.by_server.get_mut(from.server.index()) else { return false };
         if peer.newest_incarnation == header.inc && header.sent <= peer.newest_sent {
             return false;
@@ -54,9 +55,9 @@ impl<W: Copy> Replica<W> {
         peer.member_of = header.flags.member.then_some(header.epoch);
         self.delayed_acks.on_header(from);
         self.slow_servers.on_header(from);
-        let others = self.state.peers.no_vote.without(from.server);
+        let others_without_vote = self.state.peers.no_vote.without(from.server);
         self.state.peers.no_vote =
-            if from.flags().has(StateFlags::NO_VOTE) { others.with(from.server) } else { others };
+            if from.flags().has(StateFlags::NO_VOTE) { others_without_vote.with(from.server) } else { others_without_vote };
 
         let silence = now.local.since(peer.heard.unwrap_or_default());
         peer.heard = Some(now.local);
@@ -70,8 +71,8 @@ impl<W: Copy> Replica<W> {
                 stream.pull_anew(now.local);
             }
         }
-        if echo > peer.echoed {
-            peer.echoed = echo;
+        if credible_echo > peer.echoed {
+            peer.echoed = credible_echo;
             peer.echoed_at = Some(now.local);
         }
         if header.flags.draining {
@@ -80,8 +81,8 @@ impl<W: Copy> Replica<W> {
         self.state.retransmit.on_echoes(from.server, echoed, header.echo.as_slice());
 
         // The peer read its clock before the datagram travelled, and before it waited here unread.
-        let age = now.clock.since(stamps.received).get().saturating_add(one_way);
-        let sent_at = LocalTime::new(now.local.get().saturating_sub(age));
+        let age_ns = now.clock.since(stamps.received).get().saturating_add(one_way_ns);
+        let sent_at = LocalTime::new(now.local.get().saturating_sub(age_ns));
         let clock = header.flags.clock_ok.then_some(stamps.sent);
         self.peer_clocks.heard(from.server, clock, sent_at, self.settings.servers);
         if !writers.contains(from.server) {

@@ -137,10 +137,10 @@ impl<W: Copy> Replica<W> {
         let kind = self.mark_if_unsynced(now, &mut header, To::Others, Occasion::News);
         let Some(row) = self.streams.own_row() else { return Burst::Sent };
         let last = self.streams[row].len();
-        let promised = header.own;
+        let full_promise = header.own;
         // After a jump, peers may have pulled frames that were then delivered and discarded before any broadcast.
-        let discarded = FrameNo::new(self.streams[row].store.first().get() - 1);
-        self.state.heartbeat.note_frames(self.state.heartbeat.sent_through().max(discarded));
+        let discarded_through = FrameNo::new(self.streams[row].store.first().get() - 1);
+        self.state.heartbeat.note_frames(self.state.heartbeat.sent_through().max(discarded_through));
         let full_len = self.transport.broadcast_body_max() - self.transport.trailer;
         let room = full_len - header.len() - HEAD_LEN;
         let burst_start = self.state.heartbeat.sent_through().next();
@@ -151,18 +151,18 @@ impl<W: Copy> Replica<W> {
             }
             let first = self.state.heartbeat.sent_through().next();
             let through = last_that_fits(&self.streams[row], first, room);
-            let Some(OwnPart { opened, .. }) = promised else { return Burst::Sent };
+            let Some(OwnPart { opened, .. }) = full_promise else { return Burst::Sent };
             let Some(held) = self.streams[row].store.held(through) else { return Burst::Sent };
             let promise = held.last_ts;
-            header.own = if through == last { promised } else { Some(OwnPart { opened, last: through, promise }) };
+            header.own = if through == last { full_promise } else { Some(OwnPart { opened, last: through, promise }) };
             // A frame of one long entry may exceed a datagram, and is then fragmented.
-            let first_len = self.streams[row].store.bytes(first).map_or(0, <[u8]>::len);
-            let body_max = self.settings.body_max.max(header.len() + first_len + 2 * HEAD_LEN);
+            let first_frame_bytes = self.streams[row].store.bytes(first).map_or(0, <[u8]>::len);
+            let body_max = self.settings.body_max.max(header.len() + first_frame_bytes + 2 * HEAD_LEN);
             self.send_within(body_max, To::Others, out, |body, replica| {
                 // Only a nearly full datagram does without its header. A shorter one would not be padded, and would
                 // leave in a batch of its own.
                 let is_inside_burst = burst_start < first && through < last;
-                let omits_header = is_inside_burst && replica.has_runs() && first_len > room / 6 * 5;
+                let omits_header = is_inside_burst && replica.has_runs() && first_frame_bytes > room / 6 * 5;
                 if !omits_header {
                     header.put_as(kind, body).expect("a header must fit a datagram");
                 }
@@ -225,6 +225,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Builds a header. R-PROMISE: `own := (g, last frame number, promise := hlc := max(hlc, clock))`.
+    /// Each call binds this server to that promise and uses up a send time, even if the header is never sent.
     ///
     /// # Panics
     /// If stamped entries are not in a closed frame: the promise would not cover them.

@@ -53,6 +53,7 @@ impl Merge<'_> {
         if mutation.is(RemovedRule::DeliverWithEarlierPromise) {
             needed = Timestamp::new(ts.get().saturating_sub(1));
         }
+        // Bit k is set if the open stream in row k has not promised this far.
         let mut unpromised = 0_u16;
         for (open_row, promise) in self.promises().enumerate() {
             if promise < needed {

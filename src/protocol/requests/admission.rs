@@ -101,6 +101,7 @@ impl<W: Copy> Replica<W> {
         self.admit_tail(head.request.key(), tail, head.digests.after(1))
     }
 
+    /// Refuses a request that this server cannot take, or repeats its known outcome. Any other goes on to `admit`.
     fn submit_one(&mut self, now: Now, new: &Submission<'_>, waiter: W, out: &mut impl Outbox<W>) {
         let request = &new.request;
         let key = new.request.key();
@@ -122,20 +123,22 @@ impl<W: Copy> Replica<W> {
             self.refuse(key, waiter, deferral.why, Some(deferral.retry_after), out);
             return;
         }
-        let mut token = new.since;
+        // R-ONCE: an order number from before the transaction's first attempt, if the client has named one.
+        let mut since_order = new.since;
         if self.settings.mutation().is(RemovedRule::IgnoreFirstAttempt) {
-            token = None;
+            since_order = None;
         }
         if !self.ledger.checks_retries() {
             // While an older build takes part, delivery cannot refuse a late retry. This server still can.
             core::hint::cold_path();
-            let is_late = || has_forgotten_ids_after(&self.ledger, token) && self.ledger.by_tx(request.tx).is_none();
+            let is_late = || has_forgotten_ids_after(&self.ledger, since_order) && self.ledger.by_tx(request.tx).is_none();
             if self.settings.supports(Features::ONCE) && is_late() {
                 self.refuse(key, waiter, Refusal::WindowExceeded, Some(Span::default()), out);
                 return;
             }
         }
-        self.admit(now, new, token.unwrap_or(self.ledger.last_order()), waiter, out);
+        // Without such a number, this attempt counts as the first.
+        self.admit(now, new, since_order.unwrap_or(self.ledger.last_order()), waiter, out);
     }
 
     /// R-RUN: stamps as much of `tail` as may follow `head`, and returns how many requests that is.
@@ -297,6 +300,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Joins a request to its earlier copy if that is in flight. Otherwise stamps it, if there is a quorum and room.
+    /// `since` is an order number from before the transaction's first attempt (R-ONCE).
     fn admit(&mut self, now: Now, new: &Submission<'_>, since: OrderNo, waiter: W, out: &mut impl Outbox<W>) {
         let request = &new.request;
         let key = new.request.key();
@@ -425,6 +429,7 @@ impl<W: Copy> Replica<W> {
             is_retry: false,
         };
         let share = self.flow.enter_always(now.local, principal);
+        // No client waits for a control entry, but every own entry needs its place in the in-flight table.
         let waiting = Waiting { key, tx, body: 0, depth: 0, told: AnswerState::Certainty, waiter: None, share };
         self.put_in_flight(now, request, self.ledger.last_order(), data, waiting)
     }

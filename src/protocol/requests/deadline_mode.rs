@@ -1,4 +1,7 @@
 //! The predictions behind provisional answers, and how delivery settles them (R-CONFIRM). `provisional` makes them.
+//!
+//! **Terms.** The *overlay* holds the predictions on top of the ledger, oldest first. A prediction's `place` is its
+//! entry's timestamp and server, and `told` says that a client has had it as a provisional answer.
 use alloc::boxed::Box;
 
 use ordain_types::ServerId;

@@ -76,8 +76,8 @@ impl<W: Copy> Replica<W> {
             if clock < due {
                 return now.local.plus(due.since(clock));
             }
-            let (oldest, _) = overlay.first().map_or((ts, server), |first| first.place);
-            let is_stuck = now.clock.since(oldest).get() > wait.get().saturating_mul(STUCK_AFTER);
+            let (oldest_predicted_ts, _) = overlay.first().map_or((ts, server), |first| first.place);
+            let is_stuck = now.clock.since(oldest_predicted_ts).get() > wait.get().saturating_mul(STUCK_AFTER);
             let (frame, offset) = self.streams[row].unforeseen();
             // An undecided entry could still be cut off, and its answer would then never be confirmed or corrected. If
             // the oldest prediction has waited this long, the order is stuck, and no more are added.
@@ -85,7 +85,7 @@ impl<W: Copy> Replica<W> {
                 return LocalTime::NEVER;
             }
             let Some((entry, next)) = self.streams[row].unforeseen_entry() else { return LocalTime::NEVER };
-            let share = self.streams.id_share(row, frame);
+            let id_share = self.streams.id_share(row, frame);
             let bytes = self.streams[row].store.bytes(frame).unwrap_or_default();
             // Data can push records out of retention. The overlay models neither that nor a sender's order.
             let has_data = !EntryView::data_at(bytes, offset).is_empty();
@@ -96,7 +96,7 @@ impl<W: Copy> Replica<W> {
             if Since::at(bytes, offset).is_some_and(|since| !overlay.will_retain_since(&self.ledger, since)) {
                 return LocalTime::NEVER;
             }
-            let Some(outcome) = overlay.foresee(&self.ledger, &entry, share, server) else {
+            let Some(outcome) = overlay.foresee(&self.ledger, &entry, id_share, server) else {
                 return LocalTime::NEVER;
             };
             let key = RequestKey { principal: entry.principal, session: entry.session, request: entry.request };
@@ -110,6 +110,8 @@ impl<W: Copy> Replica<W> {
         LocalTime::NEVER
     }
 
+    /// Tells the client `order`, the number just predicted for its request, and notes that delivery must confirm or
+    /// correct it.
     fn answer_provisionally(
         &mut self,
         overlay: &mut Speculation,

@@ -303,6 +303,7 @@ impl SlowServers {
         self.linked = observed.linked;
         self.detector.update_load(now.local);
         self.due = self.detector.judge(now.heard, observed);
+        // A peer is in doubt while there is any evidence that it is late or overwhelmed.
         let doubts = self.detector.doubts(observed.in_touch);
         let are_entries_slow = self.detector.policy.margin.is_none_or(|margin| self.longest > margin);
         let has_queues = !(observed.queued & observed.in_touch).is_empty();

@@ -1,5 +1,9 @@
 //! Applies the rows of a snapshot, and puts it in force (R-SNAP, R-JUMP).
 //!
+//! **Terms.** The *preamble* is the rows before the ledger's: the configuration, the clock and the streams' positions.
+//! A stream's *base* is the number of its frames that a server must hold to install a configuration. A closed stream
+//! ends at its base, which is called its *cut*.
+//!
 //! **How.** A stateless process installs the streams as soon as the preamble has arrived, so that it can store frames
 //! while the ledger is still arriving. Any other changes nothing before the last row, because the source may die. It
 //! then takes two things, each only if it is ahead: the ledger with the delivery position of every stream, and the

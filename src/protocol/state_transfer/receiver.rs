@@ -240,7 +240,8 @@ impl SnapshotReceiver {
         self.spare.abort(ledger);
     }
 
-    /// Whether the transfer has a ledger to load. Nothing is requested before, since the source's snapshot would grow old.
+    /// Tries to acquire the spare ledger, and sets when to try again. Returns whether the transfer has a ledger to
+    /// load. Nothing is requested before, since the source's snapshot would grow old.
     pub(crate) fn poll_spare<W>(&mut self, now: LocalTime, out: &mut impl Outbox<W>) -> bool {
         // A stateless process loads into its own ledger.
         let Some(transfer) = self.transfer.as_mut().filter(|transfer| transfer.lag.is_some()) else { return true };
@@ -388,6 +389,7 @@ impl SnapshotReceiver {
             return Arrival::Ignored;
         }
         if is_first {
+            // Only a server that has state has a `lag`.
             if transfer.lag.is_some() {
                 if !self.spare.is_ready() {
                     // Nothing is requested without a spare, so this answers the request of an earlier transfer.
@@ -396,6 +398,7 @@ impl SnapshotReceiver {
                 self.spare.begin();
             }
             self.ranges.begin(snap);
+            // The loader may still hold the progress of an earlier transfer.
             self.loader.clear();
         }
         transfer.uses_ranges = uses_ranges;

@@ -170,7 +170,8 @@ impl PathMtu {
         }
     }
 
-    /// The next probes, if they are due.
+    /// Begins the next round of probes if it is due, and returns it for the caller to send. A round that is still in
+    /// flight then counts as timed out.
     pub fn round(&mut self, now: LocalTime) -> Option<Round> {
         if now < self.due {
             return None;
@@ -306,19 +307,19 @@ impl PathMtu {
         self.due = now;
         let is_raise = search.is_raise && self.confirmed <= self.mtu;
         self.mtu = self.mtu.max(self.confirmed);
-        let missing = self.sizes.as_slice().iter().map(|size| usize::from(*size)).find(|size| *size > self.mtu);
-        let Some(missing) = missing else {
+        let smallest_lost_size = self.sizes.as_slice().iter().map(|size| usize::from(*size)).find(|size| *size > self.mtu);
+        let Some(smallest_lost_size) = smallest_lost_size else {
             // The largest of this step arrives.
             return self.end_search(now);
         };
         if !search.is_retry {
             // That probe may have been lost by chance.
             self.phase = Phase::Search(Search { below: search.below, is_retry: true, is_raise });
-        } else if is_raise || missing == self.mtu + 1 {
+        } else if is_raise || smallest_lost_size == self.mtu + 1 {
             // Either the path has not grown, or its size is known to the byte.
             return self.end_search(now);
         } else {
-            self.phase = Phase::Search(Search { below: missing, is_retry: false, is_raise });
+            self.phase = Phase::Search(Search { below: smallest_lost_size, is_retry: false, is_raise });
         }
         false
     }

@@ -56,21 +56,21 @@ impl Reassembly {
     ) -> Option<Reassembled> {
         let index = self.slot_for(from, incarnation, fragment)?;
         let slot = &mut self.slots[index];
-        let part = usize::from(fragment.part);
-        let parts = usize::from(fragment.parts);
-        let whole = usize::from(fragment.whole);
+        let part_index = usize::from(fragment.part);
+        let part_count = usize::from(fragment.parts);
+        let body_len = usize::from(fragment.whole);
         // It contradicts the earlier fragments, or repeats one.
-        if slot.parts != fragment.parts || slot.whole != fragment.whole || slot.received & (1 << part) != 0 {
+        if slot.parts != fragment.parts || slot.whole != fragment.whole || slot.received & (1 << part_index) != 0 {
             return None;
         }
-        slot.bytes.get_mut(Piece::place(part, parts, whole))?.copy_from_slice(fragment.bytes);
-        slot.received |= 1 << part;
-        if slot.received.count_ones() as usize != parts {
+        slot.bytes.get_mut(Piece::place(part_index, part_count, body_len))?.copy_from_slice(fragment.bytes);
+        slot.received |= 1 << part_index;
+        if slot.received.count_ones() as usize != part_count {
             return None;
         }
         // The slot keeps its id, so that a duplicate fragment does not start the datagram again.
         let bytes = core::mem::take(&mut slot.bytes);
-        Some(Reassembled { slot: index, len: whole, bytes })
+        Some(Reassembled { slot: index, len: body_len, bytes })
     }
 
     /// The index of the slot for a fragment's datagram. A new datagram takes over the peer's oldest.

@@ -85,13 +85,15 @@ impl<W: Copy> Replica<W> {
         self.state.failure_detector.poll_at(entries_wait)
     }
 
+    /// What the failure detector reads of the replica; `None` before a configuration is installed.
     fn failure_detector_view(&self) -> Option<View<'_>> {
         // A server that is far behind cannot take promises, which is nobody else's fault.
         let awaits_promises = !self.delayed_acks.is_on() && !self.is_catching_up();
         let configuration = self.state.configuration.as_ref()?;
+        // An heir is a restarted process that votes in its predecessor's name, from that one's journal.
         let has_heir = |peer| {
-            let last = self.state.features.of(peer);
-            last.flags.has(StateFlags::HEIR) && configuration.incarnation(peer) != Some(last.incarnation)
+            let last_heard = self.state.features.of(peer);
+            last_heard.flags.has(StateFlags::HEIR) && configuration.incarnation(peer) != Some(last_heard.incarnation)
         };
         Some(View {
             quorum: self.quorum,

@@ -114,15 +114,18 @@ impl<W: Copy> Replica<W> {
         Span::new(wait)
     }
 
+    /// Gathers what R-LEAD needs to know of the servers. `is_requested` is left false, for the caller to set.
     fn outlook(&self, now: Now) -> Outlook {
         let me = self.quorum.me();
         let peers = self.quorum.peers();
         let recent = self.timeouts().recent();
         let peer = |server: ServerId| &self.state.peers[server.index()];
         let echoed_at = |server| peer(server).echoed_at.max(self.state.heirs.echoed_at(server));
+        // A recent echo shows that a peer hears this server. An heir gets no such sign, and assumes it.
         let hears_me = |server| self.is_heir() || echoed_at(server).is_some_and(|at| now.heard.since(at) <= recent);
         let is_behind = |server| peer(server).member_of < Some(self.epoch()) && peer(server).heard_in_future.is_none();
         let heirs = if self.settings.supports(Features::JOURNAL) { self.heirs_heard(now) } else { ServerSet::EMPTY };
+        // By server: whom that server suspects.
         let mut suspects = self.state.peers.by_server.each_ref().map(|peer| peer.status.suspects);
         suspects[me.index()] = self.state.failure_detector.suspects();
         Outlook {

@@ -1,4 +1,8 @@
 //! Connects [loss recovery](crate::repair) to the replica: sends NACKs and retransmissions, and answers
+//!
+//! **Terms.** A PULL requests missing frames, and an ASK a missing promise or acknowledgement. *eta* is the
+//! retransmission timeout, and *omega* the reordering window. A *row* is a stream's index in the log.
+//!
 //! NACKs.
 use ordain_types::{FrameNo, LocalTime, ServerId, ServerSet, Span, StreamId};
 use ordain_wire::BodyWriter;
@@ -83,6 +87,7 @@ impl<W: Copy> Replica<W> {
 
     /// Pulls the missing frames of a stream. That waits for room for a whole frame, except during an epoch change: the
     /// frames may be shorter.
+    /// If no source is left for a frame that is needed, it turns to a snapshot, which may reset this process.
     #[inline(never)]
     fn pull(&mut self, now: Now, row: usize, out: &mut impl Outbox<W>) {
         let has_room = !self.streams[row].is_full() || self.is_changing();
@@ -109,8 +114,8 @@ impl<W: Copy> Replica<W> {
         self.send_pulls(now, stream, target, &burst, out);
         // A later configuration may end the stream before that frame.
         let is_needed = !self.is_behind() || frame <= self.required_len(row);
-        let among = self.possible_senders(now);
-        if is_needed && let Some(senders) = sources.exhausted(among) {
+        let possible_senders = self.possible_senders(now);
+        if is_needed && let Some(senders) = sources.exhausted(possible_senders) {
             self.catch_up_by_snapshot(now, SnapshotReason::Gone { stream, frame }, senders, out);
         }
     }
@@ -201,15 +206,15 @@ impl<W: Copy> Replica<W> {
             for row in self.streams.open_rows() {
                 let batch = self.state.retransmit.due_frames(&mut scan, &self.repair_view(), row, peer, eta);
                 let Some(batch) = batch else { continue };
-                let count = self.send_frames(now, peer, row, batch.first, batch.last, out);
+                let frames_sent = self.send_frames(now, peer, row, batch.first, batch.last, out);
                 if Some(row) == self.streams.own_row() {
-                    self.counters.frames_again += count;
+                    self.counters.frames_again += frames_sent;
                 } else {
-                    self.counters.frames_relayed += count;
+                    self.counters.frames_relayed += frames_sent;
                     let jitter = Span::new(self.rng.u64(0..=self.settings.delays.jitter_max.get()));
                     self.state.retransmit.set_jitter(&batch, jitter);
                 }
-                self.state.retransmit.on_sent(&mut scan, &batch, count, self.state.heartbeat.last_sent());
+                self.state.retransmit.on_sent(&mut scan, &batch, frames_sent, self.state.heartbeat.last_sent());
             }
         }
         self.state.retransmit.end_scan(scan)
@@ -301,30 +306,30 @@ impl<W: Copy> Replica<W> {
         let path_max = self.transport.body_max_to(to);
         let mut next = first;
         while next <= last && out.room(To::One(to)) > 0 {
-            let start = next;
+            let first_in_datagram = next;
             // A frame that is longer than this server's own frames gets a datagram to itself.
-            let len = self.streams[row].store.bytes(next).map_or(0, <[u8]>::len);
-            let body_max = self.settings.body_max.max(header.len() + len + 2 * HEAD_LEN);
+            let frame_bytes = self.streams[row].store.bytes(next).map_or(0, <[u8]>::len);
+            let body_max = self.settings.body_max.max(header.len() + frame_bytes + 2 * HEAD_LEN);
             self.send_within(body_max, To::One(to), out, |body, replica| {
                 header.put(body).expect("a header must fit a datagram");
                 while next <= last {
                     let Some(bytes) = replica.streams[row].store.bytes(next) else { break };
                     // A single frame may exceed the path MTU, if it was built before that was known.
-                    let is_full = next > start && body.len() + HEAD_LEN + bytes.len() > path_max;
+                    let is_full = next > first_in_datagram && body.len() + HEAD_LEN + bytes.len() > path_max;
                     if is_full || put_frame(body, bytes).is_err() {
                         break;
                     }
                     next = next.next();
                 }
             });
-            assert!(next > start, "frame {next} of {} does not fit a datagram", self.streams[row].id);
+            assert!(next > first_in_datagram, "frame {next} of {} does not fit a datagram", self.streams[row].id);
         }
         // A change may be overdue because the path drops long datagrams (S242).
-        let mut doubts_mtu = next > first && self.overdue_change(now.local).is_some();
+        let mut may_exceed_mtu = next > first && self.overdue_change(now.local).is_some();
         if self.settings.mutation().is(RemovedRule::TrustPathMtu) {
-            doubts_mtu = false;
+            may_exceed_mtu = false;
         }
-        if doubts_mtu {
+        if may_exceed_mtu {
             self.repeat_within_base_mtu(now, to, row, first, out);
         }
         next.get() - first.get()

@@ -121,6 +121,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Whether the sender's settings or features keep it out. Reports a mismatch to the sender and to the log.
+    /// For a sender that does not know R-ONCE, it may also append an entry that suspends that rule.
     pub(crate) fn refuses_settings(&mut self, now: Now, from: Sender, terms: &Terms, out: &mut impl Outbox<W>) -> bool {
         if let Some(event) = why_kept_out(from, &self.ledger, &self.settings) {
             out.event(event);

@@ -12,6 +12,8 @@ use crate::state_transfer::sender::{Brake, NextStep, Source};
 const DATAGRAMS_MAX: usize = 8;
 
 impl<W: Copy> Replica<W> {
+    /// Handles SNAP_REQ. A first request with a valid nonce may begin a transfer, which aborts any checkpoint that is
+    /// being written.
     pub(crate) fn on_snap_request(&mut self, now: Now, from: Sender, request: &SnapRequest, out: &mut impl Outbox<W>) {
         // A learner's state may be incomplete, and a process that may not join needs none.
         if !self.is_member_or_heir()

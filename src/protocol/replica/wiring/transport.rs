@@ -121,6 +121,7 @@ impl<W: Copy> Replica<W> {
         self.send_path_message(from, &PathMessage::Probed(Probed { nonce, bytes }), out);
     }
 
+    /// Handles the reply to a probe, and acts on the round trip or the path MTU that it has measured.
     pub(crate) fn on_probed(&mut self, now: Now, from: ServerId, probed: Probed, out: &mut impl Outbox<W>) {
         match self.transport.on_probed(now.local, from, probed) {
             Some(Measured::RoundTrip(change)) => {

@@ -83,6 +83,7 @@ impl Window {
         self.newest
     }
 
+    /// Says whether this packet number was seen before. It is recorded only if the result is `Seen::Never`.
     #[inline]
     pub(super) fn insert(&mut self, mark: Mark) -> Seen {
         let newest = self.newest();
