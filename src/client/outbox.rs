@@ -107,6 +107,7 @@ impl Outbox {
             }
         });
         if self.next_server().is_none() {
+            // The queues of all servers share these bytes, so they are freed only when all are empty.
             self.bytes.clear();
         }
         len

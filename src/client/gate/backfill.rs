@@ -139,18 +139,18 @@ impl Participant {
         let me = self.me();
         let window = u64::try_from(self.window()).unwrap_or(u64::MAX);
         // The gate refuses places beyond its window, so the rest waits for a later call.
-        let last = to.get().min(self.released().get().saturating_add(window));
+        let last_seq = to.get().min(self.released().get().saturating_add(window));
         let mut fetched = Fetched::default();
         let mut records = Vec::new();
-        let mut next = from.get();
-        while next <= last {
+        let mut next_seq = from.get();
+        while next_seq <= last_seq {
             records.clear();
-            let limit = u16::try_from(last - next + 1).unwrap_or(u16::MAX);
-            let (page, instance) = ask(Lookup::Participant(me, ParticipantSeq::new(next)), limit, &mut records)?;
+            let limit = u16::try_from(last_seq - next_seq + 1).unwrap_or(u16::MAX);
+            let (page, instance) = ask(Lookup::Participant(me, ParticipantSeq::new(next_seq)), limit, &mut records)?;
             // Check the instance even if the page is empty: it may be empty because a new instance began.
             self.heard_from(instance)?;
-            if page.gone_below && page.from > next {
-                let needed = ParticipantSeq::new(next);
+            if page.gone_below && page.from > next_seq {
+                let needed = ParticipantSeq::new(next_seq);
                 let from = ParticipantSeq::new(page.from);
                 return Err(GateError::PastRetention { me, needed, from }.into());
             }
@@ -159,12 +159,12 @@ impl Participant {
                 self.record(instance, Place { seq: *seq, order: *order, tx: *tx })?;
                 fetched.records += 1;
             }
-            if !page.more || page.next <= next {
+            if !page.more || page.next <= next_seq {
                 return Ok(fetched);
             }
-            next = page.next;
+            next_seq = page.next;
         }
-        fetched.more = last < to.get();
+        fetched.more = last_seq < to.get();
         Ok(fetched)
     }
 }

@@ -378,8 +378,8 @@ impl Participant {
             return Some(GateError::TwoPlaces { me, tx: reported.tx, held, told: reported.seq });
         }
         // An old place with a later order number is no duplicate: the sequence has begun again.
-        let last = self.slot(self.released).filter(|_| reported.seq < self.released).map(|slot| slot.place);
-        for held in self.neighbours(reported.seq).into_iter().flatten().chain(last) {
+        let last_released = self.slot(self.released).filter(|_| reported.seq < self.released).map(|slot| slot.place);
+        for held in self.neighbours(reported.seq).into_iter().flatten().chain(last_released) {
             let (earlier, later) = if held.seq < reported.seq { (held, reported) } else { (reported, held) };
             if earlier.order >= later.order {
                 return Some(GateError::NotRising { me, earlier, later });

@@ -138,6 +138,7 @@ impl Questions {
         Self { servers, preferred: usize::from(seed.to_le_bytes()[0]) % servers, ..Self::default() }
     }
 
+    /// Opens a question for the participant's outcome `number`, and returns its id. `poll` sends it.
     pub(crate) fn ask(
         &mut self,
         ticket: Ticket,
@@ -207,6 +208,7 @@ impl Questions {
         let order = ticket.order();
         let id = self.ask(ticket, participant, 0, deadline)?;
         if !self.takes_unasked() {
+            // After a restore, the results that came unasked may be of the old history.
             self.early.clear();
             return Ok(id);
         }
@@ -288,6 +290,7 @@ impl Questions {
         }
     }
 
+    /// Adds a reply to its question, and ends that once its outcome is whole, has expired, or a majority refuses.
     pub(super) fn on_reply(&mut self, now: LocalTime, from: ServerId, reply: &Relay<'_>) {
         let order = reply.subject.landmark.order;
         let is_outcome = matches!(reply.verb, Verb::Outcome | Verb::Piece);

@@ -80,6 +80,7 @@ impl Drop for Asked<'_> {
 }
 
 impl AsyncOutcomes {
+    /// Starts the thread. When that ends, it stores its error, if any, and wakes all tasks that wait.
     fn start(outcomes: Outcomes) -> io::Result<Self> {
         let socket = outcomes.as_fd().try_clone_to_owned()?;
         let shared = Arc::new(Mutex::new(Shared {

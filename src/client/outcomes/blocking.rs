@@ -270,16 +270,17 @@ impl Outcomes {
         }
     }
 
+    /// Handles the datagrams that have arrived, and returns the time at which it began.
     fn receive(&mut self) -> io::Result<LocalTime> {
         let now = clock::monotonic();
-        let listed = self.link.cluster.servers.len();
+        let listed_servers = self.link.cluster.servers.len();
         self.link.receive_all(&mut self.buffers, |server, heard| {
             match heard {
                 Heard::Messages(instance, messages) => {
                     for (_, message) in messages {
                         self.sides.on_message(now, server, instance, &message);
                         if let ToClient::Opened(opened) = message {
-                            self.warnings.check_list(listed, opened.servers);
+                            self.warnings.check_list(listed_servers, opened.servers);
                         }
                     }
                 }

@@ -86,6 +86,7 @@ impl Sides {
         }
     }
 
+    /// Passes a RELAY to the asker, or to the responder if it is about that one's participant.
     fn on_relay(&mut self, now: LocalTime, server: ServerId, instance: Instance, message: &Relay<'_>) {
         self.older.remove(server);
         let responder = self.responder.as_mut().filter(|responder| responder.id == message.subject.participant);

@@ -104,6 +104,7 @@ impl Reader {
         Ok(())
     }
 
+    /// Passes the rows of up to `BATCH` datagrams to `fetch`. Any refusal but overload ends the backup.
     fn receive_rows(&mut self, fetch: &mut Fetch) -> Result<(), Incomplete> {
         let server = self.server();
         let mut refusal = None;

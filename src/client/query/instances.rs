@@ -135,10 +135,10 @@ impl Connector {
     /// Finds out at which of their addresses the servers answer, for a command that asks each of them only once.
     #[doc(hidden)]
     pub fn probed(mut self) -> Self {
-        let most = self.hosts.iter().map(|host| host.addresses.len()).max().unwrap_or(0).min(8);
+        let addresses_max = self.hosts.iter().map(|host| host.addresses.len()).max().unwrap_or(0).min(8);
         let mut votes = InstanceVotes::new(self.hosts.len());
-        let wait = Span::millis(300 * most as u64);
-        if most <= 1 {
+        let wait = Span::millis(300 * addresses_max as u64);
+        if addresses_max <= 1 {
             return self;
         }
         // If the probe fails, the first addresses stay, and the command reports what is wrong.

@@ -142,6 +142,7 @@ impl Link {
         self.send_to(server, to, instance, reply_max, write)
     }
 
+    /// Seals and sends one datagram. A failure that a retry or another server may overcome is a loss, and no error.
     fn send_to(
         &mut self,
         server: ServerId,
@@ -203,6 +204,7 @@ impl Link {
     }
 
     /// Opens a datagram from the address of a server. An encrypted one is decrypted into `plain`.
+    /// It also notes what the server supports, and answers a CHALLENGE by sending the PROOF.
     pub(crate) fn read<'a>(&mut self, server: ServerId, datagram: &'a [u8], plain: &'a mut [u8]) -> Heard<'a> {
         let (envelope, body) = match self.channel.open(datagram, plain) {
             Ok(Opened::Body(envelope, body)) if envelope.session == self.session => (envelope, body),

@@ -296,16 +296,16 @@ impl Reader {
                 return Ok(None);
             }
         }
-        let Some(first) = self.first_datagram(lookup, limit, records, time_left)? else { return Ok(None) };
+        let Some(first_page) = self.first_datagram(lookup, limit, records, time_left)? else { return Ok(None) };
         self.answered = Some(clock::monotonic());
-        let end = first.from.saturating_add(limit.into());
-        if !first.more || first.next >= end {
-            return Ok(Some(first));
+        let end = first_page.from.saturating_add(limit.into());
+        if !first_page.more || first_page.next >= end {
+            return Ok(Some(first_page));
         }
         let id = self.next_id();
-        self.range_read.begin(id, lookup, first.next..end);
+        self.range_read.begin(id, lookup, first_page.next..end);
         self.read_range(records)?;
-        Ok(Some(Page { more: self.range_read.has_more(), next: self.range_read.transfer.next(), ..first }))
+        Ok(Some(Page { more: self.range_read.has_more(), next: self.range_read.transfer.next(), ..first_page }))
     }
 
     /// Finds out whether the server wants a transaction's id encrypted, by asking for an id that reveals nothing.
@@ -494,6 +494,8 @@ impl Reader {
         Ok(heard)
     }
 
+    /// Handles the first `len` bytes of `buffer`, if the current server has sent them. Pages go to `on_page`. It may
+    /// also adopt the server's instance, and ask for the next piece of a long transaction.
     fn on_datagram(&mut self, len: usize, from: Option<ServerId>, on_page: OnPage<'_>) -> Result<Received, QueryError> {
         let server = self.server();
         if from != Some(server) {

@@ -543,20 +543,20 @@ impl Registry {
         }
 
         let seen = self.seen;
-        let mut older = ServerSet::EMPTY;
+        let mut older_servers = ServerSet::EMPTY;
         // After a smaller step, a server might take this request for a retry of the previous one.
         self.reader.id = self.reader.id.wrapping_add(Backlog::IDS_APART);
         // Both `NotMember` and `Ok(None)` make `with_failover` try the next server.
-        let reply = self.reader.with_failover(|reader, left| {
+        let reply = self.reader.with_failover(|reader, time_left| {
             message.id = reader.next_id();
-            match reader.exchange(&message, left)? {
+            match reader.exchange(&message, time_left)? {
                 Received::Backlogs(reply) if reply.head.seen >= seen => Ok(Some(Reply::States(reply))),
                 // This server is behind one that has replied before.
                 Received::Backlogs(_) => Err(QueryError::NotMember(reader.server())),
                 Received::Refused(refused) if is_unreadable(&refused) => {
                     // The others may have gone on without this older server.
-                    older.insert(reader.server());
-                    let is_decisive = reader.is_fixed || older.len() >= majority_of(reader.link.cluster.servers.len());
+                    older_servers.insert(reader.server());
+                    let is_decisive = reader.is_fixed || older_servers.len() >= majority_of(reader.link.cluster.servers.len());
                     if is_decisive { Ok(Some(Reply::Unsupported)) } else { Err(QueryError::NotMember(reader.server())) }
                 }
                 Received::Refused(refused) => Err(reader.refusal(&refused)),
@@ -572,9 +572,9 @@ impl Registry {
 
 impl Reader {
     /// Repeats a BACKLOG until the current server answers or refuses it, or its time is up.
-    fn exchange(&mut self, message: &Backlog, left: Span) -> Result<Received, QueryError> {
+    fn exchange(&mut self, message: &Backlog, time_left: Span) -> Result<Received, QueryError> {
         let mut retry = Retry::default();
-        let until = clock::monotonic().plus(self.server_timeout().min(left));
+        let until = clock::monotonic().plus(self.server_timeout().min(time_left));
         loop {
             let now = clock::monotonic();
             if now >= retry.due(&self.range_read.transfer.round_trip) {

@@ -93,27 +93,27 @@ impl Audit {
     /// Settles as many calls as the votes allow. Differences up to `trusted` are passed over.
     pub(super) fn settle(&mut self, tally: &Tally, together: &Together, trusted: OrderNo) -> Result<(), ServeError> {
         while let Some((oldest, effect)) = self.unsettled.front() {
-            let (count, compared) = match tally.decision(*oldest) {
+            let (call_count, compared) = match tally.decision(*oldest) {
                 Decision::Open | Decision::Awaits(_) => break,
                 Decision::Unvoted => (1, Ok(())),
                 Decision::No(rejection) => (1, compare_with_no(*oldest, effect, &rejection)),
                 Decision::Yes(successes) => {
-                    let count = usize::try_from(successes.last.get() - oldest.seq.get() + 1).unwrap_or(usize::MAX);
+                    let call_count = usize::try_from(successes.last.get() - oldest.seq.get() + 1).unwrap_or(usize::MAX);
                     // The digest covers all calls of the yes, so it cannot be compared before all are finished here.
-                    if count > self.unsettled.len() {
+                    if call_count > self.unsettled.len() {
                         break;
                     }
-                    (count, self.compare_with_yes(count, successes))
+                    (call_count, self.compare_with_yes(call_count, successes))
                 }
             };
             if oldest.order > trusted {
                 compared?;
-            } else if compared.is_err() && count > 1 {
-                self.excused.push(oldest.order..=self.unsettled[count - 1].0.order);
+            } else if compared.is_err() && call_count > 1 {
+                self.excused.push(oldest.order..=self.unsettled[call_count - 1].0.order);
             }
             together.check_partners(tally.partners(*oldest)).map_err(ServeError::Together)?;
-            self.settled = self.unsettled[count - 1].0;
-            self.unsettled.drain(..count);
+            self.settled = self.unsettled[call_count - 1].0;
+            self.unsettled.drain(..call_count);
         }
         Ok(())
     }

@@ -87,6 +87,7 @@ impl Peers {
         Ok(peers)
     }
 
+    /// Asks the servers for the cursors on the calls and on the votes, and replaces what is known of the peers.
     fn list(&mut self) -> Result<(), RegistryError> {
         let cursors = self.registry.cursors_of(self.service)?;
         let is_peer = |cursor: CursorId| cursor.is_named() && cursor != self.own && !votes::is_stopped(cursor);

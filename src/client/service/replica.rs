@@ -72,7 +72,9 @@ pub(super) struct Replica {
     started_after: ParticipantSeq,
     /// Doubles with each batch after a start. If a call kills the process, a few restarts bring its cursor right before it.
     batch_max: usize,
+    /// When the yes for the calls that were kept without one is due.
     yes_at: LocalTime,
+    /// When to check again whether the servers support votes.
     rejoin_at: LocalTime,
     /// The next turn has work, whether or not anything arrives.
     has_work: bool,
@@ -80,6 +82,7 @@ pub(super) struct Replica {
 }
 
 impl Replica {
+    /// Subscribes to the calls after the store's bookmark. Nothing is applied until `start` has ended.
     pub(super) fn open(mut settings: Settings, mut progress: Progress) -> Result<Self, ServeError> {
         let calls = settings.connector.subscribe_at(settings.cursor, progress.bookmark)?;
         let answers = Answers::new(settings.connector.outcomes(Some(settings.service))?);
@@ -180,6 +183,7 @@ impl Replica {
         Ok(())
     }
 
+    /// Ends the start, and goes on from `progress`, with or without votes.
     fn on_started(&mut self, progress: Progress, started: Started) {
         self.start = None;
         self.instance = self.calls.position().instance;
@@ -305,6 +309,7 @@ impl Replica {
             return Ok(());
         }
         let committed = CallNo::from(self.batch.progress.bookmark);
+        // `results`, `verdicts` and `expired` are order numbers: each is the last call to which it applies.
         let results = match self.audit.oldest() {
             // The service has voted on these calls, and the comparison is not complete.
             Some(oldest) if !self.owes_vote() => OrderNo::new(oldest.order.get() - 1),
@@ -469,6 +474,7 @@ impl Replica {
     }
 
     /// Returns what has ended the batch.
+    /// That is also `Next::Finished` if the batch is full, or its time is up, while `hand` has calls left.
     fn apply_calls(
         &mut self,
         hand: &mut Hand,

@@ -78,6 +78,7 @@ impl Search {
                 return Ok(Some(checkpoint));
             }
             // This checkpoint is already past votes that the reader needs.
+            // `voted` counts calls, whereas `read` above counts the messages of the vote sequence.
             is_exhausted |= checkpoint.voted > self.applied.seq;
         }
         if is_exhausted { self.on_none_found() } else { Ok(None) }

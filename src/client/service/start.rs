@@ -163,6 +163,8 @@ impl Start {
         Ok(Next::Now(Step::CheckBasis(Box::new(votes))))
     }
 
+    /// Checks that the cluster's history has the store's *basis*, a vote that has decided one of its calls. `votes` is
+    /// a subscription at that vote.
     fn check_basis(&mut self, settings: &Settings, mut votes: Box<Subscription>) -> Result<Next, ServeError> {
         match votes.is_accepted() {
             Ok(false) => return Ok(Next::Later(Step::CheckBasis(votes))),

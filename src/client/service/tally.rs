@@ -1,5 +1,7 @@
 //! What a vote sequence has decided (R-FIRST-VOTE), without I/O.
 //!
+//! **Numbers.** `read` and a vote's `position` are in the vote sequence. `voted`, `first` and `last` are in a service's
+//! sequence of calls. A *void* vote is ignored, because an earlier one has covered or skipped one of its calls.
 //! **Invariant**: a decision depends only on the messages, never on the reader or its settings, and never changes. A reader
 //! that begins at a [`Checkpoint`] gets the same decisions for the calls after it.
 //! **Limits**: it keeps only what concerns the calls that its reader has not settled.

@@ -144,9 +144,9 @@ impl Connector {
         timeout: Span,
     ) -> Result<(), FailCallError> {
         let deadline = clock::monotonic().plus(timeout);
-        let sequence = votes::sequence_of(service).ok_or(FailCallError::NoVotes)?;
+        let vote_sequence = votes::sequence_of(service).ok_or(FailCallError::NoVotes)?;
         let mut registry = Registry::from(self.reader(timeout).map_err(RegistryError::Query)?);
-        let cursor = furthest_voter(&mut registry, sequence)?;
+        let vote_cursor = furthest_voter(&mut registry, vote_sequence)?;
         // Only now: a replica adds its own cursor first, so this listing has at least one.
         let replicas = registry.cursors_of(service)?;
         if seq.get() == 0 || replicas.iter().all(|state| state.last < seq) {
@@ -164,8 +164,8 @@ impl Connector {
         let call = CallNo::from(transaction.bookmark());
 
         // Veto the call if the votes so far leave it open. A vote may still come first, so read on afterwards.
-        let mut observer = Observer::open(&connector, service, &cursor, call, deadline)?;
-        let mut decision = observer.decision(call, cursor.last)?;
+        let mut observer = Observer::open(&connector, service, &vote_cursor, call, deadline)?;
+        let mut decision = observer.decision(call, vote_cursor.last)?;
         if decision == Decision::Open {
             // A replica that hangs in a later call may have answered this one, without a vote so far.
             let mut asker = connector.outcomes(None).map_err(ServeError::from)?;
@@ -174,8 +174,8 @@ impl Connector {
                 return Err(FailCallError::Succeeded);
             }
             let message = veto(service, call, &transaction, observer.tally.checkpoint(), reason);
-            let number = send(&connector, &message, sequence, time_left(deadline)?)?;
-            decision = observer.decision(call, number)?;
+            let veto_seq = send(&connector, &message, vote_sequence, time_left(deadline)?)?;
+            decision = observer.decision(call, veto_seq)?;
         }
         // A shard that has never run, or is retired, would be awaited for ever. So the call is failed in its name.
         for (shard, seq) in transaction.parts() {
@@ -183,8 +183,8 @@ impl Connector {
                 && observer.tally.own_vote(call).is_some_and(|(_, own)| own.shards.contains(&shard));
             if is_awaited && registry.cursors_of(shard).is_ok_and(|cursors| cursors.is_empty()) {
                 let message = veto(shard, CallNo { seq, ..call }, &transaction, Checkpoint::default(), reason);
-                let number = send(&connector, &message, sequence, time_left(deadline)?)?;
-                decision = observer.decision(call, number)?;
+                let veto_seq = send(&connector, &message, vote_sequence, time_left(deadline)?)?;
+                decision = observer.decision(call, veto_seq)?;
             }
         }
         match decision {

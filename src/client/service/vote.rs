@@ -268,6 +268,7 @@ impl Body {
         }
     }
 
+    /// Reads a body, whose first byte is its kind. `None` if that is unknown, or the fields are invalid.
     fn decode(mut fields: Fields<'_>) -> Option<Self> {
         let kind = fields.byte()?;
         if kind == b'H' {

@@ -2,6 +2,8 @@
 //!
 //! **Why sending may do nothing.** One message is in flight, until the replica has read it back. Its callers say at every
 //! turn what they still want said, so a message that is lost, refused or void needs no queue.
+//! **Terms.** A *waypoint* is a checkpoint to which the cursor can move. A *namesake* is another process under this
+//! replica's name. A *hello* announces a process, and declares the shards with which it commits together.
 //! **Limits**: it reads [`READ_AHEAD`] calls ahead, and keeps [`CHECKPOINTS_MAX`] positions for its cursor.
 use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::{AsFd as _, BorrowedFd};
@@ -100,6 +102,7 @@ pub(super) struct Membership {
 }
 
 impl Voter {
+    /// Subscribes to the votes after `start`, and opens the client that sends this replica's messages.
     pub(super) fn open(settings: &Settings, membership: Membership, start: Checkpoint) -> Result<Self, ServeError> {
         let Membership { instance, cursor, joined_at, peers, ids_after } = membership;
         let connector = settings.connector_to(instance);
@@ -189,6 +192,7 @@ impl Voter {
     }
 
     /// Handles what has arrived, without waiting.
+    /// It also forgets the votes on the calls through `settled`, and sends a hello if one is due.
     pub(super) fn receive(&mut self, settings: &Settings, settled: CallNo) -> Result<(), ServeError> {
         let now = clock::monotonic();
         if now.since(self.read_at) >= OUT_OF_TOUCH || self.is_cut_off() {
@@ -229,17 +233,17 @@ impl Voter {
         }
     }
 
-    /// Takes from message `number` what the tally does not: waypoints, signs of a namesake, and declarations.
-    fn on_message(&mut self, settings: &Settings, number: ParticipantSeq, message: Message) -> Result<(), ServeError> {
+    /// Takes from message `vote_seq` what the tally does not: waypoints, signs of a namesake, and declarations.
+    fn on_message(&mut self, settings: &Settings, vote_seq: ParticipantSeq, message: Message) -> Result<(), ServeError> {
         let is_of_service = message.service == self.service;
         let has_own_name = is_of_service && message.author.replica == self.author.replica;
         if is_of_service {
-            self.add_waypoint(number, message.checkpoint);
+            self.add_waypoint(vote_seq, message.checkpoint);
         }
         // This process has read back a message of its own.
         if has_own_name && message.author.process == self.author.process {
             if self.author.first_message == ParticipantSeq::default() {
-                self.author.first_message = number;
+                self.author.first_message = vote_seq;
             }
             // No more hellos are needed once peers know of this process. Any message shows them that, but only a hello
             // declares the shards with which it commits together.
@@ -285,6 +289,7 @@ impl Voter {
         Ok(())
     }
 
+    /// Lets the client send and receive. If the message in flight has failed, the next may go after `RETRY_AFTER`.
     fn drive_client(&mut self, settings: &Settings, now: LocalTime) -> Result<(), ServeError> {
         self.client.drive()?;
         while let Some(sent) = self.client.next_sent() {

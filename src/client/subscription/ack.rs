@@ -163,6 +163,7 @@ impl Acks {
         Some(self.wanted)
     }
 
+    /// Notes which acknowledgement a server shows to be in force, or why it has refused one.
     pub(super) fn on_reply(&mut self, reply: &BacklogsView<'_>) {
         let asked_at = self.asked_at.take();
         // A refusal counts only if an acknowledgement is unconfirmed, and not if the subscription has merely asked.

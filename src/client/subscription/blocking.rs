@@ -380,14 +380,14 @@ impl Subscription {
     pub(super) fn receive(&mut self) -> io::Result<LocalTime> {
         let now = clock::monotonic();
         self.machine.advance(now);
-        let listed = self.link.cluster.servers.len();
+        let listed_servers = self.link.cluster.servers.len();
         self.link.receive_all(&mut self.buffers, |server, heard| match heard {
             Heard::Messages(instance, messages) => {
                 for (_, message) in messages {
                     match message {
                         ToClient::Opened(opened) => {
                             self.counted_instance = instance;
-                            self.warnings.check_list(listed, opened.servers);
+                            self.warnings.check_list(listed_servers, opened.servers);
                         }
                         _ => self.machine.on_message(now, server, instance, &message),
                     }

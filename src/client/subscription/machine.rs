@@ -523,7 +523,7 @@ impl Machine {
         let fit = history.head.fit;
         let ancestry = history.ancestry();
         let is_own = running == self.instance;
-        let (seq, landmark) = self.stream.seen();
+        let (seen_seq, landmark) = self.stream.seen();
         // The own instance matters only if it has lost what was seen, and another only if it descends from the own. A
         // reply about another landmark is outdated.
         let is_news = if is_own { fit == Fit::Lost } else { ancestry.has(self.instance) };
@@ -544,11 +544,11 @@ impl Machine {
                 self.instance = running;
                 self.ancestors = ancestry;
                 self.last_inherited = self.stream.last();
-                self.acks.begin_again(seq > 0);
+                self.acks.begin_again(seen_seq > 0);
                 self.stream.rewind();
             }
             // The caller has not taken the lost transaction, so ask again about the last one that it has taken.
-            _ if seq > self.stream.last().get() => self.stream.reset(self.bookmark().landmark),
+            _ if seen_seq > self.stream.last().get() => self.stream.reset(self.bookmark().landmark),
             _ => {
                 let cut = if fit == Fit::BeyondCut { ancestry.cut_of(self.instance) } else { None };
                 self.lost = Some(Loss { running, cut });

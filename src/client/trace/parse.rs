@@ -315,6 +315,7 @@ impl Line {
         let raw: Raw<'_> = serde_json::from_str(text).map_err(Reason::Json)?;
         let (outcome, cause) =
             Outcome::from_name(&raw.status).ok_or_else(|| Reason::Status(raw.status.chars().take(80).collect()))?;
+        // These two lists pass into the new value through `take`, and are filled again below.
         self.parts.clear();
         self.history.clear();
         *self = Self {

@@ -72,6 +72,7 @@ impl TurnResults {
         }
     }
 
+    /// Records an event of the machine: a result for the program, a call's ended request, or news of the cluster.
     pub(super) fn on_event(&mut self, now: LocalTime, event: Event<'_>) {
         if let Event::Done(Completion { tx, token: Some(token), end: End::Unanswered, loss, .. }) = event {
             // The transaction may have a place, so its retry must carry the same token.
@@ -274,12 +275,12 @@ impl Client {
         let cluster = connector.cluster.clone();
         let mut names = connector.names();
         let config = options.config(&cluster)?;
-        let first = cluster.servers.first().copied().ok_or(OpenError::Servers(0))?;
-        if cluster.servers.iter().any(|server| server.is_ipv4() != first.is_ipv4()) {
+        let first_server = cluster.servers.first().copied().ok_or(OpenError::Servers(0))?;
+        if cluster.servers.iter().any(|server| server.is_ipv4() != first_server.is_ipv4()) {
             return Err(OpenError::Families);
         }
-        let bytes = (options.in_flight_max * ANSWER_BYTES).clamp(256 << 10, 4 << 20);
-        let socket = ClientSocket::bind(names.bind_address(&cluster, first), bytes)?;
+        let buffer_bytes = (options.in_flight_max * ANSWER_BYTES).clamp(256 << 10, 4 << 20);
+        let socket = ClientSocket::bind(names.bind_address(&cluster, first_server), buffer_bytes)?;
         let config = Config { receive_buffer: socket.receive_bytes(), ..config };
         let mut machine = if connector.is_in_order { Machine::in_order(config)? } else { Machine::new(config)? };
         if connector.reads_answer_runs {

@@ -133,6 +133,7 @@ fn within_time(what: &'static str, got: Span, allowed: RangeInclusive<Span>) -> 
 }
 
 impl Options {
+    /// Checks the options against their ranges, and makes the machine's configuration, with a new random seed.
     pub(super) fn config(&self, cluster: &Cluster) -> Result<Config, OpenError> {
         let servers = cluster.servers.len();
         if !(1..=SERVERS_MAX).contains(&servers) {

@@ -98,6 +98,7 @@ struct Control {
     local: Option<IpAddr>,
 }
 
+/// Parses the control messages. It skips unknown ones, and stops at one that is truncated.
 fn control(mut bytes: &[u8]) -> Control {
     let mut found = Control::default();
     while let Some((len, level, kind)) = control_header(bytes) {

@@ -257,6 +257,7 @@ pub(super) fn open(
     Ok((ring, Features { task_work, no_iowait }))
 }
 
+/// Creates the ring, disabled, in the best mode of task work that the kernel accepts.
 fn build(config: &UringConfig, sockets: usize) -> Result<(IoUring, TaskWork), UringError> {
     // Try the best mode first without the submission index array (Linux 6.6), then with it.
     let modes = [

@@ -94,21 +94,23 @@ impl Xdp {
         self.bypass.receivers.iter().any(|(_, receiver)| receiver.waiting() > 0)
     }
 
+    /// Passes up to `max` datagrams from the AF_XDP sockets to `take`, and returns their number.
     fn receive_frames(&mut self, max: usize, take: &mut dyn FnMut(Received<'_>)) -> usize {
         let Self { uring, bypass: Bypass { receivers, device, .. }, first, .. } = self;
         let tai_offset = clock::tai_offset();
         let payload_max = uring.payload_max();
         let mut count = 0;
+        // Each call begins at the next receiver, so that a busy one cannot use up `max` every time.
         *first = (*first + 1) % receivers.len();
         let (later, sooner) = receivers.split_at_mut(*first);
-        for (index, receiver) in sooner.iter_mut().chain(later) {
+        for (socket_index, receiver) in sooner.iter_mut().chain(later) {
             uring.counters_mut().kernel_drops += receiver.new_drops();
             receiver.receive(max - count, |frame| {
                 let Some(datagram) = packet::parse(frame, *device) else {
                     uring.counters_mut().malformed += 1;
                     return;
                 };
-                let socket = uring.socket_at(*index, datagram.to);
+                let socket = uring.socket_at(*socket_index, datagram.to);
                 let counters = uring.counters_mut();
                 if datagram.data.len() > payload_max {
                     counters.truncated += 1;

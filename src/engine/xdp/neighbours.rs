@@ -170,6 +170,7 @@ impl Watch {
         Ok(caches)
     }
 
+    /// The thread's loop: follows changes of the policies, and looks up the hops that the caches ask for.
     fn run(mut self, sleeper: &Sleeper, shared: &Weak<Shared>, caches: &mut [Rings]) {
         super::give_up_capabilities();
         loop {

@@ -319,6 +319,8 @@ pub(super) fn raw_socket(family: i32, protocol: i32) -> io::Result<OwnedFd> {
 }
 
 impl Pool {
+    /// Allocates the frames, and registers them with `fd`. The first `send_frames` are for sending. The kernel gets the
+    /// others at once, to receive into.
     fn new(fd: &OwnedFd, sizes: Sizes, send_frames: usize) -> io::Result<Self> {
         let receive_frames = (sizes.sockets * sizes.receive + sizes.driver).next_multiple_of(64);
         let all = send_frames + receive_frames;

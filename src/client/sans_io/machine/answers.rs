@@ -80,16 +80,16 @@ impl Machine {
             self.counters.late += 1;
             return;
         }
-        let Some(known) = self.sessions.find_again(session) else {
+        let Some(session_index) = self.sessions.find_again(session) else {
             self.counters.late += 1;
             return;
         };
-        let Some(slot) = self.sessions.flight(known, head.request) else {
+        let Some(slot) = self.sessions.flight(session_index, head.request) else {
             self.counters.late += 1;
             if !head.provisional {
-                let earlier = self.sessions.on_late_answer(known, head.request, head.order);
+                let earlier_order = self.sessions.on_late_answer(session_index, head.request, head.order);
                 // Two certain places for one request show that the cluster is broken.
-                if earlier.is_some_and(|earlier| earlier != head.order) {
+                if earlier_order.is_some_and(|earlier_order| earlier_order != head.order) {
                     self.counters.duplicates += 1;
                 }
             }
@@ -104,23 +104,25 @@ impl Machine {
         }
     }
 
-    /// Ends the request in slot `first` with its answer, and those behind it whose answers come next in `rest`.
+    /// Ends the request in `first_slot` with its answer, and those behind it whose answers come next in `rest`.
     #[inline(never)]
     fn on_run<'a>(
         &mut self,
         now: LocalTime,
-        first: u32,
+        first_slot: u32,
         mut view: AnswerView<'a>,
         rest: &mut impl Following<'a>,
         sink: &mut impl FnMut(Event<'_>),
     ) {
-        let InFlight { session, sent, asked: server, answer_bytes, .. } = *self.pool.get(first);
-        let mut last = first;
-        let mut count = 1;
+        let InFlight { session, sent, asked: server, answer_bytes, .. } = *self.pool.get(first_slot);
+        let mut last_slot = first_slot;
+        let mut run_len = 1;
+        // `view` is always the answer for `last_slot`. A round reports that request only if another follows it. The
+        // last of the run is reported below, after the bookkeeping, which still reads its slot.
         loop {
             let head = view.head();
             self.sessions.free_number(session, head.request, head.order);
-            let Some((slot, flight)) = self.pool.next_in_run(last) else { break };
+            let Some((next_slot, flight)) = self.pool.next_in_run(last_slot) else { break };
             // The bookkeeping below is done once, so all of a run must share these.
             let is_alike = flight.session == session && flight.sent == sent && flight.answer_bytes == answer_bytes;
             let continues_run = |next: &AnswerView<'a>| {
@@ -129,25 +131,27 @@ impl Machine {
                 is_alike && is_for_flight && next.head().order > head.order && is_usual(flight, next)
             };
             let Some(next) = rest.next_if(continues_run) else { break };
+            // Only a prefetch, for a later round.
             self.pool.warm(self.sessions.slot_ahead(session, head.request));
-            sink(Event::Done(self.completion(last, End::Ordered(view))));
-            self.pool.release(last);
-            last = slot;
+            sink(Event::Done(self.completion(last_slot, End::Ordered(view))));
+            self.pool.release(last_slot);
+            last_slot = next_slot;
             view = next;
-            count += 1;
+            run_len += 1;
         }
         let head = view.head();
         let server_index = server.index();
         self.latest.on_order(now, sent, head.order);
-        self.latest.on_answer(Landmark::of(head.order, head.ts, self.pool.get(last).tx));
+        self.latest.on_answer(Landmark::of(head.order, head.ts, self.pool.get(last_slot).tx));
         self.health[server_index].measure(now, now.since(sent));
-        self.count_answers(now, server, last, count);
-        self.credits[server_index].leave_run(count, count as usize * usize::from(answer_bytes));
-        self.pool.queues.remove_run(&mut self.wait[server_index][0], first, last);
-        self.pool.ages.remove_run(&mut self.age, first, last);
-        sink(Event::Done(self.completion(last, End::Ordered(view))));
-        self.pool.release(last);
-        self.sessions.finish_run(session, count);
+        self.count_answers(now, server, last_slot, run_len);
+        self.credits[server_index].leave_run(run_len, run_len as usize * usize::from(answer_bytes));
+        // All were first attempts, so they have waited at backoff level 0.
+        self.pool.queues.remove_run(&mut self.wait[server_index][0], first_slot, last_slot);
+        self.pool.ages.remove_run(&mut self.age, first_slot, last_slot);
+        sink(Event::Done(self.completion(last_slot, End::Ordered(view))));
+        self.pool.release(last_slot);
+        self.sessions.finish_run(session, run_len);
         self.renew_if_lost(session);
     }
 
@@ -175,6 +179,7 @@ impl Machine {
             return self.drop(DropReason::Malformed);
         }
         if !head.provisional {
+            // `takes_answer` may also note a rollback, or give the request a later landmark for its retry.
             if has_token && !self.takes_answer(slot, head.order, head.ts) {
                 // The request stays in flight, and the servers will refuse its retry unless its place is safe.
                 return;

@@ -37,6 +37,7 @@ impl Machine {
     #[cold]
     pub(super) fn on_connection(&mut self, now: LocalTime, server: ServerId, announced: Connection) {
         let old = self.connections[server.index()];
+        // `answers`, `highest`, `sent` and `sent_before` are all packet numbers.
         if announced.answers <= old.sent_before || announced.answers > old.sent {
             // It answers no packet that was sent under the current id.
             self.counters.late += 1;

@@ -5,6 +5,8 @@
 //! and fails over. At any trouble its *followers* are held, and answers then let them go again, as in TCP's slow start.
 //! **R-RESUME.** A failure ends all requests behind it, and stops the client until its program resumes. The next request
 //! begins a new chain of numbers.
+//! **Terms.** A *held* request waits in the client, to be sent or sent again. The *window* is how many requests may be
+//! sent, counted from the head. Numbers are request numbers of the session.
 //! **Invariants.** The held requests are the youngest, and those without a number the youngest of these. All others are
 //! at the head's server, and were sent there in order.
 
@@ -92,8 +94,9 @@ impl Machine {
     }
 
     /// The number under which the next request may be sent now: its own, if it has one.
+    /// After a failure, the first new number also begins the new chain.
     #[inline]
-    fn next_number(&mut self, assigned: Option<RequestNo>) -> Option<RequestNo> {
+    fn prepare_number(&mut self, assigned: Option<RequestNo>) -> Option<RequestNo> {
         let request = match assigned {
             Some(request) => request,
             None => {
@@ -114,7 +117,7 @@ impl Machine {
             return Err(SubmitError::NoSession);
         }
         // A new request must not overtake those that are held.
-        let number = if self.order.first_held.is_none() { self.next_number(None) } else { None };
+        let number = if self.order.first_held.is_none() { self.prepare_number(None) } else { None };
         match self.next_server(now) {
             Ok(server) => Ok(Route { server, number: number.map(|request| (ONLY_SESSION, request)) }),
             Err(opens) => Err(self.apply_backpressure(now, opens)),
@@ -122,30 +125,35 @@ impl Machine {
     }
 
     /// Lets held requests go, as far as the window and the credit allow.
+    /// They move to their server's send queue, oldest first. `fill` writes them.
     pub(super) fn send_held(&mut self, now: LocalTime) {
+        // The timer is set again below if credit is what stops the loop.
         self.order.due = None;
         while let Some(slot) = self.order.first_held {
             // The request number is 0 until the session has assigned one.
-            let assigned = Some(self.pool.get(slot).request).filter(|request| request.get() != 0);
-            let Some(request) = self.next_number(assigned) else { return };
+            let own_number = Some(self.pool.get(slot).request).filter(|request| request.get() != 0);
+            let Some(request) = self.prepare_number(own_number) else { return };
             let server = match self.next_server(now) {
                 Ok(server) => server,
-                Err(opens) => {
-                    self.order.due = Some(opens);
+                Err(credit_at) => {
+                    self.order.due = Some(credit_at);
                     return;
                 }
             };
-            if assigned.is_none() {
+            if own_number.is_none() {
                 self.sessions.start_request(ONLY_SESSION, request, slot);
             }
+            // This also moves `first_held` on to the next request.
             self.dequeue(slot);
             let flight = self.pool.get_mut(slot);
+            // The flag marks only a request that was sent before. Its response time is then not measured.
             flight.was_held = flight.attempts > 0;
             // It has not timed out, so it backs off no further.
             flight.attempts = flight.attempts.min(1);
             flight.request = request;
             flight.asked = server;
             flight.attempts_here = 0;
+            // The new attempt sends its data from the beginning.
             flight.data_sent = 0;
             if flight.attempts == 0 {
                 flight.first = server;

@@ -247,16 +247,16 @@ impl Machine {
         if self.sessions.open() == 0 {
             return Err(SubmitError::NoSession);
         }
-        let Route { server: first, number } = self.route(now)?;
+        let Route { server: first_server, number } = self.route(now)?;
         let (session, request) = number.unwrap_or_default();
-        let flight = InFlight { since, ..InFlight::unsent(ask, session, request, first, now) };
+        let flight = InFlight { since, ..InFlight::unsent(ask, session, request, first_server, now) };
         let slot = self.pool.take(&flight, ask.participants).expect("the pool is not full");
         self.pool.ages.push_back(&mut self.age, slot);
         // Only a request that has a session and a number there can be sent. Any other waits for those.
         if number.is_some() {
             self.sessions.start_request(session, request, slot);
-            self.pool.queues.push_back(&mut self.out[first.index()], slot);
-            self.credits[first.index()].enter(flight.answer_bytes);
+            self.pool.queues.push_back(&mut self.out[first_server.index()], slot);
+            self.credits[first_server.index()].enter(flight.answer_bytes);
         } else if self.order.is_on {
             self.hold_last(slot);
         } else {
@@ -296,6 +296,7 @@ impl Machine {
         self.plain = plain;
     }
 
+    /// Handles an authenticated datagram: checks its instance, and passes each message to its handler.
     fn on_body(
         &mut self,
         now: LocalTime,

@@ -1,5 +1,8 @@
 //! Writes the requests that wait for a server into a datagram, and records each attempt.
 //!
+//! **Terms.** A *landmark* identifies a history by one of its transactions (`history`). A request's *since* is an order
+//! number from before its first attempt. An envelope's session field carries the *packet*, which numbers the datagram
+//! (`connection`), or else a *label*, which names one request (`data`).
 //! **Not here**: which server a request goes to, and when (`retries`); the rules for requests with data (`data`).
 
 use ordain_types::{Instance, LocalTime, ServerId, ServerSet, SessionId, Span};
@@ -110,6 +113,8 @@ impl Machine {
     }
 
     /// Writes as many requests as fit, and returns the session for the envelope.
+    /// Each request that is written in full leaves the send queue, and its retry timer starts. `overhead` is the
+    /// datagram's length without its body.
     fn put_requests(
         &mut self,
         now: LocalTime,
@@ -117,13 +122,15 @@ impl Machine {
         overhead: usize,
         body: &mut BodyWriter<'_>,
     ) -> SessionId {
-        let Some(first) = self.out[server.index()].first() else { return SessionId::default() };
+        let Some(first_slot) = self.out[server.index()].first() else { return SessionId::default() };
         let reads_data = self.auth.offered(now, server).reads_data();
         let packet = self.connections[server.index()].packet();
         // A server that cannot read data refuses the whole datagram, so such a request goes alone, under its label.
-        let goes_alone = self.pool.get(first).data_len > 0 && !reads_data;
-        let envelope_session = if goes_alone { self.label(first) } else { packet.as_session() };
-        let mut left = if goes_alone { 1 } else { self.config.requests_per_datagram };
+        let goes_alone = self.pool.get(first_slot).data_len > 0 && !reads_data;
+        let envelope_session = if goes_alone { self.label(first_slot) } else { packet.as_session() };
+        let mut requests_left = if goes_alone { 1 } else { self.config.requests_per_datagram };
+        // Each `named_` value is what the datagram has stated last. It holds for the requests that follow, so it is
+        // written only when it changes.
         let mut named_session = envelope_session;
         let mut named_since = None;
         let timeout = self.attempt_timeout(server, 0);
@@ -132,9 +139,9 @@ impl Machine {
         debug_assert!(fits.is_ok(), "the body is empty");
         let empty_len = body.len();
         let mut named_landmark = Landmark::NONE;
-        let is_doubted = self.latest.check_silence(now);
-        let mut needs_landmarks = is_doubted || self.before_loss.is_some();
-        while left > 0 {
+        let is_history_unconfirmed = self.latest.check_silence(now);
+        let mut needs_landmarks = is_history_unconfirmed || self.before_loss.is_some();
+        while requests_left > 0 {
             let Some(slot) = self.out[server.index()].first() else { break };
             let flight = self.pool.get(slot);
             let len_before = body.len();
@@ -165,6 +172,7 @@ impl Machine {
             let bytes = match written {
                 Some(bytes) if !is_too_long => bytes,
                 _ => {
+                    // Take back the request and all that was written for it. It stays queued for the next datagram.
                     body.truncate(len_before);
                     break;
                 }
@@ -179,9 +187,9 @@ impl Machine {
                 break;
             }
             self.note_sent(slot, now, timeout, server, body.len() + overhead);
-            left -= 1;
-            if left > 0 && !needs_landmarks {
-                left = self.put_run(slot, left, reads_data, overhead, body);
+            requests_left -= 1;
+            if requests_left > 0 && !needs_landmarks {
+                requests_left = self.put_run(slot, requests_left, reads_data, overhead, body);
             }
         }
         envelope_session

@@ -1,5 +1,7 @@
 //! What a replica does when its function fails (R-DOUBT).
 //!
+//! A *doubt* is a failure of which the replica does not know yet whether it is the call's or its own. It tells its
+//! *peers*, the service's other replicas, and waits for their result before it votes no.
 //! **Limits**: it waits [`PEER_TIMEOUT`] while it is in touch with the servers, and before that up to
 //! [`VERDICT_TIMEOUT`] for earlier shards. No peer can extend that.
 use ordain_os::clock;
@@ -78,7 +80,7 @@ impl Turn<'_> {
                 None => {}
             }
         }
-        if !self.waits_for_peers()? {
+        if !self.poll_peers()? {
             return Ok(self.adopt(LocalResult::No(Rejection::Failed { reason, verdict })));
         }
         Ok(Next::AwaitVotes)
@@ -97,7 +99,7 @@ impl Turn<'_> {
     }
 
     /// Tells the peers of the doubt, and says whether one may yet answer.
-    fn waits_for_peers(&mut self) -> Result<bool, ServeError> {
+    fn poll_peers(&mut self) -> Result<bool, ServeError> {
         let may_lack_verdict = self.peers_may_lack_verdict();
         let Some(voter) = self.voter.as_deref_mut() else { return Ok(false) };
         let call = self.attempt.number;

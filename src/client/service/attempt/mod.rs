@@ -159,6 +159,7 @@ pub(super) struct Turn<'a> {
 }
 
 impl Turn<'_> {
+    /// Does the one thing that follows from the votes and from this replica's own result. The arms' order matters.
     pub(super) fn step(&mut self) -> Result<Next, ServeError> {
         let decision = match &self.voter {
             Some(voter) if !voter.has_read_for(self.call.seq) => return Ok(Next::Pause),
@@ -200,6 +201,8 @@ impl Turn<'_> {
         Next::Again
     }
 
+    /// Runs the service's function after a new savepoint. Its effects stay in the open batch for `Run::Succeeded`, and
+    /// are undone for any other `Run`. A panic counts as a failure of the function.
     fn run_function(&mut self) -> Result<Run, ServeError> {
         assert!(self.attempt.held.is_none(), "a store has one savepoint");
         self.batch.is_open = true;

@@ -1,4 +1,7 @@
 //! What a call has to do with other shards: their votes and verdicts (R-TOGETHER, R-VERDICT), and wrong declarations.
+//!
+//! A *declaration* is a replica's `together`. A call is *split* if it takes effect at some of its shards only. A
+//! *witness* records another shard's result in place of that shard's missing vote.
 use ordain_os::clock;
 use ordain_os::simulated::Fix;
 use ordain_types::{NodeId, Span};

@@ -86,6 +86,7 @@ impl Question {
         self.pause = doubled(self.pause);
     }
 
+    /// Handles a server's judgement of the bookmark's landmark. `None` if the question stays open.
     fn on_history(
         &mut self,
         history: &HistoryView<'_>,
@@ -211,6 +212,7 @@ impl Asker {
         }
     }
 
+    /// Handles a server's reply to an OPEN or to the question. `None` if the question stays open.
     fn on_datagram(
         &mut self,
         question: &mut Question,

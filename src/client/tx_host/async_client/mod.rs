@@ -223,6 +223,7 @@ impl AsyncClient {
         self.run(token, tx, participants, depth, data, WaitFor::Place).await?.result
     }
 
+    /// Queues a request for the thread, and waits for its end. The time in the queue counts towards the timeout.
     async fn run(
         &self,
         token: Option<RetryToken>,
