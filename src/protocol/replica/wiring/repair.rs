@@ -1,9 +1,8 @@
 //! Connects [loss recovery](crate::repair) to the replica: sends NACKs and retransmissions, and answers
+//! NACKs.
 //!
 //! **Terms.** A PULL requests missing frames, and an ASK a missing promise or acknowledgement. *eta* is the
 //! retransmission timeout, and *omega* the reordering window. A *row* is a stream's index in the log.
-//!
-//! NACKs.
 use ordain_types::{FrameNo, LocalTime, ServerId, ServerSet, Span, StreamId};
 use ordain_wire::BodyWriter;
 use ordain_wire::bytes::HEAD_LEN;
