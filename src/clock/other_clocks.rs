@@ -109,7 +109,8 @@ impl ForeignClock {
         let width = sample.after.less(sample.before);
         let drift_max = part(elapsed.get().min(i64::MAX.unsigned_abs()).cast_signed(), RATE_MAX_PPB);
         // A step is a deviation that neither the sample's width nor drift explains. It cannot be told at a wild rate.
-        let was_stepped = stretch.error_ppb < WILD_PPB && widened_by > SET.saturating_add(width).saturating_add(drift_max);
+        let was_stepped =
+            stretch.error_ppb < WILD_PPB && widened_by > SET.saturating_add(width).saturating_add(drift_max);
         self.set += u64::from(was_stepped);
         // A line through an imprecise sample would be off, so wait a little for one about as precise as the last.
         let may_begin_line = width <= stretch.width.saturating_mul(2) || elapsed.get() >= 4 * STRETCH.get();

@@ -252,8 +252,13 @@ impl<F: Fn()> Worker<F> {
             }
             let published_bytes = load(&self.shared.published);
             if published_bytes > synced_bytes {
-                synced_at =
-                    self.write_and_sync(&mut writer, &mut pacer, published_bytes - synced_bytes, &mut synced_bytes, &mut joined)?;
+                synced_at = self.write_and_sync(
+                    &mut writer,
+                    &mut pacer,
+                    published_bytes - synced_bytes,
+                    &mut synced_bytes,
+                    &mut joined,
+                )?;
                 continue;
             }
             if is_closed {

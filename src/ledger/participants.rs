@@ -371,7 +371,8 @@ impl ParticipantTable {
     /// leads past the line before the first one, so each participant moves back or stays.
     pub(super) fn forget(&mut self, is_idle: impl Fn(NodeId, OrderNo) -> bool, mut freed: impl FnMut(u16)) {
         // The pass begins after a line that is not full, and ends with that line.
-        let last_line = self.lines.iter().position(|line| line.seqs[ROWS - 1].get() == 0).expect("a third is always free");
+        let last_line =
+            self.lines.iter().position(|line| line.seqs[ROWS - 1].get() == 0).expect("a third is always free");
         for step in 1..=self.lines.len() {
             let line = (last_line + step) & self.mask;
             let rows: [_; ROWS] = core::array::from_fn(|row| {

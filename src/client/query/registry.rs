@@ -556,7 +556,8 @@ impl Registry {
                 Received::Refused(refused) if is_unreadable(&refused) => {
                     // The others may have gone on without this older server.
                     older_servers.insert(reader.server());
-                    let is_decisive = reader.is_fixed || older_servers.len() >= majority_of(reader.link.cluster.servers.len());
+                    let is_decisive =
+                        reader.is_fixed || older_servers.len() >= majority_of(reader.link.cluster.servers.len());
                     if is_decisive { Ok(Some(Reply::Unsupported)) } else { Err(QueryError::NotMember(reader.server())) }
                 }
                 Received::Refused(refused) => Err(reader.refusal(&refused)),

@@ -234,7 +234,12 @@ impl Voter {
     }
 
     /// Takes from message `vote_seq` what the tally does not: waypoints, signs of a namesake, and declarations.
-    fn on_message(&mut self, settings: &Settings, vote_seq: ParticipantSeq, message: Message) -> Result<(), ServeError> {
+    fn on_message(
+        &mut self,
+        settings: &Settings,
+        vote_seq: ParticipantSeq,
+        message: Message,
+    ) -> Result<(), ServeError> {
         let is_of_service = message.service == self.service;
         let has_own_name = is_of_service && message.author.replica == self.author.replica;
         if is_of_service {

@@ -215,7 +215,8 @@ impl Ledger {
             // The cursor can start in the archives. What follows them may be too much for the backlog, but only until
             // they have synced it, so the client should ask again.
             let add = self.judge_add(id, change, Some(last_archived), limits).map_err(|_| Declined::NotNow)?;
-            let command = CursorChange { id, change, added_at: start_ts.get(), cell: CursorChange::FLAG | last_archived.get() };
+            let command =
+                CursorChange { id, change, added_at: start_ts.get(), cell: CursorChange::FLAG | last_archived.get() };
             return Ok(add.map(|_| command));
         }
         let Some(add) = without_archives? else { return Ok(None) };

@@ -73,7 +73,8 @@ impl Ledger {
         let prefix = Prefix::Plain;
         let first_part = self.records.parts_next();
         let head_digest = prefix.head(self.hash, archived.order, &entry);
-        let digest = self.put_parts(participants, principal, IdShare::ALL, prefix, head_digest).expect("the table has room");
+        let digest =
+            self.put_parts(participants, principal, IdShare::ALL, prefix, head_digest).expect("the table has room");
         let tx = self.records.hashed(archived.tx);
         self.counters.records_dropped += self.records.put_row(archived.ts, tx, first_part, participants.len());
         if !archived.data.is_empty() {

@@ -56,8 +56,11 @@ impl<W: Copy> Replica<W> {
         self.delayed_acks.on_header(from);
         self.slow_servers.on_header(from);
         let others_without_vote = self.state.peers.no_vote.without(from.server);
-        self.state.peers.no_vote =
-            if from.flags().has(StateFlags::NO_VOTE) { others_without_vote.with(from.server) } else { others_without_vote };
+        self.state.peers.no_vote = if from.flags().has(StateFlags::NO_VOTE) {
+            others_without_vote.with(from.server)
+        } else {
+            others_without_vote
+        };
 
         let silence = now.local.since(peer.heard.unwrap_or_default());
         peer.heard = Some(now.local);

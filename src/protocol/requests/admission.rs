@@ -131,7 +131,8 @@ impl<W: Copy> Replica<W> {
         if !self.ledger.checks_retries() {
             // While an older build takes part, delivery cannot refuse a late retry. This server still can.
             core::hint::cold_path();
-            let is_late = || has_forgotten_ids_after(&self.ledger, since_order) && self.ledger.by_tx(request.tx).is_none();
+            let is_late =
+                || has_forgotten_ids_after(&self.ledger, since_order) && self.ledger.by_tx(request.tx).is_none();
             if self.settings.supports(Features::ONCE) && is_late() {
                 self.refuse(key, waiter, Refusal::WindowExceeded, Some(Span::default()), out);
                 return;

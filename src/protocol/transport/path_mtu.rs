@@ -307,7 +307,8 @@ impl PathMtu {
         self.due = now;
         let is_raise = search.is_raise && self.confirmed <= self.mtu;
         self.mtu = self.mtu.max(self.confirmed);
-        let smallest_lost_size = self.sizes.as_slice().iter().map(|size| usize::from(*size)).find(|size| *size > self.mtu);
+        let smallest_lost_size =
+            self.sizes.as_slice().iter().map(|size| usize::from(*size)).find(|size| *size > self.mtu);
         let Some(smallest_lost_size) = smallest_lost_size else {
             // The largest of this step arrives.
             return self.end_search(now);

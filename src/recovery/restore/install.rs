@@ -259,7 +259,8 @@ impl<'a> Install<'a> {
         let config = &self.site.config;
         let mut revoked = Revoked::default();
         revoked.add(&self.header.revoked).map_err(|cause| Error::io(self.file.display(), cause))?;
-        let covers_all_servers = servers.iter().filter(|(_, step)| *step != Step::Retire).count() == self.site.servers();
+        let covers_all_servers =
+            servers.iter().filter(|(_, step)| *step != Step::Retire).count() == self.site.servers();
         let installed = side_by_side(servers, |(server, step)| self.apply_to(server, step, first, &revoked));
         let installed = installed.into_iter().collect::<Result<Vec<_>, Error>>()?;
         let names = Vec::from_iter(revoked.lacking_in(&self.site.ring));

@@ -159,7 +159,8 @@ impl Restore<'_> {
             && self.request.is_lossless == cut.is_lossless;
         // Sources that reach further ask for more. Those that end earlier count only with --to, since the interrupted
         // install may have moved the newest away.
-        let has_other_cut = |last_order| last_order > cut.order || (self.request.to.is_some() && last_order != cut.order);
+        let has_other_cut =
+            |last_order| last_order > cut.order || (self.request.to.is_some() && last_order != cut.order);
         let has_same_server_count = state.servers() == self.site.servers();
         if is_same_request && has_same_server_count && !self.reach_in(header.parent)?.is_some_and(has_other_cut) {
             return Ok(SuccessorFile { path, header, state });

@@ -109,7 +109,8 @@ fn submit_part(
         tail.limit(0);
     } else if !writers.is_open() {
         // The first request that is not permitted becomes the next head, and is judged then.
-        let permitted_count = tail.clone().take_while(|entry| writers.permits_naming(principal, entry.participants)).count();
+        let permitted_count =
+            tail.clone().take_while(|entry| writers.permits_naming(principal, entry.participants)).count();
         tail.limit(permitted_count);
     }
     // R-LATE: only an archive may know whether an earlier attempt was ordered, if the entry after `since` is no longer
@@ -124,7 +125,8 @@ fn submit_part(
             return 0;
         }
         // Any of the others may be late.
-        let certainly_new_count = tail.clone().take_while(|entry| replica.ledger().is_unknown_since(entry.tx, since)).count();
+        let certainly_new_count =
+            tail.clone().take_while(|entry| replica.ledger().is_unknown_since(entry.tx, since)).count();
         tail.limit(certainly_new_count);
     }
     replica.submit(now, head, tail, waiter, out)

@@ -106,7 +106,8 @@ impl Machine {
         let verdict = verdict(refused);
         // This comes before the look-up, because a server that stalls refuses requests that have long ended.
         self.avoid_unless_member(now, server, refused);
-        let flight = self.sessions.find(session).and_then(|session_index| self.sessions.flight(session_index, refused.request));
+        let flight =
+            self.sessions.find(session).and_then(|session_index| self.sessions.flight(session_index, refused.request));
         let Some(slot) = flight else {
             self.counters.late += 1;
             return;

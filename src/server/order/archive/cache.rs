@@ -259,7 +259,8 @@ impl Cache {
         let Chunk { found, ask, .. } = slot.loaded().expect("it has answered");
         // The read says nothing of what has left the ledger since.
         // So the first later number that may exist is at most where the ledger began then.
-        let mut resumes = if found.from > asked { found.from.min(slot.ledger_first_at_send) } else { slot.ledger_first_at_send };
+        let mut resumes =
+            if found.from > asked { found.from.min(slot.ledger_first_at_send) } else { slot.ledger_first_at_send };
         let mut presence = found.presence;
         if presence == Presence::Gone {
             let suspicion = Suspicion {

@@ -135,7 +135,8 @@ impl Slot {
         let mut chunk = self.chunk.take()?;
         chunk.ask = ask;
         chunk.retained_from = ledger.retained_from();
-        self.ledger_first_at_send = Position::of(ask.lookup).map_or(0, |position| position.first_for(ask.asker, ledger));
+        self.ledger_first_at_send =
+            Position::of(ask.lookup).map_or(0, |position| position.first_for(ask.asker, ledger));
         self.state = State::Reading(ask);
         Some(chunk)
     }

@@ -226,7 +226,8 @@ impl Pager {
         let pushed = links[link].sheets.try_push_with(|slot| {
             let message = &mut slot.bytes[..page_max];
             // The transactions go first, behind the space for the heads, which depend on how much has fitted.
-            let (mut head, transactions_len) = fill(cache, source.ledger, read, &mut message[HEAD_LEN + Transactions::HEAD_LEN..])?;
+            let (mut head, transactions_len) =
+                fill(cache, source.ledger, read, &mut message[HEAD_LEN + Transactions::HEAD_LEN..])?;
             let credit_cost = if transactions_len == 0 { 0 } else { transactions_len as u64 + PAGE_CHARGE };
             head.spent = spent_before.map_or(0, |before| before.saturating_add(credit_cost));
             let head = with_standing(head, source, &to, past_the_end);
