@@ -58,9 +58,13 @@ impl Time {
         if after.is_none() && next + DAY < end {
             return Err("is in these logs on several days; give the date too, such as 2026-12-26T14:03");
         }
-        // Outside the logs, it is the nearer of the times before and after them.
-        let before = next.saturating_sub(DAY);
-        Ok(Timestamp::new(if next <= end || next - end <= start - before { next } else { before }))
+        if next <= end {
+            return Ok(Timestamp::new(next));
+        }
+        // The logs end before that time. Take it or the same time a day earlier, whichever is nearer to them.
+        let previous = next.saturating_sub(DAY);
+        let nearer = if next - end <= start - previous { next } else { previous };
+        Ok(Timestamp::new(nearer))
     }
 }
 

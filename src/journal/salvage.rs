@@ -31,9 +31,10 @@ impl<S: Storage> Journal<S> {
         let mut best_tail = Tail::default();
         let mut best = Found { damage: Some(first_damage), ..empty };
         let start = Position { file: self.files.first, offset: S::SECTOR };
+        let delivered_ts = |found: &Found| found.checkpoint.map(|contents| contents.delivered_ts);
         let mut search_from = start;
         while let Some(block) = Cursor::new(&mut self.files, search_from).seek()? {
-            // This block proves that more was synced than the best chain has.
+            // If more blocks were synced before this one than the best chain reaches, that chain has lost its end.
             if block.synced > best_tail.sequence {
                 let Position { file, offset } = best_tail.at;
                 best.damage.get_or_insert(Damage::LostBlock { file, offset });
@@ -43,17 +44,17 @@ impl<S: Storage> Journal<S> {
             search_from = self.read_up_to_damage(block.at)?;
 
             let Some(checkpoint) = self.tail.checkpoint.position() else { continue };
-            let delivered = |found: &Found| found.checkpoint.map(|contents| contents.delivered_ts);
-            if delivered(&self.found) < delivered(&best) {
+            if delivered_ts(&self.found) < delivered_ts(&best) {
                 continue;
             }
-            // A file that is missing or cut may have held more of this chain.
-            if last_unsound.is_some_and(|file| file >= checkpoint.block.file) {
+            let may_lack_blocks = last_unsound.is_some_and(|file| file >= checkpoint.block.file);
+            if may_lack_blocks {
+                // A file that is missing or cut may have held more of this chain.
                 self.found.damage.get_or_insert(first_damage);
             }
-            // The journal is damaged somewhere. If this chain begins later or ends soundly, it has got past that.
-            let runs_from_start_to_damage = block.at == start && self.found.damage.is_some();
-            self.found.old_damage = if runs_from_start_to_damage { None } else { Some(first_damage) };
+            // `old_damage` is damage that a chain has got past: it begins after the journal's start, or ends soundly.
+            let is_past_first_damage = block.at != start || self.found.damage.is_none();
+            self.found.old_damage = is_past_first_damage.then_some(first_damage);
             best_tail = std::mem::take(&mut self.tail);
             best = self.found;
         }

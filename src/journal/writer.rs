@@ -242,19 +242,25 @@ impl<S: Storage> Writer<S> {
                 // A record never spans two blocks, so the block needs room for the first. It takes all others that fit.
                 let first_len = rest.len() - after.len();
                 let room = writer.make_room(first_len)?;
-                let fitting = &rest[..room.min(rest.len())];
-                let mut len = 0;
-                while let Some((record, after)) = Record::split(&fitting[len..]) {
-                    writer.tail.note(record, RecordPosition { block: writer.tail.at, offset: len });
-                    let end = fitting.len() - after.len();
-                    prefetch_ahead(fitting, len, end - len);
-                    len = end;
-                }
+                let len = writer.note_whole_records(&rest[..room.min(rest.len())]);
                 writer.put_block(&rest[..len])?;
                 rest = &rest[len..];
             }
             Ok(bytes.len() - rest.len())
         })
+    }
+
+    /// Tells the tail of the whole records at the start of `bytes`, which form the next block. Returns their length.
+    #[inline(always)]
+    fn note_whole_records(&mut self, bytes: &[u8]) -> usize {
+        let mut len = 0;
+        while let Some((record, after)) = Record::split(&bytes[len..]) {
+            self.tail.note(record, RecordPosition { block: self.tail.at, offset: len });
+            let end = bytes.len() - after.len();
+            prefetch_ahead(bytes, len, end - len);
+            len = end;
+        }
+        len
     }
 
     /// Makes all records durable, and releases the files before the last complete checkpoint.

@@ -156,6 +156,7 @@ impl Ranking {
 /// Publishes how many participants are registered, and the fullest of these cursors, which come by id.
 pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &Order) {
     let mut ranking = Ranking::default();
+    // The current participant's slowest cursor so far. It is ranked once a slower one, or the next participant, comes.
     let mut slowest = None::<BacklogState>;
     let mut oldest = None::<BacklogState>;
     let mut cursors = 0;
@@ -175,9 +176,7 @@ pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &
             quotas += state.quota;
         }
         cursors += 1;
-        // A replica's own cursor shows its lag. The one for its votes stays a few behind, even while it is idle.
-        let is_companion = votes::service_of_companion(state.cursor).is_some();
-        if !is_companion && state.oldest.is_some_and(|ts| oldest.is_none_or(|so_far| so_far.oldest > Some(ts))) {
+        if lags_longer(&state, oldest.as_ref()) {
             oldest = Some(state);
         }
     }
@@ -189,6 +188,17 @@ pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &
     to.registered_participants.set(participants);
     to.backlog_quotas_bytes.set(quotas);
     publish_fullest(&fullest, now, to);
+}
+
+/// Whether a cursor has an older unacknowledged transaction than the oldest cursor so far.
+#[inline(always)]
+fn lags_longer(state: &BacklogState, oldest_so_far: Option<&BacklogState>) -> bool {
+    // A replica's own cursor shows its lag. The one for its votes stays a few behind, even while it is idle.
+    if votes::service_of_companion(state.cursor).is_some() {
+        return false;
+    }
+    let Some(ts) = state.oldest else { return false };
+    oldest_so_far.is_none_or(|so_far| so_far.oldest > Some(ts))
 }
 
 fn publish_fullest(fullest: &[Option<BacklogState>; FULLEST], now: Timestamp, to: &Order) {

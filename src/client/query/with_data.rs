@@ -76,11 +76,16 @@ impl WithData {
             self.begun.remove(&number);
             return Step::Continue(self.read(Query { id: page.id, limit: 1, lookup: self.lookup }));
         }
-        let Begun { mut bytes, gone_below } = match self.begun.get(&number) {
-            _ if offset == 0 => Begun { bytes: Vec::new(), gone_below: page.gone_below },
-            Some(begun) if begun.bytes.len() == offset && offset < TRANSACTION_MAX => begun.clone(),
-            // It does not continue the bytes that are held, so it is late or follows a loss.
-            _ => return Step::Ignore,
+        let Begun { mut bytes, gone_below } = if offset == 0 {
+            Begun { bytes: Vec::new(), gone_below: page.gone_below }
+        } else if let Some(begun) = self.begun.get(&number)
+            && begun.bytes.len() == offset
+            && offset < TRANSACTION_MAX
+        {
+            begun.clone()
+        } else {
+            // The page does not continue the bytes that are held, so it is late or follows a loss.
+            return Step::Ignore;
         };
         bytes.extend_from_slice(page.bytes);
         let is_unfinished = page.next.number == number && page.next.offset > 0;

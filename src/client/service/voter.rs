@@ -39,6 +39,8 @@ const HELLO_AFTER: Span = Span::secs(1);
 const RETRY_AFTER: Span = Span::millis(50);
 /// A replica that has read nothing for this long may have missed a doubt, and soon a no.
 const OUT_OF_TOUCH: Span = Span::secs(1);
+/// A time that has always passed.
+const AT_ONCE: LocalTime = LocalTime::new(0);
 
 pub(super) fn random_id() -> TxId {
     TxId::new((u128::from(seed()) << 64 | u128::from(seed())).to_le_bytes())
@@ -182,7 +184,7 @@ impl Voter {
 
     pub(super) fn due(&self, settled: CallNo) -> LocalTime {
         if self.subscription.is_ready() && self.wants_more(settled) {
-            return LocalTime::default();
+            return AT_ONCE;
         }
         self.subscription.due().min(self.client.deadline())
     }
@@ -281,16 +283,17 @@ impl Voter {
             return Ok(());
         }
         // A dead predecessor's message may come late, but it cannot have read one of this process.
-        let is_alive = message.checkpoint.read >= own_first;
-        if is_alive && other_first != unknown && other_first < own_first {
-            return Err(ServeError::NameInUse(settings.cursor));
-        }
-        if is_alive {
+        let is_other_alive = message.checkpoint.read >= own_first;
+        if is_other_alive {
+            let is_other_earlier = other_first != unknown && other_first < own_first;
+            if is_other_earlier {
+                return Err(ServeError::NameInUse(settings.cursor));
+            }
             settings.warn("a second process has started under this name; give each replica a name of its own");
         }
-        // The other stops when it reads a message that is sent from now on.
+        // The other stops when it reads a message that is sent from now on, so send a hello without waiting.
         self.in_flight = None;
-        self.hello_at = LocalTime::default();
+        self.hello_at = AT_ONCE;
         Ok(())
     }
 

@@ -311,7 +311,7 @@ impl Ledger {
         &self,
         participant: Option<NodeId>,
         after: u64,
-        mut room: u64,
+        room: u64,
         archived: Option<OrderNo>,
     ) -> Result<u64, Declined> {
         let last_seq = self.last_of(participant);
@@ -327,6 +327,19 @@ impl Ledger {
         }
         // The archives count only if no gap lies between them and the retained records.
         let archived = archived.filter(|through| self.retained_from() <= through.next());
+        self.reach_in_records(participant, after, start_seq, room, archived)
+    }
+
+    /// Walks the retained records back from `start_seq`, to `after` or until the archives have the rest. Returns the
+    /// number at which it stops. Fails if a record is gone, or those passed need more than `room` cells.
+    fn reach_in_records(
+        &self,
+        participant: Option<NodeId>,
+        after: u64,
+        start_seq: u64,
+        mut room: u64,
+        archived: Option<OrderNo>,
+    ) -> Result<u64, Declined> {
         let mut earlier = backwards(&self.records, participant, self.order_at(participant, start_seq));
         // Each round moves the start back to `seq`, for which the backlog must take the transaction `seq + 1`.
         for seq in (after..start_seq).rev() {
@@ -393,17 +406,11 @@ impl Ledger {
             }
             start_within = Some(start);
         }
-        // All that the new cursor needs is kept already for a cursor that is not ahead of it.
+        // The slowest cursor covers a new one that starts no earlier: all that the new one needs is kept already.
         let slowest = self.data.cursors.slowest(participant).copied();
         let covered_by = slowest.filter(|slowest| add.after.is_none_or(|after| slowest.acked.seq <= after));
 
-        let backlog_index = self.set_quota(participant, add.quota.cells);
-        match add.reach {
-            Some(reach) => self.reach_back(backlog_index, reach, add.quota.cells),
-            // The participant may not have applied what is still retained. Half of the quota stays free for what comes.
-            None if old_backlog.is_none() => self.reach_back(backlog_index, 0, add.quota.cells / 2),
-            None => {}
-        }
+        let backlog_index = self.size_and_fill_backlog(participant, add, old_backlog.as_ref());
 
         let found = self.data.cursors.index(command.id);
         let is_new_cursor = found.is_err();
@@ -422,7 +429,8 @@ impl Ledger {
             }
         }
 
-        // A cursor that only joins others changes nothing that commands in flight rest on, so it does not outdate them.
+        // Raising `changed_at` makes the adds in flight stale. A new cursor that is covered, and keeps the quota,
+        // changes nothing that they rest on.
         let keeps_quota = old_backlog.is_some_and(|old| Quota::of(&old) == add.quota);
         let only_joins = self.data.has_archive_format && keeps_quota && is_new_cursor && covered_by.is_some();
         if !only_joins {
@@ -433,6 +441,18 @@ impl Ledger {
         self.data.follow_new_cursors(backlog_index);
         self.data.share_rule(command.id);
         assert!(self.data.has_cursor(backlog_index), "every backlog has a cursor");
+    }
+
+    /// Gives a backlog the quota of an add, and the earlier transactions that its cursor needs. Returns its index.
+    fn size_and_fill_backlog(&mut self, participant: Option<NodeId>, add: Add, old_backlog: Option<&Backlog>) -> usize {
+        let backlog_index = self.set_quota(participant, add.quota.cells);
+        match add.reach {
+            Some(reach) => self.reach_back(backlog_index, reach, add.quota.cells),
+            // The participant may not have applied what is still retained. Half of the quota stays free for what comes.
+            None if old_backlog.is_none() => self.reach_back(backlog_index, 0, add.quota.cells / 2),
+            None => {}
+        }
+        backlog_index
     }
 
     /// The cursor that an add makes, with the cell of the backlog's start. Its number is the one that it asked for, or

@@ -340,12 +340,19 @@ impl Bound {
                 Hops::AnyDependence => sum_point_dependent(first_hop, second_hop, self.limits.missed),
             });
         }
-        // A sketch is missing, so the worst links here and at the relay stand in for the hops. A hop that nobody has
-        // measured counts as long as the other.
-        let worst_here_ns = self.own_d();
-        let worst_at_relay_ns = self.stated[relay];
-        let hop = |delay: u32| u64::from(if delay == 0 { worst_here_ns.max(worst_at_relay_ns) } else { delay });
-        (worst_here_ns.max(worst_at_relay_ns) > 0).then(|| Span::new(hop(worst_here_ns) + hop(worst_at_relay_ns)))
+        self.two_hops_without_sketch(relay)
+    }
+
+    /// The worst links here and at the relay stand in for the two hops. `None` if neither is measured.
+    #[inline(always)]
+    fn two_hops_without_sketch(&self, relay: usize) -> Option<Span> {
+        const UNMEASURED: u32 = 0;
+        match (self.own_d(), self.stated[relay]) {
+            (UNMEASURED, UNMEASURED) => None,
+            // A hop that nobody has measured counts as long as the other.
+            (UNMEASURED, measured_ns) | (measured_ns, UNMEASURED) => Some(Span::new(2 * u64::from(measured_ns))),
+            (here_ns, at_relay_ns) => Some(Span::new(u64::from(here_ns) + u64::from(at_relay_ns))),
+        }
     }
 }
 

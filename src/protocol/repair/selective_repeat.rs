@@ -217,17 +217,23 @@ impl SelectiveRepeat {
             // New frames are out of reach and are dropped, so also ask for those that will be written meanwhile.
             2 * frames_behind
         } else {
-            // Frames after the last buffered one may still be in flight. The very next frame, 1 ahead, shows no gap if
-            // it is buffered: it waits for room in the ring.
-            let is_buffered = |ahead: &u64| received.early.get(FrameNo::new(len + ahead)).is_some();
-            let last_buffered_ahead = (2..=frames_behind).rev().find(is_buffered);
-            last_buffered_ahead.unwrap_or(frames_behind)
+            Self::frames_through_last_buffered(received, frames_behind)
         };
         let last = (len + frames_wanted.min(window)).min(received.fin.map_or(u64::MAX, FrameNo::get));
         self.sweep = Sweep { window, next: len + 1, last, target, due: None, earliest_reply: now.plus(round_trip) };
         let burst = self.sweep.burst(received, now);
         self.on_pull_sent(burst.as_slice().last().map_or(received.len, |(_, to)| *to), now, eta);
         burst
+    }
+
+    /// The distance from the last accepted frame to the last one that is buffered behind a gap. Frames after that may
+    /// still be in flight. If none is buffered behind a gap, it is `frames_behind`.
+    #[inline(always)]
+    fn frames_through_last_buffered(received: &Received<'_>, frames_behind: u64) -> u64 {
+        let len = received.len.get();
+        let is_buffered = |ahead: &u64| received.early.get(FrameNo::new(len + ahead)).is_some();
+        // The very next frame, 1 ahead, shows no gap if it is buffered: it waits for room in the ring.
+        (2..=frames_behind).rev().find(is_buffered).unwrap_or(frames_behind)
     }
 
     /// The next burst and whom it goes to, if the sweep has not timed out.

@@ -64,10 +64,7 @@ impl<W: Copy> Replica<W> {
         let advertised = self.advertised();
         let audience = self.header_audience(advertised);
         let is_outdated = audience != Audience::Nobody && self.state.heartbeat.is_outdated(advertised, &self.streams);
-        if !is_outdated && !is_beat_due {
-            return beat_at;
-        }
-        let occasion = if is_outdated {
+        if is_outdated {
             let send_by = self.state.heartbeat.waiting_since(now.local).plus(self.settings.ack_delay).min(beat_at);
             if more_input && now.local < send_by {
                 // The input may yield a frame for the header to travel with.
@@ -80,12 +77,13 @@ impl<W: Copy> Replica<W> {
                 return interval_began.plus(beat);
             }
             self.counters.headers_alone += 1;
-            Occasion::News
-        } else {
+            self.send_header(now, To::Others, Occasion::News, out);
+        } else if is_beat_due {
             self.counters.headers_beat += 1;
-            Occasion::Repeat
-        };
-        self.send_header(now, To::Others, occasion, out);
+            self.send_header(now, To::Others, Occasion::Repeat, out);
+        } else {
+            return beat_at;
+        }
         now.local.plus(beat)
     }
 
@@ -138,9 +136,7 @@ impl<W: Copy> Replica<W> {
         let Some(row) = self.streams.own_row() else { return Burst::Sent };
         let last = self.streams[row].len();
         let full_promise = header.own;
-        // After a jump, peers may have pulled frames that were then delivered and discarded before any broadcast.
-        let discarded_through = FrameNo::new(self.streams[row].store.first().get() - 1);
-        self.state.heartbeat.note_frames(self.state.heartbeat.sent_through().max(discarded_through));
+        self.skip_discarded_frames(row);
         let full_len = self.transport.broadcast_body_max() - self.transport.trailer;
         let room = full_len - header.len() - HEAD_LEN;
         let burst_start = self.state.heartbeat.sent_through().next();
@@ -162,7 +158,8 @@ impl<W: Copy> Replica<W> {
                 // Only a nearly full datagram does without its header. A shorter one would not be padded, and would
                 // leave in a batch of its own.
                 let is_inside_burst = burst_start < first && through < last;
-                let omits_header = is_inside_burst && replica.has_runs() && first_frame_bytes > room / 6 * 5;
+                let is_nearly_full = || first_frame_bytes > room / 6 * 5;
+                let omits_header = is_inside_burst && replica.has_runs() && is_nearly_full();
                 if !omits_header {
                     header.put_as(kind, body).expect("a header must fit a datagram");
                 }
@@ -177,6 +174,14 @@ impl<W: Copy> Replica<W> {
         }
         self.note_broadcast(now, &header);
         Burst::Sent
+    }
+
+    /// Counts the discarded own frames as sent. After a jump, peers may have pulled frames that were then delivered and
+    /// discarded before any broadcast.
+    #[inline(always)]
+    fn skip_discarded_frames(&mut self, row: usize) {
+        let discarded_through = FrameNo::new(self.streams[row].store.first().get() - 1);
+        self.state.heartbeat.note_frames(self.state.heartbeat.sent_through().max(discarded_through));
     }
 
     /// Writes the frames `first..=through` of a stream, which must fit.

@@ -43,6 +43,22 @@ impl<A: Copy + Eq> Known<A> {
         self.address = Some(address);
         has_moved.then_some(address)
     }
+
+    #[inline(always)]
+    fn is_silent(&self, now: LocalTime) -> bool {
+        let was_never_heard = self.heard == LocalTime::default();
+        was_never_heard || now.since(self.heard) >= SILENT
+    }
+
+    /// Whether the last accepted datagram is of this process too, and was sent at that time or later.
+    #[inline(always)]
+    fn is_old_datagram(&self, process: Incarnation, sent: Timestamp) -> bool {
+        if self.last_incarnation != process {
+            return false;
+        }
+        // Two times of zero prove nothing: an older build sets every send time to zero until it knows cluster time.
+        sent < self.last_sent || (sent == self.last_sent && sent != Timestamp::default())
+    }
 }
 
 /// The addresses of all peers.
@@ -77,11 +93,8 @@ impl<A: Copy + Eq> Addresses<A> {
         if known.address == Some(from) {
             known.address_heard = now;
         }
-        let is_silent = known.heard == LocalTime::default() || now.since(known.heard) >= SILENT;
-        // A datagram is old if its process has sent one at that time or later. Two times of zero prove nothing:
-        // an older build sets every send time to zero until it knows cluster time.
-        let is_old = known.last_incarnation == process
-            && (sent < known.last_sent || (sent == known.last_sent && sent != Timestamp::default()));
+        let is_silent = known.is_silent(now);
+        let is_old = known.is_old_datagram(process, sent);
         // While the member is heard, only its newest datagram moves it, so a replay from elsewhere cannot. Once it is
         // silent, a successor may speak from a new address.
         if is_newest {

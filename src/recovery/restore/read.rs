@@ -51,15 +51,7 @@ pub(super) fn parent(
 ) -> Result<(Parent, Directories), Error> {
     let notices = site.notices;
     let (mut archives, mut state_paths) = Archives::among(paths, Depth::Ends, notices)?;
-    let mut backups = Vec::new();
-    for dir in paths {
-        let listed = folder::list(dir)?;
-        if !listed.is_empty() {
-            backups.extend(listed);
-            state_paths.retain(|path| path != dir);
-            add_copies_under(dir, &mut archives, notices)?;
-        }
-    }
+    let backups = list_backup_directories(paths, &mut state_paths, &mut archives, notices)?;
     let mut instance_to_read = only;
     // Until a successor has a backup of its own, its file takes the place of its parent's.
     let mut choice = None;
@@ -77,6 +69,26 @@ pub(super) fn parent(
     }
     let (sources, directories) = journals_and_backups(&state_paths, Some(&site.config), instance_to_read, notices)?;
     Ok((Parent::at_cut(sources, archives, choice.as_ref(), request, notices)?, directories))
+}
+
+/// Returns the backups in the directories among `paths`. A directory that has any is taken out of `state_paths`, and
+/// the copies of archives under it are added to `archives`.
+fn list_backup_directories(
+    paths: &[PathBuf],
+    state_paths: &mut Vec<PathBuf>,
+    archives: &mut Archives,
+    notices: Notices,
+) -> Result<Vec<PathBuf>, Error> {
+    let mut backups = Vec::new();
+    for dir in paths {
+        let listed = folder::list(dir)?;
+        if !listed.is_empty() {
+            backups.extend(listed);
+            state_paths.retain(|path| path != dir);
+            add_copies_under(dir, archives, notices)?;
+        }
+    }
+    Ok(backups)
 }
 
 fn has_successor(paths: &[PathBuf]) -> Result<bool, Error> {

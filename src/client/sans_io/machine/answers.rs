@@ -21,6 +21,17 @@ fn is_usual(flight: &InFlight, view: &AnswerView<'_>) -> bool {
     is_untouched && !view.head().provisional && view.is_whole() && view.total() == flight.participants
 }
 
+/// Requests that lie side by side in the lists, and were answered together. All were sent to `server` at `sent`, and
+/// each has reserved `answer_bytes`.
+struct Run {
+    first_slot: u32,
+    last_slot: u32,
+    len: u32,
+    server: ServerId,
+    sent: LocalTime,
+    answer_bytes: u16,
+}
+
 /// The answers that follow one in its datagram: further messages, or the rest of its own.
 pub(super) trait Following<'a> {
     /// Takes the next answer of the same session, if it `is_wanted`.
@@ -115,15 +126,14 @@ impl Machine {
         sink: &mut impl FnMut(Event<'_>),
     ) {
         let InFlight { session, sent, asked: server, answer_bytes, .. } = *self.pool.get(first_slot);
-        let mut last_slot = first_slot;
-        let mut run_len = 1;
-        // `view` is always the answer for `last_slot`. A round reports that request only if another follows it. The
-        // last of the run is reported below, after the bookkeeping, which still reads its slot.
+        let mut run = Run { first_slot, last_slot: first_slot, len: 1, server, sent, answer_bytes };
+        // Each round extends the run by one request, and reports the one before. `view` stays the answer to the last
+        // request, which is reported only after `record_run` has read its slot.
         loop {
             let head = view.head();
             self.sessions.free_number(session, head.request, head.order);
-            let Some((next_slot, flight)) = self.pool.next_in_run(last_slot) else { break };
-            // The bookkeeping below is done once, so all of a run must share these.
+            let Some((next_slot, flight)) = self.pool.next_in_run(run.last_slot) else { break };
+            // `record_run` is called once, so all of a run must share these.
             let is_alike = flight.session == session && flight.sent == sent && flight.answer_bytes == answer_bytes;
             let continues_run = |next: &AnswerView<'a>| {
                 let is_for_flight = next.head().request == flight.request && next.head().instance == self.instance;
@@ -133,26 +143,33 @@ impl Machine {
             let Some(next) = rest.next_if(continues_run) else { break };
             // Only a prefetch, for a later round.
             self.pool.warm(self.sessions.slot_ahead(session, head.request));
-            sink(Event::Done(self.completion(last_slot, End::Ordered(view))));
-            self.pool.release(last_slot);
-            last_slot = next_slot;
+            sink(Event::Done(self.completion(run.last_slot, End::Ordered(view))));
+            self.pool.release(run.last_slot);
+            run.last_slot = next_slot;
             view = next;
-            run_len += 1;
+            run.len += 1;
         }
-        let head = view.head();
+        self.record_run(now, &run, &view);
+        sink(Event::Done(self.completion(run.last_slot, End::Ordered(view))));
+        self.pool.release(run.last_slot);
+        self.sessions.finish_run(session, run.len);
+        self.renew_if_lost(session);
+    }
+
+    /// Updates the latest order number, and the server's health and credit, and takes the run off the lists.
+    #[inline(always)]
+    fn record_run(&mut self, now: LocalTime, run: &Run, last_answer: &AnswerView<'_>) {
+        let Run { first_slot, last_slot, len, server, sent, answer_bytes } = *run;
+        let head = last_answer.head();
         let server_index = server.index();
         self.latest.on_order(now, sent, head.order);
         self.latest.on_answer(Landmark::of(head.order, head.ts, self.pool.get(last_slot).tx));
         self.health[server_index].measure(now, now.since(sent));
-        self.count_answers(now, server, last_slot, run_len);
-        self.credits[server_index].leave_run(run_len, run_len as usize * usize::from(answer_bytes));
+        self.count_answers(now, server, last_slot, len);
+        self.credits[server_index].leave_run(len, len as usize * usize::from(answer_bytes));
         // All were first attempts, so they have waited at backoff level 0.
         self.pool.queues.remove_run(&mut self.wait[server_index][0], first_slot, last_slot);
         self.pool.ages.remove_run(&mut self.age, first_slot, last_slot);
-        sink(Event::Done(self.completion(last_slot, End::Ordered(view))));
-        self.pool.release(last_slot);
-        self.sessions.finish_run(session, run_len);
-        self.renew_if_lost(session);
     }
 
     #[inline(always)]

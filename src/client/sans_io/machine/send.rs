@@ -5,7 +5,7 @@
 //! (`connection`), or else a *label*, which names one request (`data`).
 //! **Not here**: which server a request goes to, and when (`retries`); the rules for requests with data (`data`).
 
-use ordain_types::{Instance, LocalTime, ServerId, ServerSet, SessionId, Span};
+use ordain_types::{Instance, LocalTime, OrderNo, ServerId, ServerSet, SessionId, Span};
 use ordain_wire::bulk::{Extras, pad};
 use ordain_wire::client::{RequestView, put_session};
 use ordain_wire::data::send::SendView;
@@ -13,13 +13,22 @@ use ordain_wire::encryption::Encryption;
 use ordain_wire::history::Landmark;
 use ordain_wire::since::put_since;
 use ordain_wire::timing::Timed;
-use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, OVERHEAD, PAYLOAD_MIN, Participants, body_max, serial};
+use ordain_wire::{
+    BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, OVERHEAD, PAYLOAD_MIN, Participants, body_max, serial,
+};
 
 use super::{Machine, next};
 use crate::outbox::{Outbox, Path};
 use crate::sans_io::backoff::{LEVELS, backoff};
 use crate::sans_io::in_flight::{InFlight, Queue};
 use crate::sans_io::types::Choice;
+
+/// What a datagram has stated last. Each value holds for the requests that follow, so only a change is written.
+struct InForce {
+    session: SessionId,
+    landmark: Landmark,
+    since: Option<OrderNo>,
+}
 
 impl Machine {
     /// Writes one datagram for `server` into `buf`, with as much as fits; returns its length, 0 if there is nothing.
@@ -38,15 +47,10 @@ impl Machine {
         let is_handshake = !self.opens[server.index()].is_empty() || self.latest.is_unsent(server) || is_blocked;
         let size_steps = self.out[server.index()].first().map_or(0, |slot| self.pool.get(slot).size_steps());
         let is_retry = size_steps > 0;
-        let mtu = &mut self.mtu[server.index()];
-        mtu.outbound.expire(now);
-        mtu.inbound.expire(now);
         // OPENs that stay unanswered may have shared too long a datagram, and so may their answers.
         let size_steps = if is_handshake { self.open_attempts.div_ceil(2).max(size_steps) } else { size_steps };
-        let payload = mtu.outbound.below(payload_max, size_steps);
-        let reply_max = mtu.inbound.below(payload_max, size_steps);
-        // Zero leaves the size of replies to the server.
-        let reply_max = if reply_max < payload_max { u16::try_from(reply_max).unwrap_or(0) } else { 0 };
+        let (payload, reply_max) = self.payload_and_reply_max(now, server, payload_max, size_steps);
+
         // Where clear text is allowed, an OPEN in clear also finds a server that has gone back to an older release.
         let encrypts = if is_handshake { self.auth.channel.is_required() } else { self.auth.channel.encrypts(server) };
         // A retry uses no extension, so that a server of any release can read it.
@@ -76,6 +80,25 @@ impl Machine {
             return self.auth.channel.seal(server, offered, buf, &envelope, head, len);
         }
         self.auth.seal(offered, len).with_serial(buf, &envelope, reply_max, serial, len)
+    }
+
+    /// The size limits of a datagram to `server` and of its replies, each lowered by `size_steps` steps.
+    #[inline(always)]
+    fn payload_and_reply_max(
+        &mut self,
+        now: LocalTime,
+        server: ServerId,
+        payload_max: usize,
+        size_steps: u8,
+    ) -> (usize, u16) {
+        let mtu = &mut self.mtu[server.index()];
+        mtu.outbound.expire(now);
+        mtu.inbound.expire(now);
+        let payload = mtu.outbound.below(payload_max, size_steps);
+        let reply_max = mtu.inbound.below(payload_max, size_steps);
+        // Zero leaves the size of replies to the server.
+        let reply_max = if reply_max < payload_max { u16::try_from(reply_max).unwrap_or(0) } else { 0 };
+        (payload, reply_max)
     }
 
     /// Lets the next requests use another session.
@@ -129,16 +152,12 @@ impl Machine {
         let goes_alone = self.pool.get(first_slot).data_len > 0 && !reads_data;
         let envelope_session = if goes_alone { self.label(first_slot) } else { packet.as_session() };
         let mut requests_left = if goes_alone { 1 } else { self.config.requests_per_datagram };
-        // Each `named_` value is what the datagram has stated last. It holds for the requests that follow, so it is
-        // written only when it changes.
-        let mut named_session = envelope_session;
-        let mut named_since = None;
+        let mut in_force = InForce { session: envelope_session, landmark: Landmark::NONE, since: None };
         let timeout = self.attempt_timeout(server, 0);
         // Where a label takes its place in the envelope, the packet is the first message.
-        let fits = put_session(body, &mut named_session, packet.as_session());
+        let fits = put_session(body, &mut in_force.session, packet.as_session());
         debug_assert!(fits.is_ok(), "the body is empty");
         let empty_len = body.len();
-        let mut named_landmark = Landmark::NONE;
         let is_history_unconfirmed = self.latest.check_silence(now);
         let mut needs_landmarks = is_history_unconfirmed || self.before_loss.is_some();
         while requests_left > 0 {
@@ -149,23 +168,14 @@ impl Machine {
             if needs_landmarks || flight.has_token || flight.attempts > 0 {
                 // A landmark holds for the rest of the datagram, so after one each request needs its own.
                 needs_landmarks = true;
-                let landmark = self.landmark_for(slot);
-                if landmark != named_landmark && self.latest.is_enabled {
-                    let Ok(()) = landmark.put(body, &mut named_session) else { break };
-                    named_landmark = landmark;
-                }
+                let Ok(()) = self.put_landmark_if_changed(slot, &mut in_force, body) else { break };
             }
-            // The first attempt fixes this number for all retries (R-ONCE).
-            let since = *self.pool.get_mut(slot).since.get_or_insert(self.latest.last);
-            if named_since != Some(since) && self.latest.is_enabled {
-                let Ok(()) = put_since(body, &mut named_session, since) else { break };
-                named_since = Some(since);
-            }
+            let Ok(()) = self.put_since_if_changed(slot, &mut in_force, body) else { break };
             let flight = self.pool.get(slot);
             if flight.is_timed {
-                let Ok(()) = Timed { echo: now.get() }.put(body, &mut named_session) else { break };
+                let Ok(()) = Timed { echo: now.get() }.put(body, &mut in_force.session) else { break };
             }
-            let written = self.put_request(slot, is_first, reads_data, &mut named_session, body);
+            let written = self.put_request(slot, is_first, reads_data, &mut in_force.session, body);
             // A retry starts a new datagram if this one would exceed its size limit.
             let is_too_long =
                 flight.attempts > 0 && !is_first && body.len() + overhead > self.size_limit(server, flight);
@@ -178,7 +188,8 @@ impl Machine {
                 }
             };
             if flight.tried.contains(server) && flight.data_sent == 0 {
-                // `forbidden` covers all attempts only if it answers this packet or a later one (R-RIGHTS).
+                // A retry at this server begins here. The refusal `forbidden` covers all attempts only if it answers
+                // this packet or a later one (R-RIGHTS).
                 *self.pool.repeated_in(slot, server) = packet.short_number();
             }
             let is_complete = self.pool.get_mut(slot).note_written(server, bytes);
@@ -193,6 +204,39 @@ impl Machine {
             }
         }
         envelope_session
+    }
+
+    /// Writes a request's landmark, unless that is in force already.
+    #[inline(always)]
+    fn put_landmark_if_changed(
+        &mut self,
+        slot: u32,
+        in_force: &mut InForce,
+        body: &mut BodyWriter<'_>,
+    ) -> Result<(), Full> {
+        let landmark = self.landmark_for(slot);
+        if landmark != in_force.landmark && self.latest.is_enabled {
+            landmark.put(body, &mut in_force.session)?;
+            in_force.landmark = landmark;
+        }
+        Ok(())
+    }
+
+    /// Writes a request's since, unless that is in force already.
+    #[inline(always)]
+    fn put_since_if_changed(
+        &mut self,
+        slot: u32,
+        in_force: &mut InForce,
+        body: &mut BodyWriter<'_>,
+    ) -> Result<(), Full> {
+        // The first attempt fixes this number for all retries (R-ONCE).
+        let since = *self.pool.get_mut(slot).since.get_or_insert(self.latest.last);
+        if in_force.since != Some(since) && self.latest.is_enabled {
+            put_since(body, &mut in_force.session, since)?;
+            in_force.since = Some(since);
+        }
+        Ok(())
     }
 
     /// Writes one request behind its session. Returns how many bytes of data it wrote, or `None` if the request needs

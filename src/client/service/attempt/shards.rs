@@ -165,7 +165,8 @@ impl Turn<'_> {
         {
             return Err(self.may_be_split(&format!("participant {} has finished it without this one", vote.service)));
         }
-        // The other shards count this replica's vote, since the one that has made it void did not go to them.
+        // Another replica's vote has made this replica's void, but did not go to all shards. Those that it has left out
+        // still count the void vote.
         if *has_voted
             && let Some((_, vote)) = voter.tally.own_vote(*number)
             && vote.source == Source::Replica

@@ -26,6 +26,8 @@ use crate::tx_host::send_error::SendError;
 const SUBMIT_BATCH: usize = 256;
 /// The longest that closing waits for requests whose futures were dropped. It blocks a thread of the runtime.
 const CLOSE_WAIT: Span = Span::secs(2);
+/// A time that has always passed.
+const AT_ONCE: LocalTime = LocalTime::new(0);
 
 /// What the tasks and the thread share.
 #[derive(Debug)]
@@ -190,7 +192,7 @@ impl Driver {
             }
         }
         // The batch is full, and more may wait.
-        LocalTime::default()
+        AT_ONCE
     }
 
     /// Submits a request with a token that its task can see; `None` if it has to wait.
