@@ -91,6 +91,17 @@ pub(super) struct ServerLag {
     pub(super) lag: Span,
 }
 
+/// How the server has fared since the last update.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Load {
+    /// The governing lag is above the target.
+    Overloaded,
+    /// The lag is within the target, but the window has refused requests or was nearly full.
+    Limited,
+    /// The lag is within the target, and the window had room.
+    Light,
+}
+
 /// The window of one server.
 #[derive(Debug)]
 pub struct Window {
@@ -289,32 +300,42 @@ impl Window {
             if slowest_peer.lag > self.lag { slowest_peer } else { ServerLag { server: self.me, lag: self.lag } };
         self.set_retry();
 
-        let is_overloaded = self.governing.lag > self.target;
+        let load = if self.governing.lag > self.target {
+            Load::Overloaded
+        } else if was_limiting {
+            Load::Limited
+        } else {
+            Load::Light
+        };
         let resting_size = self.resting_size();
         let size_min = self.size_min();
         let size_max = self.size_max().max(resting_size);
         if was_limiting && self.size > size_min {
             self.limited_at = Some(now);
         }
-        if !is_overloaded && !was_limiting {
+        if load == Load::Light {
             // Only then do the admissions show what clients ask for. The rate is their moving average an interval.
             let admitted = u64::from(self.admitted) * PART / intervals.max(1);
             self.rate = (self.rate * 31 + admitted) / 32;
         }
         // Soon after an overload, the resting size would only fill the queue again.
-        let returns_to_rest = self.size < resting_size && now.since(self.holds_until).get() >= 4 * self.pipe_ns;
-        if is_overloaded {
-            if now >= self.holds_until {
-                self.shrink(now, predict_lag(earlier_lag, self.governing.lag, intervals));
-            }
-        } else if was_limiting {
-            let feedback_ns = if returns_to_rest { INTERVAL.get() } else { INTERVAL.get() + self.pipe_ns };
-            self.grow(size_max, feedback_ns);
-        } else if returns_to_rest {
-            self.grow_towards_rest(resting_size, intervals);
+        let returns_to_rest = self.size < resting_size && self.is_long_after_overload(now);
+        match load {
+            // The last shrinking has yet to show in the lag.
+            Load::Overloaded if now < self.holds_until => {}
+            Load::Overloaded => self.shrink(now, predict_lag(earlier_lag, self.governing.lag, intervals)),
+            // On the way back to the resting size, a step does not wait for its effect to come through the pipe.
+            Load::Limited if returns_to_rest => self.grow(size_max, INTERVAL.get()),
+            Load::Limited => self.grow(size_max, INTERVAL.get() + self.pipe_ns),
+            Load::Light if returns_to_rest => self.grow_towards_rest(resting_size, intervals),
+            Load::Light => {}
         }
         self.size = self.size.clamp(size_min, size_max);
         self.begin_interval(now);
+    }
+
+    fn is_long_after_overload(&self, now: LocalTime) -> bool {
+        now.since(self.holds_until).get() >= 4 * self.pipe_ns
     }
 
     /// Scales the number of requests in flight down, so that their predicted lag in ns would meet the target.

@@ -106,6 +106,28 @@ const fn asked_by(lookup: Lookup) -> u64 {
     }
 }
 
+/// Empties the chunk, and lets it begin at a later number of the sequence that is read.
+fn skip_to(chunk: &mut Chunk, number: u64) {
+    chunk.bytes.clear();
+    chunk.found.from = number;
+    chunk.found.next = number;
+}
+
+/// Writes into the chunk what the survey of the skipped order numbers means for its reader.
+fn set_presence(chunk: &mut Chunk, survey: &Survey) {
+    let asked = asked_by(chunk.ask.lookup);
+    chunk.found.presence = match (chunk.ask.lookup, survey.presence()) {
+        (Lookup::Order(_), Presence::Unknown) if let Some(gone) = survey.gone.range_of(asked) => {
+            // The first numbers are surely gone. The reader learns that here, and is sent elsewhere for what follows.
+            skip_to(chunk, gone.end() + 1);
+            Presence::Gone
+        }
+        // All was searched, so the numbers asked for are from before the sequence began again.
+        (Lookup::Participant(..), Presence::Held) => Presence::Gone,
+        (_, presence) => presence,
+    };
+}
+
 /// The order numbers that the peers are asked about, after a read has skipped the `unknown` ones.
 fn numbers_to_inquire(ask: Ask, unknown: Numbers, searched: &Numbers, last_skipped: u64) -> Numbers {
     let goes_forwards = matches!(ask.lookup, Lookup::Order(_)) || ask.after.is_some();
@@ -300,8 +322,7 @@ impl<F: Files> Store<F> {
             if !chunk.bytes.is_empty() {
                 return Ok(Step::Done);
             }
-            chunk.found.from = run.first;
-            chunk.found.next = run.first;
+            skip_to(chunk, run.first);
             walk.skipped_before = walk.skipped_before.min(file.first);
         }
 
@@ -343,7 +364,8 @@ impl<F: Files> Store<F> {
                     chunk.bytes.clear();
                     chunk.bytes.extend_from_slice(bytes);
                 }
-                !(is_match && wants_first)
+                let is_done = is_match && wants_first;
+                !is_done
             })
         })?;
         Ok(if chunk.bytes.is_empty() { Step::Next } else { Step::Done })
@@ -365,55 +387,48 @@ impl<F: Files> Store<F> {
         if !Fix::SearchPastPeersMatch.is_undone() {
             self.take_match_of_peer(chunk, walk);
         }
-        let asked = asked_by(chunk.ask.lookup);
-        let found = &mut chunk.found;
-        if !chunk.bytes.is_empty() && found.from == asked {
-            found.presence = Presence::Held;
+        let lookup = chunk.ask.lookup;
+        if !chunk.bytes.is_empty() && chunk.found.from == asked_by(lookup) {
+            chunk.found.presence = Presence::Held;
             return;
         }
 
-        // Work out which order numbers the read has skipped.
-        let mut last_skipped = walk.skipped_before.saturating_sub(1);
+        let last_skipped = match self.history.inquiries.later(lookup) {
+            Some(at_peer) if at_peer.order < walk.skipped_before => {
+                // The sequence goes on at a peer. The reader learns here what is gone before that.
+                skip_to(chunk, at_peer.seq);
+                at_peer.order - 1
+            }
+            _ => walk.skipped_before.saturating_sub(1),
+        };
+        chunk.found.peers_seen = gone::seen_by_doubted(&self.history.peers.witnesses(), chunk.ask.asker, last_skipped);
+        self.judge_skipped(chunk, walk, last_skipped);
+    }
+
+    /// Sets the chunk's presence from the order numbers that the walk has skipped, which end at `last_skipped`.
+    fn judge_skipped(&mut self, chunk: &mut Chunk, walk: &Walk, last_skipped: u64) {
         let lookup = chunk.ask.lookup;
-        if let Some(later) = self.history.inquiries.later(lookup).filter(|later| later.order < walk.skipped_before) {
-            // The sequence goes on at a peer. The reader learns here what is gone before that.
-            last_skipped = later.order - 1;
-            chunk.bytes.clear();
-            found.from = later.seq;
-            found.next = later.seq;
-        }
-        found.peers_seen = gone::seen_by_doubted(&self.history.peers.witnesses(), chunk.ask.asker, last_skipped);
-        let cleared = self.history.inquiries.cleared(lookup);
+        let searched_by_peers = self.history.inquiries.cleared(lookup);
         let skipped = if chunk.ask.after.is_some() {
             // Only the number at which the search has stopped matters: if that is gone, no server can search further.
-            let searched_through = cleared.range_of(walk.position).map_or(walk.position - 1, |range| *range.end());
-            found.through = OrderNo::new(searched_through);
-            walk.position..=walk.position.min(last_skipped)
+            let stopped_at = walk.position;
+            let searched_through = searched_by_peers.range_of(stopped_at).map_or(stopped_at - 1, |range| *range.end());
+            chunk.found.through = OrderNo::new(searched_through);
+            stopped_at..=stopped_at.min(last_skipped)
         } else {
             walk.skipped_after + 1..=last_skipped
         };
         if walk.revision != self.revision && !skipped.is_empty() {
             // A hole may have been filled after the walk had passed it.
-            found.presence = Presence::Unknown;
+            chunk.found.presence = Presence::Unknown;
             return;
         }
 
-        // Judge the skipped numbers: each was searched, is gone, or is unknown.
-        let searched = self.searched_numbers(lookup, walk, &cleared);
+        // Each skipped number was searched, is gone, or is unknown.
+        let searched = self.searched_numbers(lookup, walk, &searched_by_peers);
         let survey = Survey::of(&skipped.into(), &searched, &self.gone(chunk.ask.asker));
-        found.presence = match (chunk.ask.lookup, survey.presence()) {
-            (Lookup::Order(_), Presence::Unknown) if let Some(gone) = survey.gone.range_of(asked) => {
-                // The reader learns this much here, and is sent elsewhere for what follows.
-                chunk.bytes.clear();
-                found.from = gone.end() + 1;
-                found.next = found.from;
-                Presence::Gone
-            }
-            // All was searched, so these numbers are from before the sequence began again.
-            (Lookup::Participant(..), Presence::Held) => Presence::Gone,
-            (_, presence) => presence,
-        };
-        if found.presence == Presence::Unknown && chunk.ask.asker != Asker::Peer {
+        set_presence(chunk, &survey);
+        if chunk.found.presence == Presence::Unknown && chunk.ask.asker != Asker::Peer {
             // The peers are asked about these, so that a repeat of this read gets further.
             let unknown = numbers_to_inquire(chunk.ask, survey.unknown, &searched, last_skipped);
             self.history.inquiries.note(lookup, unknown, self.view.now);

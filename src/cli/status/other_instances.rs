@@ -29,19 +29,26 @@ pub(super) fn mark(servers: &mut [Report], known: Option<Instance>) -> Option<In
     let own = votes.majority().or(known);
     for (id, named) in votes.other_instances(own.unwrap_or(Instance::NONE)) {
         let server = &servers[id.index()];
-        // A server is disputed if another names a different instance. So is a member whose instance most servers here
-        // do not name: it is in touch with a majority, which must then be elsewhere.
-        let is_outvoted = 2 * votes.heard().filter(|(_, other)| *other != named).count() > servers.len();
-        let is_disputed = votes.other_instances(named).next().is_some() || (is_outvoted && is_member(server));
         let is_lost = server.state == Some("lost");
         // If the cluster's instance is known, every other is foreign. If not, only a disputed server is blanked, unless
         // it is lost: a lost one may be of this cluster.
-        if own.is_some() || (is_disputed && !is_lost) {
+        if own.is_some() || (is_disputed(server, named, &votes, servers.len()) && !is_lost) {
             let blank = blank_report(server, id, named, servers.len());
             servers[id.index()] = blank;
         }
     }
     own
+}
+
+/// Whether the other servers' answers speak against `server`, which has named the instance `named`.
+fn is_disputed(server: &Report, named: Instance, votes: &InstanceVotes, server_count: usize) -> bool {
+    if votes.other_instances(named).next().is_some() {
+        return true;
+    }
+    // A member is in touch with a majority of its cluster. If most servers here are outside its instance, that cluster
+    // is another.
+    let outside = votes.heard().filter(|(_, other)| *other != named).count();
+    2 * outside > server_count && is_member(server)
 }
 
 /// What is kept of the report of a foreign server, which names the instance `named`.

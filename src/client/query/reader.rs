@@ -355,18 +355,8 @@ impl Reader {
                     page.add(view, records);
                 }
             })?;
-            let mut has_new_piece = false;
-            if matches!(heard, Received::Piece) {
-                // A duplicate of a piece is no progress.
-                let pieces_now = self.with_data.as_ref().map(|read| read.pieces);
-                has_new_piece = pieces_now != pieces_seen;
-                pieces_seen = pieces_now;
-            }
-            let is_reply = page.whole.is_some() || has_new_piece || matches!(heard, Received::Challenge);
-            if is_reply {
-                retry.answered(clock::monotonic(), &mut self.range_read.transfer.round_trip);
-            }
             if page.whole.is_some() {
+                retry.answered(clock::monotonic(), &mut self.range_read.transfer.round_trip);
                 self.stale_refusals = 0;
                 return Ok(page.whole);
             }
@@ -384,10 +374,15 @@ impl Reader {
                     }
                     return Err(self.refusal(&refused));
                 }
-                // The PROOF has the effect of a repeated query.
-                Received::Challenge => retry.sent(clock::monotonic()),
-                // `receive` has already asked for the next piece.
-                _ if has_new_piece => {
+                // The PROOF that answers a challenge has the effect of a repeated query.
+                Received::Challenge => {
+                    retry.answered(clock::monotonic(), &mut self.range_read.transfer.round_trip);
+                    retry.sent(clock::monotonic());
+                }
+                // A new piece is progress, unlike a duplicate. `receive` has already asked for the next.
+                Received::Piece if self.pieces_received() != pieces_seen => {
+                    pieces_seen = self.pieces_received();
+                    retry.answered(clock::monotonic(), &mut self.range_read.transfer.round_trip);
                     advanced_at = clock::monotonic();
                     retry.sent(advanced_at);
                 }
@@ -396,6 +391,12 @@ impl Reader {
                 _ => {}
             }
         }
+    }
+
+    /// How many pieces of long transactions this read has taken. `None` unless it reads data.
+    #[inline(always)]
+    fn pieces_received(&self) -> Option<u64> {
+        self.with_data.as_ref().map(|read| read.pieces)
     }
 
     /// Reads the rest of a page. It ends early if the server falls silent or refuses; the next page then shows why.

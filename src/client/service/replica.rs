@@ -309,14 +309,8 @@ impl Replica {
             return Ok(());
         }
         let committed = CallNo::from(self.batch.progress.bookmark);
-        // `results`, `verdicts` and `expired` are order numbers: each is the last call to which it applies.
-        let results = match self.audit.oldest() {
-            // The service has voted on these calls, and the comparison is not complete.
-            Some(oldest) if !self.owes_vote() => OrderNo::new(oldest.order.get() - 1),
-            // A bookmark that was made from a bare position has no order number.
-            _ if committed.order == OrderNo::default() => OrderNo::new(u64::MAX),
-            _ => committed.order,
-        };
+        // `results` and `verdicts` are order numbers: those of the last calls whose result and verdict may be given.
+        let results = self.last_answerable(committed);
         // If the current call lacks another shard's verdict, the comparison cannot end. That shard may in turn be
         // waiting for a verdict of this replica, so all committed verdicts are given.
         let mut lacks_verdict = self.attempt.as_ref().is_some_and(Attempt::lacks_verdict);
@@ -327,6 +321,19 @@ impl Replica {
         self.answers.note_settled(self.audit.settled().order);
         let expired = self.batch.expired_through(self.settings.keep_results);
         self.answers.answer(store, Through { results, verdicts, expired })
+    }
+
+    /// The order number of the last call whose result may be given.
+    fn last_answerable(&self, committed: CallNo) -> OrderNo {
+        if let Some(oldest_unsettled) = self.audit.oldest()
+            && !self.owes_vote()
+        {
+            // The service has voted on the unsettled calls, and the comparison with those votes is not complete.
+            return OrderNo::new(oldest_unsettled.order.get() - 1);
+        }
+        // A bookmark that was made from a bare position has no order number, and so sets no limit.
+        let has_order_number = committed.order != OrderNo::default();
+        if has_order_number { committed.order } else { OrderNo::new(u64::MAX) }
     }
 
     /// Moves the cursors of calls and of votes. The former keeps the unsettled calls, which a restart reads again.
@@ -430,20 +437,10 @@ impl Replica {
         let begun_at = clock::monotonic();
         let ended = self.apply_calls(&mut hand, program, begun_at);
         self.hand = Some(hand).filter(|hand| hand.index < hand.calls.len());
-        // An error that leaves the batch sound is returned only after the commit, and any other at once.
         let next_or_deferred_error = match ended {
-            Ok(next) => Ok(next),
-            // No kept call can be part of this loss.
-            Err(error) if error.is_loss() && self.batch.survives(&error) => Err(error),
-            // A wait was interrupted.
-            Err(error @ ServeError::Io(_)) => Err(error),
-            // This does not say which calls are lost. The next start judges the store by its last commit.
-            Err(ServeError::Subscription(SubscriptionError::RolledBack { .. })) => {
-                let advice =
-                    "the cluster was rolled back during a batch; roll back what is open, and start the replica again";
-                return Err(ServeError::Store(advice.into()));
-            }
-            Err(error) => return Err(error),
+            Err(error) if !self.may_commit_despite(&error) => return Err(Self::explain_abandoned_batch(error)),
+            // Any other error is returned after the commit.
+            ended => ended,
         };
         if let Some(attempt) = &mut self.attempt {
             attempt.release(program.store())?;
@@ -458,6 +455,23 @@ impl Replica {
         self.has_work = matches!(next, Next::Finished | Next::Commit);
         self.acknowledge()?;
         Ok(count)
+    }
+
+    /// Whether the calls that were applied before `error` are still sound.
+    fn may_commit_despite(&self, error: &ServeError) -> bool {
+        let has_lost_only_later_calls = error.is_loss() && self.batch.survives(error);
+        let is_interrupted_wait = matches!(error, ServeError::Io(_));
+        has_lost_only_later_calls || is_interrupted_wait
+    }
+
+    /// What the program is told of an error that keeps the batch from being committed.
+    fn explain_abandoned_batch(error: ServeError) -> ServeError {
+        if !matches!(error, ServeError::Subscription(SubscriptionError::RolledBack { .. })) {
+            return error;
+        }
+        // A rollback does not say which calls are lost. The next start judges the store by its last commit.
+        let advice = "the cluster was rolled back during a batch; roll back what is open, and start the replica again";
+        ServeError::Store(advice.into())
     }
 
     fn commit(&mut self, store: &mut dyn Store) -> Result<usize, ServeError> {

@@ -56,7 +56,7 @@ pub(super) struct Attachment {
     /// A READ has said since then that transactions are gone, so the next page must fit any path.
     pub(super) expects_gone: bool,
     /// A sample of the round trip may have been an outage, so the next exact one replaces the estimate.
-    has_timed_outage: bool,
+    estimate_may_include_outage: bool,
     pub(super) size: SizeLimit,
     pub(super) lead: Option<Lead>,
 }
@@ -78,7 +78,7 @@ impl Attachment {
             granted: 0,
             restarts: 0,
             expects_gone: false,
-            has_timed_outage: false,
+            estimate_may_include_outage: false,
             size: SizeLimit::default(),
             lead: None,
         }
@@ -86,21 +86,7 @@ impl Attachment {
 
     /// Notes that the server has sent a page, and measures the round trip by it if possible.
     pub(super) fn on_answer(&mut self, now: LocalTime, page: &Transactions<'_>) {
-        let was_asked_once = self.tries == 1;
-        let was_asked_again = self.tries > 1;
-        // A page with bytes may have been pushed before the SUBSCRIBE arrived. The answer to a repeated one only bounds
-        // the round trip. It counts if the subscriber is idle, or renewals would flood a slow server.
-        let is_sample = page.bytes.is_empty() && (was_asked_once || (was_asked_again && !page.more));
-        // If the estimate includes the length of an outage, the first sample without a retry replaces it.
-        if is_sample && was_asked_once && self.has_timed_outage {
-            self.has_timed_outage = false;
-            self.round_trip = RttEstimator::new(INITIAL_TIMEOUT);
-        }
-        if is_sample || !self.round_trip.is_measured() {
-            let may_be_outage = was_asked_again && self.waited >= ROUND_TRIP_MAX;
-            self.has_timed_outage |= may_be_outage;
-            self.round_trip.sample(self.waited.min(ROUND_TRIP_MAX));
-        }
+        self.measure_round_trip(page);
         self.tries = 0;
         self.waited = Span::default();
         self.heard = now;
@@ -109,6 +95,33 @@ impl Attachment {
         let has_caught_up = self.lead.is_some_and(|lead| page.end >= lead.end);
         if has_caught_up {
             self.lead = None;
+        }
+    }
+
+    /// Takes the time that `page` was waited for as a sample of the round trip, if the page allows that.
+    #[inline(always)]
+    fn measure_round_trip(&mut self, page: &Transactions<'_>) {
+        // A page with bytes may have been pushed before the SUBSCRIBE arrived, so only an empty one is a reply.
+        let is_reply = page.bytes.is_empty();
+        if is_reply && self.tries == 1 {
+            // This sample is exact, so it replaces an estimate that is in doubt.
+            if self.estimate_may_include_outage {
+                self.estimate_may_include_outage = false;
+                self.round_trip = RttEstimator::new(INITIAL_TIMEOUT);
+            }
+            self.round_trip.sample(self.waited.min(ROUND_TRIP_MAX));
+            return;
+        }
+
+        // The reply to a repeated SUBSCRIBE gives only an upper bound. An idle subscriber takes that, or its renewals
+        // would flood a slow server. And any sample is better than none.
+        let was_repeated = self.tries > 1;
+        let is_idle = is_reply && !page.more;
+        if (was_repeated && is_idle) || !self.round_trip.is_measured() {
+            if was_repeated && self.waited >= ROUND_TRIP_MAX {
+                self.estimate_may_include_outage = true;
+            }
+            self.round_trip.sample(self.waited.min(ROUND_TRIP_MAX));
         }
     }
 }

@@ -209,9 +209,7 @@ impl DelaySampler {
     /// Samples the delay of the datagram with a member's newest header, after [`check_clock`](Self::check_clock).
     /// Returns whether the header has a [hint](Self::take_hint).
     pub(crate) fn on_header(&mut self, now: Now, from: ServerId, stamps: Stamps, header: &Header) -> bool {
-        // Until this server has measured a link, D rests on the delays that peers state. Zero means unknown.
-        let is_news = || self.terms.hops.is_none() || header.d_ns != self.bound.stated(from);
-        let is_hint = self.own_delay() == 0 && header.d_ns > 0 && is_news();
+        let is_hint = self.states_useful_delay(from, header);
         self.has_hint |= is_hint;
         self.bound.take_stated(from, header.d_ns);
         let link = &mut self.links[from.index()];
@@ -228,6 +226,14 @@ impl DelaySampler {
             self.sample(now, from, stamps, header);
         }
         is_hint
+    }
+
+    /// Whether the delay that a header states may change D. Until this server has measured a link, D rests on the
+    /// delays that peers state. A delay of zero is unknown.
+    #[inline(always)]
+    fn states_useful_delay(&self, from: ServerId, header: &Header) -> bool {
+        let only_peer_knows_delay = self.own_delay() == 0 && header.d_ns > 0;
+        only_peer_knows_delay && (self.terms.hops.is_none() || header.d_ns != self.bound.stated(from))
     }
 
     /// Records the time from a datagram's sending until it was read, capped by the round trip that its echo shows.

@@ -91,6 +91,15 @@ struct Slot {
     followers: u32,
 }
 
+/// The last request so far of a run that is being appended.
+struct RunEnd {
+    key: RequestKey,
+    slot: usize,
+    bucket: usize,
+    /// The ticket that the request after it draws.
+    next_ticket: u32,
+}
+
 /// So many consecutive requests of a session get neighbouring buckets, which share a hash and cache lines.
 const GROUP: u64 = 64;
 
@@ -324,26 +333,33 @@ impl<W: Copy> InFlight<W> {
     #[inline]
     #[expect(clippy::cast_possible_truncation, reason = "a table holds at most 2^24 requests")]
     pub(crate) fn push_tail(&mut self, mut tail: Tail<'_>, mut digests: Digests<'_>) {
-        let mut slot = self.after_head(self.len - 1);
-        let mut ticket = self.oldest_ticket.wrapping_add(self.len as u32);
+        let slot = self.after_head(self.len - 1);
+        let next_ticket = self.oldest_ticket.wrapping_add(self.len as u32);
         let Row { waiting: head, since } = self.rows[slot].expect("the head is in flight");
-        let mut key = head.key;
-        let mut bucket = self.bucket(&head.key);
-        // `tail.most()` counts the entries that are left, so in the loop it gives each request's followers.
+        let mut end = RunEnd { key: head.key, slot, bucket: self.bucket(&head.key), next_ticket };
+        // `tail.most()` counts the entries that are not yet taken from the tail.
         self.slots[slot].followers = tail.most() as u32;
         self.len += tail.most();
         while let Some(entry) = tail.next() {
-            slot = if slot.wrapping_add(1) < self.slots.len() { slot.wrapping_add(1) } else { 0 };
-            bucket = self.next_bucket(&mut key, bucket);
-            let older_ticket = core::mem::replace(&mut self.index[bucket], ticket);
+            let older_ticket = self.index_next_request(&mut end);
             let body = digests.take(entry.participants, entry.data);
-            self.slots[slot] = Slot { tx: entry.tx, body, older_ticket, followers: tail.most() as u32 };
-            ticket = ticket.wrapping_add(1);
+            self.slots[end.slot] = Slot { tx: entry.tx, body, older_ticket, followers: tail.most() as u32 };
         }
         assert!(tail.most() == 0 && self.len <= self.slots.len(), "a run must fit into the in-flight table");
-        // A run's row lies with its last request.
-        let Slot { tx, body, .. } = self.slots[slot];
-        self.rows[slot] = Some(Row { waiting: Waiting { key, tx, body, ..head }, since });
+        // The requests of a run share one row, which is stored at the slot of the last.
+        let Slot { tx, body, .. } = self.slots[end.slot];
+        self.rows[end.slot] = Some(Row { waiting: Waiting { key: end.key, tx, body, ..head }, since });
+    }
+
+    /// Moves `end` to the next request of its run, and makes that the newest of its bucket. Returns the ticket that was
+    /// the newest before.
+    #[inline(always)]
+    fn index_next_request(&mut self, end: &mut RunEnd) -> u32 {
+        end.slot = if end.slot.wrapping_add(1) < self.slots.len() { end.slot.wrapping_add(1) } else { 0 };
+        end.bucket = self.next_bucket(&mut end.key, end.bucket);
+        let older_ticket = core::mem::replace(&mut self.index[end.bucket], end.next_ticket);
+        end.next_ticket = end.next_ticket.wrapping_add(1);
+        older_ticket
     }
 
     /// Prefetches the row of the oldest run, and the slot after that run.

@@ -181,23 +181,12 @@ impl PathMtu {
             self.tries += 1;
             self.timeout = Span::new(self.timeout.get() * 2).min(TIMEOUT_MAX);
             if self.tries >= TRIES_MAX {
-                self.backoff_until = now.plus(self.timeout);
-                if self.mtu != self.reported {
-                    // The search is aborted without a result, so retry it after the backoff.
-                    self.raise_at = self.backoff_until;
-                }
-                self.stop();
+                self.back_off(now);
                 return None;
             }
         }
         if self.phase == Phase::Idle {
-            if self.raise_at <= now {
-                // If the two sizes differ, this takes up a search that was aborted.
-                let is_raise = self.mtu == self.reported;
-                self.begin(Phase::Search(Search { below: self.configured + 1, is_retry: false, is_raise }));
-            } else {
-                self.begin(Phase::Check { misses: 0 });
-            }
+            self.begin_search_or_check(now);
         }
         let sizes = self.next_sizes();
         let first = self.next_nonce;
@@ -206,6 +195,31 @@ impl PathMtu {
         self.is_in_flight = true;
         self.due = now.plus(self.timeout);
         Some(Round { first, sizes })
+    }
+
+    /// Stops probing for a while, because the peer answers nothing.
+    fn back_off(&mut self, now: LocalTime) {
+        self.backoff_until = now.plus(self.timeout);
+        if self.has_unfinished_search() {
+            // Search again after the backoff.
+            self.raise_at = self.backoff_until;
+        }
+        self.stop();
+    }
+
+    /// Searches for a larger size if that is due, and otherwise checks the current one.
+    fn begin_search_or_check(&mut self, now: LocalTime) {
+        if self.raise_at <= now {
+            let is_raise = !self.has_unfinished_search();
+            self.begin(Phase::Search(Search { below: self.configured + 1, is_retry: false, is_raise }));
+        } else {
+            self.begin(Phase::Check { misses: 0 });
+        }
+    }
+
+    /// A search changes the size as it goes, and reports it only at its end.
+    const fn has_unfinished_search(&self) -> bool {
+        self.mtu != self.reported
     }
 
     /// Extends the timeout of the round that was just sent by the path's round trip.
@@ -305,7 +319,9 @@ impl PathMtu {
     fn step_search(&mut self, search: Search, now: LocalTime) -> bool {
         self.is_in_flight = false;
         self.due = now;
-        let is_raise = search.is_raise && self.confirmed <= self.mtu;
+        // A raise that finds a larger size goes on as an ordinary search.
+        let has_grown = self.confirmed > self.mtu;
+        let is_raise = search.is_raise && !has_grown;
         self.mtu = self.mtu.max(self.confirmed);
         let smallest_lost_size =
             self.sizes.as_slice().iter().map(|size| usize::from(*size)).find(|size| *size > self.mtu);
@@ -316,12 +332,14 @@ impl PathMtu {
         if !search.is_retry {
             // That probe may have been lost by chance.
             self.phase = Phase::Search(Search { below: search.below, is_retry: true, is_raise });
-        } else if is_raise || smallest_lost_size == self.mtu + 1 {
-            // Either the path has not grown, or its size is known to the byte.
-            return self.end_search(now);
-        } else {
-            self.phase = Phase::Search(Search { below: smallest_lost_size, is_retry: false, is_raise });
+            return false;
         }
+        // That size was lost twice, so it is too large. For a raise, this shows that the path has not grown.
+        let is_known_to_the_byte = smallest_lost_size - 1 == self.mtu;
+        if is_raise || is_known_to_the_byte {
+            return self.end_search(now);
+        }
+        self.phase = Phase::Search(Search { below: smallest_lost_size, is_retry: false, is_raise });
         false
     }
 

@@ -183,9 +183,9 @@ impl Out {
         if fit == Fit::Ahead {
             replica.note_fit(now, landmark, fit);
         }
-        // An unasked outcome, whose id is 0, may overtake its transaction's delivery here. Its caller has the landmark
-        // from the order.
-        let is_valid = fit == Fit::Held || (fit == Fit::Ahead && message.asker.id == 0);
+        // An unasked outcome may overtake its transaction's delivery here. Its caller has the landmark from the order.
+        let is_unasked = message.asker.id == 0;
+        let fits_history = fit == Fit::Held || (fit == Fit::Ahead && is_unasked);
         match message.verb {
             Verb::Ask => self.pass_question(message, fit, from),
             Verb::Watch => self.pass_watch(message, from),
@@ -198,7 +198,7 @@ impl Out {
                 Ok(()) => self.tell(from, Verb::Listen, message),
                 Err(Full) => self.metrics.outcomes_refused.add(1),
             },
-            Verb::Outcome | Verb::Piece | Verb::Forbidden | Verb::Watched if is_valid => self.pass_answer(message),
+            Verb::Outcome | Verb::Piece | Verb::Forbidden | Verb::Watched if fits_history => self.pass_answer(message),
             _ => self.metrics.outcomes_refused.add(1),
         }
     }

@@ -563,11 +563,12 @@ impl Generator {
             let end = recorder.end_at(self.has_failed(), now);
             while (next_start..end).contains(&now) && self.in_flight() < window {
                 let Ok(head) = self.submit(now, now, &mut recorder) else { break };
-                // The requests of a run start together, so there is no run if starts must lie apart.
-                let most = if interval == Span::default() { window.saturating_sub(self.in_flight()) } else { 0 };
-                let behind = self.submit_behind(now, head, most, || Some(now), &mut recorder);
+                // More requests may follow the head in one run. They all start with it, which an interval forbids.
+                let has_interval = interval != Span::default();
+                let followers_max = if has_interval { 0 } else { window.saturating_sub(self.in_flight()) };
+                let followers = self.submit_behind(now, head, followers_max, || Some(now), &mut recorder);
                 // The head counts too.
-                for _ in 0..=behind {
+                for _ in 0..=followers {
                     recorder.due(now);
                 }
                 next_start = now.plus(interval);
@@ -605,9 +606,8 @@ impl Generator {
     }
 
     /// Sleeps until there is work, or only flushes if work is due now or very soon.
-    fn sleep(&mut self, now: LocalTime, start: LocalTime, end: LocalTime, progress: LocalTime, rate: f64) {
-        // `start` is that of the next request, `end` that of the phase, and `progress` the time of the next report.
-        let mut until = start.min(self.machine.deadline()).min(progress);
+    fn sleep(&mut self, now: LocalTime, next_start: LocalTime, end: LocalTime, next_progress: LocalTime, rate: f64) {
+        let mut until = next_start.min(self.machine.deadline()).min(next_progress);
         if let Some(tracker) = &self.tracker {
             until = until.min(tracker.deadline());
         }
@@ -618,11 +618,12 @@ impl Generator {
             until = until.min(end);
         }
         // A timer may fire late. So at low rates the generator wakes `SPIN` before a start, and polls from then on.
-        if self.spins || (rate <= SPIN_RATE_MAX && start.since(now) <= SPIN) {
+        let wakes_early = rate <= SPIN_RATE_MAX;
+        if self.spins || (wakes_early && next_start.since(now) <= SPIN) {
             return self.backend.flush();
         }
-        if rate <= SPIN_RATE_MAX && start != LocalTime::NEVER {
-            until = until.min(LocalTime::new(start.get() - SPIN.get()));
+        if wakes_early && next_start != LocalTime::NEVER {
+            until = until.min(LocalTime::new(next_start.get() - SPIN.get()));
         }
         if until <= now || self.machine.output().is_some() || self.backend.more() {
             self.backend.flush();

@@ -134,11 +134,14 @@ impl Plans {
         effects: Effects,
         raised: Option<&Exception>,
     ) -> Sql<Run> {
-        // A run that is only about rows leaves its plans for the next. `were_left` says that the previous run did so.
-        let were_left = std::mem::replace(&mut self.are_left, effects == Effects::Rows);
+        let has_inherited_plans = self.are_left;
+        // A run that only reads and writes rows leaves its plans for the next run.
+        self.are_left = effects == Effects::Rows;
         let were_renewed = std::mem::take(&mut self.are_renewed_for_call);
-        // This run may have changed a setting, and then used a plan of the last run with constants read under the old.
-        let may_have_misread = were_left && effects == Effects::Any && self.keep_constants();
+
+        // An inherited plan has its constants, such as dates, as they were read under the earlier settings.
+        let may_have_changed_settings = effects == Effects::Any;
+        let may_have_misread = has_inherited_plans && may_have_changed_settings && self.keep_constants();
         if so_far == Run::Again || may_have_misread {
             return Ok(Run::Again);
         }

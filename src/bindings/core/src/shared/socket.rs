@@ -292,14 +292,7 @@ impl<T: Driven> Inner<T> {
             return (state, Err(Error::closed()));
         };
         if state.is_socket_taken() {
-            self.wake_if_due(&mut state);
-            state.sleepers.push((thread::current(), turn));
-            drop(state);
-            thread::park_timeout(duration(until.since(clock::monotonic())));
-            let mut state = lock(&self.state);
-            let me = thread::current().id();
-            state.sleepers.retain(|(thread, _)| thread.id() != me);
-            return (state, Ok(()));
+            return (self.park(state, turn, until), Ok(()));
         }
         let until = until.min(due);
         state.polling = Polling::Until(until);
@@ -317,6 +310,18 @@ impl<T: Driven> Inner<T> {
             self.changed.notify_all();
         }
         (state, polled.map(drop).map_err(Error::from))
+    }
+
+    /// Sleeps without the lock until another thread unparks this one, or at most until `until`.
+    fn park<'a>(&'a self, mut state: MutexGuard<'a, State<T>>, turn: Turn, until: LocalTime) -> MutexGuard<'a, State<T>> {
+        self.wake_if_due(&mut state);
+        state.sleepers.push((thread::current(), turn));
+        drop(state);
+        thread::park_timeout(duration(until.since(clock::monotonic())));
+        let mut state = lock(&self.state);
+        let me = thread::current().id();
+        state.sleepers.retain(|(thread, _)| thread.id() != me);
+        state
     }
 
     fn wake_poller(&self, state: &mut State<T>) {
