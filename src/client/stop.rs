@@ -9,7 +9,7 @@ use std::net::UdpSocket;
 use std::time::Duration;
 
 use ordain_os::clock;
-use ordain_types::{Instance, LocalTime, SERVERS_MAX, ServerId, SessionId, Span};
+use ordain_types::{Instance, LocalTime, Principal, SERVERS_MAX, ServerId, SessionId, Span};
 use ordain_wire::auth::{NameError, principal_id};
 use ordain_wire::client::{ToClient, parse_to_client};
 use ordain_wire::encryption::ClientHead;
@@ -37,6 +37,9 @@ const ENDED_AFTER: Span = Span::millis(400);
 
 /// A server that has given its token, and is then silent for this long, is no longer waited for.
 const GONE_AFTER: Span = Span::secs(5);
+
+/// A STOP with this word only asks for the token, or whether the server is still there.
+const NO_TOKEN: u64 = 0;
 
 /// What became of a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +76,11 @@ impl StopReplies {
             Outcome::Silent => waited >= REPLY_TIMEOUT || self.is_spared,
             Outcome::StillThere => false,
         }
+    }
+
+    /// The token that stops this server, if it is known and still needed.
+    fn token_to_send(&self) -> u64 {
+        if self.is_stopping { NO_TOKEN } else { self.word.unwrap_or(NO_TOKEN) }
     }
 
     const fn note_reply(&mut self, now: LocalTime, word: u64) {
@@ -117,8 +125,19 @@ pub fn stop_only(cluster: &Cluster, is_own: impl Fn(ServerId) -> bool) -> io::Re
     for (index, server) in replies.iter_mut().enumerate() {
         server.is_spared = !ServerId::from_index(index).is_some_and(&is_own);
     }
+
+    Ok(repeat_stops(cluster, principal, &socket, replies))
+}
+
+/// Sends STOP to the servers and notes their replies, until all are settled or `END_MAX` has passed.
+fn repeat_stops(
+    cluster: &Cluster,
+    principal: Principal,
+    socket: &UdpSocket,
+    replies: &mut [StopReplies],
+) -> Vec<Outcome> {
     let begun = clock::monotonic();
-    let mut ask_at = LocalTime::default();
+    let mut ask_at = begun;
     let mut buffer = vec![0; PAYLOAD_MAX];
     let channel = Channel::new(principal, cluster.key);
     let mut plain = vec![0; PAYLOAD_MAX];
@@ -132,13 +151,12 @@ pub fn stop_only(cluster: &Cluster, is_own: impl Fn(ServerId) -> bool) -> io::Re
         // Send the first stop only when all servers have sent their tokens, or have had time to.
         let may_stop = waited >= REPLY_TIMEOUT || !replies.iter().any(StopReplies::awaits_token);
         if waited >= END_MAX || replies.iter().all(|server| server.is_settled(now, waited)) {
-            return Ok(replies.iter().map(|server| outcome(server, now)).collect());
+            return replies.iter().map(|server| outcome(server, now)).collect();
         }
         if now >= ask_at {
             ask_at = now.plus(ASK_EVERY);
             for (server, address) in replies.iter().zip(&cluster.servers).filter(|(server, _)| !server.is_spared) {
-                // Without its token, a STOP only asks for the token, or whether the server is still there.
-                let word = if may_stop && !server.is_stopping { server.word.unwrap_or(0) } else { 0 };
+                let word = if may_stop { server.token_to_send() } else { NO_TOKEN };
                 let mut datagram = [0; PAYLOAD_MIN];
                 let len = write_stop(&mut datagram, word, &envelope, cluster);
                 // A failed send makes the server appear silent, so a warning names the cause.

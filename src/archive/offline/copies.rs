@@ -195,22 +195,24 @@ pub fn numbers_in<'a>(pieces: impl IntoIterator<Item = &'a Piece>) -> Numbers {
 /// A few pieces that hold as much of `wanted` as all of them do, the newest first.
 #[must_use]
 pub fn cover<'a>(pieces: &'a [Piece], wanted: &Numbers) -> Vec<&'a Piece> {
-    let mut lower: Vec<&Piece> = pieces.iter().collect();
-    lower.sort_by_key(|piece| piece.last.order);
+    let mut older: Vec<&Piece> = pieces.iter().collect();
+    older.sort_by_key(|piece| piece.last.order);
     let mut candidates: Vec<&Piece> = Vec::new();
     let mut chosen = Vec::new();
-    let mut left = wanted.shared_with(&numbers_in(pieces));
+    let mut uncovered = wanted.shared_with(&numbers_in(pieces));
     // Of the pieces that have the newest number still left, take the one that reaches furthest back.
-    while let Some(newest) = left.last() {
-        while let Some(piece) = lower.pop_if(|piece| piece.last.order >= newest) {
+    while let Some(newest) = uncovered.last() {
+        // The candidates are the pieces that begin at or before `newest`, and end at or after it.
+        while let Some(piece) = older.pop_if(|piece| piece.last.order >= newest) {
             candidates.push(piece);
         }
         candidates.retain(|piece| piece.first.order <= newest);
+        // A candidate may still lack that number, through damage.
         let holders = candidates.iter().copied().filter(|piece| piece.has(newest));
         let Some(widest) = holders.min_by_key(|piece| (piece.first.order, piece.source)) else {
             unreachable!("only numbers that some piece has are left");
         };
-        left = left.without(&numbers_in([widest]));
+        uncovered = uncovered.without(&numbers_in([widest]));
         chosen.push(widest);
     }
     chosen

@@ -115,11 +115,11 @@ impl<F: Files> Store<F> {
             return Ok(());
         }
         // Making room may have withdrawn a file, for which the feed begins again.
-        let mut has_moved_on = self.feed_id == feed_id;
+        let mut is_same_feed = self.feed_id == feed_id;
         if Fix::FetchPassedHoles.is_undone() {
-            has_moved_on = false;
+            is_same_feed = false;
         }
-        if has_moved_on {
+        if is_same_feed {
             self.history.feed.stores_from = stores_from.max(last + 1);
         }
         if self.head().is_some() && self.log.failure.is_some() {

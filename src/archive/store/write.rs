@@ -50,12 +50,13 @@ impl<F: Files> Store<F> {
                 }
                 self.open_file(source, batch.mark(record))?;
             }
-            // All records of this wanted range go in one piece, and the file says how much of that it takes.
-            let end = records.partition_point(|record| record.order <= *range.end());
-            let span = record.span.start..records[end - 1].span.end;
-            let taken = self.append_to_file(source, &mut batch.bytes_mut()[span])?;
-            next = records.partition_point(|other| other.span.start < record.span.start + taken);
-            if next < end {
+            // The file is offered all records of this wanted range at once, and may not take them all.
+            let past_range = records.partition_point(|record| record.order <= *range.end());
+            let offered = record.span.start..records[past_range - 1].span.end;
+            let bytes_taken = self.append_to_file(source, &mut batch.bytes_mut()[offered])?;
+            let first_unwritten_byte = record.span.start + bytes_taken;
+            next = records.partition_point(|other| other.span.start < first_unwritten_byte);
+            if next < past_range {
                 // The file is full, or the next number does not follow its last.
                 self.close_file(source)?;
             }
@@ -183,7 +184,12 @@ impl<F: Files> Store<F> {
             return Ok(());
         }
 
-        // It stays a spare if it cannot be judged now, or if another source has brought some of its numbers meanwhile.
+        self.admit_closed(source, name, size, file)
+    }
+
+    /// Takes into use a file that a source other than the feed has written. The file stays a spare if it cannot be
+    /// judged now, or if another source has brought some of its numbers meanwhile.
+    fn admit_closed(&mut self, source: Source, name: Name, size: u64, file: FileInUse) -> Result<(), Trouble> {
         self.history.spares.put(Spare::new(name, size, Standing::Unjudged));
         if source == Source::Peer {
             if let Fit::Forked(fork) = self.judge_fetched(name)? {

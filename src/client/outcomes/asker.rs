@@ -76,6 +76,14 @@ impl Open {
         now.since(first_asked)
     }
 
+    /// Delays the question by one pause, in which its result may come unasked.
+    #[inline(always)]
+    fn await_unasked(&mut self, now: LocalTime) {
+        self.asked = Some(now);
+        self.is_watched = true;
+        self.due = now.plus(self.pause).min(self.deadline);
+    }
+
     /// Schedules the next attempt after one at `asked`. It goes to the next server, and the pause after it doubles.
     #[inline(always)]
     fn schedule_repeat(&mut self, now: LocalTime, asked: ServerId, pause_max: Span, servers: usize) {
@@ -215,7 +223,7 @@ impl Questions {
         let server = ServerId::from_index(self.preferred).unwrap_or_default();
         let is_watched = if has_data { self.watches.on_call(now, participant, server, outbox) } else { false };
         let Some(open) = self.open.get_mut(&id) else { return Ok(id) };
-        // The result may have overtaken the place.
+        // The result may have come before the answer that gave the transaction its place.
         let early = self.early.remove(&order);
         if let Some((subject, pieces)) = early
             && subject == open.subject
@@ -228,11 +236,9 @@ impl Questions {
         }
         self.calls.insert(order, id);
         if is_watched {
-            // The question leaves only if the result has not come unasked within one pause.
+            // `ask` has just queued the question for sending. It gets a timer instead.
             self.new.pop_back();
-            open.asked = Some(now);
-            open.is_watched = true;
-            open.due = now.plus(open.pause).min(deadline);
+            open.await_unasked(now);
             self.timers.insert((open.due, id));
         }
         Ok(id)
@@ -290,21 +296,30 @@ impl Questions {
         }
     }
 
-    /// Adds a reply to its question, and ends that once its outcome is whole, has expired, or a majority refuses.
+    /// Passes a reply to its question. A call's result that comes before the call has a question is kept for it.
     pub(super) fn on_reply(&mut self, now: LocalTime, from: ServerId, reply: &Relay<'_>) {
         let order = reply.subject.landmark.order;
         let is_outcome = matches!(reply.verb, Verb::Outcome | Verb::Piece);
         // A call's result may come unasked, with no question's id. Its order number then leads to the question.
         let is_unasked = is_outcome && reply.asker.id == 0;
-        if is_unasked && !self.takes_unasked() {
-            return;
-        }
-        let id =
-            if is_unasked { self.calls.get(&order).copied() } else { Some(self.tags.translate(from, reply.asker.id)) };
-        let Some(id) = id else {
-            self.keep_early(reply);
-            return;
+        let id = if is_unasked {
+            if !self.takes_unasked() {
+                return;
+            }
+            let Some(&id) = self.calls.get(&order) else {
+                self.keep_early(reply);
+                return;
+            };
+            id
+        } else {
+            self.tags.translate(from, reply.asker.id)
         };
+        self.add_reply(now, from, id, reply);
+    }
+
+    /// Adds a reply to question `id`, and ends that once its outcome is whole, has expired, or a majority refuses.
+    #[inline(always)]
+    fn add_reply(&mut self, now: LocalTime, from: ServerId, id: u32, reply: &Relay<'_>) {
         let Some(open) = self.open.get_mut(&id).filter(|open| open.subject == reply.subject) else { return };
         // Only a majority can refuse: one server may have older rights, or belong to another cluster.
         let majority = majority_of(self.servers);

@@ -45,13 +45,18 @@ struct Fetch {
 }
 
 impl Fetch {
+    /// Whether the server has named the snapshot.
+    const fn has_snapshot(&self) -> bool {
+        self.id != 0
+    }
+
     fn request(&mut self, now: LocalTime) -> Option<Backup> {
         let (range, _) = self.transfer.request(now)?;
         Some(Backup { id: self.id, from: range.start, positions: u32::try_from(range.end - range.start).ok()? })
     }
 
     fn on_rows(&mut self, chunk: &BackupRows<'_>) -> Result<(), Incomplete> {
-        let is_other_snapshot = self.id != 0 && self.id != chunk.id;
+        let is_other_snapshot = self.has_snapshot() && self.id != chunk.id;
         // An end of 0 says that the server no longer has the snapshot.
         if chunk.end == 0 || is_other_snapshot {
             return Err(Incomplete::Overtaken);
@@ -72,16 +77,14 @@ impl Reader {
         let slots = page_slots(&self.link);
         let transfer = Transfer::new(slots, IN_FLIGHT, RttEstimator::new(INITIAL_TIMEOUT));
         let mut fetch = Fetch { id: 0, transfer, chunks: vec![Vec::new(); slots], obstacle: QueryError::Unreachable };
-        // The first reply names the snapshot and its real end. Until then, `fetch.id` is 0.
+        // The first reply names the snapshot and its real end. Until then, only the first position is asked for.
         fetch.transfer.seek(0..1);
         let mut progressed = clock::monotonic();
         while fetch.transfer.next() < fetch.transfer.end() {
             let now = clock::monotonic();
             let waited = now.since(progressed);
-            // `page_size` is an index into `PAGE_SIZES`, so the wait doubles with each step down.
-            if fetch.id != 0 && waited.get() > SHRINK_AFTER.get() << self.page_size {
-                // The server has answered before, so the path may drop long datagrams. The next size is smaller.
-                self.page_size = (self.page_size + 1).min(PAGE_SIZES.len() - 1);
+            if fetch.has_snapshot() {
+                self.shrink_pages_if_stalled(waited);
             }
             let requests: Vec<_> = std::iter::from_fn(|| fetch.request(now)).take(BATCH).collect();
             if !requests.is_empty() {
@@ -102,6 +105,16 @@ impl Reader {
         // This lets the server free the snapshot. If it is lost, the snapshot expires.
         drop(self.send(|body| Backup { id: fetch.id, from: u64::MAX, positions: 0 }.put(body)));
         Ok(())
+    }
+
+    /// Steps down to the next page size if a server that has answered before makes no progress: the path may drop long
+    /// datagrams.
+    fn shrink_pages_if_stalled(&mut self, waited: Span) {
+        // `page_size` is an index into `PAGE_SIZES`, so the limit doubles with each step down.
+        let limit_ns = SHRINK_AFTER.get() << self.page_size;
+        if waited.get() > limit_ns {
+            self.page_size = (self.page_size + 1).min(PAGE_SIZES.len() - 1);
+        }
     }
 
     /// Passes the rows of up to `BATCH` datagrams to `fetch`. Any refusal but overload ends the backup.
@@ -135,7 +148,7 @@ impl Reader {
         if refused.reason != Refusal::Overloaded {
             return Err(self.refusal(&refused).into());
         }
-        if fetch.id != 0 {
+        if fetch.has_snapshot() {
             fetch.transfer.refused();
         }
         fetch.obstacle = self.refusal(&refused);

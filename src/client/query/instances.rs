@@ -19,6 +19,8 @@ use crate::instance_quorum::InstanceVotes;
 /// The first and the longest pause before silent servers are asked again.
 const PAUSE_MIN: Span = Span::millis(10);
 const PAUSE_MAX: Span = Span::millis(125);
+/// A time that has always passed.
+const AT_ONCE: LocalTime = LocalTime::new(0);
 
 impl Reader {
     /// Reads only from this instance. One server of it is then enough, so this can read from the last survivor of a
@@ -39,7 +41,7 @@ impl Reader {
     ) -> Result<(), QueryError> {
         let mut waited = Span::default();
         let mut backoff = PAUSE_MIN;
-        let mut retry_at = LocalTime::default();
+        let mut retry_at = AT_ONCE;
         let name = self.link.cluster.name.clone();
         let session = self.link.session;
         let open = Open { nonce: session.nonce, name: &name };
@@ -55,7 +57,8 @@ impl Reader {
                 retry_at = now.plus(backoff);
                 backoff = sum(backoff, backoff).min(PAUSE_MAX);
             }
-            let until = retry_at.min(now.plus(Span::new(timeout.get() - waited.get())));
+            let time_left = Span::new(timeout.get() - waited.get());
+            let until = retry_at.min(now.plus(time_left));
             poll::readable(self.link.as_fd(), until)?;
             // Time during which this process was stopped does not count as the servers' silence.
             waited = sum(waited, clock::monotonic().min(until).since(now));

@@ -234,17 +234,7 @@ fn judge_reply(id: CursorId, change: Change, reply: &Backlogs, may_lag: bool) ->
         Declined::NotRegistered => Err(missing(id)),
         Declined::Unsupported => Err(RegistryError::Unsupported),
         Declined::TooMany => Err(RegistryError::TooMany),
-        Declined::NoMemory => {
-            let lifts_quota =
-                matches!(change, Change::Add { quota: NO_QUOTA, .. } | Change::AddCursor { quota: NO_QUOTA, .. });
-            let has_memory = state.is_some() || reply.head.default_quota <= reply.head.free_quota;
-            // The servers give the same reason if it is an archive that is missing.
-            if lifts_quota && has_memory {
-                return Err(RegistryError::NoArchive);
-            }
-            let own_quota = state.map_or(0, |state| state.quota);
-            Err(RegistryError::NoMemory { most: reply.head.free_quota + own_quota })
-        }
+        Declined::NoMemory => Err(explain_no_memory(change, reply)),
         Declined::QuotaTooSmall => {
             let held = state.map_or(0, |state| state.bytes);
             Err(RegistryError::QuotaTooSmall { least: held.max(QUOTA_MIN as u64) })
@@ -252,6 +242,18 @@ fn judge_reply(id: CursorId, change: Change, reply: &Backlogs, may_lag: bool) ->
         // After `NotNow`, this server cannot order at the moment.
         _ => Ok(NextAttempt::FailOver),
     }
+}
+
+/// The error for `Declined::NoMemory`, which servers also say if a quota cannot be lifted for lack of an archive.
+fn explain_no_memory(change: Change, reply: &Backlogs) -> RegistryError {
+    let state = reply.states.first();
+    let lifts_quota = matches!(change, Change::Add { quota: NO_QUOTA, .. } | Change::AddCursor { quota: NO_QUOTA, .. });
+    let has_memory = state.is_some() || reply.head.default_quota <= reply.head.free_quota;
+    if lifts_quota && has_memory {
+        return RegistryError::NoArchive;
+    }
+    let own_quota = state.map_or(0, |state| state.quota);
+    RegistryError::NoMemory { most: reply.head.free_quota + own_quota }
 }
 
 /// Whether a backlog has the quota that was asked for, which the servers round up to whole cells.

@@ -147,11 +147,8 @@ impl Connector {
         let vote_sequence = votes::sequence_of(service).ok_or(FailCallError::NoVotes)?;
         let mut registry = Registry::from(self.reader(timeout).map_err(RegistryError::Query)?);
         let vote_cursor = furthest_voter(&mut registry, vote_sequence)?;
-        // Only now: a replica adds its own cursor first, so this listing has at least one.
-        let replicas = registry.cursors_of(service)?;
-        if seq.get() == 0 || replicas.iter().all(|state| state.last < seq) {
-            return Err(FailCallError::NoSuchCall);
-        }
+        // A replica adds its own cursor before that for the votes, so the service has a cursor by now.
+        check_has_reached(&mut registry, service, seq)?;
 
         // Read the call itself, for its order number and its participants.
         let connector = self.clone().with_instance(registry.instance());
@@ -178,11 +175,12 @@ impl Connector {
             decision = observer.decision(call, veto_seq)?;
         }
         // A shard that has never run, or is retired, would be awaited for ever. So the call is failed in its name.
-        for (shard, seq) in transaction.parts() {
+        for (shard, shard_seq) in transaction.parts() {
             let is_awaited = matches!(decision, Decision::Awaits(_))
                 && observer.tally.own_vote(call).is_some_and(|(_, own)| own.shards.contains(&shard));
             if is_awaited && registry.cursors_of(shard).is_ok_and(|cursors| cursors.is_empty()) {
-                let message = veto(shard, CallNo { seq, ..call }, &transaction, Checkpoint::default(), reason);
+                let message =
+                    veto(shard, CallNo { seq: shard_seq, ..call }, &transaction, Checkpoint::default(), reason);
                 let veto_seq = send(&connector, &message, vote_sequence, time_left(deadline)?)?;
                 decision = observer.decision(call, veto_seq)?;
             }
@@ -213,6 +211,15 @@ fn veto(service: NodeId, call: CallNo, transaction: &Transaction<'_>, checkpoint
         checkpoint,
         body: Body::Veto { call, reason: reason.to_owned() },
     }
+}
+
+/// Fails unless the service's cursors show that its sequence has a number `seq`.
+fn check_has_reached(registry: &mut Registry, service: NodeId, seq: ParticipantSeq) -> Result<(), FailCallError> {
+    let replicas = registry.cursors_of(service)?;
+    if seq.get() == 0 || replicas.iter().all(|state| state.last < seq) {
+        return Err(FailCallError::NoSuchCall);
+    }
+    Ok(())
 }
 
 /// Returns the message's number in `sequence`.

@@ -174,15 +174,7 @@ impl<W: Copy> Replica<W> {
         }
         // An heir that has been promoted, and does not know it yet, has no vote as an heir any more.
         if !self.is_named(from) {
-            let is_new_heir = self.state.heirs.on_join(now.local, from);
-            if is_new_heir {
-                // The change may be waiting for this heir, which first has to know this process.
-                self.state.promotion.join_now(now.local);
-                self.state.change.send_at(now.local);
-                self.state.change.note_restart(self.voter(), from.server);
-            }
-            // R-SUSPECT: an heir shortens the timeout of its predecessor.
-            self.state.failure_detector.reset_timer();
+            self.note_possible_heir(now, from);
         }
         self.state.settings_exchange.on_offer(from, &join.terms);
         // A process that asks to join receives no snapshot, so another may have one.
@@ -197,6 +189,19 @@ impl<W: Copy> Replica<W> {
         if !is_recent || self.state.nonces.needs_renewal(now.local, from.server) {
             self.send_challenge(now, from.server, out);
         }
+    }
+
+    /// Notes whether the sender of a JOIN is an heir, which votes in its predecessor's name.
+    fn note_possible_heir(&mut self, now: Now, from: Sender) {
+        let is_new_heir = self.state.heirs.on_join(now.local, from);
+        if is_new_heir {
+            // An epoch change may be waiting for this heir, which first has to know this process.
+            self.state.promotion.join_now(now.local);
+            self.state.change.send_at(now.local);
+            self.state.change.note_restart(self.voter(), from.server);
+        }
+        // R-SUSPECT: an heir shortens the timeout of its predecessor.
+        self.state.failure_detector.reset_timer();
     }
 
     pub(crate) fn send_challenge(&mut self, now: Now, to: ServerId, out: &mut impl Outbox<W>) {

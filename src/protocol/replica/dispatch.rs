@@ -48,6 +48,19 @@ impl<W: Copy> Replica<W> {
             self.on_foreign_datagram(now, Origin { from, stamps, is_foreign: true }, body, out);
             return self.state.configuration.is_none();
         }
+        self.on_own_instance_datagram(now, from, stamps, body, out)
+    }
+
+    /// Handles the messages of a peer in this instance. Returns whether they have the newest header from that process.
+    #[inline(always)]
+    fn on_own_instance_datagram(
+        &mut self,
+        now: Now,
+        from: Sender,
+        stamps: Stamps,
+        body: &[u8],
+        out: &mut impl Outbox<W>,
+    ) -> bool {
         self.delays.on_datagram(now, stamps);
         let mut header = None;
         let mut kind = HeaderKind::Held;

@@ -78,29 +78,10 @@ impl<W: Copy> Replica<W> {
             }
             let (oldest_predicted_ts, _) = overlay.first().map_or((ts, server), |first| first.place);
             let is_stuck = now.clock.since(oldest_predicted_ts).get() > wait.get().saturating_mul(STUCK_AFTER);
-            let (frame, offset) = self.streams[row].unforeseen();
-            // An undecided entry could still be cut off, and its answer would then never be confirmed or corrected. If
-            // the oldest prediction has waited this long, the order is stuck, and no more are added.
-            if is_stuck || !self.merge().is_decided(row, frame) {
+            if is_stuck {
                 return LocalTime::NEVER;
             }
-            let Some((entry, next)) = self.streams[row].unforeseen_entry() else { return LocalTime::NEVER };
-            let id_share = self.streams.id_share(row, frame);
-            let bytes = self.streams[row].store.bytes(frame).unwrap_or_default();
-            // Data can push records out of retention. The overlay models neither that nor a sender's order.
-            let has_data = !EntryView::data_at(bytes, offset).is_empty();
-            if has_data || entry.request.is_in_order() {
-                return LocalTime::NEVER;
-            }
-            // R-ONCE may refuse this entry, and only its delivery will show that.
-            if Since::at(bytes, offset).is_some_and(|since| !overlay.will_retain_since(&self.ledger, since)) {
-                return LocalTime::NEVER;
-            }
-            let Some(outcome) = overlay.foresee(&self.ledger, &entry, id_share, server) else {
-                return LocalTime::NEVER;
-            };
-            let key = RequestKey { principal: entry.principal, session: entry.session, request: entry.request };
-            self.streams[row].foresee(next);
+            let Some((key, outcome)) = self.predict_next(overlay, row, server) else { return LocalTime::NEVER };
             if let Outcome::Numbered(order) = outcome
                 && self.streams.is_awaited(self.streams[row].id, ts)
             {
@@ -108,6 +89,38 @@ impl<W: Copy> Replica<W> {
             }
         }
         LocalTime::NEVER
+    }
+
+    /// Predicts the outcome of the next entry of `server`'s stream at `row`, and moves past it. Returns `None` if that
+    /// entry cannot be predicted safely.
+    #[inline(always)]
+    fn predict_next(
+        &mut self,
+        overlay: &mut Speculation,
+        row: usize,
+        server: ServerId,
+    ) -> Option<(RequestKey, Outcome)> {
+        let (frame, offset) = self.streams[row].unforeseen();
+        // An undecided entry could still be cut off, and its answer would then never be confirmed or corrected.
+        if !self.merge().is_decided(row, frame) {
+            return None;
+        }
+        let (entry, next) = self.streams[row].unforeseen_entry()?;
+        let id_share = self.streams.id_share(row, frame);
+        let bytes = self.streams[row].store.bytes(frame).unwrap_or_default();
+        // Data can push records out of retention. The overlay models neither that nor a sender's order.
+        let has_data = !EntryView::data_at(bytes, offset).is_empty();
+        if has_data || entry.request.is_in_order() {
+            return None;
+        }
+        // R-ONCE may refuse this entry, and only its delivery will show that.
+        if Since::at(bytes, offset).is_some_and(|since| !overlay.will_retain_since(&self.ledger, since)) {
+            return None;
+        }
+        let outcome = overlay.foresee(&self.ledger, &entry, id_share, server)?;
+        let key = RequestKey { principal: entry.principal, session: entry.session, request: entry.request };
+        self.streams[row].foresee(next);
+        Some((key, outcome))
     }
 
     /// Tells the client `order`, the number just predicted for its request, and notes that delivery must confirm or

@@ -119,13 +119,8 @@ impl RecoveredState {
         read: &mut Read<'_>,
         has_memory: &mut dyn FnMut(usize) -> bool,
     ) -> Result<Self, RecoveryError> {
-        // A replica is built for one size of cluster, so that is read first, from the first record alone.
-        let mut servers = None;
-        read(&mut |head| {
-            servers = servers_in(head.body).filter(|servers| server.index() < *servers);
-            false
-        });
-        let servers = servers.ok_or(RecoveryError::Invalid("a checkpoint"))?;
+        // A replica is built for one size of cluster, so that is read first.
+        let servers = cluster_size(server, read).ok_or(RecoveryError::Invalid("a checkpoint"))?;
         let mut replica = offline(server, servers, seed);
         let max_ts = replica.recover(LocalTime::default(), read, has_memory)?.max_ts;
         let installed = *replica.configuration().ok_or(RecoveryError::Invalid("the configuration"))?;
@@ -136,14 +131,7 @@ impl RecoveredState {
             streams: replica.streams().iter().map(|stream| (stream.id, stream.fin())).collect(),
             max_ts,
         };
-        let mut frames = BTreeMap::new();
-        for stream in replica.streams() {
-            for number in (stream.head_frame().get()..=stream.len().get()).map(FrameNo::new) {
-                if let Some(bytes) = stream.store.bytes(number) {
-                    frames.insert((stream.id, number), bytes.to_vec());
-                }
-            }
-        }
+        let frames = undelivered_frames(&replica);
         let delivered = Some(replica.streams.last_delivered());
         let reports = [report].into();
         let bare = Self::of_ledger(installed.instance, installed.servers(), replica.ledger);
@@ -397,6 +385,30 @@ fn offline(me: ServerId, servers: usize, seed: u64) -> Replica<()> {
         remembered: Instance::NONE,
         plant: Default::default(),
     })
+}
+
+/// A copy of each frame that the replica holds and has not wholly delivered.
+fn undelivered_frames(replica: &Replica<()>) -> BTreeMap<(StreamId, FrameNo), Vec<u8>> {
+    let mut frames = BTreeMap::new();
+    for stream in replica.streams() {
+        for number in (stream.head_frame().get()..=stream.len().get()).map(FrameNo::new) {
+            if let Some(bytes) = stream.store.bytes(number) {
+                frames.insert((stream.id, number), bytes.to_vec());
+            }
+        }
+    }
+    frames
+}
+
+/// The number of servers that a journal's first record states, if `server` is among them.
+fn cluster_size(server: ServerId, read: &mut Read<'_>) -> Option<usize> {
+    let mut servers = None;
+    read(&mut |head| {
+        servers = servers_in(head.body).filter(|servers| server.index() < *servers);
+        // Read no further record.
+        false
+    });
+    servers
 }
 
 /// Builds a ledger from the rows of a backup: its limits, then a snapshot.

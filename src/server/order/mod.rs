@@ -391,6 +391,28 @@ impl Order {
         Step { work, wake }
     }
 
+    /// Gives the readers their turn. `demand` is from before the replica's turn.
+    #[inline(always)]
+    fn run_readers(&mut self, now: Now, demand: Demand) -> Step {
+        match demand {
+            Demand::Relaxed | Demand::Prompt => self.serve_readers(now, demand),
+            // The first request has come during this turn.
+            Demand::None if self.readers.has_requests() => Step { work: 0, wake: now.local },
+            Demand::None => Step { work: 0, wake: LocalTime::NEVER },
+        }
+    }
+
+    #[inline(always)]
+    fn drain_if_asked_to_stop(&mut self) {
+        if self.stop.is_requested() {
+            if self.stop.is_with_all() {
+                self.replica.drain_with_all();
+            } else {
+                self.replica.drain();
+            }
+        }
+    }
+
     /// Ends a turn for the timed requests, before its frames are sent.
     #[cold]
     fn follow_timed(&mut self, now: Now) {
@@ -518,7 +540,7 @@ impl Order {
             self.linger = None;
             return false;
         }
-        // When all turn out to stop, linger anew: the others must hear from this server after that.
+        // The wait also begins anew on learning that all servers stop: the others must hear from this one after that.
         let ends_order = self.replica.ends_order();
         let free_since = match self.linger {
             Some(linger) if linger.ends_order == ends_order => linger.since,
@@ -616,8 +638,8 @@ impl Order {
             self.out.timings.note_progress(peer, arrived, &self.replica);
         }
 
-        // Before the first configuration, every datagram counts as proving its sender alive, so that must not move a
-        // peer.
+        // Before the first configuration, even a replayed datagram has `proves_alive`, and that must not change the
+        // address of a peer.
         let is_news = proves_alive && self.replica.configuration().is_some();
         if self.check_source(now.local, arrival, datagram.socket) {
             let moved = self.addresses.came(datagram.from, (peer, envelope.inc, envelope.sent), is_news, now.local);
@@ -698,13 +720,7 @@ impl Role for Order {
         self.take_changes(began, io);
         let clock = self.clock.dial().at(began.oscillator);
         let now = Now { clock, local: began.local, heard: self.read_until(began, more_input) };
-        if self.stop.is_requested() {
-            if self.stop.is_with_all() {
-                self.replica.drain_with_all();
-            } else {
-                self.replica.drain();
-            }
-        }
+        self.drain_if_asked_to_stop();
         self.out.now = now.local;
         self.poll_anti_replay(now.local, io);
         if self.has_journal_news() {
@@ -727,12 +743,7 @@ impl Role for Order {
         let mut protocol = self.run_replica(now, has_more_input, io);
 
         // Readers come after the protocol, so that none delays a frame that is ready.
-        let readers = match demand {
-            Demand::Relaxed | Demand::Prompt => self.serve_readers(now, demand),
-            // The first request has come during this turn.
-            Demand::None if self.readers.has_requests() => Step { work: 0, wake: now.local },
-            Demand::None => Step { work: 0, wake: LocalTime::NEVER },
-        };
+        let readers = self.run_readers(now, demand);
         if readers.work > 0 || !self.waiting_reads.is_empty() {
             let may_have_appended = self.serve_backlogs(now);
             if may_have_appended {
@@ -749,7 +760,7 @@ impl Role for Order {
         self.out.replies.iter_mut().for_each(Outlet::flush);
         self.out.metrics.turns.add(1);
 
-        // These two ask for the next turn at once only after they have queued something, which counts as work.
+        // The archive and the clock ask for a turn at once only if they have queued something, which counts as work.
         let wake_background = wake_archive.min(wake_clock);
         let work = requests_taken + protocol.work + readers.work + usize::from(wake_background == AT_ONCE);
         let wake = protocol.wake.min(readers.wake).min(wake_background).min(wake_metrics);

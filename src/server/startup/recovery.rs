@@ -238,10 +238,7 @@ impl<'a> Recovery<'a> {
         let read = journal.as_ref().map(Journal::mark).unwrap_or_default();
         let job = match journal {
             Some(mut journal) if known.is_on => {
-                if let Err(cause) = journal.storage().reserve() {
-                    stats.warn("journal_unreserved", &self.unreserved(&format!("its files have holes ({cause})")));
-                }
-                let space = self.space(journal.found(), settings, &mut |key, text| stats.warn(key, &text));
+                let space = self.reserve_space(&mut journal, settings, stats);
                 replica.set_checkpoint_room(space.checkpoint_room(self.plan.journal().size));
                 Some(Job::Write(Box::new(journal.into_writer(space, rng)?)))
             }
@@ -256,6 +253,26 @@ impl<'a> Recovery<'a> {
         let lineage = self.lineage;
         // `start` fills in `link` and `builder` when it spawns their threads.
         Ok((Started { replica, recovered, link: None, builder: None, is_in_memory, read, lineage, progress }, job))
+    }
+
+    /// Checks a journal that no server uses. A problem that would not end the start becomes a warning.
+    fn inspect(&self, dir: Dir, known: &Known, warnings: &mut Vec<String>) -> Result<Found, JournalError> {
+        let journal = Journal::open(dir, self.plan.id, |_, _| {})?;
+        let problem = match known.check(&journal) {
+            Err(problem) if !known.moves_aside(&problem) => return Err(problem),
+            Err(problem) => Some(problem),
+            Ok(()) => known.missing(&journal).map(|_| JournalError::Missing { dir: self.dir.clone() }),
+        };
+        warnings.extend(problem.map(|problem| self.message(&problem, None)));
+        Ok(*journal.found())
+    }
+
+    /// Reserves disk space for the journal's existing files, and returns the space that its writer is to reserve.
+    fn reserve_space(&self, journal: &mut Journal<Dir>, settings: &Settings, stats: &mut StatsFile) -> Space {
+        if let Err(cause) = journal.storage().reserve() {
+            stats.warn("journal_unreserved", &self.unreserved(&format!("its files have holes ({cause})")));
+        }
+        self.space(journal.found(), settings, &mut |key, text| stats.warn(key, &text))
     }
 
     /// Opens and checks the journal, for as long as the server is not told to stop.
@@ -287,14 +304,7 @@ impl<'a> Recovery<'a> {
         let found = if is_in_use {
             Found { allocated_bytes: dir.bytes(), checkpoint: Some(Default::default()), ..Found::default() }
         } else {
-            let journal = Journal::open(dir, self.plan.id, |_, _| {})?;
-            let problem = match known.check(&journal) {
-                Err(problem) if !known.moves_aside(&problem) => return Err(problem),
-                Err(problem) => Some(problem),
-                Ok(()) => known.missing(&journal).map(|_| JournalError::Missing { dir: self.dir.clone() }),
-            };
-            warnings.extend(problem.map(|problem| self.message(&problem, None)));
-            *journal.found()
+            self.inspect(dir, &known, warnings)?
         };
         if !known.is_on {
             return Ok(());

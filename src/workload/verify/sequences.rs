@@ -30,6 +30,25 @@ impl ParticipantRows<'_> {
     fn seq(&self, row: Row) -> u64 {
         self.smallest.saturating_add(u64::from(row.step))
     }
+
+    /// The rows before the transaction that has this position in the order, and this sequence number.
+    #[inline(always)]
+    fn before(self, position: usize, seq: u64) -> Self {
+        // The guess is right if the participant has no gaps.
+        let guess = usize::try_from(seq.saturating_sub(self.smallest)).unwrap_or(usize::MAX);
+        let count = first_not(self.rows.len(), guess, |row| (self.rows[row].position as usize) < position);
+        Self { rows: &self.rows[..count], ..self }
+    }
+
+    /// Drops rows from the end while their sequence numbers are above `seq`.
+    #[inline(always)]
+    fn drop_above(&mut self, seq: u64) {
+        while let Some((last, rest)) = self.rows.split_last()
+            && self.seq(*last) > seq
+        {
+            self.rows = rest;
+        }
+    }
 }
 
 /// Where the rows of one participant are in [`Participants::rows`].
@@ -140,20 +159,7 @@ fn check_gaps(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partici
     let lines = checker.lines;
     let line_of = |row: Row| index.order[row.position as usize];
     let gaps_before = |row: Row| index.gaps_before(lines, row.position as usize);
-    let first = own.rows[0];
-    let first_seq = own.seq(first);
-    if first_seq == 0 {
-        checker.violation(Kind::SequenceTwice, &[line_of(first)], || {
-            format!("participant {id} at 0: sequences begin at 1")
-        });
-    }
-    // Its earlier transactions need order numbers that no line has: those before `from`, and the gaps since.
-    let room_before = index.from.saturating_sub(1).saturating_add(gaps_before(first));
-    if first_seq.saturating_sub(1) > room_before {
-        checker.violation(Kind::SequenceHole, &[line_of(first)], || {
-            format!("participant {id} begins at {first_seq}, with {room_before} transactions that could come before")
-        });
-    }
+    check_first(checker, index, id, own);
     let mut missing_total = 0_u64;
     for pair in own.rows.windows(2) {
         let earlier = own.seq(pair[0]);
@@ -186,6 +192,24 @@ fn check_gaps(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partici
     }
 }
 
+/// Checks that the first sequence number that the lines show for a participant is possible.
+fn check_first(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: ParticipantRows<'_>) {
+    let first = own.rows[0];
+    let line = index.order[first.position as usize];
+    let first_seq = own.seq(first);
+    if first_seq == 0 {
+        checker.violation(Kind::SequenceTwice, &[line], || format!("participant {id} at 0: sequences begin at 1"));
+    }
+    // Its earlier transactions need order numbers that no line has: those before `from`, and the gaps since.
+    let gaps = index.gaps_before(checker.lines, first.position as usize);
+    let room_before = index.from.saturating_sub(1).saturating_add(gaps);
+    if first_seq.saturating_sub(1) > room_before {
+        checker.violation(Kind::SequenceHole, &[line], || {
+            format!("participant {id} begins at {first_seq}, with {room_before} transactions that could come before")
+        });
+    }
+}
+
 /// The order number of the transaction with this number in the participant's sequence, if a line has it.
 fn number_of(lines: &Lines<'_>, index: &Index, own: ParticipantRows<'_>, seq: u64) -> Option<u64> {
     let row = own.rows.partition_point(|row| own.seq(*row) < seq);
@@ -208,13 +232,12 @@ fn check_length(checker: &mut Checker<'_>, index: &Index, own: ParticipantRows<'
         let seq = part.seq;
         format!("participant {id} at {seq}: {depth} entries of history, not min({h}, {seq} - 1){hint}")
     };
-    match next {
-        _ if depth > wanted => checker.violation(Kind::HistoryLength, &[at], what),
-        Some(next) if next >= index.retained_from => checker.violation(Kind::HistoryLength, &[at], what),
-        // Another client's transaction may be of any age.
-        None if index.retained_from == 0 => checker.violation_if_alone(Kind::HistoryLength, &[at], what),
-        // That transaction may have left retention.
-        _ => {}
+    let omits_retained = next.is_some_and(|next| next >= index.retained_from);
+    if depth > wanted || omits_retained {
+        checker.violation(Kind::HistoryLength, &[at], what);
+    } else if next.is_none() && index.retained_from == 0 {
+        // The omitted transaction may be another client's, and then of any age.
+        checker.violation_if_alone(Kind::HistoryLength, &[at], what);
     }
 }
 
@@ -228,30 +251,26 @@ fn check_histories(
     line: &Line,
 ) {
     let lines = checker.lines;
+    let line_of = |row: Row| index.order[row.position as usize];
     let position = index.position(lines, line.order.get());
     for (part, history) in line.parts() {
         let own = participants.own(part.id);
         check_length(checker, index, own, at, part, line.h);
         let Some(position) = position else { continue };
-        // The guess is right if the participant has no gaps.
-        let guess = usize::try_from(part.seq.get().saturating_sub(own.smallest)).unwrap_or(usize::MAX);
-        let mut row = first_not(own.rows.len(), guess, |row| (own.rows[row].position as usize) < position);
+        let mut older = own.before(position, part.seq.get());
         let mut seq = part.seq.get();
+        // A history goes backwards, so each entry's order number must be below that of the entry before it.
         let mut above = line.order.get();
-        // A history goes backwards. `row` follows it, one past the row that may have `seq`. `above` is the order number
-        // of the entry before, which the next must be below.
         for earlier in history {
             checker.report.history_entries += 1;
             seq = seq.saturating_sub(1);
-            while row > 0 && own.seq(own.rows[row - 1]) > seq {
-                row -= 1;
-            }
-            let known = row.checked_sub(1).map(|below| own.rows[below]).filter(|row| own.seq(*row) == seq);
-            if let Some(known) = known {
-                check_entry(checker, at, part.id, seq, *earlier, index.order[known.position as usize]);
-            } else {
-                let before = row.checked_sub(1).map(|below| index.order[own.rows[below].position as usize]);
-                Unplaced { at, part, seq, earlier: *earlier, above, before }.check(checker, index, reported);
+            older.drop_above(seq);
+            match older.rows.last().copied() {
+                Some(row) if older.seq(row) == seq => check_entry(checker, at, part.id, seq, *earlier, line_of(row)),
+                nearest => {
+                    let before = nearest.map(line_of);
+                    Unplaced { at, part, seq, earlier: *earlier, above, before }.check(checker, index, reported);
+                }
             }
             above = earlier.order.get();
         }

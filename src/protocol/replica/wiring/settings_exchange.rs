@@ -131,15 +131,7 @@ impl<W: Copy> Replica<W> {
         let recent = self.state.promotion.recent_members(now.local);
         let support = self.state.features.peers_support(Features::SETTINGS, now.local, others, recent);
         let found = self.state.settings_exchange.mismatch(from, terms, support, &self.settings_view());
-        let Some((mismatch, why)) = found else {
-            // An older build cannot learn of changed limits, so it must wait until the ledger holds no trace of a
-            // change.
-            if self.is_member() && !from.supports(Features::SETTINGS) && !self.ledger.is_plain() {
-                return true;
-            }
-            // The settings fit. A build without R-ONCE may still have to wait until that rule is suspended.
-            return self.suspend_idempotency_for(now, from);
-        };
+        let Some((mismatch, why)) = found else { return self.delays_older_build(now, from) };
         if why == Apart::Older && support == Support::Unknown {
             // The peers' features are not known yet. The sender will ask again.
             return true;
@@ -148,6 +140,16 @@ impl<W: Copy> Replica<W> {
         out.event(Event::SettingsDiffer { server: from.server, index, mine, theirs, why });
         self.send_message(To::One(from.server), out, |body| mismatch.put(body));
         true
+    }
+
+    /// Whether a sender whose settings fit must still wait, because its build lacks a feature that is in use.
+    fn delays_older_build(&mut self, now: Now, from: Sender) -> bool {
+        // A build that cannot learn of changed limits must wait until the ledger holds no trace of a change.
+        if self.is_member() && !from.supports(Features::SETTINGS) && !self.ledger.is_plain() {
+            return true;
+        }
+        // A build without R-ONCE may have to wait until that rule is suspended.
+        self.suspend_idempotency_for(now, from)
     }
 
     fn settings_view(&self) -> View<'_> {
