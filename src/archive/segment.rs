@@ -146,6 +146,8 @@ impl<'a, F: Files> Segment<'a, F> {
         each: &mut dyn FnMut(&[u8], &TransactionView<'_>) -> bool,
     ) -> Result<(), Fault> {
         let index = u32::try_from(order - self.name.first).unwrap_or(u32::MAX);
+        // `next` is the order number of the record at `offset`. An open file knows the offset of each record, and a
+        // closed one only that of one in `MARK_EVERY`.
         let (mut next, mut offset) = match self.writer {
             Some(writer) => (order, writer.ids[index as usize].offset),
             None => (order - u64::from(index % MARK_EVERY), self.word(index / MARK_EVERY)?),
@@ -154,9 +156,7 @@ impl<'a, F: Files> Segment<'a, F> {
         while next <= order {
             self.read_records(offset, len + RECORD_MAX, buf)?;
             let mut left = &buf[..];
-            // A record that the buffer cuts off waits for the next read. If the longest record would fit, a bad
-            // length is damage.
-            while left.len() >= RECORD_MAX || format::record_len(left).is_some_and(|len| len <= left.len()) {
+            while is_next_record_read(left) {
                 let found =
                     format::record(&self.name, offset, left).filter(|(_, transaction)| transaction.order.get() == next);
                 let (bytes, transaction) = found.ok_or(self.damaged())?;
@@ -251,4 +251,11 @@ impl<'a, F: Files> Segment<'a, F> {
         }
         Ok(found)
     }
+}
+
+/// Whether `bytes` has enough to judge its first record. One that is cut off waits for the next read. If the longest
+/// record would fit, nothing is cut off, and a bad length is damage.
+#[inline(always)]
+fn is_next_record_read(bytes: &[u8]) -> bool {
+    bytes.len() >= RECORD_MAX || format::record_len(bytes).is_some_and(|len| len <= bytes.len())
 }

@@ -105,6 +105,11 @@ fn has_any_right(config: &Config, name: &str) -> bool {
     Right::rows(config).any(|(_, row)| includes_name(&row.value))
 }
 
+/// The error for a setting `key` that cannot be changed as asked.
+fn refusal(path: &Path, key: &str, why: &str) -> Error {
+    Error::usage(format!("{}: no key was made: {key} {why}", path.display()))
+}
+
 /// The configuration's text without and with the rights, and what the operator should know.
 pub(crate) struct Edit {
     before: String,
@@ -117,55 +122,35 @@ impl Grants {
     pub(crate) fn plan(&self, config: &Config, name: &str) -> Result<Edit, Error> {
         let path = config.path();
         let given = [&self.write, &self.read, &self.act, &self.admin].map(Option::as_deref);
-        let is_given = given.iter().any(Option::is_some);
-        let is_fixed = name == LOCAL || name.starts_with(MONITOR);
-        if is_given && is_fixed {
+        let is_any_given = given.iter().any(Option::is_some);
+        let has_fixed_rights = name == LOCAL || name.starts_with(MONITOR);
+        if is_any_given && has_fixed_rights {
             return Err(Error::usage(format!("the rights of {name} are fixed; choose another name")));
         }
         let before = Config::text(path)?;
-        let mut after = before.clone();
-        let mut warnings = Vec::new();
+        let mut edit = Edit { after: before.clone(), before, warnings: Vec::new() };
         let mut open_lists = Vec::new();
         // `config` includes overrides, and only what the file itself says can be edited.
-        let in_file = Config::parse(path, &before, &[])?;
+        let in_file = Config::parse(path, &edit.before, &[])?;
         for (((right, row), (_, in_force)), ids) in Right::rows(&in_file).zip(Right::rows(config)).zip(given) {
             let key = row.key;
             let list = row.value.as_str();
-            let refusal = |why: &str| Error::usage(format!("{}: no key was made: {key} {why}", path.display()));
-            let new_entry = ids.filter(|ids| *ids != "none").map(|ids| format!("{name}={ids}"));
             if ids.is_some() && matches!(in_force.origin, Origin::Set | Origin::Variable(_)) {
-                return Err(refusal(&format!("is set outside the file, by {}; give the right there", in_force.origin)));
+                let why = format!("is set outside the file, by {}; give the right there", in_force.origin);
+                return Err(refusal(path, key, &why));
             }
             if list == "all" || inherits(list) {
                 open_lists.push(format!("{key} is `{}`", if list == "all" { list } else { INHERIT }));
             }
-            // The right to give outcomes is never inherited, so it always needs an entry.
-            let needs_entry = right == Right::Act && new_entry.is_some();
-            let must_stay = list == "all" || (list == INHERIT && !needs_entry);
-            if must_stay {
-                // Changing such a list would take rights from others, so it must already cover what is wanted.
-                let rights = Rights::new(Config::parse(path, &after, &[])?.settings());
-                let wanted = new_entry.and_then(|new_entry| Allowed::parse(&new_entry));
-                if ids.is_some() && !wanted.is_some_and(|wanted| rights.to(right).covers(&wanted)) {
-                    return Err(refusal(&format!("is `{list}`; first set it to `none`, or to those who need it")));
-                }
-            } else if ids.is_some() {
-                // The principal's entry is replaced, which needs a line for the list in the file.
-                if needs_entry && row.origin == Origin::Default {
-                    after = with_act_list(&after);
-                }
-                let list = with_entry_replaced(key, list, name, new_entry.as_deref(), &mut warnings);
-                after = template::with_value(&after, key, if list.is_empty() { "none" } else { &list })
-                    .ok_or_else(|| refusal("is not written under its section; move it there"))?;
-            }
+            edit.set_right(path, right, &row, name, ids)?;
         }
-        if is_given && !open_lists.is_empty() {
-            warnings.push(format!("{name} may have more rights than you gave it: {}", open_lists.join(", ")));
+        if is_any_given && !open_lists.is_empty() {
+            edit.warnings.push(format!("{name} may have more rights than you gave it: {}", open_lists.join(", ")));
         }
-        if !is_fixed && !has_any_right(&Config::parse(path, &after, &[])?, name) {
-            warnings.push(format!("{name} has no rights: make its key with --write, --read, --act or --admin"));
+        if !has_fixed_rights && !has_any_right(&Config::parse(path, &edit.after, &[])?, name) {
+            edit.warnings.push(format!("{name} has no rights: make its key with --write, --read, --act or --admin"));
         }
-        Ok(Edit { before, after, warnings })
+        Ok(edit)
     }
 }
 
@@ -192,6 +177,37 @@ impl Edit {
             out::note(format_args!("ordain: warning: {error}"));
         }
         out::note(format_args!("{}: has the rights. If there are other hosts: {ROLL_OUT}", path.display()));
+        Ok(())
+    }
+
+    /// Gives `name` one right over `ids`, in the text `after`. `row` is that right's list as the file has it.
+    /// Without `ids`, nothing changes.
+    fn set_right(&mut self, path: &Path, right: Right, row: &Row, name: &str, ids: Option<&str>) -> Result<(), Error> {
+        let key = row.key;
+        let list = row.value.as_str();
+        let new_entry = ids.filter(|ids| *ids != "none").map(|ids| format!("{name}={ids}"));
+        // The right to give outcomes is never inherited, so it always needs an entry.
+        let grants_act = right == Right::Act && new_entry.is_some();
+        if list == "all" || (list == INHERIT && !grants_act) {
+            // Changing such a list would take rights from others, so it must already cover what is wanted.
+            let rights = Rights::new(Config::parse(path, &self.after, &[])?.settings());
+            let wanted = new_entry.and_then(|new_entry| Allowed::parse(&new_entry));
+            let is_covered = wanted.is_some_and(|wanted| rights.to(right).covers(&wanted));
+            if ids.is_none() || is_covered {
+                return Ok(());
+            }
+            return Err(refusal(path, key, &format!("is `{list}`; first set it to `none`, or to those who need it")));
+        }
+        if ids.is_none() {
+            return Ok(());
+        }
+        // The principal's entry is replaced, which needs a line for the list in the file.
+        if grants_act && row.origin == Origin::Default {
+            self.after = with_act_list(&self.after);
+        }
+        let list = with_entry_replaced(key, list, name, new_entry.as_deref(), &mut self.warnings);
+        self.after = template::with_value(&self.after, key, if list.is_empty() { "none" } else { &list })
+            .ok_or_else(|| refusal(path, key, "is not written under its section; move it there"))?;
         Ok(())
     }
 }

@@ -116,11 +116,10 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         out::text(show::json(&result, &verdict))?;
     }
     let has_measured = result.report.has_latency() || result.steps.len() > 1;
-    let failure = match failure {
+    if !has_measured && let Some(failure) = failure {
         // An empty table and its warnings would only hide the cause.
-        Some(failure) if !has_measured => return Err(failure.into()),
-        failure => failure,
-    };
+        return Err(failure.into());
+    }
     if !args.json {
         out::text(show::text(&result, &verdict))?;
     }
@@ -131,16 +130,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             generator.files_mut().event(at, &text);
         }
     }
-    let mut warnings = show::warnings(&result.report);
-    let last_instance = generator.machine().instance();
-    warn_of_cluster(&generator, first_instance, last_instance, &mut warnings);
-    if interrupted {
-        warnings.push("interrupted: the results are of a part of the run".to_owned());
-    }
-    warnings.extend(verdict.targets_missed.iter().cloned());
-    let file_errors = generator.files().lost();
-    warnings
-        .extend(file_errors.iter().map(|error| format!("{error}: it ends there; the results are of the whole run")));
+    let warnings = warnings_of_run(&generator, &result.report, &verdict, first_instance);
     for warning in &warnings {
         out::note(format_args!("ordain: {warning}"));
     }
@@ -154,23 +144,34 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if let Some(failure) = failure {
         return Err(failure.into());
     }
-    let failed = !verdict.targets_missed.is_empty() || !file_errors.is_empty() || last_instance != first_instance;
+    let has_instance_changed = generator.machine().instance() != first_instance;
+    let failed = !verdict.targets_missed.is_empty() || !generator.files().lost().is_empty() || has_instance_changed;
     Ok(status(&result, failed, interrupted).into())
 }
 
-/// Adds a warning if the instance changed during the run, a server named another one, or this host refused a send.
-fn warn_of_cluster(
+/// All that went wrong in a run: in the measurement, the cluster, the targets and the output files.
+fn warnings_of_run(
     generator: &Generator,
+    report: &Report,
+    verdict: &Assessment,
     first_instance: Instance,
-    last_instance: Instance,
-    warnings: &mut Vec<String>,
-) {
+) -> Vec<String> {
+    let mut warnings = show::warnings(report);
+    let last_instance = generator.machine().instance();
     if last_instance != first_instance {
         warnings
             .push(format!("the order ended during the run: instance {first_instance} was followed by {last_instance}"));
     }
     warnings.extend(generator.machine().other_instances().map(|(server, named)| instance::foreign(server, named)));
     warnings.extend(generator.refused_send().map(|send| format!("during the run, this host {send}")));
+    if verdict.interrupted {
+        warnings.push("interrupted: the results are of a part of the run".to_owned());
+    }
+    warnings.extend(verdict.targets_missed.iter().cloned());
+    for error in generator.files().lost() {
+        warnings.push(format!("{error}: it ends there; the results are of the whole run"));
+    }
+    warnings
 }
 
 /// Opens the sessions. No load goes to another instance than the one given.

@@ -166,14 +166,7 @@ impl Acks {
     /// Notes which acknowledgement a server shows to be in force, or why it has refused one.
     pub(super) fn on_reply(&mut self, reply: &BacklogsView<'_>) {
         let asked_at = self.asked_at.take();
-        // A refusal counts only if an acknowledgement is unconfirmed, and not if the subscription has merely asked.
-        let is_ack_in_flight = self.sent > self.in_force;
-        let is_absent = is_ack_in_flight && reply.head.declined == Some(Declined::NotRegistered);
-        self.is_unregistered = is_absent && !self.cursor.is_named();
-        self.is_missing = is_absent && self.cursor.is_named();
-        // With a default quota of 0, a server says that the participant has only named cursors.
-        self.needs_name = self.is_unregistered && reply.head.default_quota == 0;
-        self.is_forbidden = is_ack_in_flight && reply.head.declined == Some(Declined::Forbidden);
+        self.note_refusal(reply);
         if let Some(asked_at) = asked_at {
             self.show_at = Some(asked_at.plus(RECHECK_EVERY));
         }
@@ -188,5 +181,18 @@ impl Acks {
             self.in_force = if asked_at.is_some() { shown } else { self.in_force.max(shown) };
             self.is_urgent = state.bytes >= state.quota / 8;
         }
+    }
+
+    /// Notes why the reply refuses an acknowledgement, and forgets the reasons of earlier replies.
+    #[inline(always)]
+    fn note_refusal(&mut self, reply: &BacklogsView<'_>) {
+        // A refusal counts only if an acknowledgement is unconfirmed, and not if the subscription has merely asked.
+        let is_ack_in_flight = self.sent > self.in_force;
+        let has_no_cursor = is_ack_in_flight && reply.head.declined == Some(Declined::NotRegistered);
+        self.is_unregistered = has_no_cursor && !self.cursor.is_named();
+        self.is_missing = has_no_cursor && self.cursor.is_named();
+        // With a default quota of 0, a server says that the participant has only named cursors.
+        self.needs_name = self.is_unregistered && reply.head.default_quota == 0;
+        self.is_forbidden = is_ack_in_flight && reply.head.declined == Some(Declined::Forbidden);
     }
 }

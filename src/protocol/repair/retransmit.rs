@@ -50,6 +50,18 @@ struct ProbeResult {
     heard: [Timestamp; SERVERS_MAX],
 }
 
+impl ProbeResult {
+    /// Whether this server treats a frame that the peer lacks as lost. The frame is of `writer`, ends at `last_ts`,
+    /// and has been overdue since `due`.
+    #[inline(always)]
+    fn shows_loss(&self, view: &View<'_>, writer: ServerId, last_ts: Timestamp, due: LocalTime) -> bool {
+        let has_read_past = due <= self.until;
+        // A relay leaves a lost frame to its writer, unless the peer is cut off from the writer.
+        let is_cut_off = self.heard[writer.index()] < last_ts || view.suspects.contains(writer);
+        has_read_past && (writer == view.quorum.me() || is_cut_off)
+    }
+}
+
 /// A scan of all open streams for all recipients.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Scan {
@@ -190,12 +202,7 @@ impl Retransmitter {
         // What the peer holds is skipped, unless every frame gets its redundant copy.
         let done_through = if sends_all_twice { sent_through } else { sent_through.max(view.held(peer, row)) };
         let first = done_through.next().max(stream.store.first());
-        // R-QUIET delays no acknowledgement to a frame's writer, so only a relay allows for that.
-        let (last_sendable, waits_from) = if Some(row) == view.streams.own_row() {
-            (view.broadcast_through, view.installed_at)
-        } else {
-            (stream.len(), view.installed_at.max(view.waits_from))
-        };
+        let (last_sendable, waits_from) = send_limits(view, row);
         let delay =
             if is_own { Span::default() } else { relay_delay(view.settings, writer, self.jitter[writer.index()]) };
         let probe_result = &self.results[peer.index()];
@@ -210,10 +217,7 @@ impl Retransmitter {
                 scan.due = scan.due.min(due);
                 break;
             }
-            // The frame is lost if the peer has read past it and still lacks it. A relay leaves even that to the
-            // writer, unless the peer is cut off from there.
-            let is_cut_off = probe_result.heard[writer.index()] < frame.last_ts || view.suspects.contains(writer);
-            let is_lost = due <= probe_result.until && (is_own || is_cut_off);
+            let is_lost = probe_result.shows_loss(view, writer, frame.last_ts, due);
             // A frame that is only overdue goes in the probe, which takes one frame, or as many as fit one body.
             let goes_in_probe = !sends_all_twice && !is_lost;
             if goes_in_probe {
@@ -278,6 +282,17 @@ impl Scan {
 
 fn open_frames(view: &View<'_>) -> u64 {
     view.streams.open().iter().map(|stream| stream.len().get()).sum()
+}
+
+/// The last frame of `row` that may be sent again, and the earliest time from which a frame's timeout counts.
+#[inline(always)]
+fn send_limits(view: &View<'_>, row: usize) -> (FrameNo, LocalTime) {
+    if Some(row) == view.streams.own_row() {
+        (view.broadcast_through, view.installed_at)
+    } else {
+        // R-QUIET delays no acknowledgement to a frame's writer, so only a relay allows for that.
+        (view.streams[row].len(), view.installed_at.max(view.waits_from))
+    }
 }
 
 /// Whether this server learns in time who lacks a frame of `row`.

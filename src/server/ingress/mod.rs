@@ -634,45 +634,19 @@ impl Ingress {
                 packet.len = 0;
             }
         };
-        // This role's own replies name no instance and grant no credit. A "look" is a status query.
+        // A "look" is a status query.
         let mut reply_count = refusals.len() + looks.len();
         for (reply, look) in looks.drain(..) {
             let status = about.answer(&look, *now, &mut self.status_reply, &mut self.status_metrics);
             packets.add(&reply, Instance::NONE, 0, status, &mut send);
         }
         if let Some((reply, word)) = stop_reply {
-            let mut bytes = [0; REPLY_MAX];
-            let mut body = BodyWriter::new(&mut bytes);
-            let fits = word.put(&mut body);
-            debug_assert!(fits.is_ok(), "a STOP_WORD fits every slot");
-            packets.add(&reply, Instance::NONE, 0, body.bytes(), &mut send);
+            pack_own_reply(packets, &reply, |body| word.put(body), &mut send);
         }
         for (reply, refused) in refusals.drain(..) {
-            let mut bytes = [0; REPLY_MAX];
-            let mut body = BodyWriter::new(&mut bytes);
-            let fits = refused.put(&mut body);
-            debug_assert!(fits.is_ok(), "a REFUSED fits every slot");
-            packets.add(&reply, Instance::NONE, 0, body.bytes(), &mut send);
+            pack_own_reply(packets, &reply, |body| refused.put(body), &mut send);
         }
-
-        let ring_depth = replies.len() as u64;
-        metrics.told_depth.set(ring_depth);
-        metrics.told_high.raise(ring_depth);
-        // Answers that were queued at the same time share one record in the histogram.
-        let mut ring_waits = Run::default();
-        let record_wait = |at, count: u32| metrics.answer_wait_ns.record_n(now.since(at).get(), count.into());
-        replies.pop_batch(TAKE_MAX, |slot| {
-            reply_count += usize::from(slot.count);
-            ring_waits.add_n(slot.at, slot.count.into(), record_wait);
-            if slot.bytes[0] == Timing::KIND {
-                timing::add_ring_wait(slot);
-            }
-            match AnswerRun::of_message(slot.message()) {
-                Some(run) => packets.add_run(&slot.reply, slot.instance, slot.grant, run, &mut send),
-                None => packets.add(&slot.reply, slot.instance, slot.grant, slot.message(), &mut send),
-            }
-        });
-        ring_waits.end(record_wait);
+        reply_count += pack_answers(packets, replies, metrics, *now, &mut send);
         reply_count += pages.pop_batch(TAKE_MAX, |slot| {
             packets.add(&slot.reply, slot.instance, 0, slot.message(), &mut send);
         });
@@ -680,6 +654,52 @@ impl Ingress {
         packets.send_all(&mut send);
         reply_count
     }
+}
+
+/// Packs the message that `put` writes. This role's own replies name no instance and grant no credit.
+#[inline(always)]
+fn pack_own_reply(
+    packets: &mut Packets,
+    reply: &Reply,
+    put: impl FnOnce(&mut BodyWriter<'_>) -> Result<(), Full>,
+    send: &mut impl FnMut(&mut Packet),
+) {
+    let mut bytes = [0; REPLY_MAX];
+    let mut body = BodyWriter::new(&mut bytes);
+    let fits = put(&mut body);
+    debug_assert!(fits.is_ok(), "a STOP_WORD or a REFUSED fits every slot");
+    packets.add(reply, Instance::NONE, 0, body.bytes(), send);
+}
+
+/// Packs the answers that `order` has queued, and records how long they have waited. Returns their number.
+#[inline(always)]
+fn pack_answers(
+    packets: &mut Packets,
+    replies: &mut Consumer<Outgoing>,
+    metrics: &metrics::Ingress,
+    now: LocalTime,
+    send: &mut impl FnMut(&mut Packet),
+) -> usize {
+    let ring_depth = replies.len() as u64;
+    metrics.told_depth.set(ring_depth);
+    metrics.told_high.raise(ring_depth);
+    // Answers that were queued at the same time share one record in the histogram.
+    let mut ring_waits = Run::default();
+    let record_wait = |at, count: u32| metrics.answer_wait_ns.record_n(now.since(at).get(), count.into());
+    let mut answer_count = 0;
+    replies.pop_batch(TAKE_MAX, |slot| {
+        answer_count += usize::from(slot.count);
+        ring_waits.add_n(slot.at, slot.count.into(), record_wait);
+        if slot.bytes[0] == Timing::KIND {
+            timing::add_ring_wait(slot);
+        }
+        match AnswerRun::of_message(slot.message()) {
+            Some(run) => packets.add_run(&slot.reply, slot.instance, slot.grant, run, send),
+            None => packets.add(&slot.reply, slot.instance, slot.grant, slot.message(), send),
+        }
+    });
+    ring_waits.end(record_wait);
+    answer_count
 }
 
 impl Role for Ingress {

@@ -4,7 +4,7 @@
 //! three are right for a server that has missed them all.
 //! **Limits**: a peer that does not answer counts neither way. **Not here**: how peers are asked (`cli::status`).
 use ordain_keys::digest::{RingDigest, TERMS};
-use ordain_keys::keyring::{KeySlot, Keyring};
+use ordain_keys::keyring::{KeyId, KeySlot, Keyring};
 
 /// Gives each peer's id and, if it answers, its keys. It asks with these keyrings in turn.
 pub(crate) type AskPeers = dyn Fn([&Keyring; 2]) -> Vec<(u8, Option<RingDigest>)> + Send + Sync;
@@ -35,22 +35,17 @@ pub(super) enum ReloadError {
     Foreign,
 }
 
-/// If a peer keeps out keys that `ring` lets in: what to log, and `ring` with what could be learnt from that peer.
+/// Looks for a peer that has revoked or ended keys which `ring` still accepts. If there is one, returns what to log,
+/// and `ring` with what could be learnt from that peer. `names` are those whose revocation may be guessed.
 pub(super) fn catch_up(ring: &Keyring, names: &str, ask: &AskPeers) -> Option<(String, Keyring)> {
     let own = RingDigest::of(ring);
-    // Revocations are compared under this server's current key. A peer without that key has `None`, the least.
-    let revocations_in =
-        |keys: &RingDigest| keys.keys().find(|key| key.id == own.current.id).map(|key| key.revocations);
-    let key_ended_by = |peer: &RingDigest| own.second_id(KeySlot::Old).filter(|old| !peer.accepts(*old));
-    let peers = ask([ring, ring]).into_iter().filter_map(|(id, keys)| Some((id, keys?)));
-    let ahead = peers.filter(|(_, peer)| revocations_in(peer) > revocations_in(&own) || key_ended_by(peer).is_some());
-    let (id, peer) = ahead.max_by_key(|(_, peer)| revocations_in(peer))?;
+    let (id, peer) = furthest_ahead(&own, ask([ring, ring]))?;
     let mut known = ring.clone();
-    if let Some(old) = key_ended_by(&peer) {
+    if let Some(old) = key_ended_by(&peer, &own) {
         known.remove_key(old);
     }
     // The peer's digest can refute a wrong guess only if it is at most `TERMS` revocations ahead.
-    let is_near = revocations_in(&peer) <= Some(own.current.revocations + TERMS as u64);
+    let is_near = revocation_count(&peer, own.current.id) <= Some(own.current.revocations + TERMS as u64);
     let mut guessed = known.clone();
     if is_near {
         guess_revocations(&mut guessed, names, &peer);
@@ -62,6 +57,24 @@ pub(super) fn catch_up(ring: &Keyring, names: &str, ask: &AskPeers) -> Option<(S
         ("revoked keys work here", known)
     };
     Some((format!("server {id} has revocations that this one lacks in its key file; {effect}"), ring))
+}
+
+/// Of the peers that have more revocations than `own` or have ended its old key, the one with the most revocations.
+fn furthest_ahead(own: &RingDigest, peers: Vec<(u8, Option<RingDigest>)>) -> Option<(u8, RingDigest)> {
+    let count = |keys: &RingDigest| revocation_count(keys, own.current.id);
+    let answers = peers.into_iter().filter_map(|(id, keys)| Some((id, keys?)));
+    let ahead = answers.filter(|(_, peer)| count(peer) > count(own) || key_ended_by(peer, own).is_some());
+    ahead.max_by_key(|(_, peer)| count(peer))
+}
+
+/// How many revocations `keys` has under a cluster key. Without that key it is `None`, which is less than any count.
+fn revocation_count(keys: &RingDigest, cluster_key: KeyId) -> Option<u64> {
+    keys.keys().find(|key| key.id == cluster_key).map(|key| key.revocations)
+}
+
+/// The old cluster key of `own`, if `peer` does not accept it.
+fn key_ended_by(peer: &RingDigest, own: &RingDigest) -> Option<KeyId> {
+    own.second_id(KeySlot::Old).filter(|old| !peer.accepts(*old))
 }
 
 /// A digest holds no names, so this tries each of `names` as a revocation, and keeps those that lead towards `peer`.

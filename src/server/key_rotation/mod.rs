@@ -291,9 +291,13 @@ impl Reload {
         // Forget the threads that hung in a read and have come back since.
         self.stuck.retain(|thread| matches!(thread.try_recv(), Err(TryRecvError::Empty)));
         let is_due = self.refused.is_some() && !self.is_hidden && self.stuck.is_empty() && now >= self.read_again;
-        if !is_asked && !is_due {
-            return;
+        if is_asked || is_due {
+            self.read_files(now, is_asked);
         }
+    }
+
+    /// Has a thread read the keys. If a reload `is_asked` for, the thread also judges them, and reads the rights.
+    fn read_files(&mut self, now: LocalTime, is_asked: bool) {
         self.read_again = now.plus(READ_AGAIN);
         let path = self.path.clone();
         let config = Arc::clone(&self.rights.config);

@@ -226,10 +226,12 @@ impl Alarms {
                 None => info!("the archives no longer stall"),
             }
         }
-        // A hole grows for as long as the archives store nothing, so its end is logged only afterwards.
         let is_storing = archive.health == Health::Working;
         let is_news = |hole: &Hole| {
-            self.hole.is_none_or(|logged| is_storing && (hole.last > logged.last || hole.missing > logged.missing))
+            let Some(logged) = self.hole else { return true };
+            // A hole grows for as long as the archives store nothing, so its growth is logged only afterwards.
+            let has_grown = hole.last > logged.last || hole.missing > logged.missing;
+            has_grown && is_storing
         };
         if let Some(hole) = archive.hole.filter(is_news) {
             self.hole = Some(hole);

@@ -405,31 +405,32 @@ impl Index {
 /// Finds the first index below `len` for which `is_before` is false; it must be true for a prefix only. Fast if the
 /// result is near `guess`.
 fn first_not(len: usize, guess: usize, is_before: impl Fn(usize) -> bool) -> usize {
-    let guess = guess.min(len);
-    let mut step = 1;
-    // Steps of doubling length away from the guess find a range that has the result. A binary search does the rest.
-    let mut low;
-    let mut high;
-    if guess < len && is_before(guess) {
-        low = guess + 1;
-        while low + step < len && is_before(low + step) {
-            low += step + 1;
-            step *= 2;
-        }
-        high = len.min(low + step);
-    } else {
-        high = guess;
-        while high >= step && !is_before(high - step) {
-            high -= step;
-            step *= 2;
-        }
-        low = (high + 1).saturating_sub(step);
-    }
+    let (mut low, mut high) = bounds_near(len, guess.min(len), &is_before);
     while low < high {
         let middle = low + (high - low) / 2;
         if is_before(middle) { low = middle + 1 } else { high = middle }
     }
     low
+}
+
+/// The lowest and the highest result that `first_not` can have, found in steps of doubling length away from `guess`.
+#[inline(always)]
+fn bounds_near(len: usize, guess: usize, is_before: &impl Fn(usize) -> bool) -> (usize, usize) {
+    let mut step = 1;
+    if guess < len && is_before(guess) {
+        let mut low = guess + 1;
+        while low + step < len && is_before(low + step) {
+            low += step + 1;
+            step *= 2;
+        }
+        return (low, len.min(low + step));
+    }
+    let mut high = guess;
+    while high >= step && !is_before(high - step) {
+        high -= step;
+        step *= 2;
+    }
+    ((high + 1).saturating_sub(step), high)
 }
 
 #[cfg(test)]

@@ -18,6 +18,14 @@ use crate::service::vote::{Body, Rejection};
 /// wrong.
 const VERDICT_TIMEOUT: Span = Span::secs(30);
 
+/// Whether a doubting replica goes on waiting for its peers' results.
+enum PeerWait {
+    /// A peer may yet answer.
+    GoesOn,
+    /// No peer is left to ask, or their time is up.
+    Over,
+}
+
 impl Turn<'_> {
     /// Rules out what this replica can tell to be its own fault: chance, such as a signal, and a store that cannot write.
     pub(super) fn begin_doubt(&mut self, reason: String) -> Result<(), ServeError> {
@@ -80,10 +88,10 @@ impl Turn<'_> {
                 None => {}
             }
         }
-        if !self.poll_peers()? {
-            return Ok(self.adopt(LocalResult::No(Rejection::Failed { reason, verdict })));
+        match self.poll_peers()? {
+            PeerWait::GoesOn => Ok(Next::AwaitVotes),
+            PeerWait::Over => Ok(self.adopt(LocalResult::No(Rejection::Failed { reason, verdict }))),
         }
-        Ok(Next::AwaitVotes)
     }
 
     /// Whether a healthy peer may be unable to answer yet. The call cannot be decided without that shard's vote anyway.
@@ -99,34 +107,35 @@ impl Turn<'_> {
     }
 
     /// Tells the peers of the doubt, and says whether one may yet answer.
-    fn poll_peers(&mut self) -> Result<bool, ServeError> {
+    fn poll_peers(&mut self) -> Result<PeerWait, ServeError> {
         let may_lack_verdict = self.peers_may_lack_verdict();
-        let Some(voter) = self.voter.as_deref_mut() else { return Ok(false) };
+        let Some(voter) = self.voter.as_deref_mut() else { return Ok(PeerWait::Over) };
         let call = self.attempt.number;
         let now = clock::monotonic();
         let doubters: Vec<_> = voter.tally.doubters(call).collect();
         if voter.peers.has_none_but(&doubters, now)? {
-            return Ok(false);
+            return Ok(PeerWait::Over);
         }
-        let since = self.attempt.doubted_at.get_or_insert(now);
+        let waits_since = self.attempt.doubted_at.get_or_insert(now);
         // The time counts only while the peers can know of the doubt, and can vote.
-        if !doubters.contains(&self.settings.cursor.name()) || !voter.is_in_touch() {
-            *since = now;
+        let is_own_doubt_tallied = doubters.contains(&self.settings.cursor.name());
+        if !is_own_doubt_tallied || !voter.is_in_touch() {
+            *waits_since = now;
             voter.send(Body::Doubt { call }, &[])?;
-            return Ok(true);
+            return Ok(PeerWait::GoesOn);
         }
         // A healthy peer may still wait for an earlier shard, so its silence does not count yet.
         if may_lack_verdict {
-            *since = now;
+            *waits_since = now;
         }
-        let mut has_time = now.since(*since) < PEER_TIMEOUT;
+        let mut has_time = now.since(*waits_since) < PEER_TIMEOUT;
         if Fix::EndDoubt.is_undone() {
             has_time = true;
         }
         if has_time {
-            return Ok(true);
+            return Ok(PeerWait::GoesOn);
         }
         voter.peers.note_timeout(call.seq, doubters.into_iter().map(str::to_owned).collect());
-        Ok(false)
+        Ok(PeerWait::Over)
     }
 }

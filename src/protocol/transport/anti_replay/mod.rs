@@ -370,11 +370,14 @@ impl<A: Copy + Eq> AntiReplay<A> {
                 validation.is_answered = true;
             }
         }
-        if check.question == 0 {
+        let is_challenged = check.question != 0;
+        if !is_challenged {
             return (verdict, None);
         }
-        // An answer that did not count causes no challenge: two servers would challenge each other for ever.
-        let own_challenge = if verdict == Verdict::Stale && check.answer == 0 { challenge(now) } else { 0 };
+        // The reply challenges an unproven peer in turn, unless that has just given an answer which did not count: two
+        // servers would then challenge each other for ever.
+        let has_tried_to_answer = check.answer != 0;
+        let own_challenge = if verdict == Verdict::Stale && !has_tried_to_answer { challenge(now) } else { 0 };
         let reply = peer.check(arrival.from.incarnation, own_challenge, check.question);
         (verdict, Some(Reply::new(arrival.from.server, me, |body| reply.put(body))))
     }

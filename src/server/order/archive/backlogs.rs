@@ -58,12 +58,12 @@ impl Order {
         let replica = &mut self.replica;
         let archive = &mut *self.archive;
         let own = &archive.status;
-        let mut enough = archive.peers.majority();
+        let mut archives_needed = archive.peers.majority();
         if replica.mutation().is(RemovedRule::TrustOneArchive) {
-            enough = 1;
+            archives_needed = 1;
         }
         // The first backlog that no majority has archived, and whose beginning this archive lacks.
-        let mut stranded = None;
+        let mut to_backfill = None;
         for index in 0.. {
             let backlog = match replica.ledger().filling(index) {
                 Some(Some(filling)) => filling,
@@ -74,23 +74,28 @@ impl Order {
             };
             let reliance =
                 Reliance { first: backlog.first, backlog: Some(backfill::code(backlog.of)), seen: backlog.changed_at };
-            if let Some(last) = archive.peers.synced(reliance, enough) {
+            if let Some(last) = archive.peers.synced(reliance, archives_needed) {
                 let is_in_flight = replica.note_archived(now, backlog.of, last);
                 if is_in_flight {
                     continue;
                 }
-            } else if backlog.first < own.from && stranded.is_none() {
+            } else if backlog.first < own.from && to_backfill.is_none() {
                 // This archive lacks the backlog's beginning too, so that is backfilled from the ledger.
-                stranded = Some(backlog);
+                to_backfill = Some(backlog);
             }
-            // This archive can be one of the majority if it has the backlog's beginning, or is about to get it. It then
-            // syncs early if it does not know the latest cursors, or has synced too little to free anything.
-            let can_count = own.from <= backlog.first || stranded == Some(backlog);
-            if can_count && (own.seen < backlog.changed_at || !replica.ledger().frees(backlog.of, own.synced)) {
+            // This archive can be one of the majority only if it has the backlog's beginning, or is about to get it.
+            let can_join_majority = own.from <= backlog.first || to_backfill == Some(backlog);
+            if !can_join_majority {
+                continue;
+            }
+            // Sync early if what this archive has synced so far cannot free anything.
+            let knows_latest_cursors = own.seen >= backlog.changed_at;
+            let has_synced_enough = knows_latest_cursors && replica.ledger().frees(backlog.of, own.synced);
+            if !has_synced_enough {
                 archive.is_sync_awaited = true;
             }
         }
-        archive.backfill.poll(stranded, own, replica.ledger(), &mut feed.link);
+        archive.backfill.poll(to_backfill, own, replica.ledger(), &mut feed.link);
     }
 
     /// Puts in force what cursors need. A change that came first would follow the old rules.
@@ -107,8 +112,14 @@ impl Order {
         }
         let is_wanted = self.out.feed.is_some() || has_peer_archive || replica.is_founded_with_archive_format();
         if !replica.ledger().has_archive_format() {
-            let required = if is_wanted { replica.require_archive_format(now) } else { Ok(()) };
-            return if required == Err(Declined::NotNow) { required } else { Ok(()) };
+            if !is_wanted {
+                return Ok(());
+            }
+            return match replica.require_archive_format(now) {
+                Err(Declined::NotNow) => Err(Declined::NotNow),
+                // Waiting helps with no other refusal.
+                Ok(()) | Err(_) => Ok(()),
+            };
         }
         // The ledger must first agree with a majority of the servers on whether there are archives.
         let is_archiving = replica.ledger().is_archiving();

@@ -276,14 +276,16 @@ fn fill(
         // The reader's offset applies only to the page's first transaction, and only if it lies within that.
         let start = if len == 0 && usize::from(offset) < whole.len() { offset } else { 0 };
         let rest = &whole[usize::from(start)..];
-        let count = rest.len().min(space.len() - len);
-        space[len..len + count].copy_from_slice(&rest[..count]);
-        len += count;
+        let copied = rest.len().min(space.len() - len);
+        space[len..len + copied].copy_from_slice(&rest[..copied]);
+        len += copied;
+        // `start` is 0 for all but the first transaction.
         first_offset += start;
-        if count < rest.len() {
-            next_offset = start + u16::try_from(count).unwrap_or(0);
+        let has_fitted = copied == rest.len();
+        if !has_fitted {
+            next_offset = start + u16::try_from(copied).unwrap_or(0);
         }
-        count == rest.len()
+        has_fitted
     })?;
     if page.gone_below && first_offset > 0 {
         // The transaction that `offset` refers to is gone, so the page must begin with a whole one.
@@ -293,7 +295,8 @@ fn fill(
     let next = Cursor::new(page.next, next_offset);
     let more = page.more;
     let gone_below = page.gone_below;
-    // An id may be used again between two pages, so the reader must know whose bytes these are.
+    // For a lookup by id, `end` is the order number of the transaction found. The id may be used again between two
+    // pages, and the reader must not join the bytes of two transactions.
     let end = if matches!(lookup, Lookup::Tx(_)) { last_order } else { end_of(ledger, lookup) };
     Ok((updated!(Transactions::default(), id, more, gone_below, from, next, end), len))
 }

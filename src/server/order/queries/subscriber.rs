@@ -298,32 +298,24 @@ impl Subscriber {
         now: LocalTime,
     ) -> Kind {
         let Self { id, next: from, end, .. } = *self;
-        let mut head = updated!(Transactions::default(), id, more = from.number < end, from, next = from, end);
+        let mut empty_page = updated!(Transactions::default(), id, more = from.number < end, from, next = from, end);
         if self.waiting() > 0 {
             let read = Read::new(Query { id, limit: u16::MAX, lookup: self.lookup.at(from.number) }, from.offset);
             match pager.send_page(source, self.link, self.reply, &read, Some(spent)) {
                 Ok(page) => {
-                    let mut is_after_hole = page.gone_below && from.number > 1;
-                    if Fix::PauseAfterHole.is_undone() {
-                        is_after_hole = false;
-                    }
-                    if is_after_hole && source.ledger.is_past_retention(self.lookup.at(page.next.number)) {
-                        // Most subscriptions end at a hole, so reading on would only take the disk from other readers.
-                        // One that goes on renews its credit.
-                        self.until = page.spent;
-                    }
+                    self.pause_if_after_hole(source, from, &page);
                     self.next = page.next;
                     self.set_pace(from, &page, now);
                     return Kind::Transactions { spent: page.spent, probes: 0 };
                 }
                 Err(Unread::Elsewhere) => {
                     // This makes the subscriber turn to another server.
-                    head.stalled = true;
-                    head.more = false;
+                    empty_page.stalled = true;
+                    empty_page.more = false;
                     self.block(pager, Unread::Elsewhere, now);
                 }
                 Err(Unread::Pending) => {
-                    head.more = true;
+                    empty_page.more = true;
                     self.block(pager, Unread::Pending, now);
                     // No reply is owed, so nothing is sent until the archive has read the chunk.
                     if !self.awaits_reply {
@@ -335,7 +327,21 @@ impl Subscriber {
             // This empty page is a tail probe: it shows the subscriber if the last page with bytes was lost.
             probes += 1;
         }
-        pager.send_empty_page(source, self.link, self.reply, updated!(head, spent));
+        pager.send_empty_page(source, self.link, self.reply, updated!(empty_page, spent));
         Kind::Transactions { spent, probes }
+    }
+
+    /// Ends the credit with `page`, if that has skipped a hole at `from` and what follows is past retention too.
+    #[inline(always)]
+    fn pause_if_after_hole(&mut self, source: Source<'_>, from: Cursor, page: &Transactions<'_>) {
+        let mut is_after_hole = page.gone_below && from.number > 1;
+        if Fix::PauseAfterHole.is_undone() {
+            is_after_hole = false;
+        }
+        if is_after_hole && source.ledger.is_past_retention(self.lookup.at(page.next.number)) {
+            // Most subscriptions end at a hole, so reading on would only take the disk from other readers.
+            // One that goes on renews its credit.
+            self.until = page.spent;
+        }
     }
 }
