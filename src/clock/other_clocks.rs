@@ -60,6 +60,15 @@ impl Stretch {
         self.high = self.high.max(sample.after.less(on));
     }
 
+    /// As `hold`. Returns how far `low` or `high` had to move, whichever moved more.
+    #[inline(always)]
+    fn widen_for(&mut self, sample: &Look) -> i64 {
+        let low_before = self.low;
+        let high_before = self.high;
+        self.hold(sample);
+        low_before.saturating_sub(self.low).max(self.high.saturating_sub(high_before))
+    }
+
     /// The earliest and latest reading for `stamp`: the line's value, widened by the samples' deviations, the error of
     /// the rate, and 1 ns for rounding.
     fn date(&self, stamp: Timestamp) -> (Reading, Reading) {
@@ -101,16 +110,15 @@ impl ForeignClock {
             self.now = Some(Stretch::new(sample, 0, RATE_MAX_PPB));
             return;
         };
-        let low_before = stretch.low;
-        let high_before = stretch.high;
         let elapsed = sample.after.since(stretch.own);
-        stretch.hold(sample);
-        let widened_by = low_before.saturating_sub(stretch.low).max(stretch.high.saturating_sub(high_before));
+        let widened_by = stretch.widen_for(sample);
         let width = sample.after.less(sample.before);
         let drift_max = part(elapsed.get().min(i64::MAX.unsigned_abs()).cast_signed(), RATE_MAX_PPB);
-        // A step is a deviation that neither the sample's width nor drift explains. It cannot be told at a wild rate.
-        let was_stepped =
-            stretch.error_ppb < WILD_PPB && widened_by > SET.saturating_add(width).saturating_add(drift_max);
+        // A step is a deviation that neither the sample's width nor drift explains. Drift has a known limit only if the
+        // clock's rate is plausible.
+        let explained = SET.saturating_add(width).saturating_add(drift_max);
+        let has_plausible_rate = stretch.error_ppb < WILD_PPB;
+        let was_stepped = has_plausible_rate && widened_by > explained;
         self.set += u64::from(was_stepped);
         // A line through an imprecise sample would be off, so wait a little for one about as precise as the last.
         let may_begin_line = width <= stretch.width.saturating_mul(2) || elapsed.get() >= 4 * STRETCH.get();

@@ -109,15 +109,23 @@ impl Backends {
             Some(Ok(granted)) => Uring::with(granted, sockets, sleeper),
             // Only `auto` falls back, and not for a lack of descriptors: without them, no path gets far.
             Some(Err(why)) if self.path != Path::Auto || matches!(why, UringError::TooManyFiles) => return Err(why),
-            // Plain sockets were asked for, or `auto` falls back to them.
-            refused => {
-                self.refused = refused.and_then(Result::err);
-                return Ok(Box::new(Plain::new(&config, sockets, sleeper, self.refused.is_some())?));
+            Some(Err(why)) => {
+                self.refused = Some(why);
+                return self.make_plain(&config, sockets, sleeper);
+            }
+            None => {
+                self.refused = None;
+                return self.make_plain(&config, sockets, sleeper);
             }
         };
         Ok(match self.bypasses.pop_front() {
             Some(bypass) => Box::new(Xdp::new(uring, bypass)),
             None => Box::new(uring),
         })
+    }
+
+    fn make_plain(&self, config: &UringConfig, sockets: Sockets, sleeper: Sleeper) -> Result<Box<dyn Backend>, UringError> {
+        let is_fallback = self.refused.is_some();
+        Ok(Box::new(Plain::new(config, sockets, sleeper, is_fallback)?))
     }
 }

@@ -116,16 +116,22 @@ impl Stopping {
             // A restore may have installed a successor meanwhile. The instance file says which of the two counts.
             return self.named != own.instance;
         }
-        // This process may have started from an old copy, and its epochs then say nothing about the original. Of another
-        // journal only what is delivered counts: its last frames may have been cut.
+        if other.epoch > own.epoch {
+            return true;
+        }
+        // This process may have started from an old copy, and its epochs then say nothing about the original. So the
+        // contents are compared too.
         let contents = found.checkpoint.unwrap_or_default();
-        let is_same_journal = mark.journal == self.read.journal;
-        let other_ts = if is_same_journal { contents.max_ts } else { contents.delivered_ts };
-        let has_more = other_ts > self.max_ts;
-        // Another process has written more to this journal than this one has read. That goes before a vote that this
-        // process has only from its predecessor.
-        let is_longer = is_same_journal && mark.blocks > self.read.blocks && mark.writer != self.synced.writer;
-        other.epoch > own.epoch || has_more || (is_longer && !self.is_member)
+        if mark.journal != self.read.journal {
+            // Of another journal only what is delivered counts: its last frames may have been cut.
+            return contents.delivered_ts > self.max_ts;
+        }
+        if contents.max_ts > self.max_ts {
+            return true;
+        }
+        // What another process has added goes before a vote that this process has only from its predecessor.
+        let was_extended_by_other = mark.blocks > self.read.blocks && mark.writer != self.synced.writer;
+        was_extended_by_other && !self.is_member
     }
 
     /// Writes one checkpoint. `fill` passes the head and the body of each record to its argument, and returns whether

@@ -487,24 +487,34 @@ impl Records {
         assert!(len_max <= self.rows.len() && parts_max <= self.parts.len(), "a retained record would be overwritten");
         self.len_max = len_max;
         self.parts_max = parts_max;
-        let parts_since = |len: usize| {
-            let first = OrderNo::new(self.last.get() - len as u64 + 1);
-            if len == 0 { 0 } else { self.since(first).map_or(0, |extent| extent.parts) }
-        };
-        // Binary search for the largest number of records whose parts fit.
-        let mut fits = 0;
-        let mut beyond = self.len.min(len_max) + 1;
-        while beyond - fits > 1 {
-            let middle = fits + (beyond - fits) / 2;
-            if parts_since(middle) <= parts_max { fits = middle } else { beyond = middle }
-        }
-        let dropped = self.len - fits;
-        let parts = parts_since(fits);
-        self.len = fits;
-        self.parts_len = parts;
+        let kept = self.newest_that_fit();
+        let dropped = self.len - kept;
+        self.parts_len = self.parts_of_newest(kept);
+        self.len = kept;
         self.ids_len = self.ids_len.min(len_max);
         self.keep_ids(self.keeps_ids);
         dropped as u64
+    }
+
+    /// How many of the newest records fit into both `len_max` and `parts_max`, by binary search.
+    fn newest_that_fit(&self) -> usize {
+        let mut fitting = 0;
+        let mut too_many = self.len.min(self.len_max) + 1;
+        while too_many - fitting > 1 {
+            let middle = fitting + (too_many - fitting) / 2;
+            if self.parts_of_newest(middle) <= self.parts_max {
+                fitting = middle;
+            } else {
+                too_many = middle;
+            }
+        }
+        fitting
+    }
+
+    /// How many parts the newest `count` records have.
+    fn parts_of_newest(&self, count: usize) -> usize {
+        let first = OrderNo::new(self.last.get() - count as u64 + 1);
+        if count == 0 { 0 } else { self.since(first).map_or(0, |extent| extent.parts) }
     }
 
     /// Forgets the oldest record, if there is one.

@@ -20,6 +20,8 @@ use crate::writer::Writer;
 
 /// After an error, the disk is tried again this much later.
 const RETRY_AFTER: Span = Span::secs(1);
+/// A time that has always passed.
+const AT_ONCE: LocalTime = LocalTime::new(0);
 /// The longest pause before a file that has failed is read again.
 const READ_PAUSE_MAX: Span = Span::secs(60);
 /// How often the log repeats trouble that lasts.
@@ -60,7 +62,7 @@ impl<F: Files> Store<F> {
 
         if cause.kind() == io::ErrorKind::NotFound && spare.failure.is_none() {
             // Other files may have gone with it. If it is still listed, it is a link that leads nowhere.
-            self.history.list_at = LocalTime::default();
+            self.history.list_at = AT_ONCE;
         } else if self.view.now >= self.log.unreadable_at {
             self.log.unreadable_at = self.view.now.plus(NOTE_EVERY);
             let fix = if what == Failed::Medium { "Check the disk" } else { "Check its type, owner and mode" };
@@ -78,15 +80,22 @@ impl<F: Files> Store<F> {
         }
         self.discard_file(Source::Feed);
         // The failed call may have created or renamed a file all the same.
-        self.history.list_at = LocalTime::default();
-        let was_failed = self.has_failed();
-        if !was_failed {
-            self.restart_feed();
-        }
-        if has_vanished && !was_failed {
-            self.history.writing = Writing::Failed { retry_at: self.view.now };
+        self.history.list_at = AT_ONCE;
+        if self.has_failed() {
+            // Writing had failed already, so the next attempt waits, whatever the cause.
+            self.pause_writing(cause);
             return;
         }
+        self.restart_feed();
+        if has_vanished {
+            self.history.writing = Writing::Failed { retry_at: self.view.now };
+        } else {
+            self.pause_writing(cause);
+        }
+    }
+
+    /// Puts the next attempt off by `RETRY_AFTER`, and logs the cause unless it is the one that was logged last.
+    fn pause_writing(&mut self, cause: &io::Error) {
         self.history.writing = Writing::Failed { retry_at: self.view.now.plus(RETRY_AFTER) };
         let text = cause.to_string();
         if self.log.failure.as_ref() != Some(&text) {

@@ -59,6 +59,19 @@ pub(super) struct Vote {
     position: Bookmark,
 }
 
+/// Of the votes on a call, the one with the lowest key gives the reason for a no. Among noes of one kind, that is the
+/// earliest.
+fn precedence(vote: &Vote) -> (u8, ParticipantSeq) {
+    match vote.says {
+        // A veto goes first: the vetoed shard waits for no other vote, and all must give the same result.
+        Err(_) if vote.source == Source::Operator => (0, vote.position.position().seq),
+        // A repeat goes before a failure, since its original may have succeeded.
+        Err(Rejection::Repeats(_)) => (1, vote.position.position().seq),
+        Err(Rejection::Failed { .. }) => (2, vote.position.position().seq),
+        Ok(_) => (3, ParticipantSeq::default()),
+    }
+}
+
 /// What was said about one call, apart from the service's own vote.
 #[derive(Debug, Default)]
 struct Remarks {
@@ -141,12 +154,7 @@ impl Tally {
     /// Counts a vote on the calls up to `last`, unless its service has voted on one of them before (R-FIRST-VOTE).
     fn count(&mut self, last: CallNo, vote: Vote) {
         if vote.service != self.service {
-            let votes = &mut self.mention(last).votes;
-            match votes.iter_mut().find(|earlier| earlier.service == vote.service) {
-                None => votes.push(vote),
-                Some(earlier) if Fix::FirstVerdictCounts.is_undone() => earlier.verdict = vote.verdict,
-                Some(_) => {}
-            }
+            self.count_other_shard(last, vote);
             return;
         }
         let mut is_void = vote.first <= self.state.voted || self.own.range(vote.first..=last.seq).next().is_some();
@@ -164,6 +172,16 @@ impl Tally {
         // The calls that follow may have been vetoed.
         while self.own.contains_key(&self.state.voted.next()) {
             self.state.voted = self.state.voted.next();
+        }
+    }
+
+    /// Keeps another shard's vote, if it is that shard's first on this call.
+    fn count_other_shard(&mut self, call: CallNo, vote: Vote) {
+        let votes = &mut self.mention(call).votes;
+        match votes.iter_mut().find(|earlier| earlier.service == vote.service) {
+            None => votes.push(vote),
+            Some(earlier) if Fix::FirstVerdictCounts.is_undone() => earlier.verdict = vote.verdict,
+            Some(_) => {}
         }
     }
 
@@ -224,15 +242,7 @@ impl Tally {
         if let Some(shard) = silent {
             return Decision::Awaits(*shard);
         }
-        // The first no gives the reason. But a repeat goes before a failure, since its original may have succeeded.
-        // A veto goes before both: the vetoed shard waits for no other vote, and all must give the same result.
-        let rank = |vote: &&Vote| match vote.says {
-            Err(_) if vote.source == Source::Operator => (0, vote.position.position().seq),
-            Err(Rejection::Repeats(_)) => (1, vote.position.position().seq),
-            Err(Rejection::Failed { .. }) => (2, vote.position.position().seq),
-            Ok(_) => (3, ParticipantSeq::default()),
-        };
-        if let Some(Vote { says: Err(rejection), .. }) = votes.clone().min_by_key(rank) {
+        if let Some(Vote { says: Err(rejection), .. }) = votes.clone().min_by_key(|vote| precedence(vote)) {
             return Decision::No(rejection.clone());
         }
         // All have said yes, but they must also have named the same set of shards.

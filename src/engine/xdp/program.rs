@@ -123,25 +123,8 @@ fn require(offset: usize, bytes: &[u8], mask: [u8; 4]) -> [Instruction; 3] {
 impl Rule {
     /// The BPF instructions that redirect this rule's datagrams to their socket, and stamp them with the time.
     fn code(&self, map: &SocketMap) -> Vec<Instruction> {
-        let equal = |offset, bytes: &[u8]| require(offset, bytes, [0xff; 4]);
         let udp = ETHERNET + if self.to.is_ipv4() { IPV4 } else { IPV6 };
-        let mut code = vec![length(IF_ABOVE_REGISTER, udp + UDP), equal(udp + 2, &self.to.port().to_be_bytes())];
-        match self.to.ip() {
-            // IPv4 without options, not a fragment, UDP.
-            IpAddr::V4(ip) => code.extend([
-                equal(12, &[0x08, 0x00]),
-                equal(ETHERNET, &[0x45]),
-                require(ETHERNET + 6, &[0, 0], [0x3f, 0xff, 0, 0]),
-                equal(ETHERNET + 9, &[17]),
-                equal(ETHERNET + 16, &ip.octets()),
-            ]),
-            // IPv6, and UDP without an extension header such as that of a fragment.
-            IpAddr::V6(ip) => {
-                code.extend([equal(12, &[0x86, 0xdd]), equal(ETHERNET + 6, &[17])]);
-                code.extend((0..4).map(|at| equal(ETHERNET + 24 + 4 * at, &ip.octets()[4 * at..][..4])));
-            }
-        }
-        let mut code = code.into_flattened();
+        let mut code = self.filter(udp);
         code.extend([
             // Register 2 gets the key in the map: the queue, and the slot that the sender's port selects.
             op(LOAD_16, 2, DATA, udp, 0),
@@ -165,6 +148,36 @@ impl Rule {
             op(EXIT, 0, 0, 0, 0),
         ]);
         block(code)
+    }
+
+    /// The instructions that leave the block unless the frame is a whole UDP datagram to this rule's address. `udp` is
+    /// the offset of the UDP header.
+    fn filter(&self, udp: usize) -> Vec<Instruction> {
+        const ETHER_TYPE_AT: usize = 12;
+        const PROTOCOL_UDP: u8 = 17;
+        let equal = |offset, bytes: &[u8]| require(offset, bytes, [0xff; 4]);
+        let has_udp_header = length(IF_ABOVE_REGISTER, udp + UDP);
+        let is_to_port = equal(udp + 2, &self.to.port().to_be_bytes());
+        let mut checks = vec![has_udp_header, is_to_port];
+        match self.to.ip() {
+            IpAddr::V4(ip) => {
+                let is_ipv4 = equal(ETHER_TYPE_AT, &[0x08, 0x00]);
+                let has_no_options = equal(ETHERNET, &[0x45]);
+                let is_no_fragment = require(ETHERNET + 6, &[0, 0], [0x3f, 0xff, 0, 0]);
+                let is_udp = equal(ETHERNET + 9, &[PROTOCOL_UDP]);
+                let is_to_address = equal(ETHERNET + 16, &ip.octets());
+                checks.extend([is_ipv4, has_no_options, is_no_fragment, is_udp, is_to_address]);
+            }
+            IpAddr::V6(ip) => {
+                let is_ipv6 = equal(ETHER_TYPE_AT, &[0x86, 0xdd]);
+                // This also rules out an extension header, such as that of a fragment.
+                let is_udp = equal(ETHERNET + 6, &[PROTOCOL_UDP]);
+                checks.extend([is_ipv6, is_udp]);
+                // The destination address is compared four bytes at a time.
+                checks.extend((0..4).map(|at| equal(ETHERNET + 24 + 4 * at, &ip.octets()[4 * at..][..4])));
+            }
+        }
+        checks.into_flattened()
     }
 }
 

@@ -166,18 +166,17 @@ impl<W: Copy, O: Outbox<W>> Recovery<'_, W, O> {
         let mut is_past_gap = false;
         let mut result = Ok(());
         read(&mut |record| {
-            match record.kind {
-                // The first record begins the last complete checkpoint. So a later one was never finished, and the
-                // records after its gap build on a state that is lost.
-                Kind::CheckpointAfterGap if replayed.records > 0 => {
-                    is_past_gap = true;
-                    if self.replica.settings.mutation().is(RemovedRule::ReplayPastGap) {
-                        is_past_gap = false;
-                    }
+            // The first record begins the last complete checkpoint, so any later checkpoint was never finished.
+            let begins_gap = record.kind == Kind::CheckpointAfterGap && replayed.records > 0;
+            if begins_gap {
+                // The records from here on build on a state that is lost, and are skipped.
+                is_past_gap = true;
+                if self.replica.settings.mutation().is(RemovedRule::ReplayPastGap) {
+                    is_past_gap = false;
                 }
-                // The next process has skipped those records too, so its own build on the state before the gap.
-                Kind::Start => is_past_gap = false,
-                _ => {}
+            } else if record.kind == Kind::Start {
+                // The process that started here skipped them too, so its records build on the state before the gap.
+                is_past_gap = false;
             }
             replayed.records += 1;
             if record.kind != Kind::Rows {

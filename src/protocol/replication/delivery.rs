@@ -49,6 +49,12 @@ struct Origin {
     is_own: bool,
 }
 
+/// The length that `bytes` of entries would have if those in tails were written in full. Flow control counts that.
+#[inline(always)]
+fn len_without_runs(bytes: usize, entries_in_tails: usize) -> usize {
+    bytes + entries_in_tails * (ENTRY_HEAD_LEN - TailEntry::FIXED_LEN)
+}
+
 impl<W: Copy> Replica<W> {
     #[inline(always)]
     pub(crate) fn merge(&self) -> Merge<'_> {
@@ -137,26 +143,18 @@ impl<W: Copy> Replica<W> {
         let ring_bytes = self.streams[row].store.lend();
         let frame = ring_bytes.get(held.range()).unwrap_or_default();
         if first_offset == FRAME_HEAD_LEN {
-            // Nothing of this frame is delivered yet. This block only prefetches, and changes no outcome.
-            self.ledger.warm_frame(frame);
-            let stream = &self.streams[row];
-            if let Some(next) = stream.store.held(stream.head_frame().next()) {
-                let next_frame = ring_bytes.get(next.range()).unwrap_or_default();
-                self.ledger.warm_later_frame(next_frame);
-                // This loads the bytes behind the next frame, where the one after it probably lies.
-                prefetch_bytes(next_frame, next_frame.len(), next_frame.len());
-            }
+            // Nothing of this frame is delivered yet.
+            self.prefetch_for_frame(row, frame, &ring_bytes);
         }
         let format = Format::of(frame);
         let mut entries_in_tails = 0;
         let timing = self.timing(now, held.came(), id.server == self.settings.me);
         let mut entries = Entries::from(frame, first_offset);
-        let mut entries_so_far = *entries_in_turn;
+        // `entries_in_turn` keeps its old value until after the loop, so the difference is what this call delivers.
+        let mut turn_total = *entries_in_turn;
         let is_own = self.streams.is_awaited(id, first_ts);
-        // Timestamps that run ahead of the clock do not show an entry's age, so the caller is told their lead.
-        if is_own && (first_ts > now.clock || self.is_paced()) {
-            core::hint::cold_path();
-            out.stamped_ahead(first_ts.plus(timing.held).since(now.clock));
+        if is_own {
+            self.report_lead(now, first_ts, timing.held, out);
         }
         let origin = Origin { stream: id, format, is_own };
         let position_before = self.streams.last_delivered();
@@ -167,11 +165,10 @@ impl<W: Copy> Replica<W> {
             let entry_offset = entries.offset();
             let since = entries.since();
             let Some((entry, data)) = entries.next_with_data() else { panic!("stream {id} lost an undelivered entry") };
-            let is_control = entry.participants.is_empty();
-            let may_allocate = is_control || (!data.is_empty() && self.ledger.may_grow_for_data());
-            if may_allocate && !self.request_memory_for(now, &entry, data, out) {
-                if entries_so_far == *entries_in_turn {
-                    // This is the first entry, which was noted as delivered too early.
+            if self.may_allocate_for(&entry, data) && !self.request_memory_for(now, &entry, data, out) {
+                let is_first_entry = turn_total == *entries_in_turn;
+                if is_first_entry {
+                    // Nothing was delivered after all, so the note above is undone, and there is nothing to count.
                     self.streams[row].store.take_back(ring_bytes);
                     self.streams.undo_delivered(position_before);
                     return FrameDelivery::Interrupted;
@@ -185,26 +182,26 @@ impl<W: Copy> Replica<W> {
             if entries.is_in_tail() {
                 // The entry heads a run. As much of its tail as the limits allow is delivered with it.
                 let mut tail = entries.tail();
-                tail.limit(out.tail_max(entries_so_far));
+                tail.limit(out.tail_max(turn_total));
                 self.limit_tail(&entry, &mut tail, through_ts, is_own);
                 let tail_len = self.deliver_run(origin, &entry, data, Some(&mut tail), out);
                 entries.catch_up(&tail);
-                entries_so_far += tail_len;
+                turn_total += tail_len;
                 entries_in_tails += tail_len as usize;
             } else {
                 self.deliver_run(origin, &entry, data, None, out);
             }
-            entries_so_far += 1;
+            turn_total += 1;
             if entries.next_ts().is_none_or(|ts| ts > through_ts) {
                 break FrameDelivery::Done;
             }
-            if !out.goes_on(entries_so_far) {
+            if !out.goes_on(turn_total) {
                 break FrameDelivery::Interrupted;
             }
         };
 
-        let entries_of_frame = entries_so_far - *entries_in_turn;
-        *entries_in_turn = entries_so_far;
+        let entries_of_frame = turn_total - *entries_in_turn;
+        *entries_in_turn = turn_total;
         let next_offset = entries.offset();
         self.streams[row].store.take_back(ring_bytes);
         if entries_of_frame > 1 {
@@ -212,13 +209,40 @@ impl<W: Copy> Replica<W> {
             self.streams.note_delivered((self.ledger.time(), id.server));
         }
         if !is_own {
-            // Flow control is told the length that the entries would have outside a run.
-            let saved_by_runs = entries_in_tails * (ENTRY_HEAD_LEN - TailEntry::FIXED_LEN);
-            self.flow.merged(entries_of_frame, next_offset - first_offset + saved_by_runs);
+            self.flow.merged(entries_of_frame, len_without_runs(next_offset - first_offset, entries_in_tails));
         }
         self.count_completions(now, first_ts, entries_of_frame, &timing);
         self.streams[row].advance(next_offset);
         outcome
+    }
+
+    /// Prefetches what the delivery of `frame`, the head frame of `row`, and of the next ones will read.
+    #[inline(always)]
+    fn prefetch_for_frame(&mut self, row: usize, frame: &[u8], ring_bytes: &[u8]) {
+        self.ledger.warm_frame(frame);
+        let stream = &self.streams[row];
+        if let Some(next) = stream.store.held(stream.head_frame().next()) {
+            let next_frame = ring_bytes.get(next.range()).unwrap_or_default();
+            self.ledger.warm_later_frame(next_frame);
+            // This loads the bytes behind the next frame, where the one after it probably lies.
+            prefetch_bytes(next_frame, next_frame.len(), next_frame.len());
+        }
+    }
+
+    /// Own timestamps that run ahead of the clock do not show an entry's age, so `out` is told their lead.
+    #[inline(always)]
+    fn report_lead(&self, now: Now, first_ts: Timestamp, held_for: Span, out: &mut impl Outbox<W>) {
+        if first_ts > now.clock || self.is_paced() {
+            core::hint::cold_path();
+            out.stamped_ahead(first_ts.plus(held_for).since(now.clock));
+        }
+    }
+
+    /// R-MEMORY: whether the ledger may have to grow for this entry.
+    #[inline(always)]
+    fn may_allocate_for(&self, entry: &EntryView<'_>, data: &[u8]) -> bool {
+        let is_control = entry.participants.is_empty();
+        is_control || (!data.is_empty() && self.ledger.may_grow_for_data())
     }
 
     /// R-RUN: splits a run after the timestamp `end`, and wherever its entries need care one by one.

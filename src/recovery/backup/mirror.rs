@@ -116,6 +116,7 @@ fn plan(source: &Listing, held: &Listing, bytes_max: u64) -> Plan {
     };
     let mut all = held.clone();
     all.extend(source.iter().filter(|(name, _)| is_wanted(name)));
+    // This maps a file to the closed one that replaces it. Only the closed one counts towards the size.
     let replaced: BTreeMap<Name, Name> =
         all.keys().filter_map(|name| Some((*name, replacement(name, &all)?))).collect();
     let mut newest_first: Vec<_> = all.iter().filter(|(name, _)| !replaced.contains_key(name)).collect();
@@ -126,11 +127,12 @@ fn plan(source: &Listing, held: &Listing, bytes_max: u64) -> Plan {
     for (index, (name, contents)) in newest_first.into_iter().enumerate() {
         bytes = bytes.saturating_add(contents.size);
         let fits = index == 0 || bytes <= bytes_max;
-        if fits && is_wanted(name) {
+        if !fits {
+            // The files that this one replaces go too. If they stayed, a hole would follow them.
+            let is_this_or_replaced = |old: &Name| old == name || replaced.get(old) == Some(name);
+            plan.delete.extend(held.keys().copied().filter(is_this_or_replaced));
+        } else if is_wanted(name) {
             plan.copy.push(*name);
-        } else if !fits {
-            // What it would have replaced goes too, or a hole would follow that.
-            plan.delete.extend(held.keys().filter(|old| *old == name || replaced.get(old) == Some(name)));
         }
     }
     plan.copy.reverse();

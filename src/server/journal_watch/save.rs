@@ -104,15 +104,7 @@ impl Keeper {
     /// `named` is what the instance file says now.
     pub(super) fn finish(&mut self, last: LastState, named: Instance, stats: &mut StatsFile) -> OnDisk {
         let LastState { replica, link } = last;
-        // With the journal off, the thread may still be removing the state that this process began with.
-        let timeout = if self.is_on { CLOSE_TIMEOUT } else { SAVE_TIMEOUT };
-        let closed = match link {
-            Some(mut link) => self.wait(timeout, || {
-                let has_ended = link.finish(REPORT_EVERY);
-                if has_ended { Poll::Ready(()) } else { Poll::Pending }
-            }),
-            None => Ok(()),
-        };
+        let closed = self.close_journal(link);
         let has_working_journal = self.is_on && self.thread.as_ref().is_some_and(|thread| thread.error().is_none());
         let (on_disk, mark) = if has_working_journal {
             if let Err(why) = closed {
@@ -135,6 +127,17 @@ impl Keeper {
         };
         self.finish_lineage(mark);
         on_disk
+    }
+
+    /// Ends the journal's thread, if there is one, and waits for it.
+    fn close_journal(&self, link: Option<Link>) -> Result<(), String> {
+        let Some(mut link) = link else { return Ok(()) };
+        // With the journal off, the thread may still be removing the state that this process began with.
+        let timeout = if self.is_on { CLOSE_TIMEOUT } else { SAVE_TIMEOUT };
+        self.wait(timeout, || {
+            let has_ended = link.finish(REPORT_EVERY);
+            if has_ended { Poll::Ready(()) } else { Poll::Pending }
+        })
     }
 
     /// Hands the last mark to the lineage's thread, and waits for its end.

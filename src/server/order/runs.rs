@@ -19,6 +19,14 @@ use crate::config::schema::Runs;
 use crate::messages::{Reply, RequestSlot, Trust};
 use crate::rights::Right;
 
+/// What a check has done with the head of a run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Check {
+    Passed,
+    /// It was refused, left to its retry, or held for a search of the archive. It must not be submitted now.
+    Stopped,
+}
+
 impl Order {
     pub(crate) fn with_runs(mut self, setting: Runs) -> Self {
         self.replica.consent_to_runs(match setting {
@@ -79,31 +87,64 @@ fn submit_part(
         // A later attempt may have been forbidden under the old rights, and then this one must not be ordered.
         return 0;
     }
-    if let Some(&landmark) = slot.landmark() {
-        if let Some(cut_order) = slot.cut() {
-            // A restore may have lost some transactions of the run and kept others, so each is judged by itself.
-            tail.limit(0);
-            if let Some(after_order) = search_before_cut(replica, &{ *head }, cut_order, out) {
-                // If the archive does not have it, it is submitted again, and its landmark is checked then.
-                let access = access::judge(replica, now.local, &{ *head }, slot, waiter, out);
-                if access == Access::Submit {
-                    out.hold_late_retry(replica, now, slot, &{ *head }, after_order, waiter);
-                }
-                return 0;
+    if check_history(replica, now, slot, head, &mut tail, waiter, out) == Check::Stopped {
+        return 0;
+    }
+    if check_rights(replica, now, slot, head, &mut tail, waiter, out) == Check::Stopped {
+        return 0;
+    }
+    if check_late_retry(replica, now, slot, head, &mut tail, waiter, out) == Check::Stopped {
+        return 0;
+    }
+    replica.submit(now, head, tail, waiter, out)
+}
+
+/// R-LANDMARK: checks that what the client has seen fits this order. Empties `tail` if the slot has a cut.
+#[inline(always)]
+fn check_history(
+    replica: &mut Replica<Waiter>,
+    now: Now,
+    slot: &RequestSlot,
+    head: &Submission<'_>,
+    tail: &mut Tail<'_>,
+    waiter: Waiter,
+    out: &mut Out,
+) -> Check {
+    let Some(&landmark) = slot.landmark() else { return Check::Passed };
+    if let Some(cut_order) = slot.cut() {
+        // A restore may have lost some transactions of the run and kept others, so each is judged by itself.
+        tail.limit(0);
+        if let Some(after_order) = search_before_cut(replica, &{ *head }, cut_order, out) {
+            // If the archive lacks the request, the request is submitted again, and its landmark is checked then.
+            let access = access::judge(replica, now.local, &{ *head }, slot, waiter, out);
+            if access == Access::Submit {
+                out.hold_late_retry(replica, now, slot, &{ *head }, after_order, waiter);
             }
-        }
-        let fits = replica.check_landmark(now, &{ *head }, landmark, waiter, out);
-        if !fits {
-            // The replica has refused it, or leaves it to its retry.
-            return 0;
+            return Check::Stopped;
         }
     }
+    let fits = replica.check_landmark(now, &{ *head }, landmark, waiter, out);
+    if fits { Check::Passed } else { Check::Stopped }
+}
+
+/// Checks that the head may name its participants. Ends `tail` before a request that is not known to be permitted.
+#[inline(always)]
+fn check_rights(
+    replica: &mut Replica<Waiter>,
+    now: Now,
+    slot: &RequestSlot,
+    head: &Submission<'_>,
+    tail: &mut Tail<'_>,
+    waiter: Waiter,
+    out: &mut Out,
+) -> Check {
+    let principal = slot.reply.principal;
     let writers = out.guard.rights.to(Right::Write);
     // Only a head can name a reserved id, since ingress ends a run before such a request.
     if votes::any_reserved(head.request.participants) || !writers.permits_naming(principal, head.request.participants) {
         let access = access::judge(replica, now.local, &{ *head }, slot, waiter, out);
         if access == Access::Denied {
-            return 0;
+            return Check::Stopped;
         }
         // Only the head was judged, so it goes alone.
         tail.limit(0);
@@ -113,23 +154,36 @@ fn submit_part(
             tail.clone().take_while(|entry| writers.permits_naming(principal, entry.participants)).count();
         tail.limit(permitted_count);
     }
-    // R-LATE: only an archive may know whether an earlier attempt was ordered, if the entry after `since` is no longer
+    Check::Passed
+}
+
+/// R-LATE: holds the head if it is a late retry. Otherwise ends `tail` before the first request that may be one.
+#[inline(always)]
+fn check_late_retry(
+    replica: &mut Replica<Waiter>,
+    now: Now,
+    slot: &RequestSlot,
+    head: &Submission<'_>,
+    tail: &mut Tail<'_>,
+    waiter: Waiter,
+    out: &mut Out,
+) -> Check {
+    let Some(since) = slot.since else { return Check::Passed };
+    // Only an archive may know whether an earlier attempt was ordered, if the entry after `since` is no longer
     // retained. Whatever its `since`, a retransmission may repeat a transaction of which the ledger has only the id.
-    if let Some(since) = slot.since
-        && (slot.is_retry || since.get() < replica.ledger().retained_from().get().wrapping_sub(1))
-        && out.late.is_some()
-    {
+    let may_be_late = slot.is_retry || since.get() < replica.ledger().retained_from().get().wrapping_sub(1);
+    if may_be_late && out.late.is_some() {
         std::hint::cold_path();
         if let Some(after_order) = late_retry_after(replica, &{ *head }) {
             out.hold_late_retry(replica, now, slot, &{ *head }, after_order, waiter);
-            return 0;
+            return Check::Stopped;
         }
         // Any of the others may be late.
         let certainly_new_count =
             tail.clone().take_while(|entry| replica.ledger().is_unknown_since(entry.tx, since)).count();
         tail.limit(certainly_new_count);
     }
-    replica.submit(now, head, tail, waiter, out)
+    Check::Passed
 }
 
 /// R-LATE: if only an archive can tell whether a request has survived a restore, the number after which to look.

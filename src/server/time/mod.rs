@@ -43,6 +43,8 @@ use crate::host::addresses::NOWHERE;
 
 /// How long the [`ClockView`] stays valid after an update. An idle server sleeps as long.
 const SHOWN_FOR: Span = Span::millis(20);
+/// A time that has always passed.
+const AT_ONCE: LocalTime = LocalTime::new(0);
 /// Longest body of the clock's messages.
 const BODY_MAX: usize = 64;
 /// The value of an envelope's eps that means "not trusted".
@@ -165,7 +167,7 @@ pub struct Timekeeper {
     view: ClockView,
     /// When the view expires, and when the clock's next turn is due.
     shown_until: Reading,
-    again: LocalTime,
+    next_turn_at: LocalTime,
     /// Whether cluster time has ever been known.
     known: bool,
     /// Whether sent datagrams have got kernel timestamps.
@@ -200,7 +202,7 @@ impl Timekeeper {
             live_for: Span::new(4 * settings.silence.get()),
             view: ClockView { hook, eps_ns: UNTRUSTED, ..ClockView::default() },
             shown_until: Reading::default(),
-            again: LocalTime::default(),
+            next_turn_at: AT_ONCE,
             known: false,
             sent_dated: false,
             received_dated: false,
@@ -264,7 +266,7 @@ impl Timekeeper {
         self.view = ClockView { line, ..ClockView::default() };
         self.known = true;
         self.is_imposed = true;
-        self.again = LocalTime::NEVER;
+        self.next_turn_at = LocalTime::NEVER;
         self.shown_until = Reading::new(u64::MAX);
     }
 
@@ -314,7 +316,7 @@ impl Timekeeper {
         // This datagram may give the first idea of cluster time, so the clock does not wait for its timer.
         if !self.view.shows() {
             self.update_view(now.oscillator);
-            self.again = LocalTime::default();
+            self.next_turn_at = AT_ONCE;
         }
     }
 
@@ -386,7 +388,7 @@ impl Timekeeper {
             let (_, received) = self.stamps.came(stamps);
             self.clock.take_wall(from.server, wall, tells_trust.then_some(trust), self.hook.reading(received));
             // The start of cluster time may have waited for this.
-            self.again = LocalTime::default();
+            self.next_turn_at = AT_ONCE;
             return true;
         }
         let Some(Ok(PeerMessage::Clock(message))) = messages(body).next() else { return false };
@@ -401,7 +403,7 @@ impl Timekeeper {
             ClockMessage::FollowUp(got) => self.clock.follow_up(here, from.server, from.incarnation, &got),
         }
         self.update_view(now);
-        self.again = LocalTime::default();
+        self.next_turn_at = AT_ONCE;
         true
     }
 
@@ -437,7 +439,7 @@ impl Timekeeper {
     /// When the clock's next turn is due, unless it needs one now.
     #[must_use]
     pub fn rests_until(&self, now: EngineNow) -> Option<LocalTime> {
-        (now.local < self.again && now.oscillator < self.shown_until).then_some(self.again)
+        (now.local < self.next_turn_at && now.oscillator < self.shown_until).then_some(self.next_turn_at)
     }
 
     /// Runs the clock's timers, after the protocol. Returns when the next turn is due.
@@ -448,21 +450,28 @@ impl Timekeeper {
         }
         self.clock.set_member(mine.incarnation, is_member);
         self.poll_boot_doubt(now.oscillator);
-        let here = self.hook.reading(now.oscillator);
-        if self.clock.turn(self.read_clocks(now.oscillator)) {
-            for server in ServerSet::all(SERVERS_MAX).filter(|server| self.has_peer(server)) {
-                let request = self.clock.ask(self.hook.reading(clock::oscillator()), server);
-                if let Some(sent_at) = self.send(mine, marker, server, ClockMessage::Request(request)) {
-                    self.clock.left(server, request, sent_at);
-                }
-            }
+        let turn_began = self.hook.reading(now.oscillator);
+        let are_requests_due = self.clock.turn(self.read_clocks(now.oscillator));
+        if are_requests_due {
+            self.send_delay_requests(mine, marker);
         }
         self.update_view(now.oscillator);
-        // The clock's next timer is a reading of the oscillator, but the caller needs a local time.
-        let until_due = self.clock.due().since(here);
-        // The local clock may be off by a thousandth. If the timer still fires early, another turn follows.
-        self.again = now.local.plus(Span::new(until_due.get().saturating_add(until_due.get() / 1_000)));
-        self.again
+        // The clock's timer counts by the oscillator, and the caller's by the local clock, which may be a thousandth
+        // faster. The margin allows for that. If the caller still comes early, another turn follows.
+        let wait_ns = self.clock.due().since(turn_began).get();
+        let margin_ns = wait_ns / 1_000;
+        self.next_turn_at = now.local.plus(Span::new(wait_ns.saturating_add(margin_ns)));
+        self.next_turn_at
+    }
+
+    /// Asks every peer for its time, and tells the clock when each request was sent, if the kernel says so.
+    fn send_delay_requests(&mut self, mine: Sender, marker: &mut Marker) {
+        for server in ServerSet::all(SERVERS_MAX).filter(|server| self.has_peer(server)) {
+            let request = self.clock.ask(self.hook.reading(clock::oscillator()), server);
+            if let Some(sent_at) = self.send(mine, marker, server, ClockMessage::Request(request)) {
+                self.clock.left(server, request, sent_at);
+            }
+        }
     }
 
     /// Copies the clock's time and error bound into `self.view`, from which datagrams get their timestamps.
@@ -472,14 +481,12 @@ impl Timekeeper {
         }
         let here = self.hook.reading(now);
         let trusted = self.clock.is_trusted();
-        // The bound keeps growing at its current rate, and at least as fast as oscillators drift apart.
         let eps = self.clock.eps(here).filter(|_| trusted);
-        let later = self.clock.eps(here.plus(SHOWN_FOR));
-        let grows = later.unwrap_or_default().get().saturating_sub(eps.unwrap_or_default().get());
-        // The growth during `SHOWN_FOR` is scaled to ns a second, which is a rate in 1e-9.
-        let grows = i64::try_from(grows.saturating_mul(1_000_000_000 / SHOWN_FOR.get())).unwrap_or(i64::MAX);
+        let eps_at_expiry = self.clock.eps(here.plus(SHOWN_FOR));
         self.view.shown = now;
-        self.view.aging_ppb = grows.max(self.clock.aging_ppb());
+        // The bound keeps growing at its current rate, and at least as fast as oscillators drift apart.
+        let growth = growth_ppb(eps.unwrap_or_default(), eps_at_expiry.unwrap_or_default());
+        self.view.aging_ppb = growth.max(self.clock.aging_ppb());
         self.shown_until = now.plus(SHOWN_FOR);
         self.known |= trusted || self.clock.rough().is_some();
         self.view.line = self.clock.line().filter(|_| trusted);
@@ -605,6 +612,14 @@ fn send_stamped(
         }
     }
     sent_at
+}
+
+/// The rate, in ns a second, of an error bound that grows from `before` to `after` during `SHOWN_FOR`.
+#[inline(always)]
+fn growth_ppb(before: Span, after: Span) -> i64 {
+    let growth_ns = after.get().saturating_sub(before.get());
+    let periods_per_second = 1_000_000_000 / SHOWN_FOR.get();
+    i64::try_from(growth_ns.saturating_mul(periods_per_second)).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]

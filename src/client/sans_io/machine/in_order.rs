@@ -266,9 +266,13 @@ impl Machine {
             let next = self.pool.ages.after(slot);
             self.finish_one(slot, end, OrderNo::default(), sink);
             let Some(next) = next else { return };
-            let is_nowhere = matches!(end, End::Unanswered) && self.pool.get(next).is_nowhere();
-            if is_nowhere || matches!(end, End::Refused(_)) {
-                // This follower cannot get a place, and so none behind it can.
+            let is_out_of_turn = match end {
+                End::Refused(_) => true,
+                End::Unanswered => self.pool.get(next).is_nowhere(),
+                _ => false,
+            };
+            if is_out_of_turn {
+                // This follower cannot get a place, and so none behind it can. Any other ends as its predecessor did.
                 let refusal = Cause::OutOfTurn.refusal();
                 let detail = Cause::OutOfTurn.detail();
                 end = End::Refused(Verdict { refusal, retry_after: Span::default(), detail });

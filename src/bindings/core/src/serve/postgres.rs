@@ -167,6 +167,15 @@ impl Postgres {
         ))
     }
 
+    /// Commits the sequences' positions before a batch's first call, and takes the lock again.
+    fn commit_sequences(&mut self, host: &mut dyn Host, lock: &Statement) -> Sql<()> {
+        let Some(update) = self.store_sequences() else { return Ok(()) };
+        // The lock has marked the bookmark as open, which no commit may store. So the lock is rolled back first. A
+        // rollback moves no sequence.
+        let statements = vec!["ROLLBACK AND CHAIN".into(), update, "COMMIT AND CHAIN".into()];
+        self.lock_after(host, statements, lock)
+    }
+
     /// Runs `statements`, takes the lock, and sets the first call's savepoint.
     fn lock_after(&mut self, host: &mut dyn Host, mut statements: Vec<String>, lock: &Statement) -> Sql<()> {
         // Some drivers give only the last statement's result, so a query tells whether the lock has changed its row.
@@ -282,16 +291,9 @@ impl Dialect for Postgres {
         // To set back a whole batch's numbers would give out again those that another program has drawn meanwhile.
         let can_run_again = self.sequences.can_rewind_all(&sequence_count) && self.shared_sequences.is_empty();
         self.savepoint = if can_run_again { Savepoint::Shareable } else { Savepoint::OfCall };
-        if self.sequences.text() == self.stored_sequences {
-            return Ok(());
-        }
-        let update = self.store_sequences();
-        if let Some(update) = update {
-            // Another connection has made or moved a sequence. A crash amid the next call must come back to here, so
-            // the positions are committed now. The lock has marked the bookmark as open, which no commit may store.
-            // So it is rolled back first, and taken again afterwards. A rollback moves no sequence.
-            let statements = vec!["ROLLBACK AND CHAIN".into(), update, "COMMIT AND CHAIN".into()];
-            self.lock_after(host, statements, lock)?;
+        if self.sequences.text() != self.stored_sequences {
+            // Another connection has made or moved a sequence. A crash amid the next call must come back to here.
+            self.commit_sequences(host, lock)?;
         }
         Ok(())
     }
