@@ -100,12 +100,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let outcomes = outcomes.map_err(|cause| Error::io("socket", &cause))?;
     let mut problems = await_ends(&cluster.servers, &reports, &outcomes, &processes, own)?;
 
-    // Only the stats files of this host show whether a state was saved.
-    let has_failed = |id: &u8| {
-        let server = &reports[usize::from(*id) - 1];
-        holds_order(server, own) && config.as_ref().is_some_and(|config| has_ended_unsaved(config, *id, &processes[id]))
-    };
-    let unsaved: Vec<u64> = processes.keys().copied().filter(has_failed).map(u64::from).collect();
+    let unsaved = unsaved_servers(config.as_ref(), &processes, &reports, own);
     if !unsaved.is_empty() {
         let what = format!("the state of {} was not saved: the log there says why", named(unsaved.iter().copied()));
         if unsaved.len() >= majority_of(reports.len()) {
@@ -126,6 +121,24 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         return Err(Error::unreachable(problems.join("; ")));
     }
     Ok(Status::Done.into())
+}
+
+/// The ids of this host's servers that held the order, and ended without saving it. Only their stats files show that,
+/// so nothing is known of other hosts.
+fn unsaved_servers(
+    config: Option<&Config>,
+    processes: &BTreeMap<u8, Process>,
+    reports: &[Report],
+    own: Option<Instance>,
+) -> Vec<u64> {
+    let mut unsaved = Vec::new();
+    for (&id, process) in processes {
+        let server = &reports[usize::from(id) - 1];
+        if holds_order(server, own) && config.is_some_and(|config| has_ended_unsaved(config, id, process)) {
+            unsaved.push(u64::from(id));
+        }
+    }
+    unsaved
 }
 
 /// Fails if the running instance is not the one that `--instance` names, or else that this host remembers.
@@ -304,31 +317,32 @@ fn passed_over(id: u8, server: &Report, address: &SocketAddr) -> String {
 
 /// Why no server may be stopped. Stopping only some would halt the order and leave the others running.
 fn obstacle(seen: &[Report], own: Option<Instance>, addresses: &[SocketAddr]) -> Option<String> {
-    let all = || {
+    let describe_all = || {
         let servers = (1..).zip(seen.iter().zip(addresses));
         servers.map(|(id, (server, address))| passed_over(id, server, address)).collect::<Vec<_>>().join("; ")
     };
     for (id, (server, address)) in (1..).zip(seen.iter().zip(addresses)) {
+        let absence = Absence::of(server);
+        if absence == Absence::Older {
+            return Some(format!("server {id} runs an older version: stop each server on its own host (SIGTERM)"));
+        }
         // A server that a peer hears, but that does not answer here, runs and would miss the stop request.
-        match (Absence::of(server), heard_by(server, seen)) {
-            (Absence::Older, _) => {
-                return Some(format!("server {id} runs an older version: stop each server on its own host (SIGTERM)"));
+        if let Some(by) = heard_by(server, seen) {
+            if server.refused_here.is_some() {
+                return Some(passed_over(id, server, address));
             }
-            (_, Some(_)) if server.refused_here.is_some() => return Some(passed_over(id, server, address)),
-            (absence, Some(by)) => {
-                let said = if absence == Absence::Foreign { absence.words() } else { "says nothing" };
-                return Some(format!(
-                    "server {id} {said}, though server {by} heard it a moment ago. If it has just ended, try again. Else {CHECK_THIS_HOST}"
-                ));
-            }
-            (_, None) => {}
+            let said = if absence == Absence::Foreign { absence.words() } else { "says nothing" };
+            return Some(format!(
+                "server {id} {said}, though server {by} heard it a moment ago. If it has just ended, try again. Else {CHECK_THIS_HOST}"
+            ));
         }
     }
     if own.is_none() && seen.iter().any(|server| server.stranger.is_some() || server.instance.is_some()) {
-        return Some(format!("no majority names one instance; say which is the cluster's with --instance: {}", all()));
+        return Some(format!("no majority names one instance; say which is the cluster's with --instance: {}", describe_all()));
     }
     // If no server of the cluster answers, there is none to stop.
-    (!seen.iter().any(|server| is_own(server, own))).then(all)
+    let has_own_server = seen.iter().any(|server| is_own(server, own));
+    if has_own_server { None } else { Some(describe_all()) }
 }
 
 #[cfg(test)]

@@ -244,8 +244,10 @@ fn splits(runs: usize, chosen: usize, take: &mut dyn FnMut(&[bool])) {
     }
     loop {
         take(&side);
-        // The last chosen run that has an unchosen one before it. Without one, all are in front: the last combination.
-        let Some(movable) = (1..runs).rev().find(|run| side[*run] && !side[run - 1]) else { return };
+        // The chosen runs start at the end, and move to the front like the digits of a counter: the last one that can
+        // move takes one step, and those behind it start over. Once none can move, every split has been taken.
+        let can_move_forward = |run: &usize| side[*run] && !side[run - 1];
+        let Some(movable) = (1..runs).rev().find(can_move_forward) else { return };
         side.swap(movable - 1, movable);
         move_chosen_to_end(&mut side[movable + 1..]);
     }

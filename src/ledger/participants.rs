@@ -367,21 +367,15 @@ impl ParticipantTable {
 
     /// Forgets the participants that are idle, judged by id and last record, and gives their owners to `freed`.
     ///
-    /// The others are put in again, line by line, because a search stops at the first line that is not full. No search
-    /// leads past the line before the first one, so each participant moves back or stays.
+    /// A search stops at the first line that is not full, so a freed row would hide the participants that have
+    /// overflowed past it. So each line is emptied, and those that stay are put in again, there or in an earlier line.
     pub(super) fn forget(&mut self, is_idle: impl Fn(NodeId, OrderNo) -> bool, mut freed: impl FnMut(u16)) {
-        // The pass begins after a line that is not full, and ends with that line.
+        // The pass begins after a line that is not full, since nothing has overflowed past that, and ends with it.
         let last_line =
             self.lines.iter().position(|line| line.seqs[ROWS - 1].get() == 0).expect("a third is always free");
         for step in 1..=self.lines.len() {
             let line = (last_line + step) & self.mask;
-            let rows: [_; ROWS] = core::array::from_fn(|row| {
-                let index = line * ROWS + row;
-                let (id, end) = self.row(index)?;
-                self.anchors[index] = [0; LEVELS];
-                Some((id, end, core::mem::take(&mut self.owners[index])))
-            });
-            self.lines[line] = Line::EMPTY;
+            let rows = self.take_line(line);
             for (id, end, owner) in rows.into_iter().flatten() {
                 self.len -= 1;
                 if is_idle(id, end.last.order()) {
@@ -393,6 +387,18 @@ impl ParticipantTable {
                 self.set_owner(id, owner);
             }
         }
+    }
+
+    /// Empties a line, and returns each of its participants with its owner. The caller adjusts `len`.
+    fn take_line(&mut self, line: usize) -> [Option<(NodeId, SequenceEnd, u16)>; ROWS] {
+        let rows = core::array::from_fn(|row| {
+            let index = line * ROWS + row;
+            let (id, end) = self.row(index)?;
+            self.anchors[index] = [0; LEVELS];
+            Some((id, end, core::mem::take(&mut self.owners[index])))
+        });
+        self.lines[line] = Line::EMPTY;
+        rows
     }
 
     /// Forgets all participants.

@@ -326,18 +326,20 @@ impl Ledger {
         let Some(end) = self.participants.sequence_end(id).filter(|end| end.seq >= from) else { return (None, 0) };
         let Some(part) = self.records.linked(end.last) else { return (None, 1) };
         let mut spot = Spot { order: end.last.order(), part };
-        let mut has_anchor = false;
         let mut examined = 1;
-        // Take the widest strides that do not overshoot, then narrower ones, then single steps.
+        // Start at the newest anchor of the highest level that has one which is retained and not below `wanted`.
+        let mut usable_levels = 0;
         for level in (0..LEVELS).rev() {
-            // Enter the chain at this level's newest anchor. If that is below `wanted` or gone, try the next level.
-            if !has_anchor {
-                let seq = anchor_below(end.seq, level);
-                examined += 1;
-                let Some(anchor) = self.anchor(id, end.anchors[level], seq, wanted) else { continue };
+            let seq = anchor_below(end.seq, level);
+            examined += 1;
+            if let Some(anchor) = self.anchor(id, end.anchors[level], seq, wanted) {
                 spot = anchor;
-                has_anchor = true;
+                usable_levels = level + 1;
+                break;
             }
+        }
+        // Go back by the widest strides that do not overshoot, then by narrower ones, then by single steps.
+        for level in (0..usable_levels).rev() {
             while let Some(anchor) =
                 self.anchor(id, spot.part.jump, spot.part.seq.get().saturating_sub(stride(level)), wanted)
             {

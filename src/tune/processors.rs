@@ -24,25 +24,35 @@ pub(super) struct Processors {
 impl Processors {
     pub(super) fn choose(host: &Host, profile: &Profile) -> Result<Self, ProfileError> {
         let online = host.cpus();
-        let core_of = |cpu: &usize| -> BTreeSet<usize> {
-            let list = host.read(&format!("/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list"));
-            let siblings = list.and_then(|list| parse_list(&list)).unwrap_or_default();
-            siblings.intersection(&online).chain([cpu]).copied().collect()
+        let cores_of = |cpus: &BTreeSet<usize>| -> BTreeSet<Core> {
+            cpus.iter().map(|cpu| core_of(host, &online, *cpu)).collect()
         };
         let mut named = profile.reserved(&online)?;
         if profile.processors.as_deref() == Some("auto") {
             // The profile has counted each processor as a core. Take as many whole cores from the end, but at most
             // half.
-            let cores: BTreeSet<_> = online.iter().map(core_of).collect();
-            named = cores.iter().rev().take(named.len().min(cores.len() / 2)).flatten().copied().collect();
+            let all_cores = cores_of(&online);
+            let core_count = named.len().min(all_cores.len() / 2);
+            named = all_cores.iter().rev().take(core_count).flatten().copied().collect();
         }
-        let cores: BTreeSet<_> = named.iter().map(core_of).collect();
+        let cores = cores_of(&named);
         // Each core gets one worker, on the last of its threads that is named.
         let workers = cores.iter().filter_map(|core| core.intersection(&named).last().copied());
         let workers = workers.take(WORKERS_MAX).collect();
-        let whole: BTreeSet<usize> = cores.into_iter().flatten().collect();
+        let with_siblings: BTreeSet<usize> = cores.into_iter().flatten().collect();
         // If whole cores would leave no processor for other work, only the named threads are reserved.
-        let shares_cores = !named.is_empty() && whole == online;
-        Ok(Self { workers, reserved: if shares_cores { named } else { whole }, shares_cores })
+        let shares_cores = !named.is_empty() && with_siblings == online;
+        let reserved = if shares_cores { named } else { with_siblings };
+        Ok(Self { workers, reserved, shares_cores })
     }
+}
+
+/// The processors that are the threads of one core.
+type Core = BTreeSet<usize>;
+
+/// `cpu`, and those of its siblings that are online.
+fn core_of(host: &Host, online: &BTreeSet<usize>, cpu: usize) -> Core {
+    let list = host.read(&format!("/sys/devices/system/cpu/cpu{cpu}/topology/thread_siblings_list"));
+    let siblings = list.and_then(|list| parse_list(&list)).unwrap_or_default();
+    siblings.intersection(online).copied().chain([cpu]).collect()
 }

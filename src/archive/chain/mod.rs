@@ -114,16 +114,8 @@ impl Chain {
 
     /// Compares a piece with this history. `sources` are the directories that [`Piece::source`] counts.
     pub fn judge<F: Files>(&self, sources: &mut [F], piece: &Piece) -> Result<Fit, Fault> {
-        let mut their_marks = piece.marks();
-        // The newest number that both have is either the piece's last, or one of our marks within it.
-        for (order, _) in self.marks.range(piece.first.order..=piece.last.order).rev() {
-            if let Some(theirs) = piece.mark_at(&mut sources[piece.source], *order)? {
-                their_marks.push(theirs);
-                break;
-            }
-        }
-        their_marks.sort_by_key(|mark| Reverse(mark.order));
-
+        let their_marks = self.marks_to_compare(sources, piece)?;
+        // Go back to the newest number that is proven to be shared, and keep the oldest conflict on the way.
         let mut conflict = None;
         let mut shared = 0;
         for theirs in their_marks {
@@ -143,6 +135,20 @@ impl Chain {
             None if shared > 0 && shared >= piece.first.order - 1 => Fit::Proven,
             None => Fit::Unproven,
         })
+    }
+
+    /// The marks of a piece that `judge` compares with this history, the newest first.
+    fn marks_to_compare<F: Files>(&self, sources: &mut [F], piece: &Piece) -> Result<Vec<Mark>, Fault> {
+        let mut their_marks = piece.marks();
+        // The newest number that both have is either the piece's last, or one of our marks within it.
+        for (order, _) in self.marks.range(piece.first.order..=piece.last.order).rev() {
+            if let Some(theirs) = piece.mark_at(&mut sources[piece.source], *order)? {
+                their_marks.push(theirs);
+                break;
+            }
+        }
+        their_marks.sort_by_key(|mark| Reverse(mark.order));
+        Ok(their_marks)
     }
 
     /// Compares one transaction with this history.

@@ -18,7 +18,7 @@ use super::peers::Question;
 use super::spares::Standing;
 use super::state::{Fetch, Purpose, Source, Store, Trouble, Unconfirmed, Writing};
 use super::write::Written;
-use crate::batch::Batch;
+use crate::batch::{Batch, Record};
 use crate::chain::{Fit, Fork, Mark, Origin, Piece};
 use crate::files::Files;
 use crate::jobs::Wanted;
@@ -172,16 +172,7 @@ impl<F: Files> Store<F> {
     /// Compares a peer's batch with this history. Then searches it, or stores what was asked for and is new.
     fn append_fetched(&mut self, batch: &mut Batch) -> Result<(), Trouble> {
         let records = batch.records();
-        let held = self.history.in_use.numbers().clone();
-        // Of consecutive transactions, the last vouches for the others. Only one that is held here can be compared, so
-        // a run also ends at the edge of the held numbers.
-        let is_same_run = |one: u64, next: u64| one + 1 == next && held.contains(one) == held.contains(next);
-        let mut received = Numbers::default();
-        for run in records.chunk_by(|one, next| is_same_run(one.order, next.order)) {
-            let last = &run[run.len() - 1];
-            received.insert(run[0].order..=last.order);
-            self.compare_with_peer(batch.mark(last))?;
-        }
+        let received = self.compare_batch(batch, &records)?;
         // A dispute has ended the fetch.
         let Some(fetch) = &mut self.history.fetch else { return Ok(()) };
         let wanted = received.within(fetch.question.numbers.clone()).without(&fetch.received);
@@ -204,6 +195,21 @@ impl<F: Files> Store<F> {
         Ok(())
     }
 
+    /// Compares the `records` of a peer's batch with this history, and returns their numbers. A dispute ends the fetch.
+    fn compare_batch(&mut self, batch: &Batch, records: &[Record]) -> Result<Numbers, Trouble> {
+        let held = self.history.in_use.numbers().clone();
+        // Of consecutive transactions, the last vouches for the others. Only one that is held here can be compared, so
+        // a run also ends at the edge of the held numbers.
+        let is_same_run = |one: u64, next: u64| one + 1 == next && held.contains(one) == held.contains(next);
+        let mut received = Numbers::default();
+        for run in records.chunk_by(|one, next| is_same_run(one.order, next.order)) {
+            let last = &run[run.len() - 1];
+            received.insert(run[0].order..=last.order);
+            self.compare_with_peer(batch.mark(last))?;
+        }
+        Ok(received)
+    }
+
     /// Compares a fetched transaction with our own of that number. If they differ, one of the two is given up.
     fn compare_with_peer(&mut self, peer_mark: Mark) -> Result<(), Trouble> {
         let Some(stretch) = self.history.in_use.numbers().range_of(peer_mark.order) else { return Ok(()) };
@@ -215,18 +221,7 @@ impl<F: Files> Store<F> {
             }
             return Ok(());
         }
-        // The histories differ. Nothing speaks for our transaction while its file is unconfirmed. The ledger vouches
-        // for it if our numbers lead from it up to the ledger without a hole.
-        let is_unconfirmed = own.order < self.readable_from();
-        // A feed that lags may not have reached the retained records. Its last number has come from the ledger too.
-        let known_to_ledger = self.view.retained_from.get().min(self.history.feed.through);
-        let proof = if is_unconfirmed {
-            Proof::Nothing
-        } else if *stretch.end() >= known_to_ledger {
-            Proof::Ledger
-        } else {
-            Proof::Undisputed
-        };
+        let proof = self.proof_of(own, *stretch.end());
         // One differing transaction does not show how much the histories share, so each fork has `shared: 0`.
         match judge_dispute(own, proof, peer_mark) {
             Winner::Own => self.refuse_fetch(Fork { ours: own, theirs: peer_mark, shared: 0 }),
@@ -242,6 +237,17 @@ impl<F: Files> Store<F> {
             }
         }
         Ok(())
+    }
+
+    /// What speaks for our transaction `own`. From there, the files in use have every number up to `held_through`.
+    fn proof_of(&self, own: Mark, held_through: u64) -> Proof {
+        let is_unconfirmed = own.order < self.readable_from();
+        if is_unconfirmed {
+            return Proof::Nothing;
+        }
+        // A feed that lags may not have reached the retained records. Its last number has come from the ledger too.
+        let known_to_ledger = self.view.retained_from.get().min(self.history.feed.through);
+        if held_through >= known_to_ledger { Proof::Ledger } else { Proof::Undisputed }
     }
 
     /// Checks a closed file from a peer against the chain.

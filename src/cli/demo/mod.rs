@@ -98,16 +98,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     // Check the trace file before starting any server, so that a bad path fails at once.
     let output = args.trace.as_deref().map(|path| Output::plan("--trace", path, Kind::Trace)).transpose()?;
     let mut servers = Servers::start("demo", args.servers, None, &[], &args.set, &stop)?;
-    out::note(format_args!(
-        "{} on this machine; instance formed: a new order, which begins at number 1",
-        if args.servers == 1 { "1 server runs".to_owned() } else { format!("{} servers run", args.servers) },
-    ));
-    out::note(format_args!(
-        "a load generator offers {} requests a second: {} of warm-up, then {} measured",
-        args.rate,
-        seconds(WARMUP),
-        seconds(args.duration)
-    ));
+    announce(args);
     let trace_path = args.trace.clone().unwrap_or_else(|| servers.files.dir().join("trace"));
     let output = match output {
         Some(output) => output,
@@ -122,25 +113,13 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     };
     let traces = [Trace::open(&trace_path)?];
     let checked = check(&traces, Options { from: Some(OrderNo::new(1)), ..Options::default() })?;
-    // The run proves nothing if no request was ordered or a server did not exit cleanly.
-    let verified = checked.verified() && checked.ordered > 0 && exited_cleanly;
+    let verdict = Verdict::of(&checked, exited_cleanly);
+    let verified = verdict == Verdict::Verified;
     if args.json {
         let json = Json { report: &report, verified, crash: cost, interrupted };
         out::line(serde_json::to_string(&json).unwrap_or_default())?;
     } else {
-        // A newcomer would read the unit `us` as a word.
-        out::text(show::table(&report).replace(" us ", " µs ").replace(" us\n", " µs\n"))?;
-        if let Some(cost) = &cost {
-            out::text(cost.text())?;
-        }
-        if verified {
-            out::text(proof(&checked, &report))?;
-        } else if exited_cleanly {
-            out::line("the check of all answers, those of the warm-up included, found:")?;
-            out::text(verify::text(&checked))?;
-        } else {
-            out::line("order not verified: a server did not exit cleanly")?;
-        }
+        print_results(&report, cost.as_ref(), &checked, verdict)?;
     }
     for warning in show::warnings(&report) {
         out::note(format_args!("ordain: {warning}"));
@@ -153,6 +132,60 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         out::note("ordain: the killed server did not catch up in time");
     }
     Ok(if verified && has_recovered && !interrupted { Status::Done } else { Status::No }.into())
+}
+
+/// Says what runs, and which load follows.
+fn announce(args: &Args) {
+    out::note(format_args!(
+        "{} on this machine; instance formed: a new order, which begins at number 1",
+        if args.servers == 1 { "1 server runs".to_owned() } else { format!("{} servers run", args.servers) },
+    ));
+    out::note(format_args!(
+        "a load generator offers {} requests a second: {} of warm-up, then {} measured",
+        args.rate,
+        seconds(WARMUP),
+        seconds(args.duration)
+    ));
+}
+
+/// What a run has shown about the order.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Verdict {
+    Verified,
+    /// The check has failed, or no request was ordered.
+    Unverified,
+    /// A server did not exit cleanly, so the run proves nothing.
+    ServerFailed,
+}
+
+impl Verdict {
+    fn of(checked: &Checked, exited_cleanly: bool) -> Self {
+        if !exited_cleanly {
+            Self::ServerFailed
+        } else if checked.verified() && checked.ordered > 0 {
+            Self::Verified
+        } else {
+            Self::Unverified
+        }
+    }
+}
+
+/// Prints the results for people.
+fn print_results(report: &Report, cost: Option<&Cost>, checked: &Checked, verdict: Verdict) -> Result<(), Error> {
+    // A newcomer would read the unit `us` as a word.
+    out::text(show::table(report).replace(" us ", " µs ").replace(" us\n", " µs\n"))?;
+    if let Some(cost) = cost {
+        out::text(cost.text())?;
+    }
+    match verdict {
+        Verdict::Verified => out::text(proof(checked, report))?,
+        Verdict::Unverified => {
+            out::line("the check of all answers, those of the warm-up included, found:")?;
+            out::text(verify::text(checked))?;
+        }
+        Verdict::ServerFailed => out::line("order not verified: a server did not exit cleanly")?,
+    }
+    Ok(())
 }
 
 /// What the check of a verified run has found.

@@ -146,23 +146,32 @@ impl PathMtu {
             }
             return;
         }
-        // One stall must count once, so a request counts only if it was sent after the last counted one was answered.
-        // One that was resent because of another (`was_held`) also counts, from its third attempt on.
-        let is_new_round = flight.sent >= self.round_ended || (flight.was_held && flight.attempts > 2);
-        let counts_as_round = flight.was_cut && is_new_round && flight.resent >= self.round_ended;
-        if !counts_as_round {
+        if !flight.was_cut || !self.is_new_round(flight) {
             return;
         }
-        // It got through only as a retry in pieces. After `ROUNDS` of those, the size drops to that of its last
-        // attempt.
-        self.rounds = (self.rounds + 1) % ROUNDS;
+        // The request got through only as a retry in pieces. After `ROUNDS` such requests, the size drops to that of
+        // the last attempt.
+        self.rounds += 1;
         self.round_ended = now;
         self.round_len = flight.data_len;
-        let was_last_round = self.rounds == 0;
-        if was_last_round {
+        if self.rounds == ROUNDS {
+            self.rounds = 0;
             let steps = if flight.is_urgent { TO_SMALLEST } else { flight.attempts - 1 };
             self.outbound.step_down(steps, now);
         }
+    }
+
+    /// Whether a retried request shows another loss than the last one counted. One stall must count only once.
+    #[inline(always)]
+    fn is_new_round(&self, flight: &InFlight) -> bool {
+        if flight.resent < self.round_ended {
+            // All its attempts were sent before the last counted request was answered.
+            return false;
+        }
+        let began_after_last_round = flight.sent >= self.round_ended;
+        // A held request was resent because of another one, so it takes a third attempt to show a loss of its own.
+        let was_lost_again = flight.was_held && flight.attempts > 2;
+        began_after_last_round || was_lost_again
     }
 
     /// Whether an unanswered attempt that was sent at `sent` is lost, rather than late. Starts [`LOSS_TIMEOUT`] in

@@ -133,19 +133,25 @@ impl PeerClocks {
     /// Records a datagram that was sent at `sent` by the peer's clock. `received` is its arrival, less half the round
     /// trip. `sent` is `None` if the peer does not trust its clock.
     pub fn heard(&mut self, from: ServerId, sent: Option<Timestamp>, received: LocalTime, servers: usize) {
-        /// Sorts before every real offset.
-        const UNKNOWN: i64 = i64::MIN;
-
         let estimate = &mut self.estimates[from.index()];
         *estimate = sent.map(|sent| {
             let sample = sent.get().wrapping_sub(received.get()).cast_signed();
             let before = estimate.and_then(|old| old.offset_if_valid(received)).unwrap_or(sample);
             // Delay only makes a clock look earlier. So a higher sample counts in full, and a lower one only in part.
-            let late = before.saturating_sub(sample).max(0);
-            Estimate { offset: sample.max(before.saturating_sub(late / LATE_PART)), heard_at: received }
+            let fall = before.saturating_sub(sample).max(0);
+            let lowest_allowed = before.saturating_sub(fall / LATE_PART);
+            Estimate { offset: sample.max(lowest_allowed), heard_at: received }
         });
+        self.update_limit(received, servers);
+    }
 
-        let valid_offset = |estimate: Estimate| estimate.offset_if_valid(received).unwrap_or(UNKNOWN);
+    /// Sets `limit` from the peers' offsets that are still valid at `now`.
+    #[inline(always)]
+    fn update_limit(&mut self, now: LocalTime, servers: usize) {
+        /// Sorts before every real offset.
+        const UNKNOWN: i64 = i64::MIN;
+
+        let valid_offset = |estimate: Estimate| estimate.offset_if_valid(now).unwrap_or(UNKNOWN);
         let mut offsets = self.estimates.map(|estimate| estimate.map_or(UNKNOWN, valid_offset));
         offsets[..servers].sort_unstable();
         // At most f clocks are wrong. If this server's is one, the f-th furthest ahead of the peers' clocks is no

@@ -68,6 +68,16 @@ impl Age {
         }
         Self::Current
     }
+
+    /// Whether a journal of this age may count as a vote.
+    fn is_trusted(self) -> bool {
+        match self {
+            Self::Current => true,
+            Self::Outdated if Fix::DistrustOldCopies.is_undone() => true,
+            Self::Unknown if Fix::DoubtUnreadFiles.is_undone() => true,
+            Self::Outdated | Self::Unknown => false,
+        }
+    }
 }
 
 /// A journal, and the path by which it is called.
@@ -120,13 +130,7 @@ impl<S: Storage> Candidate<S> {
         } else if age == Age::Unknown {
             warn(notices, &path, "it may be an old copy, since the file `lineage` of its server cannot be read");
         }
-        let is_trusted = match age {
-            Age::Current => true,
-            Age::Outdated if Fix::DistrustOldCopies.is_undone() => true,
-            Age::Unknown if Fix::DoubtUnreadFiles.is_undone() => true,
-            Age::Outdated | Age::Unknown => false,
-        };
-        if !is_trusted {
+        if !age.is_trusted() {
             recovered.distrust();
         }
         let server = found.server.unwrap_or(0);
@@ -214,13 +218,19 @@ impl Newest {
             return Ok(());
         }
         // Its server has gone on without it, so it holds no vote.
-        match Candidate::load(Candidate { age: Age::Outdated, ..other }, notices) {
-            Err(problem) => warn(notices, &path, problem),
-            Ok(Some(found)) if best.is_some_and(|best| best.contradicts(&found.recovered)) => {
-                warn(notices, &path, "it holds another order of that instance, and is read only if it is given alone");
+        let outdated = Candidate { age: Age::Outdated, ..other };
+        let found = match outdated.load(notices) {
+            Ok(Some(found)) => found,
+            Ok(None) => return Ok(()),
+            Err(problem) => {
+                warn(notices, &path, problem);
+                return Ok(());
             }
-            Ok(Some(found)) if best.is_none_or(|best| found.recovered.is_ahead_of(best)) => self.add(found)?,
-            Ok(_) => {}
+        };
+        if best.is_some_and(|best| best.contradicts(&found.recovered)) {
+            warn(notices, &path, "it holds another order of that instance, and is read only if it is given alone");
+        } else if best.is_none_or(|best| found.recovered.is_ahead_of(best)) {
+            self.add(found)?;
         }
         Ok(())
     }

@@ -85,9 +85,14 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
         ));
     }
     let weakness = of_weak(id, server, all);
-    // A slow host is known by evidence. The network is blamed for lack of any, so a weakness goes before that.
-    if let Some(slow) = slowness(id, all).filter(|slow| slow.is_behind() && (slow.is_host() || weakness.is_none())) {
-        return Some(slow.words());
+    if let Some(slow) = slowness(id, all)
+        && slow.is_behind()
+    {
+        // A slow host is known by evidence. The network is blamed only if nothing else explains the lag.
+        let is_best_explanation = slow.is_host() || weakness.is_none();
+        if is_best_explanation {
+            return Some(slow.words());
+        }
     }
     match server.state {
         Some("learner") => Some(format!("server {id} catches up: it counts again in a moment")),

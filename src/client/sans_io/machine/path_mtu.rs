@@ -75,7 +75,15 @@ impl Machine {
         if health.avoid || !mtu.is_lost(health, flight.resent, now) {
             return;
         }
-        // Followers are held, not retried. But those in the head's datagram are lost too, and only they show its size.
+        self.count_missed_datagram(slot, now);
+    }
+
+    /// Counts a miss for the request in `slot`. A sender that keeps its order retries only its oldest request, so the
+    /// later requests of the same datagram are counted here too: only they show the datagram's full size.
+    #[inline(always)]
+    fn count_missed_datagram(&mut self, slot: u32, now: LocalTime) {
+        let flight = self.pool.get(slot);
+        let mtu = &mut self.mtu[flight.asked.index()];
         let mut next = Some(slot);
         let mut previous_len = 0;
         while let Some(slot) = next {

@@ -3,6 +3,7 @@
 use ordain_types::{LocalTime, ServerId, Span};
 
 use super::Machine;
+use crate::sans_io::in_flight::InFlight;
 use crate::sans_io::server_health::ServerHealth;
 
 impl Machine {
@@ -11,13 +12,8 @@ impl Machine {
     #[inline(always)]
     pub(super) fn measure(&mut self, now: LocalTime, server: ServerId, slot: u32) {
         let flight = self.pool.get(slot);
-        // The time of a lost attempt includes the timeout, so measuring it would double that with each loss.
-        let asked_unless_lost = |asked: ServerId, health: &ServerHealth| {
-            let may_be_lost = flight.attempts > 1 && !flight.refused.contains(asked);
-            flight.asked_at(asked).filter(|sent| !(may_be_lost && health.has_answered_past(*sent)))
-        };
         let health = &mut self.health[server.index()];
-        if let Some(sent) = asked_unless_lost(server, health) {
+        if let Some(sent) = sent_unless_lost(flight, server, health) {
             health.measure(now, now.since(sent));
         }
         if flight.attempts <= 1 {
@@ -25,11 +21,22 @@ impl Machine {
         }
         for slower in [flight.first, flight.asked].into_iter().filter(|slower| *slower != server) {
             let health = &mut self.health[slower.index()];
-            if let Some(sent) = asked_unless_lost(slower, health) {
+            if let Some(sent) = sent_unless_lost(flight, slower, health) {
                 // A silent server was only probed for liveness, which says nothing about its response time.
                 let was_silent = health.silent_since.is_some_and(|since| since <= sent);
                 health.at_least(now, if was_silent { Span::default() } else { now.since(sent) });
             }
         }
     }
+}
+
+/// When the request was sent to `server`, which has this `health`. `None` if that is unknown, or the attempt was lost:
+/// the time of a lost attempt includes the timeout, so measuring it would double the timeout with each loss.
+#[inline(always)]
+fn sent_unless_lost(flight: &InFlight, server: ServerId, health: &ServerHealth) -> Option<LocalTime> {
+    let may_be_lost = flight.attempts > 1 && !flight.refused.contains(server);
+    let sent = flight.asked_at(server)?;
+    // A server answers in order, so an answer to a later request shows the loss.
+    let is_lost = may_be_lost && health.has_answered_past(sent);
+    if is_lost { None } else { Some(sent) }
 }

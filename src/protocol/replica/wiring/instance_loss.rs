@@ -54,12 +54,7 @@ impl<W: Copy> Replica<W> {
 
     /// Detects when the instance becomes certain, or is lost.
     pub(crate) fn poll_instance_loss(&mut self, now: Now, out: &mut impl Outbox<W>) {
-        let voters = self.acks().map_or(ServerSet::EMPTY, Acks::voters);
-        // With a journal, this server too counts only once it has synced the configuration.
-        let in_epoch = if self.journal.is_on() { voters } else { voters.with(self.quorum.me()) };
-        if self.is_member() && self.quorum.is_majority(in_epoch) {
-            self.instance_loss.remember(self.instance());
-        }
+        self.remember_instance_if_certain();
         let installed = self.configuration();
         let peers = &self.state.peers;
         // A member that offers a snapshot knows more than a process that has nothing.
@@ -78,5 +73,16 @@ impl<W: Copy> Replica<W> {
         }
         self.instance_loss.declare_lost();
         out.event(Event::Lost { instance: self.instance() });
+    }
+
+    /// Binds a member to its instance once a majority is in its epoch.
+    #[inline(always)]
+    fn remember_instance_if_certain(&mut self) {
+        let voters = self.acks().map_or(ServerSet::EMPTY, Acks::voters);
+        // With a journal, this server too counts only once it has synced the configuration.
+        let in_epoch = if self.journal.is_on() { voters } else { voters.with(self.quorum.me()) };
+        if self.is_member() && self.quorum.is_majority(in_epoch) {
+            self.instance_loss.remember(self.instance());
+        }
     }
 }

@@ -71,17 +71,21 @@ impl<W: Copy> Replica<W> {
                     return now.local;
                 }
             }
-            // The backoff is capped, so that one slow reply does not delay the next repair for long.
-            if let Some(failure_timeout) = self.bound() {
-                let heard = self.quorum.peers() - self.state.failure_detector.silent();
-                let round_trip = self.transport.round_trips().max(heard, now.local);
-                let backoff_max = timeout::pull_backoff_max(&self.settings, failure_timeout, round_trip);
-                let (repair, _) = self.streams[row].repair_mut();
-                repair.cap_timeout(now.local.plus(backoff_max));
-            }
+            self.cap_pull_backoff(now, row);
             next = next.min(self.streams[row].pull_due().unwrap_or(LocalTime::NEVER));
         }
         next.min(self.poll_ask(now, out))
+    }
+
+    /// Caps the backoff of a stream's PULLs, so that one slow reply does not delay the next repair for long.
+    #[inline(always)]
+    fn cap_pull_backoff(&mut self, now: Now, row: usize) {
+        let Some(failure_timeout) = self.bound() else { return };
+        let heard = self.quorum.peers() - self.state.failure_detector.silent();
+        let round_trip = self.transport.round_trips().max(heard, now.local);
+        let backoff_max = timeout::pull_backoff_max(&self.settings, failure_timeout, round_trip);
+        let (repair, _) = self.streams[row].repair_mut();
+        repair.cap_timeout(now.local.plus(backoff_max));
     }
 
     /// Pulls the missing frames of a stream. That waits for room for a whole frame, except during an epoch change: the
@@ -103,6 +107,13 @@ impl<W: Copy> Replica<W> {
             self.send_pulls(now, stream, target, &burst, out);
             return;
         }
+        self.begin_pull_sweep(now, row, stream, frame, out);
+    }
+
+    /// Chooses a source for a stream's first missing `frame`, and sends it the first PULLs. Turns to a snapshot if the
+    /// frame is needed and no source is left.
+    #[inline(always)]
+    fn begin_pull_sweep(&mut self, now: Now, row: usize, stream: StreamId, frame: FrameNo, out: &mut impl Outbox<W>) {
         let base_holders = self.base_holders(row, frame);
         let sources = Sources::new(&self.repair_view(), row, frame, self.is_member(), base_holders);
         let target = sources.target();

@@ -86,18 +86,23 @@ impl Fetcher {
         if Fix::CheckFetchPosition.is_undone() {
             is_next = true;
         }
-        if !reply.bytes.is_empty() && is_next {
+        let answers_latest = requests_ago == 0;
+        if reply.bytes.is_empty() {
+            if answers_latest && reply.from.number > progress.next {
+                // The peer lacks the next transaction, and has named the first that it has.
+                self.partial.clear();
+                progress.next = reply.from.number;
+                progress.attempts = 0;
+            }
+        } else if is_next {
             self.partial.extend_from_slice(reply.bytes);
             self.take_whole(&mut progress, link);
             self.due = self.due.max(now.plus(TIMEOUT));
-        } else if reply.bytes.is_empty() && reply.from.number > progress.next && requests_ago == 0 {
-            self.partial.clear();
-            // The peer lacks the next transaction, and has named the first that it has.
-            progress.next = reply.from.number;
-            progress.attempts = 0;
         }
-        // The latest burst is over, or all has come, so the next poll need not wait for the timeout.
-        if (reply.ends_burst && requests_ago == 0) || progress.next > progress.wanted.last {
+        let is_burst_over = answers_latest && reply.ends_burst;
+        let is_fetch_over = progress.next > progress.wanted.last;
+        if is_burst_over || is_fetch_over {
+            // Nothing more is expected, so the next poll need not wait for the timeout.
             self.due = now.max(self.requested_at.plus(PACE));
         }
         self.progress = Some(progress);

@@ -14,7 +14,7 @@ use ordain_os::simulated::Fix;
 use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::{Now, Replica, Submission};
 use ordain_protocol::requests::in_flight::RequestKey;
-use ordain_types::{LocalTime, NodeId, OrderNo, Participants, Span, TxId};
+use ordain_types::{LocalTime, NodeId, OrderNo, Participants, Principal, Span, TxId};
 use ordain_wire::answer::{AnswerHead, AnswerKind, put_parts};
 use ordain_wire::command::Declined;
 use ordain_wire::transaction::TransactionView;
@@ -43,7 +43,7 @@ struct Waiting {
 }
 
 impl Waiting {
-    fn is(&self, tx: TxId, participants: impl Iterator<Item = NodeId>, data: &[u8]) -> bool {
+    fn has_transaction(&self, tx: TxId, participants: impl Iterator<Item = NodeId>, data: &[u8]) -> bool {
         self.slot.tx == tx
             && participants.eq(Participants::new(self.slot.payload()).iter())
             && self.slot.run().0 == data
@@ -102,6 +102,12 @@ fn slot_with_only(submission: &Submission<'_>, run: &RequestSlot) -> RequestSlot
     slot
 }
 
+/// Whether one more retry of `principal` may wait. Each principal may fill a quarter of the queue.
+fn has_room_for(waiting: &VecDeque<Waiting>, principal: Principal) -> bool {
+    let of_principal = waiting.iter().filter(|retry| retry.slot.reply.principal == principal);
+    waiting.len() < waiting.capacity() && of_principal.count() < waiting.capacity() / 4
+}
+
 impl Out {
     #[inline]
     pub(super) fn has_late_retries(&self) -> bool {
@@ -141,13 +147,13 @@ impl Out {
             replica.turn_away(key, waiter, self);
             return;
         }
-        // The queue is away only while `answer_late_retries` submits from it, and callers hold no request then.
+        // `late` is taken out only while `answer_late_retries` runs, and callers let no request wait then.
         let Some(LateRetries { waiting }) = &mut self.late else { return };
         let until = self.now.plus(WAIT_MAX);
         let slot = slot_with_only(submission, slot);
         let mut new = Waiting { slot, waiter, after, is_id_taken: false, until, entries: 0 };
         if let Some(known) = waiting.iter_mut().find(|retry| retry.key() == new.key()) {
-            if known.is(request.tx, request.participants.iter(), data) {
+            if known.has_transaction(request.tx, request.participants.iter(), data) {
                 // The search need not begin again.
                 new.after = known.after;
                 new.is_id_taken = known.is_id_taken;
@@ -156,10 +162,7 @@ impl Out {
             if !Fix::TellHeldRetryNoQuorum.is_undone() {
                 replica.refuse_repeat_without_quorum(now, known.key(), waiter, self);
             }
-        } else if waiting.len() < waiting.capacity()
-            && waiting.iter().filter(|retry| retry.slot.reply.principal == request.principal).count()
-                < waiting.capacity() / 4
-        {
+        } else if has_room_for(waiting, request.principal) {
             waiting.push_back(new);
         } else {
             self.metrics.late_retries_dropped.add(1);
@@ -238,11 +241,12 @@ impl Order {
         let in_ledger = InLedger::of(replica.ledger(), retry.key(), tx, replica.mutation());
         let search = match readers.cache().find(replica.ledger(), tx, Some(retry.after)) {
             Err(Unread::Pending) => return Progress::Waits,
-            Ok(Search::Gone) | Err(_) if replica.mutation().is(RemovedRule::RetryAcrossHoles) && can_serve => {
+            _ if !can_serve => return send_elsewhere(replica, retry, out),
+            Ok(Search::Gone) | Err(_) if replica.mutation().is(RemovedRule::RetryAcrossHoles) => {
                 Search::Absent { through: in_ledger.least_token }
             }
-            Ok(search) if can_serve => search,
-            _ => return send_elsewhere(replica, retry, out),
+            Err(_) => return send_elsewhere(replica, retry, out),
+            Ok(search) => search,
         };
         let mut place = None;
         let finding = match search {
@@ -253,7 +257,7 @@ impl Order {
                     return send_elsewhere(replica, retry, out);
                 };
                 place = Some(found);
-                let is_same = retry.is(found.tx, found.parts().map(|(id, _)| id), found.data);
+                let is_same = retry.has_transaction(found.tx, found.parts().map(|(id, _)| id), found.data);
                 judge_match(Match { order: found.order, is_same }, retry.slot.since, retry.slot.cut(), in_ledger)
             }
         };

@@ -193,19 +193,13 @@ impl Readers {
         slot: &QuerySlot,
         lookup: Option<Lookup>,
     ) -> Result<Archived, Unread> {
-        let cache = &mut self.pager.cache;
         let mut found = Archived::default();
         let Some(lookup) = lookup else { return self.consult_for_change(source, slot) };
-        let is_renewal = |id| {
-            let known = self.table.find(Key::new(link, &slot.reply, Some(slot.reply.session)));
-            known.is_some_and(|row| self.table.get(row).id == id)
-        };
-        // A subscription that goes on was checked when it began.
-        if let Some(Reading::Subscribe(message)) = slot.reading
-            && (message.cancel || is_renewal(message.id))
-        {
+        if self.is_cancel_or_renewal(link, slot) {
+            // The subscription was checked when it began.
             return Ok(found);
         }
+        let cache = &mut self.pager.cache;
         if !cache.is_concerned(source.ledger, lookup) {
             return Ok(found);
         }
@@ -221,6 +215,17 @@ impl Readers {
             found.is_forbidden = first(cache, source, lookup, may_read)? == Some(false);
         }
         Ok(found)
+    }
+
+    /// Whether a request cancels a subscription, or renews one that this server has.
+    #[inline(always)]
+    fn is_cancel_or_renewal(&self, link: usize, slot: &QuerySlot) -> bool {
+        let Some(Reading::Subscribe(message)) = slot.reading else { return false };
+        if message.cancel {
+            return true;
+        }
+        let known = self.table.find(Key::new(link, &slot.reply, Some(slot.reply.session)));
+        known.is_some_and(|row| self.table.get(row).id == message.id)
     }
 
     /// For a change that advances a cursor or adds one after a given number, finds the transaction that follows that
