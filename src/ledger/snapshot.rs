@@ -270,6 +270,7 @@ impl Ledger {
     }
 
     /// [`Ledger::tell`] for positions among the records and ids. Most of those are empty, so it goes record by record.
+    /// Returns the position of the row that `put` has refused, or else the end of `within`.
     fn emit_record_rows(
         &self,
         snapshot: &Snapshot,
@@ -291,24 +292,26 @@ impl Ledger {
             // If only ids are wanted, the record may be gone without overtaking the snapshot.
             if within.start < ids_at {
                 let record = self.records.held(OrderNo::new(head.first.get() + index)).ok_or(Overtaken)?;
-                for position in wanted(data_at, record.data().len().div_ceil(PIECE_BYTES) as u64) {
+                let used_data_rows = record.data().len().div_ceil(PIECE_BYTES) as u64;
+                for position in wanted(data_at, used_data_rows) {
                     if let Some(row) = &rows::record_data(&record, position - data_at)
                         && !put(row)
                     {
                         return Ok(position);
                     }
                 }
-                for position in wanted(parts_at, u64::from(record.total()).div_ceil(PIECE_PARTS as u64)) {
+                let used_part_rows = u64::from(record.total()).div_ceil(PIECE_PARTS as u64);
+                for position in wanted(parts_at, used_part_rows) {
                     if !put_piece(&record, position - parts_at, put) {
                         return Ok(position);
                     }
                 }
             }
-            // The ids that earlier records have not carried are those of the last `ids_left` numbers before the first
-            // record.
+            // The ids without a record are those of the numbers just before the first record. They go oldest first.
             let ids_left = ids.saturating_sub(index * ids_per_record);
             for position in wanted(ids_at, ids_per_record.min(ids_left)) {
-                let order = OrderNo::new(head.first.get() - ids_left + (position - ids_at));
+                let oldest_left = head.first.get() - ids_left;
+                let order = OrderNo::new(oldest_left + (position - ids_at));
                 let (ts, tx) = self.records.held_id(order).ok_or(Overtaken)?;
                 if !put(&Row::Id(ts, tx)) {
                     return Ok(position);
@@ -330,23 +333,8 @@ impl Ledger {
         snapshot_order: OrderNo,
         steps: &mut u64,
     ) -> Result<Option<SequenceEnd>, Overtaken> {
-        let SequenceEnd { mut seq, last: mut newest, mut anchors } = current;
-        // Undo whole strides first, as long as their anchors came after the snapshot.
-        for level in (0..LEVELS).rev() {
-            while newest.order() > snapshot_order {
-                let anchor = ParticipantSeq::new(anchor_below(seq, level));
-                let Some((order, part)) = self.records.find_anchor(anchors[level], id, anchor) else { break };
-                if order <= snapshot_order {
-                    break;
-                }
-                // A higher anchor directly follows a lower one.
-                anchors[..level].fill(part.before.low());
-                anchors[level] = part.jump;
-                seq = ParticipantSeq::new(anchor.get() - 1);
-                newest = part.before;
-                *steps += 1;
-            }
-        }
+        let nearer = self.undo_by_anchors(id, current, snapshot_order, steps);
+        let SequenceEnd { mut seq, last: mut newest, mut anchors } = nearer;
         // Undo the rest part by part.
         while newest.order() > snapshot_order {
             *steps += 1;
@@ -358,6 +346,36 @@ impl Ledger {
             newest = part.before;
         }
         Ok((seq.get() != 0).then_some(SequenceEnd { seq, last: newest, anchors }))
+    }
+
+    /// Takes a sequence back in jumps, the longest first. Each jump undoes an anchor that came after `snapshot_order`,
+    /// with all later parts.
+    #[inline(always)]
+    fn undo_by_anchors(
+        &self,
+        id: NodeId,
+        current: SequenceEnd,
+        snapshot_order: OrderNo,
+        steps: &mut u64,
+    ) -> SequenceEnd {
+        let SequenceEnd { mut seq, last: mut newest, mut anchors } = current;
+        for level in (0..LEVELS).rev() {
+            while newest.order() > snapshot_order {
+                let anchor = ParticipantSeq::new(anchor_below(seq, level));
+                let Some((order, part)) = self.records.find_anchor(anchors[level], id, anchor) else { break };
+                if order <= snapshot_order {
+                    break;
+                }
+                // The sequence now ends at the part before this anchor. That part is the newest anchor below this
+                // level, because a higher anchor directly follows a lower one.
+                anchors[..level].fill(part.before.low());
+                anchors[level] = part.jump;
+                seq = ParticipantSeq::new(anchor.get() - 1);
+                newest = part.before;
+                *steps += 1;
+            }
+        }
+        SequenceEnd { seq, last: newest, anchors }
     }
 
     /// Resets the ledger to its initial, empty state.

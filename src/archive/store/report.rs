@@ -36,12 +36,7 @@ impl<F: Files> Store<F> {
         let history = &self.history;
         let held = history.in_use.numbers();
         let span = held.first().zip(held.last()).map_or(0, |(first, last)| last + 1 - first);
-        let mut may_hold = held.with(&history.spares.undecided());
-        // The peer that these come from may be gone before their file is closed.
-        for writer in self.open_files() {
-            may_hold.insert(writer.name.first..=writer.last);
-        }
-        let is_storing = history.writing == Writing::Working;
+        let (may_hold_from, may_hold_through) = self.may_hold_range();
         let needed_files =
             history.in_use.iter().filter(|file| self.view.keep_from.is_some_and(|ts| file.extent.last_ts >= ts));
         let (from, synced) = self.newest_synced_range();
@@ -58,12 +53,8 @@ impl<F: Files> Store<F> {
             seen: self.view.delivered,
             oldest: OrderNo::new(held.first().unwrap_or(0)),
             oldest_ts: history.in_use.first().and_then(|file| file.extent.first_ts).unwrap_or_default(),
-            // Peers take this archive to lack all outside these two bounds. An empty one may still get what the ledger
-            // passes on, and one that is storing has no upper bound.
-            may_hold_from: OrderNo::new(
-                may_hold.first().unwrap_or(self.view.retained_from.get().min(history.feed.through)),
-            ),
-            may_hold_through: OrderNo::new(if is_storing { u64::MAX } else { may_hold.last().unwrap_or(0) }),
+            may_hold_from,
+            may_hold_through,
             revision: self.revision,
             from: OrderNo::new(from),
             synced: OrderNo::new(synced),
@@ -82,6 +73,21 @@ impl<F: Files> Store<F> {
             counters: self.counters,
             wanted: history.fetch.as_ref().map(|fetch| fetch.wanted),
         }
+    }
+
+    /// The first and the last number that this archive may have or get. Peers take it to lack all outside them.
+    fn may_hold_range(&self) -> (OrderNo, OrderNo) {
+        let history = &self.history;
+        let mut may_hold = history.in_use.numbers().with(&history.spares.undecided());
+        // The peer that these come from may be gone before their file is closed.
+        for writer in self.open_files() {
+            may_hold.insert(writer.name.first..=writer.last);
+        }
+        let is_storing = history.writing == Writing::Working;
+        // An empty archive may still get what the ledger passes on, and one that is storing has no upper bound.
+        let from = may_hold.first().unwrap_or(self.view.retained_from.get().min(history.feed.through));
+        let through = if is_storing { u64::MAX } else { may_hold.last().unwrap_or(0) };
+        (OrderNo::new(from), OrderNo::new(through))
     }
 
     /// The first number that cursors need. An older release's archive is whole only if it reaches back so far (R-HELD).

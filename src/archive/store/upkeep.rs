@@ -25,16 +25,12 @@ impl<F: Files> Store<F> {
     pub(crate) fn exchange(&mut self, view: &View) -> Status {
         let is_first_view = view.instance != self.view.instance || view.generation != self.view.generation;
         if is_first_view {
-            // This ledger may have another history, so all files are listed and judged anew.
-            self.close();
-            self.history = History::default();
-            self.history.feed.start = Some(view.last.get() + 1);
-            self.revision += 1;
+            self.forget_history(view);
         }
         self.view = *view;
         self.history.peers.note(&view.peers, view.now);
-        let was_storing = self.history.is_listed && self.history.writing == Writing::Working;
         let was_listed = self.history.is_listed;
+        let was_working = self.history.writing == Writing::Working;
 
         self.attempt(Self::tend_head);
         let is_listing_due = view.now >= self.history.list_at;
@@ -47,18 +43,15 @@ impl<F: Files> Store<F> {
             return self.status();
         }
         self.attempt(Self::resume_writing);
-        self.attempt(Self::rename_spares);
-        if self.attempt(Self::admit_spares).is_none() {
-            // If a write has failed, this lets readers use the spares in place.
-            self.attempt(Self::admit_spares);
-        }
+        self.take_spares_into_use();
         self.attempt(Self::update_markers);
         if is_listing_due {
             self.attempt(Self::expire);
             self.attempt(Self::check_one_file);
         }
         // After the first listing, or when writing works again, the ledger must pass on what the files lack.
-        if !was_listed || (!was_storing && self.history.writing == Writing::Working) {
+        let works_again = !was_working && self.history.writing == Writing::Working;
+        if !was_listed || works_again {
             self.restart_feed();
         }
         if is_first_view {
@@ -67,6 +60,23 @@ impl<F: Files> Store<F> {
         self.pass_empty_ledger();
         self.attempt(Self::poll_fetch);
         self.status()
+    }
+
+    /// Has all files listed and judged anew, because the ledger of `view` may have another history.
+    fn forget_history(&mut self, view: &View) {
+        self.close();
+        self.history = History::default();
+        self.history.feed.start = Some(view.last.get() + 1);
+        self.revision += 1;
+    }
+
+    fn take_spares_into_use(&mut self) {
+        self.attempt(Self::rename_spares);
+        let has_failed = self.attempt(Self::admit_spares).is_none();
+        if has_failed {
+            // After a failed write, a second attempt lets readers use the spares in place.
+            self.attempt(Self::admit_spares);
+        }
     }
 
     /// At a clean stop, and before another history is loaded.

@@ -22,18 +22,20 @@ impl Reader {
             None => Lookup::Order(OrderNo::default()),
         };
         let mut records = Vec::new();
-        // All transactions up to `early` are before `time`. None that is retained from `late` on is.
-        let mut late = self.page(lookup.at(u64::MAX), 1, &mut records)?.next.max(1);
+        // A query beyond the end returns no record, but says which number comes next.
+        let end = self.page(lookup.at(u64::MAX), 1, &mut records)?.next.max(1);
+        // All transactions up to `early` are before `time`. All retained ones from `late` on are at `time` or later.
+        let mut late = end;
         let mut early = Bookmark::new(participant, Position::new(self.instance, ParticipantSeq::default()));
         // If number `late` is gone, this is where the retained numbers resume.
         let mut gone_before = None;
         // A binary search: each query at least halves the numbers that lie strictly between `early` and `late`.
         loop {
-            let unknown = late.saturating_sub(early.position().seq.get() + 1);
-            if unknown == 0 {
+            let numbers_between = late.saturating_sub(early.position().seq.get() + 1);
+            if numbers_between == 0 {
                 break;
             }
-            let middle = late - unknown.div_ceil(2);
+            let middle = late - numbers_between.div_ceil(2);
             records.clear();
             let page = self.page(lookup.at(middle), 1, &mut records)?;
             if let Some(record) = records.first()

@@ -3,7 +3,7 @@ use std::os::fd::AsFd as _;
 
 use ordain_os::simulated::Fix;
 use ordain_os::{clock, poll};
-use ordain_types::{Instance, LocalTime, ParticipantSeq, Span, Timestamp};
+use ordain_types::{Instance, LocalTime, OrderNo, ParticipantSeq, Span, Timestamp};
 use ordain_wire::data::votes;
 
 use super::audit::{Audit, Effect, UNSETTLED_MAX, digest};
@@ -18,6 +18,7 @@ use super::voter::{Membership, Voter};
 use crate::query::error::QueryError;
 use crate::query::registry::{CursorOptions, Registry, RegistryError};
 use crate::query::votes::{Joined, NoVotes};
+use crate::subscription::batch::Batch;
 use crate::subscription::blocking::Subscription;
 use crate::subscription::bookmark::Bookmark;
 use crate::subscription::error::SubscriptionError;
@@ -26,6 +27,8 @@ use crate::warnings::Warnings;
 /// How long one call of the registry may take, and the pause before the next attempt to join.
 pub(super) const REGISTRY_WAIT: Span = Span::secs(1);
 const JOIN_EVERY: Span = Span::millis(50);
+/// A time that has always passed.
+const AT_ONCE: LocalTime = LocalTime::new(0);
 
 /// The steps, in their order.
 #[derive(Debug)]
@@ -157,7 +160,7 @@ impl Start {
         }
         let basis = self.progress.votes.map_or(Bookmark::START, |position| position.basis);
         if basis == Bookmark::START {
-            return Ok(Next::Now(Step::Join(LocalTime::default())));
+            return Ok(Next::Now(Step::Join(AT_ONCE)));
         }
         let votes = settings.connector.subscribe(votes::sequence_of(settings.service), basis)?;
         Ok(Next::Now(Step::CheckBasis(Box::new(votes))))
@@ -184,7 +187,7 @@ impl Start {
             // This names the present instance. The servers remember only a few of its ancestors.
             position.basis = votes.bookmark();
         }
-        Ok(Next::Now(Step::Join(LocalTime::default())))
+        Ok(Next::Now(Step::Join(AT_ONCE)))
     }
 
     const fn needs_votes(&self, settings: &Settings) -> bool {
@@ -290,33 +293,46 @@ impl Start {
             if batch.is_empty() {
                 return Ok(Next::Later(Step::Recall(membership, checkpoint, calls)));
             }
-            let ids = find_ids(store, &batch)?;
-            for call in batch.iter().take_while(|call| call.seq <= applied.seq) {
-                let number = CallNo::from(call.bookmark());
-                let id = ids.get(&key_of(&call));
-                if id.is_none()
-                    && call.seq == applied.seq
-                    && let Some(position) = &mut self.progress.votes
-                {
-                    // A release that stores no ids has used this store in between.
-                    position.ids_after = call.order;
-                    membership.ids_after = call.order;
-                    self.progress.notes.all_store_ids = false;
-                }
-                // The votes on a call that the checkpoint mentions may lie before it.
-                let record = if call.order > checkpoint.mentioned { store.find(call.order)? } else { None };
-                match record {
-                    Some(record) => {
-                        let own_id = id.filter(|id| id.order == call.order);
-                        self.audit.push(number, recorded_effect(record, own_id));
-                    }
-                    // This call cannot be compared. The audit allows no gap, so it begins anew behind it.
-                    None => self.audit = Audit::after(number),
-                }
-            }
+            self.recall_batch(store, &mut membership, &batch, checkpoint.mentioned, applied.seq)?;
         }
         let audit = if self.audit.unsettled() == 0 { Audit::after(applied) } else { std::mem::take(&mut self.audit) };
         Ok(Next::Done(Started::Voting(Box::new(Voter::open(settings, *membership, checkpoint)?), audit)))
+    }
+
+    /// Adds the batch's calls up to `last_applied` to the audit. The checkpoint mentions no call after `mentioned`.
+    fn recall_batch(
+        &mut self,
+        store: &mut dyn Store,
+        membership: &mut Membership,
+        batch: &Batch,
+        mentioned: OrderNo,
+        last_applied: ParticipantSeq,
+    ) -> Result<(), ServeError> {
+        let ids = find_ids(store, batch)?;
+        for call in batch.iter().take_while(|call| call.seq <= last_applied) {
+            let number = CallNo::from(call.bookmark());
+            let id = ids.get(&key_of(&call));
+            if id.is_none()
+                && call.seq == last_applied
+                && let Some(position) = &mut self.progress.votes
+            {
+                // The last applied call has no id, so a release that stores none has used this store in between.
+                position.ids_after = call.order;
+                membership.ids_after = call.order;
+                self.progress.notes.all_store_ids = false;
+            }
+            // The votes on a call that the checkpoint mentions may lie before the checkpoint.
+            let record = if call.order > mentioned { store.find(call.order)? } else { None };
+            match record {
+                Some(record) => {
+                    let own_id = id.filter(|id| id.order == call.order);
+                    self.audit.push(number, recorded_effect(record, own_id));
+                }
+                // This call cannot be compared. The audit allows no gap, so it begins anew behind it.
+                None => self.audit = Audit::after(number),
+            }
+        }
+        Ok(())
     }
 }
 

@@ -472,21 +472,23 @@ impl Machine {
             return;
         }
         let is_ancestor = self.ancestors.has(instance);
+        let is_other_instance = instance != self.instance && instance != Instance::NONE;
+        let obstacle = Obstacle::OtherInstance(instance);
         match message {
-            // Such a server does not say whether it continues the subscription's instance.
-            ToClient::Refused(refused) if !is_wrong_instance(message) => self.on_refusal(server, refused),
-            // An ancestor that still runs refuses the subscription, or takes it for another restore's.
-            ToClient::History(history) if is_ancestor && history.ancestry().has(self.instance) => {
-                self.on_obstacle(server, Obstacle::OtherInstance(instance));
+            ToClient::Refused(refused) => {
+                // Only `WrongInstance` says whether the server continues the subscription's instance.
+                if is_other_instance && is_wrong_instance(message) {
+                    self.on_obstacle(server, obstacle);
+                } else {
+                    self.on_refusal(server, refused);
+                }
             }
-            // All else from it is late.
-            _ if is_ancestor && !is_wrong_instance(message) => {}
-            ToClient::History(history) => self.on_history(server, instance, history),
-            _ if instance != self.instance && instance != Instance::NONE => {
-                self.on_obstacle(server, Obstacle::OtherInstance(instance));
-            }
-            ToClient::Refused(refused) => self.on_refusal(server, refused),
-            _ if instance == Instance::NONE => {}
+            ToClient::History(history) if !is_ancestor => self.on_history(server, instance, history),
+            // An ancestor that still runs may take the subscription for another restore's.
+            ToClient::History(history) if history.ancestry().has(self.instance) => self.on_obstacle(server, obstacle),
+            // Any other message from an ancestor is late.
+            _ if is_ancestor || instance == Instance::NONE => {}
+            _ if is_other_instance => self.on_obstacle(server, obstacle),
             // From here on, the message is of the subscription's own instance.
             ToClient::Transactions(page) => self.route_page(now, server, page),
             ToClient::Backlogs(reply) => self.acks.on_reply(reply),
@@ -524,18 +526,18 @@ impl Machine {
         let ancestry = history.ancestry();
         let is_own = running == self.instance;
         let (seen_seq, landmark) = self.stream.seen();
-        // The own instance matters only if it has lost what was seen, and another only if it descends from the own. A
-        // reply about another landmark is outdated.
-        let is_news = if is_own { fit == Fit::Lost } else { ancestry.has(self.instance) };
-        if history.head.asked != landmark || !is_news {
+        let is_rollback = is_own && fit == Fit::Lost;
+        let is_successor = !is_own && ancestry.has(self.instance);
+        let is_outdated = history.head.asked != landmark;
+        if is_outdated || !(is_rollback || is_successor) {
             return;
         }
         if server == self.current.server {
             self.current.health = Health::Down;
         }
-        // One server may be a rehearsal of a restore, at a reused address.
+        // A successor needs a majority, because one server may be a rehearsal of a restore, at a reused address.
         self.votes.record(server, running);
-        if !is_own && self.votes.majority() != Some(running) {
+        if is_successor && self.votes.majority() != Some(running) {
             return;
         }
         match fit {
@@ -548,11 +550,12 @@ impl Machine {
                 self.stream.rewind();
             }
             // The caller has not taken the lost transaction, so ask again about the last one that it has taken.
-            _ if seen_seq > self.stream.last().get() => self.stream.reset(self.bookmark().landmark),
-            _ => {
-                let cut = if fit == Fit::BeyondCut { ancestry.cut_of(self.instance) } else { None };
-                self.lost = Some(Loss { running, cut });
+            Fit::Lost | Fit::BeyondCut if seen_seq > self.stream.last().get() => {
+                self.stream.reset(self.bookmark().landmark);
             }
+            // The caller has taken it, so the subscription ends for good.
+            Fit::Lost => self.lost = Some(Loss { running, cut: None }),
+            Fit::BeyondCut => self.lost = Some(Loss { running, cut: ancestry.cut_of(self.instance) }),
         }
         self.current = Attachment::to(server, Health::Unknown);
         self.search.end();
@@ -675,25 +678,36 @@ impl Machine {
             self.stream = Stream::after(self.stream.participant, page.from.number - 1);
         }
         self.on_answer(now, page);
-        let follows_gap = page.from > self.stream.frontier();
-        // The server's count of spent credit includes the pages that were lost before this one.
-        let lost_bytes = if follows_gap { page.spent.saturating_sub(self.current.spent + cost) } else { 0 };
-        // A short gap is filled by READs. For a long one, it is cheaper to have all pushed again.
-        let is_long_gap = lost_bytes > GAP_PAGES_MAX * (self.payload_max as u64 + PAGE_CHARGE);
-        let is_taken = if is_long_gap { false } else { self.stream.push(page).is_ok() };
-        if is_taken {
-            // The window grows by half in each round trip, until a fifth of the pages are lost.
-            let window = (self.window + cost / 2).saturating_sub(2 * lost_bytes);
-            self.window = window.clamp(WINDOW_MIN, self.window_max);
-            self.on_taken(now, page, follows_gap);
-        } else {
-            self.on_long_gap(now);
-        }
+        self.push_page(now, page, cost);
         let repairs = self.current.restarts.max(self.stream.tries());
         self.current.health = if repairs < REPAIRS_MAX { health } else { Health::Poor };
         if self.current.health == Health::Good {
             self.search.end();
         }
+    }
+
+    /// Adds a page to the stream and adapts the window, unless the page follows a long gap or is invalid. `cost` is the
+    /// credit that the page has used.
+    #[inline(always)]
+    fn push_page(&mut self, now: LocalTime, page: &Transactions<'_>, cost: u64) {
+        let follows_gap = page.from > self.stream.frontier();
+        // The server's count of spent credit includes the pages that were lost before this one.
+        let lost_bytes = if follows_gap { page.spent.saturating_sub(self.current.spent + cost) } else { 0 };
+        // A short gap is filled by READs. For a long one, it is cheaper to have all pushed again.
+        let is_long_gap = lost_bytes > GAP_PAGES_MAX * (self.payload_max as u64 + PAGE_CHARGE);
+        if is_long_gap {
+            self.on_long_gap(now);
+            return;
+        }
+        let pushed = self.stream.push(page);
+        if pushed.is_err() {
+            self.on_long_gap(now);
+            return;
+        }
+        // The window grows by half in each round trip, until a fifth of the pages are lost.
+        let window = (self.window + cost / 2).saturating_sub(2 * lost_bytes);
+        self.window = window.clamp(WINDOW_MIN, self.window_max);
+        self.on_taken(now, page, follows_gap);
     }
 
     /// Whether any of the pages is missing on which the server has spent this much credit.

@@ -630,28 +630,14 @@ impl Client {
     /// Sends until nothing is left or the socket would block. A failed send counts as a lost datagram, so another
     /// server is asked.
     pub(crate) fn flush(&mut self) {
-        let Self { machine, cluster, socket, sides, out, send_at, counters, names, refused_sends, .. } = self;
         let now = clock::monotonic();
         loop {
-            while out.has_room()
-                && let Some(server) = machine.output()
-            {
-                let to = names.route(cluster, server, now);
-                let may_batch = !machine.sends_alone(server);
-                out.push(to, may_batch, |buffer| machine.fill(now, server, buffer));
-            }
-            while out.has_room()
-                && let Some(outbox) = sides.as_mut().map(|sides| &mut sides.outbox)
-                && let Some(server) = outbox.next_server()
-            {
-                let to = names.route(cluster, server, now);
-                let may_batch = outbox.is_bulk(now, machine.offered_by(server));
-                out.push(to, may_batch, |buffer| machine.fill_relays(now, server, outbox, buffer));
-            }
+            self.gather_datagrams(now);
+            let Self { machine, cluster, socket, out, send_at, counters, names, refused_sends, .. } = self;
             let Some(destination) = out.destination() else { return };
             let mut sent = Ok(());
             // A datagram that fails is lost, and its requests are retried.
-            let is_taken = out.send(socket.plain(), |error, to, datagram| {
+            let socket_had_room = out.send(socket.plain(), |error, to, datagram| {
                 if portable::is_too_long(&error) {
                     // The path has become narrower. Later datagrams will fit it, and this one goes in fragments.
                     cluster.measure_paths(machine);
@@ -663,11 +649,32 @@ impl Client {
                 counters.send_failed += 1;
                 sent = Err(error);
             });
-            if !is_taken {
+            if !socket_had_room {
                 *send_at = now.plus(SEND_RETRY);
                 return;
             }
             refused_sends.note(names, cluster, destination, &sent);
+        }
+    }
+
+    /// Fills `out` while it has room: first with the machine's datagrams, then with relayed messages.
+    #[inline(always)]
+    fn gather_datagrams(&mut self, now: LocalTime) {
+        let Self { machine, cluster, sides, out, names, .. } = self;
+        while out.has_room()
+            && let Some(server) = machine.output()
+        {
+            let to = names.route(cluster, server, now);
+            let may_batch = !machine.sends_alone(server);
+            out.push(to, may_batch, |buffer| machine.fill(now, server, buffer));
+        }
+        while out.has_room()
+            && let Some(outbox) = sides.as_mut().map(|sides| &mut sides.outbox)
+            && let Some(server) = outbox.next_server()
+        {
+            let to = names.route(cluster, server, now);
+            let may_batch = outbox.is_bulk(now, machine.offered_by(server));
+            out.push(to, may_batch, |buffer| machine.fill_relays(now, server, outbox, buffer));
         }
     }
 }

@@ -320,7 +320,8 @@ impl Outbox {
         for index in self.submitted..self.begun {
             let Batch { socket, to, mut first, segments: Segments { mut count, .. }, .. } = self.batches[index];
             let destination_bit = 1 << hash_slot(socket, to);
-            if count < bulk && staying & destination_bit == 0 {
+            let would_overtake = staying & destination_bit != 0;
+            if count < bulk && !would_overtake {
                 while count > 0 {
                     let slot = self.slots[usize::from(first)];
                     if !take(socket, to, self.payload(slot)) {
@@ -333,11 +334,7 @@ impl Outbox {
             if count > 0 {
                 staying |= destination_bit;
                 self.batches.swap(kept, index);
-                let batch = &mut self.batches[kept];
-                batch.first = first;
-                // What remains of the batch is closed: no later datagram may join it.
-                batch.segments = Segments::of(self.slots[usize::from(first)].len, false);
-                batch.segments.count = count;
+                self.keep_tail(kept, first, count);
                 kept += 1;
             }
         }
@@ -346,6 +343,16 @@ impl Outbox {
         if kept == 0 {
             self.release_all();
         }
+    }
+
+    /// Cuts a batch down to its last `count` datagrams, which begin in slot `first`.
+    #[inline(always)]
+    fn keep_tail(&mut self, index: usize, first: u16, count: u16) {
+        let batch = &mut self.batches[index];
+        batch.first = first;
+        // What remains of the batch is closed: no later datagram may join it.
+        batch.segments = Segments::of(self.slots[usize::from(first)].len, false);
+        batch.segments.count = count;
     }
 
     /// Frees all buffers, once the kernel is done with them.

@@ -97,12 +97,7 @@ impl Neighbours {
         let port = to.port();
         to.set_port(0);
         let key = Some((source, to));
-        let bits = match to.ip() {
-            IpAddr::V4(ip) => ip.to_bits(),
-            IpAddr::V6(ip) => ip.octets().as_chunks().0.iter().fold(0, |all, word| all ^ u32::from_be_bytes(*word)),
-        };
-        // Fibonacci hashing: the high bits of the product choose the first of the entries to try.
-        let first = (bits.wrapping_mul(0x9e37_79b1) >> (u32::BITS - ENTRIES.ilog2())) as usize;
+        let first = first_way(to.ip());
         let ways = || (first..first + WAYS).map(|index| index % ENTRIES);
         let cached = ways().find(|index| self.entries[*index].key == key);
         // A new destination takes only an entry that has been out of use for a while.
@@ -132,6 +127,17 @@ impl Neighbours {
             entry.hop = None;
         }
     }
+}
+
+/// The first of the `WAYS` consecutive entries in which a destination may be cached.
+#[inline(always)]
+fn first_way(ip: IpAddr) -> usize {
+    let bits = match ip {
+        IpAddr::V4(ip) => ip.to_bits(),
+        IpAddr::V6(ip) => ip.octets().as_chunks().0.iter().fold(0, |all, word| all ^ u32::from_be_bytes(*word)),
+    };
+    // Fibonacci hashing: the high bits of the product choose the entry.
+    (bits.wrapping_mul(0x9e37_79b1) >> (u32::BITS - ENTRIES.ilog2())) as usize
 }
 
 /// The thread's ends of a cache's rings.

@@ -387,7 +387,7 @@ impl Journal {
         true
     }
 
-    /// Appends the new frames, oldest first, so that recovery can deliver as it reads. Returns whether all is appended.
+    /// Appends a pending START, the new frames, and the delivery position if due. Returns whether all is appended.
     fn append_log<W>(&mut self, streams: &mut Streams, delivery: Delivery, out: &mut impl Outbox<W>) -> bool {
         if let Some(incarnation) = self.start {
             if !self.append(Kind::Start, &incarnation.get().to_le_bytes(), out) {
@@ -398,24 +398,13 @@ impl Journal {
         }
         let appended_before = self.appended;
         let mut delivered = streams.last_delivered();
-        let is_complete = loop {
-            let unwritten = streams.live_mut().iter_mut().filter(|stream| stream.journaled < stream.len());
-            let Some(stream) = unwritten.min_by_key(|stream| first_unwritten(stream)) else { break true };
-            let Some(frame) = stream.store.bytes(stream.journaled.next()) else {
-                // The frame was truncated before the disk had room for it.
-                self.on_gap();
-                return false;
-            };
-            // Room must remain for a second record: the delivery position that follows the frames.
-            if out.journal_room() < frame.len() + 2 * HEAD_LEN + DELIVERED_LEN {
-                // The position that is appended below must not cover a frame that is left out.
-                let written_through_ts = first_unwritten(stream).unwrap_or_default().get().saturating_sub(1);
-                delivered = delivered.min((Timestamp::new(written_through_ts), stream.id.server));
-                break false;
-            }
-            self.append(Kind::Frame, frame, out);
-            stream.journaled = stream.journaled.next();
-        };
+        let frames = self.append_frames(streams, out);
+        match frames {
+            AppendedFrames::All => {}
+            // The delivery position must not cover a frame that is left out.
+            AppendedFrames::UpTo(ts, server) => delivered = delivered.min((ts, server)),
+            AppendedFrames::Gap => return false,
+        }
         let has_new_frames = self.appended > appended_before;
         let is_position_due = delivered > self.delivered && (delivery == Delivery::Always || has_new_frames);
         if is_position_due {
@@ -424,7 +413,28 @@ impl Journal {
                 return false;
             }
         }
-        is_complete
+        matches!(frames, AppendedFrames::All)
+    }
+
+    /// Appends the new frames, oldest first, so that recovery can deliver as it reads.
+    #[inline(always)]
+    fn append_frames<W>(&mut self, streams: &mut Streams, out: &mut impl Outbox<W>) -> AppendedFrames {
+        loop {
+            let unwritten = streams.live_mut().iter_mut().filter(|stream| stream.journaled < stream.len());
+            let oldest = unwritten.min_by_key(|stream| first_unwritten(stream));
+            let Some(stream) = oldest else { return AppendedFrames::All };
+            let Some(frame) = stream.store.bytes(stream.journaled.next()) else {
+                self.on_gap();
+                return AppendedFrames::Gap;
+            };
+            // Room must remain for a second record: the delivery position that follows the frames.
+            if out.journal_room() < frame.len() + 2 * HEAD_LEN + DELIVERED_LEN {
+                let written_through_ts = first_unwritten(stream).unwrap_or_default().get().saturating_sub(1);
+                return AppendedFrames::UpTo(Timestamp::new(written_through_ts), stream.id.server);
+            }
+            self.append(Kind::Frame, frame, out);
+            stream.journaled = stream.journaled.next();
+        }
     }
 
     /// Appends the delivery position as a `Kind::Delivered` record. Returns whether there was room.
@@ -499,6 +509,16 @@ enum Delivery {
     /// Only after new frames: alone it is not worth a sync.
     WithFrames,
     Always,
+}
+
+/// How many of the new frames were appended.
+#[derive(Clone, Copy)]
+enum AppendedFrames {
+    All,
+    /// Room ran out. All entries up to this position are appended.
+    UpTo(Timestamp, ServerId),
+    /// A frame was truncated before the disk had room for it.
+    Gap,
 }
 
 /// The length of the body of [`Kind::Delivered`].
@@ -609,12 +629,7 @@ impl Journal {
             return ledger.end_snapshot();
         }
         // Recovery begins here, so the undelivered frames and the votes are appended again.
-        for stream in streams.live_mut() {
-            stream.journaled = FrameNo::new(stream.head_frame().get() - 1);
-            if self.mutation.is(RemovedRule::CheckpointWithoutFrames) {
-                stream.journaled = stream.len();
-            }
-        }
+        self.mark_undelivered_as_unwritten(streams);
         self.ballots = Ballots::default();
         if self.mutation.is(RemovedRule::CheckpointWithoutVotes) {
             self.ballots = votes.ballots();
@@ -629,6 +644,15 @@ impl Journal {
         self.delivered = Default::default();
         self.checkpoint = Some(checkpoint);
         self.is_following = true;
+    }
+
+    fn mark_undelivered_as_unwritten(&self, streams: &mut Streams) {
+        for stream in streams.live_mut() {
+            stream.journaled = FrameNo::new(stream.head_frame().get() - 1);
+            if self.mutation.is(RemovedRule::CheckpointWithoutFrames) {
+                stream.journaled = stream.len();
+            }
+        }
     }
 
     /// Appends the next slices of the checkpoint, and its end. Returns true if more could be appended at once.

@@ -209,33 +209,7 @@ impl Outbox<Waiter> for Out {
         if waiter.is_timed {
             self.tell_timing(waiter, answer.key, answer_slots);
         }
-        let Some(replies) = self.replies.get_mut(usize::from(waiter.ingress)) else { return };
-        // Queue the whole answer or nothing: a client that gets only a part requests all of it again.
-        let mut has_room = replies.has_room(answer_slots);
-        // A run's answers agree in their slots. Those that take one fit any datagram, so ingress can split their message.
-        let is_run = count > 1 && answer.standing == Standing::Certain && answer_slots == 1;
-        let shares_message = is_run && waiter.reply.extras.reads_answer_runs();
-        let mut next = RunPosition { answer: 0, part: 0 };
-        while has_room && next.answer < count {
-            let pushed = replies.push_with(
-                #[inline(always)]
-                |slot| {
-                    slot.reply = waiter.reply;
-                    slot.instance = answer.instance;
-                    slot.grant = answer.grant;
-                    slot.at = self.now;
-                    if shares_message {
-                        next.answer += put_answer_run(slot, &answer.later(next.answer), count - next.answer);
-                    } else {
-                        next = put_answers(slot, answer, next, count);
-                    }
-                },
-            );
-            has_room = pushed.is_ok();
-        }
-        if !has_room {
-            self.metrics.answer_dropped.add((count - next.answer).into());
-        }
+        self.queue_answers(waiter, answer, count, answer_slots);
     }
 
     fn confirm(&mut self, waiter: Waiter, key: &RequestKey) {
@@ -514,6 +488,40 @@ impl Out {
         );
         if pushed.is_err() {
             self.metrics.answer_dropped.add(1);
+        }
+    }
+
+    /// Encodes `count` answers, from `answer` on, into the ring to the waiter's ingress, and counts those that do not
+    /// fit. Each answer alone would take `answer_slots` slots.
+    #[inline(always)]
+    fn queue_answers(&mut self, waiter: Waiter, answer: &Answer<'_>, count: u32, answer_slots: usize) {
+        let Some(replies) = self.replies.get_mut(usize::from(waiter.ingress)) else { return };
+        // Queue the whole answer or nothing: a client that gets only a part requests all of it again.
+        let mut has_room = replies.has_room(answer_slots);
+        // Answers share a message only if each takes one slot. Such an answer fits any datagram, so ingress can split
+        // the message between any two.
+        let is_run = count > 1 && answer.standing == Standing::Certain && answer_slots == 1;
+        let shares_message = is_run && waiter.reply.extras.reads_answer_runs();
+        let mut next = RunPosition { answer: 0, part: 0 };
+        while has_room && next.answer < count {
+            let pushed = replies.push_with(
+                #[inline(always)]
+                |slot| {
+                    slot.reply = waiter.reply;
+                    slot.instance = answer.instance;
+                    slot.grant = answer.grant;
+                    slot.at = self.now;
+                    if shares_message {
+                        next.answer += put_answer_run(slot, &answer.later(next.answer), count - next.answer);
+                    } else {
+                        next = put_answers(slot, answer, next, count);
+                    }
+                },
+            );
+            has_room = pushed.is_ok();
+        }
+        if !has_room {
+            self.metrics.answer_dropped.add((count - next.answer).into());
         }
     }
 

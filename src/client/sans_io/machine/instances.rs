@@ -120,7 +120,9 @@ impl Machine {
         self.votes.forget(from);
         let votes = self.votes;
         // Servers that were avoided for naming this instance are the right ones now, and the others are not.
-        votes.heard().for_each(|(server, _)| self.health[server.index()].on_datagram(now));
+        for (server, _) in votes.heard() {
+            self.health[server.index()].on_datagram(now);
+        }
         for (server, _) in votes.other_instances(to) {
             self.avoid_server(now, server);
         }

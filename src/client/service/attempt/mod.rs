@@ -85,6 +85,14 @@ enum Repeat {
     Unknown,
 }
 
+/// Whether a peer that does not vote has given a result for a call, and so has applied it.
+enum PeerResult {
+    Given,
+    NotGiven,
+    /// It is too early to tell.
+    Pending,
+}
+
 /// What a replica remembers of the call that it is working on.
 #[derive(Debug)]
 pub(super) struct Attempt {
@@ -168,18 +176,22 @@ impl Turn<'_> {
         };
         self.check_declaration(&decision)?;
         match (decision, self.attempt.local_result.clone()) {
+            // The call is rejected.
             (Decision::No(rejection), LocalResult::Yes(..)) => {
                 self.warn_of_decline_by_peer();
                 self.reject(rejection)
             }
             (Decision::No(rejection), _) | (Decision::Unvoted, LocalResult::No(rejection)) => self.reject(rejection),
+            // Another participant's vote or verdict is missing.
             (Decision::Awaits(shard), _) => self.await_shard(shard),
             (_, LocalResult::Lacks(participant)) => self.await_verdict(participant),
             (_, LocalResult::LacksVote(shard)) => self.await_vote(shard),
+            // The votes have accepted the call.
             (Decision::Yes(_), LocalResult::Doubt(reason) | LocalResult::Declines(reason)) => {
                 self.raised_despite_yes(reason)
             }
             (Decision::Yes(successes), _) => self.follow_yes(successes),
+            // No vote has decided, so this replica's own result counts.
             (_, LocalResult::Doubt(reason)) => self.doubt(reason),
             (Decision::Unvoted, _) => self.apply_unvoted(),
             (Decision::Open, LocalResult::None) => self.find_local_result(),
@@ -477,21 +489,16 @@ impl Turn<'_> {
             return Ok(Repeat::Rejected);
         }
         let seq = self.call.seq;
-        let Some(peers) = self.voter().peers.refresh()? else { return Ok(Repeat::Unknown) };
-        // A cursor without votes may also be a plain subscriber's, or wait for its replica's first start. Those give no result.
-        let peer_may_answer = peers.without_votes().any(|peer| !peers.is_late(peer));
-        let peer_has_applied =
-            peer_may_answer && self.answers.ask(&self.call, self.settings.service, RESULT)?.is_some();
-        if peer_may_answer && !peer_has_applied {
-            if clock::monotonic().since(self.attempt.begun_at) < PEER_TIMEOUT {
-                return Ok(Repeat::Unknown);
+        let older = match self.ask_peers_without_votes()? {
+            PeerResult::Pending => return Ok(Repeat::Unknown),
+            PeerResult::Given => self.voter().peers.without_votes().next(),
+            PeerResult::NotGiven => {
+                // A silent cursor can be an older replica's only if it lags, and the service has run without votes.
+                let voter = self.voter();
+                let was_upgraded = voter.ids_after() > OrderNo::default();
+                voter.peers.without_votes().find(|peer| was_upgraded && peer.acked < seq)
             }
-            self.give_up_on_peers_without_votes();
-        }
-        // A silent cursor can be an older replica's only if it is behind, and the service has run without votes.
-        let voter = self.voter();
-        let was_upgraded = voter.ids_after() > OrderNo::default();
-        let older = voter.peers.without_votes().find(|peer| peer_has_applied || (was_upgraded && peer.acked < seq));
+        };
         let Some(cursor) = older.map(|peer| peer.cursor) else {
             self.batch.note_all_store_ids();
             return Ok(Repeat::Rejected);
@@ -502,6 +509,25 @@ impl Turn<'_> {
             self.call.order, original.order
         ));
         Ok(Repeat::Applied)
+    }
+
+    /// Asks the peers that do not vote for their result of this call, and gives up on them after `PEER_TIMEOUT`.
+    fn ask_peers_without_votes(&mut self) -> Result<PeerResult, ServeError> {
+        let Some(peers) = self.voter().peers.refresh()? else { return Ok(PeerResult::Pending) };
+        let peer_may_answer = peers.without_votes().any(|peer| !peers.is_late(peer));
+        if !peer_may_answer {
+            return Ok(PeerResult::NotGiven);
+        }
+        let has_result = self.answers.ask(&self.call, self.settings.service, RESULT)?.is_some();
+        if has_result {
+            return Ok(PeerResult::Given);
+        }
+        if clock::monotonic().since(self.attempt.begun_at) < PEER_TIMEOUT {
+            return Ok(PeerResult::Pending);
+        }
+        // Such a cursor may also be a plain subscriber's, or wait for its replica's first start. Those give no result.
+        self.give_up_on_peers_without_votes();
+        Ok(PeerResult::NotGiven)
     }
 
     /// Notes a timeout at this call, from which the awaited peers that vote are exempt.

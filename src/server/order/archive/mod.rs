@@ -60,6 +60,8 @@ use super::Order;
 const SYNC_EVERY: Span = Span::secs(1);
 /// How long a server that ends waits for its archive.
 const FINISH_MAX: Duration = Duration::from_secs(5);
+/// A time that has always passed.
+const AT_ONCE: LocalTime = LocalTime::new(0);
 
 impl Buffers {
     /// With the late retries, and the index of the open files.
@@ -172,6 +174,24 @@ impl Archive {
         let first_in_ledger = OrderNo::new(Position { participant: None, number: 1 }.first_in(ledger));
         let backfilled_from = self.backfill.pending_from(&self.status);
         backfilled_from.map_or(first_in_ledger, |first| first.min(first_in_ledger))
+    }
+
+    /// Whether the ledger is current because it was before. Only an open stream shows that it is past its predecessor,
+    /// and a server that is set aside has none, although its archive must still make room.
+    #[inline(always)]
+    fn stays_current(&self) -> bool {
+        if Fix::DeleteWhileAside.is_undone() {
+            return false;
+        }
+        self.is_ledger_current
+    }
+
+    /// Has the thread check the next sequence. One with a gap keeps its turn, so that the alarm stays on.
+    #[inline(always)]
+    fn pass_turn_if_whole(&mut self) {
+        if self.status.keeping == Keeping::Whole {
+            self.sequence_turn = self.sequence_turn.wrapping_add(1);
+        }
     }
 
     #[inline]
@@ -323,7 +343,7 @@ impl Order {
         self.archive.due = due;
         // Only the next turn sends what this has queued.
         let has_queued = stamped != self.replica.counters().stamped || queued != self.out.waiting.len();
-        if has_queued { LocalTime::default() } else { due.wake }
+        if has_queued { AT_ONCE } else { due.wake }
     }
 
     /// R-STALL: lets senders wait while the archives are behind.
@@ -425,17 +445,8 @@ impl Order {
         if syncs {
             archive.sync_at = now.local.plus(SYNC_EVERY);
         }
-        // A sequence with a gap keeps its turn, so that the alarm stays on.
-        if archive.status.keeping == Keeping::Whole {
-            archive.sequence_turn = archive.sequence_turn.wrapping_add(1);
-        }
-        // Once current, the ledger stays so. Only an open stream shows that it is past its predecessor, and a server
-        // that is set aside has none, although its archive must still make room.
-        let mut was_current = archive.is_ledger_current;
-        if Fix::DeleteWhileAside.is_undone() {
-            was_current = false;
-        }
-        archive.is_ledger_current = was_current || self.replica.is_past_predecessor();
+        archive.pass_turn_if_whole();
+        archive.is_ledger_current = archive.stays_current() || self.replica.is_past_predecessor();
         let (need, freed_seq) = need_of(ledger, archive.sequence_turn).unzip();
         let in_memory_from = archive.in_memory_from(ledger);
         exchange.view = View {
