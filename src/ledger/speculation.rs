@@ -278,8 +278,29 @@ impl Speculation {
     /// new.
     fn number(&mut self, ledger: &Ledger, entry: &Entry<'_>, share: IdShare) -> Option<(Outcome, u8)> {
         let participants = entry.participants;
+        let newcomers = self.copy_participants(ledger, entry)?;
+        // All predicted ids count as this principal's: another principal's id never costs it more than its own.
+        let free = ledger.participants.available();
+        let available = if newcomers == 0 { free } else { ledger.quota.available(entry.principal, share, free) };
+        if self.newcomers + usize::from(newcomers) > available || !self.records.has_room(participants.len()) {
+            return None;
+        }
+        let found = self.participants.find_all(participants);
+        if usize::from(found.new) > self.participants.available() {
+            return None;
+        }
+        let order = self.records.last().next();
+        let next_part = |index, id| self.participants.advance(&found, index, id, order);
+        self.records.append(entry.ts, self.records.hashed(entry.tx), participants, next_part);
+        Some((Outcome::Numbered(order), newcomers))
+    }
+
+    /// Copies the ledger's rows of an entry's participants here, and returns how many of the participants are new.
+    /// `None` if the entry would go into a backlog, or a row does not fit.
+    #[inline(always)]
+    fn copy_participants(&mut self, ledger: &Ledger, entry: &Entry<'_>) -> Option<u8> {
         let mut newcomers = 0;
-        for id in participants {
+        for id in entry.participants {
             if ledger.data.backlogs.get(id).is_some() || ledger.data.backlogs.has_order() {
                 // A backlog may be full by then.
                 return None;
@@ -298,20 +319,7 @@ impl Speculation {
                 return None;
             }
         }
-        // All predicted ids count as this principal's: another principal's id never costs it more than its own.
-        let free = ledger.participants.available();
-        let available = if newcomers == 0 { free } else { ledger.quota.available(entry.principal, share, free) };
-        if self.newcomers + usize::from(newcomers) > available || !self.records.has_room(participants.len()) {
-            return None;
-        }
-        let found = self.participants.find_all(participants);
-        if usize::from(found.new) > self.participants.available() {
-            return None;
-        }
-        let order = self.records.last().next();
-        let next_part = |index, id| self.participants.advance(&found, index, id, order);
-        self.records.append(entry.ts, self.records.hashed(entry.tx), participants, next_part);
-        Some((Outcome::Numbered(order), newcomers))
+        Some(newcomers)
     }
 }
 

@@ -384,6 +384,7 @@ impl Transfer {
         match overlapped.cloned() {
             // No request waits for it, but it fills a gap.
             None if index < self.slots => self.insert(index, Segment { range: range.clone(), slot: None }),
+            // It answers a request. A segment has no slot until its chunk arrives.
             Some(Segment { range: asked, slot: None }) if asked.start == range.start && range.end <= asked.end => {
                 self.note_answer(now, range.start);
                 if range.end < asked.end {
@@ -396,13 +397,19 @@ impl Transfer {
             _ => return None,
         }
         self.density.note(range.end - range.start, bytes as u64);
-        // One more chunk for each arrival doubles the window in a round trip. One part less shrinks it by a quarter.
-        let is_too_large = self.window > self.usual * PARTS_PER_CHUNK && self.round_trip.shows_queue();
-        let window = if is_too_large { self.window - 1 } else { self.window + PARTS_PER_CHUNK };
-        self.window = window.min(self.ceiling().max(WINDOW_MIN) * PARTS_PER_CHUNK);
+        self.resize_window_on_arrival();
         let slot = self.free.pop();
         self.segments[index] = Segment { range, slot };
         slot
+    }
+
+    #[inline(always)]
+    fn resize_window_on_arrival(&mut self) {
+        let is_too_large = self.window > self.usual * PARTS_PER_CHUNK && self.round_trip.shows_queue();
+        // The window counts quarters of a chunk, and a whole window arrives in a round trip. So in that time these
+        // steps shrink the window by a quarter, or double it.
+        let window = if is_too_large { self.window - 1 } else { self.window + PARTS_PER_CHUNK };
+        self.window = window.min(self.ceiling().max(WINDOW_MIN) * PARTS_PER_CHUNK);
     }
 
     /// Ends the request whose range begins at `from`. It gives a round trip only if that range was requested just once.

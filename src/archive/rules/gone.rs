@@ -84,37 +84,72 @@ impl Witness {
 /// The numbers that no peer has, on evidence that is enough for this asker. The settings of this server have asked it to
 /// delete all up to `expired_through`.
 pub(crate) fn gone(peers: &[&Witness], asker: Asker, expired_through: u64, patience: Span, now: LocalTime) -> Numbers {
-    let mut patience_if_expired = PATIENCE_IF_EXPIRED;
-    if Fix::OutlastRestart.is_undone() {
-        patience_if_expired = Span::secs(2);
-    }
-    // This server counts too.
-    let is_majority_without =
-        |archive| 1 + peers.iter().filter(|peer| peer.archive != archive).count() >= majority_of(peers.len() + 1);
-    // Each peer narrows this to what is missing there. `continue` leaves a peer out, as if it had nothing. An empty set
-    // means that the peer may have anything.
     let mut gone = Numbers::from(1..=u64::MAX);
     for peer in peers {
-        let is_given_up_after =
-            |patience| now.since(peer.heard_at) >= patience && is_majority_without(PeerArchive::Silent);
-        let missing_there = match (asker, peer.archive) {
-            (Asker::Reader, _) if Fix::AskPeersBeforeGone.is_undone() => continue,
-            (Asker::Reader, PeerArchive::Off) if Fix::CountOffAsEmpty.is_undone() => Numbers::default(),
-            (Asker::Peer, _) | (Asker::Reader, PeerArchive::Off) => continue,
-            (_, PeerArchive::Readable(_)) => peer.lacked(),
-            // A majority has stored what a cursor needs, so one of the archives that are on was among them.
-            (Asker::Cursor, PeerArchive::Off) if is_majority_without(PeerArchive::Off) => continue,
-            (Asker::Cursor, _) => Numbers::default(),
-            // A host that is dead must not hold readers up for ever.
-            (Asker::Reader, PeerArchive::Silent) if is_given_up_after(patience) => continue,
-            (Asker::Reader, PeerArchive::Silent) if is_given_up_after(patience_if_expired) => {
-                peer.lacked().with(&(1..=expired_through).into())
-            }
-            (Asker::Reader, PeerArchive::Silent) => peer.lacked(),
+        let evidence = match asker {
+            Asker::Peer => Evidence::Ignored,
+            Asker::Cursor => evidence_for_cursor(peer, peers),
+            Asker::Reader => evidence_for_reader(peer, peers, expired_through, patience, now),
         };
-        gone = gone.shared_with(&missing_there);
+        match evidence {
+            Evidence::Ignored => {}
+            Evidence::Lacks(numbers) => gone = gone.shared_with(&numbers),
+            Evidence::MayHaveAnything => gone = Numbers::default(),
+        }
     }
     gone
+}
+
+/// How one peer counts in deciding what is gone.
+enum Evidence {
+    /// The peer is left out, as if it had nothing.
+    Ignored,
+    /// The peer is taken to lack these numbers, and may have any other.
+    Lacks(Numbers),
+    MayHaveAnything,
+}
+
+fn evidence_for_cursor(peer: &Witness, peers: &[&Witness]) -> Evidence {
+    match peer.archive {
+        PeerArchive::Readable(_) => Evidence::Lacks(peer.lacked()),
+        // A majority has stored what a cursor needs, so one of the archives that are on was among them.
+        PeerArchive::Off if is_majority_without(PeerArchive::Off, peers) => Evidence::Ignored,
+        PeerArchive::Off | PeerArchive::Silent => Evidence::MayHaveAnything,
+    }
+}
+
+/// How a peer counts for a reader without a cursor, which waits at most `timeout` for a silent minority.
+fn evidence_for_reader(
+    peer: &Witness,
+    peers: &[&Witness],
+    expired_through: u64,
+    timeout: Span,
+    now: LocalTime,
+) -> Evidence {
+    if Fix::AskPeersBeforeGone.is_undone() {
+        return Evidence::Ignored;
+    }
+    let mut timeout_if_expired = PATIENCE_IF_EXPIRED;
+    if Fix::OutlastRestart.is_undone() {
+        timeout_if_expired = Span::secs(2);
+    }
+    let is_given_up_after =
+        |silence: Span| now.since(peer.heard_at) >= silence && is_majority_without(PeerArchive::Silent, peers);
+    match peer.archive {
+        PeerArchive::Off if Fix::CountOffAsEmpty.is_undone() => Evidence::MayHaveAnything,
+        PeerArchive::Off => Evidence::Ignored,
+        // A host that is dead must not hold readers up for ever.
+        PeerArchive::Silent if is_given_up_after(timeout) => Evidence::Ignored,
+        PeerArchive::Silent if is_given_up_after(timeout_if_expired) => {
+            Evidence::Lacks(peer.lacked().with(&(1..=expired_through).into()))
+        }
+        PeerArchive::Silent | PeerArchive::Readable(_) => Evidence::Lacks(peer.lacked()),
+    }
+}
+
+/// Whether this server and its peers are a majority without those peers whose archive is in the state `excluded`.
+fn is_majority_without(excluded: PeerArchive, peers: &[&Witness]) -> bool {
+    1 + peers.iter().filter(|peer| peer.archive != excluded).count() >= majority_of(peers.len() + 1)
 }
 
 /// The fewest entries that a readable peer had seen.

@@ -115,28 +115,35 @@ pub struct Match {
 /// the retry asks for its place there.
 #[must_use]
 pub fn judge_match(found: Match, token: Option<OrderNo>, cut: Option<OrderNo>, ledger: InLedger) -> Finding {
-    // The token is the last number that the client knew before it sent the request, so the request's place is normally
-    // after it. An earlier place counts only if the ledger vouches for it.
-    let is_after_token = token.is_none_or(|token| found.order > token);
-    let is_refused = ledger.session == InSession::Refused;
-    let mut is_after_refusal = is_after_token && is_refused;
-    if ledger.mutation.is(RemovedRule::PlaceAfterRefusal) {
-        is_after_refusal = false;
-    }
     if cut.is_some_and(|cut| found.order > cut) {
-        Finding::BeyondCut
-    } else if is_after_refusal {
-        Finding::AfterRefusal
-    } else if !is_after_token && !ledger.vouches_for(found.order) {
-        Finding::Other(found.order)
-    } else if found.is_same {
-        Finding::Same
-    } else if is_after_token || is_refused {
-        Finding::Taken(found.order)
-    } else {
-        // A use before the token will be forgotten, and then only the session can stop another copy.
-        Finding::Other(found.order)
+        return Finding::BeyondCut;
     }
+    // The token is the last number that the client knew before it sent the request, so the request's place is normally
+    // after the token.
+    if token.is_some_and(|token| found.order <= token) {
+        return judge_match_up_to_token(found, ledger);
+    }
+    let mut is_refused = ledger.session == InSession::Refused;
+    if ledger.mutation.is(RemovedRule::PlaceAfterRefusal) {
+        is_refused = false;
+    }
+    if is_refused {
+        return Finding::AfterRefusal;
+    }
+    if found.is_same { Finding::Same } else { Finding::Taken(found.order) }
+}
+
+/// Judges a match that is no later than the retry's token. Such a place counts only if the ledger vouches for it.
+fn judge_match_up_to_token(found: Match, ledger: InLedger) -> Finding {
+    if !ledger.vouches_for(found.order) {
+        return Finding::Other(found.order);
+    }
+    if found.is_same {
+        return Finding::Same;
+    }
+    // A use of the id before the token will be forgotten, and then only the session can stop another copy. So the id
+    // counts as taken only if the session remembers a refusal.
+    if ledger.session == InSession::Refused { Finding::Taken(found.order) } else { Finding::Other(found.order) }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

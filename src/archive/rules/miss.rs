@@ -85,6 +85,16 @@ pub struct Suspicion {
     pub at: LocalTime,
 }
 
+impl Suspicion {
+    const fn is_confirmed(&self, peers_seen: u64) -> bool {
+        self.delivered <= peers_seen
+    }
+
+    const fn covers(&self, number: u64) -> bool {
+        number < self.before
+    }
+}
+
 /// Transactions that seem to be gone, the latest first.
 ///
 /// A peer may have stored them since it has reported: from a backlog, or because its full archive has got room. So its
@@ -104,34 +114,47 @@ impl Suspicions {
     /// `peers_seen` entries, confirm it. An unconfirmed `new` is noted if there is room, and no earlier one covers
     /// `asked`.
     pub fn confirm(&mut self, new: Suspicion, asked: u64, asker: Asker, peers_seen: u64) -> Option<u64> {
-        let is_confirmed = |suspicion: &Suspicion| suspicion.delivered <= peers_seen;
-        if is_confirmed(&new) {
+        if new.is_confirmed(peers_seen) {
             return Some(new.before);
         }
+        self.forget_old(new.at, peers_seen);
+        let gone_before = self.confirm_by_earlier(new, asked, asker, peers_seen);
+        let is_covered = self.about(new.sought).any(|known| known.covers(asked));
+        if !is_covered {
+            self.note_if_room(new, peers_seen);
+        }
+        gone_before
+    }
+
+    /// Drops the old suspicions, except those that still wait for the peers.
+    fn forget_old(&mut self, now: LocalTime, peers_seen: u64) {
         for slot in &mut self.0 {
-            if slot.is_some_and(|known| is_confirmed(&known) && new.at.since(known.at) >= FORGOTTEN_AFTER) {
+            if slot.is_some_and(|known| known.is_confirmed(peers_seen) && now.since(known.at) >= FORGOTTEN_AFTER) {
                 *slot = None;
             }
         }
+    }
 
-        // The peers may by now have confirmed what an earlier read of the same thing has suspected.
-        let covers_asked = |known: &Suspicion| asked < known.before;
-        let is_covered = self.about(new.sought).any(covers_asked);
-        let confirmed = self.about(new.sought).filter(|known| covers_asked(known) && is_confirmed(known));
-        let gone_before = confirmed.map(|known| known.before).max();
-        let mut has_chased = self.about(new.sought).any(|known| new.at.since(known.at) >= CHASE_MAX);
+    /// The result of `confirm`, if the peers have by now confirmed what an earlier read of the same thing suspected.
+    fn confirm_by_earlier(&self, new: Suspicion, asked: u64, asker: Asker, peers_seen: u64) -> Option<u64> {
+        let confirmed = self.about(new.sought).filter(|known| known.covers(asked) && known.is_confirmed(peers_seen));
+        let gone_before = confirmed.map(|known| known.before).max()?;
         if Fix::EndChase.is_undone() {
-            has_chased = false;
+            return Some(gone_before);
         }
+        // A reader without a cursor that has followed a growing hole for `CHASE_MAX` skips all of it, confirmed or not.
+        let has_chased = self.about(new.sought).any(|known| new.at.since(known.at) >= CHASE_MAX);
+        if has_chased && asker == Asker::Reader { Some(new.before) } else { Some(gone_before) }
+    }
 
+    /// Puts `new` first, unless that would displace a suspicion that still waits for the peers.
+    fn note_if_room(&mut self, new: Suspicion, peers_seen: u64) {
         // If waiting suspicions displaced each other, none might last until it is confirmed.
-        let has_room = self.0[SUSPICIONS - 1].as_ref().is_none_or(is_confirmed);
-        if !is_covered && has_room {
+        let has_room = self.0[SUSPICIONS - 1].is_none_or(|oldest| oldest.is_confirmed(peers_seen));
+        if has_room {
             self.0.rotate_right(1);
             self.0[0] = Some(new);
         }
-        // A reader without a cursor that has followed a growing hole for `CHASE_MAX` skips all of it, confirmed or not.
-        if gone_before.is_some() && has_chased && asker == Asker::Reader { Some(new.before) } else { gone_before }
     }
 
     /// The suspicions of reads that have looked for `sought`.

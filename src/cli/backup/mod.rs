@@ -99,7 +99,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
         Revoked::of_keys(&site.ring)
     });
     let header = site.header(instance, Instance::NONE, &revoked);
-    let mut transfer = Transfer { args, connector: &connector, path: &path, header: &header, is_spent: false };
+    let mut transfer = Transfer { args, connector: &connector, path: &path, header: &header, has_used_stdout: false };
     let written = transfer.run()?;
     if let Some(keep) = args.keep {
         let owner = Owner { header: &header, ancestry: &written.ancestry, keys: &site.key_ids() };
@@ -123,7 +123,7 @@ struct Transfer<'a> {
     path: &'a Path,
     header: &'a Header,
     /// Standard output has got a beginning, and no other attempt can follow that.
-    is_spent: bool,
+    has_used_stdout: bool,
 }
 
 impl Transfer<'_> {
@@ -145,11 +145,11 @@ impl Transfer<'_> {
                 status = Status::Unreachable;
             }
             problems.push(format!("server {server} {}", self.explain(&problem)));
-            if self.is_spent {
+            if self.has_used_stdout {
                 break;
             }
         }
-        let what = if self.is_spent { "the output is no whole backup" } else { "no backup was written" };
+        let what = if self.has_used_stdout { "the output is no whole backup" } else { "no backup was written" };
         Err(Error::new(status, format!("{what}: {}", problems.join("; "))))
     }
 
@@ -195,7 +195,7 @@ impl Transfer<'_> {
         }
         for _ in 1..ATTEMPTS {
             match self.fetch(server) {
-                Err(Incomplete::Overtaken) if !self.is_spent => {}
+                Err(Incomplete::Overtaken) if !self.has_used_stdout => {}
                 result => return result,
             }
         }
@@ -211,9 +211,9 @@ impl Transfer<'_> {
         let mut late_acks = LateAcks::default();
         // From the first cursor that `late_acks` concerns, chunks are kept here and written last, so that `record_acks`
         // can add what was acknowledged during the transfer.
-        let mut last_rows = Vec::new();
+        let mut deferred_chunks = Vec::new();
         reader.backup(|chunk| {
-            let mut is_deferred = !last_rows.is_empty();
+            let mut is_deferred = !deferred_chunks.is_empty();
             for row in rows(chunk).map_while(Result::ok) {
                 late_acks.note(&row);
                 match row {
@@ -224,11 +224,11 @@ impl Transfer<'_> {
                 }
             }
             if is_deferred {
-                last_rows.push(chunk.to_vec());
+                deferred_chunks.push(chunk.to_vec());
                 return Ok(());
             }
             // A file can be begun again, but what goes to standard output cannot be taken back.
-            self.is_spent = file::is_standard(self.path);
+            self.has_used_stdout = file::is_standard(self.path);
             unsynced += chunk.len();
             if unsynced >= SYNC_EVERY {
                 unsynced = 0;
@@ -236,10 +236,10 @@ impl Transfer<'_> {
             }
             draft.rows(chunk)
         })?;
-        if !last_rows.is_empty() {
-            self.record_acks(server, &late_acks, &mut last_rows)?;
+        if !deferred_chunks.is_empty() {
+            self.record_acks(server, &late_acks, &mut deferred_chunks)?;
         }
-        for chunk in &last_rows {
+        for chunk in &deferred_chunks {
             draft.rows(chunk)?;
         }
         draft.finish()?;

@@ -69,21 +69,9 @@ impl Expected {
         let cluster = connector.cluster();
         let mut votes = InstanceVotes::new(cluster.servers.len());
         let first_wait = MAJORITY_WAIT.min(timeout);
-        let is_found = |votes: &InstanceVotes| match self.instance {
-            // The given instance may have one server left, which answers after a majority of another.
-            Some(given) => choose(votes, Some(given)) == Some(given),
-            None => votes.majority().is_some(),
-        };
-        reader.ask_all(&mut votes, first_wait, is_found)?;
-
-        // What this host remembers counts only if no majority has answered by now.
-        let known = match self.instance {
-            None if votes.majority().is_none() => config.and_then(remembered),
-            given => given,
-        };
         let time_left = Span::new(timeout.get() - first_wait.get());
-        reader.ask_all(&mut votes, time_left, |votes| choose(votes, known).is_some())?;
-        let Some(own) = choose(&votes, known) else { return Err(why_no_instance(cluster, &votes)) };
+        let own = self.find_instance(&mut reader, &mut votes, config, first_wait, time_left)?;
+        let Some(own) = own else { return Err(why_no_instance(cluster, &votes)) };
         if let Some(given) = self.instance.filter(|given| *given != own) {
             return Err(restored(cluster, given, own).unwrap_or_else(|| differs(given, own)));
         }
@@ -101,5 +89,31 @@ impl Expected {
             compare(config, own);
         }
         Ok(reader.with_instance(own))
+    }
+
+    /// Collects `votes` until they show the cluster's own instance. For `first_wait`, only the given instance will do,
+    /// or a majority's if none is given.
+    fn find_instance(
+        self,
+        reader: &mut Reader,
+        votes: &mut InstanceVotes,
+        config: Option<&Config>,
+        first_wait: Span,
+        time_left: Span,
+    ) -> Result<Option<Instance>, QueryError> {
+        let is_found = |votes: &InstanceVotes| match self.instance {
+            // The given instance may have one server left, which answers after a majority of another.
+            Some(given) => choose(votes, Some(given)) == Some(given),
+            None => votes.majority().is_some(),
+        };
+        reader.ask_all(votes, first_wait, is_found)?;
+
+        // What this host remembers counts only if no majority has answered by now.
+        let known = match self.instance {
+            None if votes.majority().is_none() => config.and_then(remembered),
+            given => given,
+        };
+        reader.ask_all(votes, time_left, |votes| choose(votes, known).is_some())?;
+        Ok(choose(votes, known))
     }
 }

@@ -14,7 +14,7 @@ use hdrhistogram::Histogram;
 use indicatif::ProgressBar;
 use ordain_os::clock;
 use ordain_protocol::mutations::Mutation;
-use ordain_sim::{self as sim, AfterViolation, Campaign, Report, Tally, Violation};
+use ordain_sim::{self as sim, AfterViolation, Campaign, Findings, Report, Tally, Violation};
 use serde::Serialize;
 
 use crate::error::{Error, Status};
@@ -205,26 +205,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     });
     bar.finish_and_clear();
     let ms = clock::monotonic().since(started).get() / 1_000_000;
-    let mut summary = match rate::seed_of_panic(&findings, after) {
-        Some(seed_of_panic) if args.json => summary_of_panic(&report, seed_of_panic, ms),
-        _ => summary(&report, seed, ms),
-    };
-    if args.keep_going {
-        summary.schedules = findings.schedules;
-        summary.violations = findings.violations();
-        summary.rate = Some(rate::json(&findings));
-    }
-    if args.json {
-        out::line(json(&summary))?;
-    } else {
-        out::text(text(&summary, &campaign))?;
-        if args.keep_going {
-            out::text(findings.to_string())?;
-        }
-    }
-    for group in rate::groups_to_show(&findings, after) {
-        out::notes(format_args!("ordain: {}", group.first));
-    }
+    print_results(args, &campaign, &report, &findings, after, ms)?;
     if findings.violations() > 0 {
         return Ok(Status::No.into());
     }
@@ -237,6 +218,38 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         ));
     }
     Ok(Status::Done.into())
+}
+
+/// Prints the summary of a campaign that took `ms` milliseconds, and then its violations.
+fn print_results(
+    args: &Args,
+    campaign: &Campaign,
+    report: &Report,
+    findings: &Findings,
+    after: AfterViolation,
+    ms: u64,
+) -> Result<(), Error> {
+    let mut summary = match rate::seed_of_panic(findings, after) {
+        Some(seed_of_panic) if args.json => summary_of_panic(report, seed_of_panic, ms),
+        _ => summary(report, campaign.seed, ms),
+    };
+    if args.keep_going {
+        summary.schedules = findings.schedules;
+        summary.violations = findings.violations();
+        summary.rate = Some(rate::json(findings));
+    }
+    if args.json {
+        out::line(json(&summary))?;
+    } else {
+        out::text(text(&summary, campaign))?;
+        if args.keep_going {
+            out::text(findings.to_string())?;
+        }
+    }
+    for group in rate::groups_to_show(findings, after) {
+        out::notes(format_args!("ordain: {}", group.first));
+    }
+    Ok(())
 }
 
 /// Takes a seed from the clock. It is printed at once, because a run that is interrupted prints nothing else.

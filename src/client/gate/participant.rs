@@ -377,6 +377,13 @@ impl Participant {
         {
             return Some(GateError::TwoPlaces { me, tx: reported.tx, held, told: reported.seq });
         }
+        self.order_conflict(reported)
+    }
+
+    /// The contradiction if, with `reported` among the known places, order numbers would not rise along the sequence.
+    #[inline(always)]
+    fn order_conflict(&self, reported: Place) -> Option<GateError> {
+        let me = self.me;
         // An old place with a later order number is no duplicate: the sequence has begun again.
         let last_released = self.slot(self.released).filter(|_| reported.seq < self.released).map(|slot| slot.place);
         for held in self.neighbours(reported.seq).into_iter().flatten().chain(last_released) {

@@ -23,24 +23,27 @@ impl Clock {
     fn is_candidate(&self, now: Reading, index: usize) -> bool {
         let peer = &self.peers[index];
         let Some(report) = peer.report else { return false };
-        let me = self.settings.me;
-        // A trusted member follows only members with lower ids, which rules out cycles.
-        let is_trusted_member = self.is_trusted() && self.is_member;
-        let is_lower_member = index < me.index() && report.is_member;
-        let rules_out_cycle = is_lower_member || !is_trusted_member;
         // Do not start following a peer because of a report from before it fell silent.
         let is_followed = self.role == ServerId::from_index(index).map_or(Role::Free, Role::Follows);
         let age_max = if is_followed { self.fresh_for() } else { self.settings.interval.max(self.live_for()) };
+        if !self.is_live(now, index) || self.age(now, index, &report) >= age_max {
+            return false;
+        }
+
+        let me = self.settings.me;
         let is_peer_trusted = report.eps.is_some();
         // The peer is the reference, or follows a third server.
         let has_other_reference = report.reference.is_some_and(|reference| reference != me);
-        self.is_live(now, index)
-            && self.age(now, index, &report) < age_max
-            && is_peer_trusted
-            && has_other_reference
-            && !self.suspects(now, index)
-            && rules_out_cycle
-            && self.has_precise_offset(now, index)
+        if !is_peer_trusted || !has_other_reference || self.suspects(now, index) {
+            return false;
+        }
+
+        // A trusted member follows only members with lower ids, which rules out cycles.
+        let is_lower_member = index < me.index() && report.is_member;
+        if self.is_trusted() && self.is_member && !is_lower_member {
+            return false;
+        }
+        self.has_precise_offset(now, index)
     }
 
     /// Whether the offset to the server at `index` is known within the error that its round trip allows.

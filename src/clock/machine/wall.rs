@@ -118,33 +118,37 @@ impl Clock {
     /// Records when a wait for better ones begins.
     pub(super) fn starting_time(&mut self, now: Now, waited: Span) -> Option<Timestamp> {
         let here = now.here;
-        let is_older_release = |index: usize| !self.peers[index].shares_wall;
-        let is_awaited = |index: usize| !is_older_release(index) && self.fresh_wall(here, index).is_none();
-        let has_older_peer = self.live_peers(here).any(is_older_release);
-        let is_overdue = waited >= PATIENCE;
-
-        // An older release never tells its wall clock, and soon starts from it alone. So absent servers are not awaited.
-        let missing = if has_older_peer && (is_overdue || !self.live_peers(here).any(is_awaited)) {
-            Missing::NeverTold
-        } else if is_overdue {
-            Missing::Overdue
-        } else {
-            Missing::Awaited
-        };
+        let missing = self.missing_wall_clocks(here, waited);
         let clocks = self.wall_clocks(now);
         let majority_time = clocks.start(missing)?;
         // The wait counts from when a majority is in touch, since a time service needs the network too.
         let since = self.awaits_sync_since.unwrap_or(here);
         let patience = if here.since(since) < self.sync_wait { Patience::Left } else { Patience::Over };
         match start::judge(&clocks, majority_time, self.not_before, patience, self.settings.mutation()) {
-            // Such a peer tells no wall clock, so `judge` cannot know that it does not pace timestamps.
-            Start::At(time) if has_older_peer => Some(time.max(self.not_before)),
+            // An older release tells no wall clock, so `judge` cannot know that such a peer does not pace timestamps.
+            Start::At(time) if self.hears_older_release(here) => Some(time.max(self.not_before)),
             Start::At(time) => Some(time),
             Start::AwaitSync => {
                 self.awaits_sync_since = Some(since);
                 None
             }
         }
+    }
+
+    /// What a start that has `waited` so long can expect of the wall clocks that are not known yet.
+    fn missing_wall_clocks(&self, here: Reading, waited: Span) -> Missing {
+        let is_overdue = waited >= PATIENCE;
+        if !self.hears_older_release(here) {
+            return if is_overdue { Missing::Overdue } else { Missing::Awaited };
+        }
+        // An older release soon starts from its own wall clock alone. So only live peers are awaited.
+        let has_yet_to_tell = |index: usize| self.peers[index].shares_wall && self.fresh_wall(here, index).is_none();
+        if !is_overdue && self.live_peers(here).any(has_yet_to_tell) { Missing::Awaited } else { Missing::NeverTold }
+    }
+
+    /// Whether a live peer runs a release that never tells its wall clock.
+    fn hears_older_release(&self, here: Reading) -> bool {
+        self.live_peers(here).any(|index| !self.peers[index].shares_wall)
     }
 
     /// At the reference, changes the rate of cluster time a little, towards a majority's wall clocks.

@@ -55,9 +55,8 @@ impl Sockets {
     /// Notes a refusal for the operator. Where fragments are the last resort, it reports a low path MTU and sends the
     /// datagrams again in fragments. It forgets a source address that the host has lost.
     fn learn(&mut self, sent: Sent, errno: i32) {
-        let Self { ports, sends, low_mtus, fragmenting, fragmenting_until, .. } = self;
-        let port = &mut ports[usize::from(sent.socket)];
-        let Some((source, to, datagrams)) = sends.batch(sent.batch) else { return };
+        let port = &mut self.ports[usize::from(sent.socket)];
+        let Some((source, to, _)) = self.sends.batch(sent.batch) else { return };
         // If only batches are refused, later datagrams get through one by one, so the operator is not told.
         let may_concern_batches = sent.count > 1 && offload::is_refusal(errno);
         if !may_concern_batches {
@@ -66,18 +65,22 @@ impl Sockets {
         }
         // Older kernels return EINVAL for a batch whose datagrams are too long.
         let may_be_too_long = errno == libc::EMSGSIZE || (errno == libc::EINVAL && sent.count > 1);
-        // Such a socket's rule is `LastResort` too, although it shows `Allowed` for a while.
-        let is_fragmenting = *fragmenting & (1 << sent.socket) != 0;
-        let needs_fragments = may_be_too_long && (is_fragmenting || port.socket.fragments() == Fragments::LastResort);
-        if !needs_fragments {
-            if let Some(source) = source
-                && NO_SOURCE.contains(&errno)
-            {
-                port.locals.forget(source);
-            }
-            return;
+        // A socket in the mask `fragmenting` has the rule `LastResort` too, although it shows `Allowed` for a while.
+        let is_fragmenting = self.fragmenting & (1 << sent.socket) != 0;
+        if may_be_too_long && (is_fragmenting || port.socket.fragments() == Fragments::LastResort) {
+            self.resend_in_fragments(sent);
+        } else if let Some(source) = source
+            && NO_SOURCE.contains(&errno)
+        {
+            port.locals.forget(source);
         }
+    }
 
+    /// Sends refused datagrams again in fragments, and reports the path's MTU if that is too low for them.
+    fn resend_in_fragments(&mut self, sent: Sent) {
+        let Self { ports, sends, low_mtus, fragmenting, fragmenting_until, .. } = self;
+        let port = &mut ports[usize::from(sent.socket)];
+        let Some((source, to, datagrams)) = sends.batch(sent.batch) else { return };
         // The path explains the refusal only if it carries less than was sent.
         if let Some(payload_max) = route::path_payload_max(to)
             && payload_max < usize::from(sent.segment)

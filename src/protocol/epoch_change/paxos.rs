@@ -369,7 +369,6 @@ impl Change {
         holds: impl Fn(&Configuration) -> bool,
         has_room: impl Fn(&Configuration) -> bool,
     ) {
-        let me = voter.quorum.me();
         let mutation = voter.mutation;
         let can_install = |value: &Configuration| {
             if mutation.is(RemovedRule::AcceptWithoutBase) {
@@ -380,6 +379,13 @@ impl Change {
             }
             holds(value) && has_room(value)
         };
+        self.try_propose(now, voter.quorum.me(), can_install);
+        self.try_accept_pending(now, voter, can_install);
+    }
+
+    /// R-PROPOSE: a leader proposes the value that it has chosen, once, by accepting that value itself.
+    #[inline(always)]
+    fn try_propose(&mut self, now: LocalTime, me: ServerId, can_install: impl Fn(&Configuration) -> bool) {
         if let Some(chosen) = &self.chosen
             && !self.is_proposed
             && self.is_leading()
@@ -389,7 +395,11 @@ impl Change {
             self.is_proposed = true;
             self.accept(now, me, proposal);
         }
+    }
 
+    /// R-AGREE: accepts the peer's proposal that waits, if it can be installed by now.
+    #[inline(always)]
+    fn try_accept_pending(&mut self, now: LocalTime, voter: Voter, can_install: impl Fn(&Configuration) -> bool) {
         let Some(Pending { proposal, from }) = self.pending else { return };
         if self.check_fence(voter, proposal.ballot).is_err() {
             // A higher ballot was promised while the proposal waited for its bases.
@@ -400,7 +410,7 @@ impl Change {
                 self.promise(now, voter, proposal.ballot, Reason::Suspected);
             }
             self.holder = Some(from);
-            self.accept(now, me, proposal);
+            self.accept(now, voter.quorum.me(), proposal);
         }
     }
 

@@ -35,9 +35,7 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn on_header(&mut self, now: Now, from: Sender, stamps: Stamps, header: &Header) -> bool {
         // The echo is the send time of the newest header that the peer has had from this server.
         let echoed = header.echo.as_slice().get(self.settings.me.index()).copied().unwrap_or_default();
-        // An echo above all that this process has sent is of a predecessor whose clock was ahead. It would pass for an
-        // answer to headers yet to be sent.
-        let credible_echo = if echoed <= self.state.heartbeat.last_sent() { echoed } else { Timestamp::default() };
+        let credible_echo = credible_echo(echoed, self.state.heartbeat.last_sent());
         if !self.is_named(from) || (header.from, header.inc) != (from.server, from.incarnation) {
             self.state.heirs.on_header(now.local, from, credible_echo);
             return false;
@@ -67,13 +65,7 @@ impl<W: Copy> Replica<W> {
         if self.state.failure_detector.suspects().contains(from.server) {
             peer.returned_at = now.local;
         }
-        if silence >= Span::new(self.settings.beat.get() * IDLE_BEATS * 2) {
-            // Reset the NACK backoff only when a peer returns from silence. Otherwise failed requests must keep backing
-            // off and move on to other peers.
-            for stream in self.streams.live_mut() {
-                stream.pull_anew(now.local);
-            }
-        }
+        pull_anew_after_silence(&mut self.streams, &self.settings, now.local, silence);
         if credible_echo > peer.echoed {
             peer.echoed = credible_echo;
             peer.echoed_at = Some(now.local);
@@ -83,9 +75,7 @@ impl<W: Copy> Replica<W> {
         }
         self.state.retransmit.on_echoes(from.server, echoed, header.echo.as_slice());
 
-        // The peer read its clock before the datagram travelled, and before it waited here unread.
-        let age_ns = now.clock.since(stamps.received).get().saturating_add(one_way_ns);
-        let sent_at = LocalTime::new(now.local.get().saturating_sub(age_ns));
+        let sent_at = local_send_time(now, stamps, one_way_ns);
         let clock = header.flags.clock_ok.then_some(stamps.sent);
         self.peer_clocks.heard(from.server, clock, sent_at, self.settings.servers);
         if !writers.contains(from.server) {
@@ -186,6 +176,31 @@ impl<W: Copy> Replica<W> {
         // A server whose hash differs from f + 1 others' is the one that erred, and stops.
         assert!(disagreeing < majority, "this server's order differs from a majority's at number {}", header.ordered);
     }
+}
+
+/// The echo, or zero for "no echo" if it is above all that this process has sent. Such an echo is of a predecessor
+/// whose clock was ahead, and would pass for an answer to headers yet to be sent.
+#[inline(always)]
+fn credible_echo(echoed: Timestamp, last_sent: Timestamp) -> Timestamp {
+    if echoed <= last_sent { echoed } else { Timestamp::default() }
+}
+
+/// Resets the NACK backoff if a peer returns from a long silence. Otherwise failed requests must keep backing off and
+/// move on to other peers.
+#[inline(always)]
+fn pull_anew_after_silence(streams: &mut Streams, settings: &Settings, now: LocalTime, silence: Span) {
+    if silence >= Span::new(settings.beat.get() * IDLE_BEATS * 2) {
+        for stream in streams.live_mut() {
+            stream.pull_anew(now);
+        }
+    }
+}
+
+/// The local time at which a peer read its clock: before its datagram travelled, and then waited here unread.
+#[inline(always)]
+fn local_send_time(now: Now, stamps: Stamps, one_way_ns: u64) -> LocalTime {
+    let age_ns = now.clock.since(stamps.received).get().saturating_add(one_way_ns);
+    LocalTime::new(now.local.get().saturating_sub(age_ns))
 }
 
 /// Records how much of each open stream a peer holds. The frames that are missing here will be pulled.

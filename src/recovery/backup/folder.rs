@@ -78,24 +78,27 @@ impl Pruning {
     pub fn plan(dir: &Path, new: &Path, keep: usize, owner: &Owner<'_>, notices: Notices) -> Result<Self, Error> {
         let mut plan = Self { kept: vec![new.to_owned()], deleted: Vec::new() };
         let mut foreign = 0;
-        let mut has_abandoned = false;
+        let mut has_kept_abandoned = false;
         let mut newest_first = list(dir)?;
         // A later name than the new one is from a clock that ran ahead, and must not displace the backups since then.
+        // This stable sort moves such names to the end.
         newest_first.sort_by_key(|path| path.as_path() > new);
         for old in newest_first.into_iter().filter(|path| path != new) {
             let has_room = plan.kept.len() < keep;
             match kind_of(&old, owner) {
                 Kind::Foreign => foreign += 1,
                 Kind::Own if has_room => plan.kept.push(old),
-                // The new order may have begun by accident.
-                Kind::Abandoned if has_room || !has_abandoned => {
-                    if !has_room {
-                        notices.note(format_args!(
-                            "{} is kept too, as the last backup of an order that this one does not continue",
-                            old.display()
-                        ));
-                    }
-                    has_abandoned = true;
+                Kind::Abandoned if has_room => {
+                    has_kept_abandoned = true;
+                    plan.kept.push(old);
+                }
+                // The new order may have begun by accident, so one backup of an abandoned order stays beyond `keep`.
+                Kind::Abandoned if !has_kept_abandoned => {
+                    notices.note(format_args!(
+                        "{} is kept too, as the last backup of an order that this one does not continue",
+                        old.display()
+                    ));
+                    has_kept_abandoned = true;
                     plan.kept.push(old);
                 }
                 Kind::Useless if has_room => {

@@ -100,6 +100,21 @@ impl Ingress {
             self.read_body(&envelope, body, reply, self.now);
             return;
         }
+        let verdict = self.validate_address(caller, reply, datagram);
+        if verdict == Action::Drop {
+            return;
+        }
+        let verdict = self.filter_duplicate(caller, reply, datagram, body);
+        if verdict == Action::Read {
+            let extras = Extras::of_client(datagram).with(reply_encryption);
+            self.read_or_queue(&envelope, body, Reply { trust: Trust::Proved, extras, ..reply });
+        }
+    }
+
+    /// Challenges an address whose proof is missing or ageing. Without a proof, the datagram is not read now, but
+    /// passed to `unvalidated` to wait for one.
+    #[inline(always)]
+    fn validate_address(&mut self, caller: Caller, reply: Reply, datagram: &[u8]) -> Action {
         let age = self.addresses.proof(caller, self.now);
         if age != ProofAge::Fresh {
             self.challenge(caller, reply);
@@ -107,19 +122,21 @@ impl Ingress {
         if age == ProofAge::Missing {
             let evicted = self.unvalidated.hold(caller, datagram, self.now);
             self.metrics.held_dropped.add(evicted);
-            return;
+            return Action::Drop;
         }
-        let verdict = match self.remember(caller, session, datagram, body) {
+        Action::Read
+    }
+
+    /// Remembers a datagram from a validated address, and has it dropped if it is a duplicate.
+    #[inline(always)]
+    fn filter_duplicate(&mut self, caller: Caller, reply: Reply, datagram: &[u8], body: &[u8]) -> Action {
+        match self.remember(caller, reply.session, datagram, body) {
             Seen::Never => Action::Read,
             Seen::Before => {
                 self.metrics.client_duplicates.add(1);
                 Action::Drop
             }
             Seen::Unknown => self.on_unconnected(caller, reply, body),
-        };
-        if verdict == Action::Read {
-            let extras = Extras::of_client(datagram).with(reply_encryption);
-            self.read_or_queue(&envelope, body, Reply { trust: Trust::Proved, extras, ..reply });
         }
     }
 

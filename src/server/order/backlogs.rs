@@ -330,10 +330,11 @@ impl Order {
         let may_see = |participant| rights.may_see(waiter.reply.principal, participant);
         let ledger = replica.ledger();
         let limits = replica.data_limits_or_offer();
-        let is_shown = action != Action::List && declined != Some(Declined::Forbidden);
-        // A default quota of 0 tells the client that the participant has cursors, but only named ones.
-        let needs_name =
-            is_shown && !cursor.is_named() && ledger.backlog(cursor).is_none() && ledger.slowest(participant).is_some();
+        let shows_one_cursor = action != Action::List && declined != Some(Declined::Forbidden);
+        let has_only_named_cursors =
+            || !cursor.is_named() && ledger.backlog(cursor).is_none() && ledger.slowest(participant).is_some();
+        // A default quota of 0 tells a client that has named no cursor that it must name one.
+        let needs_name = shows_one_cursor && has_only_named_cursors();
         let default_quota = if needs_name { 0 } else { ledger.default_quota(limits) };
         let free_quota = wide(limits.backlog).saturating_sub(ledger.quotas());
         let head = BacklogsHead::from_parts(id, declined, ledger.delivered(), default_quota, free_quota);
@@ -344,7 +345,7 @@ impl Order {
             } else {
                 let state = match declined {
                     Some(Declined::Forbidden) => None,
-                    // It shows which quotas are possible.
+                    // The slowest cursor's state shows the client which quotas are possible.
                     Some(Declined::NoMemory | Declined::QuotaTooSmall) => ledger.slowest(participant),
                     _ => ledger.backlog(cursor),
                 };

@@ -239,13 +239,14 @@ impl Cache {
         let end = ledger.last_of(participant) + 1;
         let slot = &mut self.slots[index];
         slot.note_use(self.now);
-        let next = slot.serve(from..end.min(from.saturating_add(most.max(1) as u64)), each);
-        // Most readers stop at a gap.
-        let mut reads_on = from == asked;
+        let page_end = end.min(from.saturating_add(most.max(1) as u64));
+        let next = slot.serve(from..page_end, each);
+        // Most readers stop at a hole, so nothing is read ahead for a page that has skipped numbers.
+        let mut should_read_ahead = from == asked;
         if Fix::SkipReadAheadAtHole.is_undone() {
-            reads_on = true;
+            should_read_ahead = true;
         }
-        if reads_on {
+        if should_read_ahead {
             self.read_ahead(ledger, index, position, asker);
         }
         Ok(Some(Page { more: next < end, gone_below: from > asked, from, next }))
@@ -257,10 +258,13 @@ impl Cache {
         let Position { participant, number: asked } = position;
         let slot = &self.slots[index];
         let Chunk { found, ask, .. } = slot.loaded().expect("it has answered");
-        // The read says nothing of what has left the ledger since.
-        // So the first later number that may exist is at most where the ledger began then.
-        let mut resumes =
-            if found.from > asked { found.from.min(slot.ledger_first_at_send) } else { slot.ledger_first_at_send };
+        // `resumes` is the first number after `asked` that may exist. The read says nothing of what has left the ledger
+        // since it was sent, so that is at most where the ledger began then.
+        let mut resumes = slot.ledger_first_at_send;
+        let has_skipped_ahead = found.from > asked;
+        if has_skipped_ahead {
+            resumes = resumes.min(found.from);
+        }
         let mut presence = found.presence;
         if presence == Presence::Gone {
             let suspicion = Suspicion {
