@@ -487,28 +487,19 @@ impl Records {
         assert!(len_max <= self.rows.len() && parts_max <= self.parts.len(), "a retained record would be overwritten");
         self.len_max = len_max;
         self.parts_max = parts_max;
-        let kept = self.newest_that_fit();
+        // Binary search for the largest number of records whose parts fit.
+        let mut kept = 0;
+        let mut too_many = self.len.min(len_max) + 1;
+        while too_many - kept > 1 {
+            let middle = kept + (too_many - kept) / 2;
+            if self.parts_of_newest(middle) <= parts_max { kept = middle } else { too_many = middle }
+        }
         let dropped = self.len - kept;
         self.parts_len = self.parts_of_newest(kept);
         self.len = kept;
         self.ids_len = self.ids_len.min(len_max);
         self.keep_ids(self.keeps_ids);
         dropped as u64
-    }
-
-    /// How many of the newest records fit into both `len_max` and `parts_max`, by binary search.
-    fn newest_that_fit(&self) -> usize {
-        let mut fitting = 0;
-        let mut too_many = self.len.min(self.len_max) + 1;
-        while too_many - fitting > 1 {
-            let middle = fitting + (too_many - fitting) / 2;
-            if self.parts_of_newest(middle) <= self.parts_max {
-                fitting = middle;
-            } else {
-                too_many = middle;
-            }
-        }
-        fitting
     }
 
     /// How many parts the newest `count` records have.
