@@ -338,7 +338,10 @@ fn obstacle(seen: &[Report], own: Option<Instance>, addresses: &[SocketAddr]) ->
         }
     }
     if own.is_none() && seen.iter().any(|server| server.stranger.is_some() || server.instance.is_some()) {
-        return Some(format!("no majority names one instance; say which is the cluster's with --instance: {}", describe_all()));
+        return Some(format!(
+            "no majority names one instance; say which is the cluster's with --instance: {}",
+            describe_all()
+        ));
     }
     // If no server of the cluster answers, there is none to stop.
     let has_own_server = seen.iter().any(|server| is_own(server, own));

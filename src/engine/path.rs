@@ -124,7 +124,12 @@ impl Backends {
         })
     }
 
-    fn make_plain(&self, config: &UringConfig, sockets: Sockets, sleeper: Sleeper) -> Result<Box<dyn Backend>, UringError> {
+    fn make_plain(
+        &self,
+        config: &UringConfig,
+        sockets: Sockets,
+        sleeper: Sleeper,
+    ) -> Result<Box<dyn Backend>, UringError> {
         let is_fallback = self.refused.is_some();
         Ok(Box::new(Plain::new(config, sockets, sleeper, is_fallback)?))
     }

@@ -313,7 +313,12 @@ impl<T: Driven> Inner<T> {
     }
 
     /// Sleeps without the lock until another thread unparks this one, or at most until `until`.
-    fn park<'a>(&'a self, mut state: MutexGuard<'a, State<T>>, turn: Turn, until: LocalTime) -> MutexGuard<'a, State<T>> {
+    fn park<'a>(
+        &'a self,
+        mut state: MutexGuard<'a, State<T>>,
+        turn: Turn,
+        until: LocalTime,
+    ) -> MutexGuard<'a, State<T>> {
         self.wake_if_due(&mut state);
         state.sleepers.push((thread::current(), turn));
         drop(state);
