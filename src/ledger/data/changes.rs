@@ -90,7 +90,8 @@ impl DataState {
         Ok(Some(CursorChange::new(id, Change::Remove { seen })))
     }
 
-    /// The command that moves a cursor to `seq`; `None` if it is that far already.
+    /// The command that moves a cursor to `seq`; `None` if it is that far already. `archived` is what the archive says
+    /// of the transaction after `seq`, if this server could read that.
     fn plan_ack(
         &self,
         id: CursorId,
@@ -108,7 +109,7 @@ impl DataState {
             self.backlogs.after(backlog, seq.get()).cell
         } else if self.has_archive_format {
             // The number has no cell here. In its place goes the timestamp from which the cursor still needs the
-            // archives.
+            // archives, marked by `FLAG`. Zero says that this time is unknown.
             archived.map_or(0, |next| CursorChange::FLAG | next.ts.get())
         } else {
             // A snapshot left this number out, so an ack that covers it is in the order already.

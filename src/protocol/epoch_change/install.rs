@@ -140,18 +140,11 @@ impl<W: Copy> Replica<W> {
     /// Lets each mechanism drop what the new configuration outdates.
     fn notify_mechanisms(&mut self, now: Now, old: Option<&Configuration>, new: &Configuration) {
         let is_replaced = |server| old.and_then(|old| old.incarnation(server)) != new.incarnation(server);
-        // Whoever else asked to run as a replaced server has probably died, and must not displace the live one (S65).
         let mut replaced = self.quorum.all().filter(is_replaced);
         if self.settings.mutation().is(RemovedRule::KeepOldJoiners) {
             replaced = ServerSet::EMPTY;
         }
-        self.state.promotion.on_install(now.local, replaced);
-        for server in replaced {
-            self.state.nonces.revoke(server);
-        }
-        if !self.settings.mutation().is(RemovedRule::KeepOldApplicants) {
-            self.instance_loss.forget_applicants(replaced);
-        }
+        self.forget_joiners(now, replaced);
         // A process that has a ledger and installs a configuration shows that the instance goes on.
         if !self.awaits_first_snapshot() {
             self.instance_loss.declare_alive();
@@ -160,13 +153,26 @@ impl<W: Copy> Replica<W> {
         self.state.peers.no_vote -= replaced;
         self.state.history.on_install(*new, &self.state.peers);
         let is_named = new.incarnation(self.quorum.me()) == Some(self.incarnation);
-        self.state.reopen.on_install(now.local, new, is_named && self.streams.own_row().is_none());
+        let lacks_stream = is_named && self.streams.own_row().is_none();
+        self.state.reopen.on_install(now.local, new, lacks_stream);
         self.drain.on_install(self.state.heartbeat.last_sent());
         let restarted = self.delays.on_install(new);
         self.slow_servers.forget(restarted);
         self.state.retransmit.on_install(new);
         self.update_timeout(now);
+        // Requests have waited for the change, which is no sign of overload.
         self.flow.excuse(now.local);
+    }
+
+    /// Whoever else asked to run as a replaced server has probably died, and must not displace the live one (S65).
+    fn forget_joiners(&mut self, now: Now, replaced: ServerSet) {
+        self.state.promotion.on_install(now.local, replaced);
+        for server in replaced {
+            self.state.nonces.revoke(server);
+        }
+        if !self.settings.mutation().is(RemovedRule::KeepOldApplicants) {
+            self.instance_loss.forget_applicants(replaced);
+        }
     }
 
     /// Stamps this server's entries that lie past a cut again, into its open stream. Entries of the latest closed

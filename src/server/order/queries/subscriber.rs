@@ -82,7 +82,7 @@ pub(super) struct Subscriber {
     sent: LocalTime,
     paced: LocalTime,
     /// From this many waiting records on, the next page counts as full.
-    full: u64,
+    gather_records: u64,
     blocked_until: LocalTime,
     awaits_chunk: bool,
 }
@@ -103,7 +103,7 @@ impl Subscriber {
             awaits_reply: true,
             sent: LocalTime::default(),
             paced: LocalTime::default(),
-            full: 0,
+            gather_records: 0,
             blocked_until: LocalTime::default(),
             awaits_chunk: false,
         }
@@ -217,7 +217,7 @@ impl Subscriber {
             (0, Kind::Transactions { probes, .. }) if probes < TAIL_PROBES.len() => self.sent.plus(TAIL_PROBES[probes]),
             (0, _) => LocalTime::NEVER,
             // A full page goes at once, and a partial one waits for more records.
-            (waiting, _) if waiting >= self.full => self.sent,
+            (waiting, _) if waiting >= self.gather_records => self.sent,
             _ => self.sent.max(self.paced),
         };
         page.max(self.blocked_until).min(self.expires)
@@ -227,8 +227,9 @@ impl Subscriber {
     /// position has moved.
     pub(super) fn send(&mut self, pager: &mut Pager, source: Source<'_>, now: LocalTime) -> bool {
         let before = self.next;
+        // Sending sets this again if the archive cannot give the page.
         self.blocked_until = LocalTime::default();
-        self.full = pager.full();
+        self.gather_records = pager.full();
         self.end = end_of(source.ledger, self.lookup);
         self.kind = match self.kind {
             Kind::Records { page_end } => {
@@ -239,7 +240,7 @@ impl Subscriber {
         };
         if self.next.offset > 0 {
             // The rest of a record that was cut does not wait for more.
-            self.full = 0;
+            self.gather_records = 0;
         }
         self.sent = now;
         // A subscriber without a slot gets one page per request. If the archive has held that up, it is still owed.
@@ -278,7 +279,7 @@ impl Subscriber {
     fn set_pace(&mut self, from: Cursor, page: &Transactions<'_>, now: LocalTime) {
         // More is waiting, so the next page counts as full and follows at once.
         if page.more {
-            self.full = 0;
+            self.gather_records = 0;
             return;
         }
         // A quiet time saves up for no more than one burst.
