@@ -83,7 +83,8 @@ fn a_bare_majority_waits_for_one_more_until_its_patience_ends() {
 }
 
 /// Cuts the power of three servers, and has `cut` do that to their disks.
-/// `then` gets the clients if every retry got its first answer, and the load has missed none of its own.
+/// `then` gets the clients if every journal was recovered, every retry got its first answer, and the load has missed
+/// none of its own.
 fn cut_power(
     disks: &Disks,
     mut cut: impl FnMut(&Disk),
@@ -99,13 +100,20 @@ fn cut_power(
     disks.iter().for_each(Disk::write_back);
     let mut clients = Clients::start(&cluster);
     for _ in 0..CUTS {
-        let (before, after) = clients.retry_across(|| {
-            cluster.kill_all();
-            for disk in &disks {
-                cut(disk);
-            }
-            start(&mut cluster);
-        });
+        let (tx, before) = clients.order_new();
+        cluster.kill_all();
+        for disk in &disks {
+            cut(disk);
+        }
+        start(&mut cluster);
+        // A checkpoint that was not synced may have released the files before it. Then no retry would be answered.
+        let is_empty = |id| cluster.log(id).contains("it holds no state yet");
+        let has_recovered = |id| cluster.log(id).contains(": recovered instance");
+        wait_until("the journals to be read", || cluster.ids().all(|id| has_recovered(id) || is_empty(id)));
+        if let Some(id) = cluster.ids().find(|id| is_empty(*id)) {
+            return then(Err(format!("server {id} has lost its whole journal")));
+        }
+        let after = clients.retry(&tx);
         if before != after {
             return then(Err(format!("the first answer was {before}, and its retry got {after}")));
         }

@@ -110,19 +110,24 @@ impl Clients {
     /// Runs `outage` under load, directly after an answer. Checks that a retry then gets the same answer.
     #[track_caller]
     pub(crate) fn survive(&mut self, outage: impl FnOnce()) {
-        let (before, after) = self.retry_across(outage);
-        assert_eq!(after, before, "the answer to a retry, and the first answer");
+        let (tx, before) = self.order_new();
+        outage();
+        assert_eq!(self.retry(&tx), before, "the answer to a retry, and the first answer");
     }
 
-    /// The place of a transaction before `outage`, and the place that its retry gets afterwards.
+    /// Orders a new transaction under load. Returns its id and its place.
     #[track_caller]
-    pub(crate) fn retry_across(&mut self, outage: impl FnOnce()) -> (String, String) {
+    pub(crate) fn order_new(&mut self) -> (String, String) {
         self.wait_ordered(100);
         let tx = format!("{:032x}", self.traces.len());
         let first = self.record(self.order(&["--tx", &tx]));
-        outage();
-        let place = |line: Line| format!("{} at {:?} in {}: {:?}", line.order, line.ts, line.instance, line.parts);
-        (place(first), place(Line::parse(&answer(self.order(&["--tx", &tx]))).unwrap()))
+        (tx, place_of(&first))
+    }
+
+    /// The place that a retry of this transaction gets.
+    #[track_caller]
+    pub(crate) fn retry(&self, tx: &str) -> String {
+        place_of(&Line::parse(&answer(self.order(&["--tx", tx]))).unwrap())
     }
 
     /// Checks that this server orders a transaction for a client that knows no other server.
@@ -165,6 +170,10 @@ impl Clients {
         let verify = ordain().args(["verify", "--strict", "--from", "1"]).args(&self.traces).output().unwrap();
         assert!(verify.status.success(), "{}{}", text(&verify.stdout), text(&verify.stderr));
     }
+}
+
+fn place_of(line: &Line) -> String {
+    format!("{} at {:?} in {}: {:?}", line.order, line.ts, line.instance, line.parts)
 }
 
 /// Runs an `order` command for a participant that the load does not name, and returns its trace line. Like a client,
