@@ -15,12 +15,13 @@ use crate::requests::barriers::Barriers;
 use crate::requests::in_flight::RequestKey;
 
 impl<W: Copy> Replica<W> {
-    /// `since` as this server's next entry names it; `None` while R-ONCE is not in force.
+    /// Encodes a request's retry token, an order number from before its first attempt, for this server's next entry.
+    /// `None` while R-ONCE, the rule that checks such tokens, is not in force.
     #[inline]
     pub(crate) fn since_field(&self, now: Now, since: OrderNo) -> Option<Since> {
-        // The rule begins once all members support it, and from then on holds whoever is down.
+        // The rule begins once all members support it, and a member that is down does not end it.
         let applies = self.ledger.checks_retries() || self.negotiation().all_support_idempotency(now);
-        // R-LATE relies on the rule, and the format of archives keeps out all builds for which it would be suspended.
+        // It is suspended while a build without it joins. The format of archives keeps all such builds out for good.
         let is_in_force = (applies && !self.idempotency.is_suspended(now.local)) || self.ledger.has_archive_format();
         is_in_force.then(|| Since::of(since))
     }

@@ -315,7 +315,7 @@ fn answer(
     Progress::Settled
 }
 
-/// Refuses a retry whose id the archive has with other contents.
+/// Refuses a retry whose id the archive has with other contents, once it is certain that no copy gets a number.
 fn refuse(replica: &mut Replica<Waiter>, now: Now, retry: &Waiting, out: &mut Out) -> Progress {
     // Until older builds are kept out, R-ONCE may be suspended, and another copy numbered.
     match replica.require_archive_format(now) {
@@ -325,6 +325,7 @@ fn refuse(replica: &mut Replica<Waiter>, now: Now, retry: &Waiting, out: &mut Ou
             Progress::Settled
         }
         Err(Declined::NotNow) => Progress::Waits,
+        // A member is too old for that certainty, so the ledger decides, as it does without an archive.
         Err(_) => submit(replica, now, retry, out),
     }
 }

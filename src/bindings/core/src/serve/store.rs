@@ -83,7 +83,8 @@ impl<'h> SqlStore<'h> {
         })
     }
 
-    /// Runs the user's function.
+    /// Runs the user's function, and tells the two meanings of SQLite's "full" apart: this replica's disk is full, or a
+    /// table has used its last `AUTOINCREMENT` id.
     pub(super) fn apply(&mut self, call: &mut Call<'_>) -> Result<Vec<u8>, Failure> {
         let mut applied = self.run_until_it_counts(call).map_err(Failure::Store)?;
         if let Err(exception) = &mut applied
@@ -93,7 +94,7 @@ impl<'h> SqlStore<'h> {
             self.roll_back().map_err(Failure::Store)?;
             self.savepoint().map_err(Failure::Store)?;
             if has_run_out_of_ids(self.host).map_err(Exception::fatal)? {
-                // Unlike a full disk, this hits every replica alike. Without causes, the error is not local.
+                // Unlike a full disk, this hits every replica alike. Its causes would mark it as this replica's own.
                 exception.causes.clear();
             }
         }
