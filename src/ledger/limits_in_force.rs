@@ -97,9 +97,9 @@ impl Ledger {
     pub fn require(&mut self, ts: Timestamp, features: Features) {
         self.begin_control_entry(ts);
         self.required = self.required.with(features);
-        self.data.has_votes |= features.has(Features::AFTER_0F955E9);
-        self.data.drops_voters |= features.has(Features::AFTER_80DC09F);
-        if features.has(Features::AFTER_8CEFF1D) && !self.data.has_archive_format {
+        self.data.has_votes |= features.has(Features::RELEASE_0_1_3);
+        self.data.drops_voters |= features.has(Features::RELEASE_0_1_4);
+        if features.has(Features::RELEASE_0_1_2) && !self.data.has_archive_format {
             self.data.extend(ts, self.counters.delivered);
         }
     }

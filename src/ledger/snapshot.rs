@@ -528,9 +528,9 @@ impl SnapshotLoader {
             }
             Row::Required(features) => {
                 ledger.required = *features;
-                ledger.data.has_archive_format = features.has(Features::AFTER_8CEFF1D);
-                ledger.data.has_votes = features.has(Features::AFTER_0F955E9);
-                ledger.data.drops_voters = features.has(Features::AFTER_80DC09F);
+                ledger.data.has_archive_format = features.has(Features::RELEASE_0_1_2);
+                ledger.data.has_votes = features.has(Features::RELEASE_0_1_3);
+                ledger.data.drops_voters = features.has(Features::RELEASE_0_1_4);
                 ensure_fit(Features::ALL.has(*features), "feature")
             }
             Row::Ids(count) => {

@@ -23,12 +23,12 @@
 //! | 32768 | has a journal that is whole and current |
 //! | 65536 | has lost its vote to its disk, for now or for good |
 //! | 131072 | supports data and commands in entries, and their rows in snapshots |
-//! | 262144 | supports all that is new in the release after `8ceff1d` |
-//! | 524288 | supports all that is new in the release after `0f955e9` |
+//! | 262144 | supports all that is new in release 0.1.2 |
+//! | 524288 | supports all that is new in release 0.1.3 |
 //! | 1048576 | supports RECOVERED and SET_BACK |
 //! | 2097152 | has an archive, or the report of one |
 //! | 4194304 | supports PROFILE, and leaves it to all members together to set the limits of data |
-//! | 8388608 | supports all that is new in the release after `80dc09f` |
+//! | 8388608 | supports all that is new in release 0.1.4 |
 //! | 16777216 | has a vote in an epoch change that waits for its disk |
 //! | 33554432 | wants encrypted datagrams |
 //! | 67108864 | supports named cursors, in commands and snapshots |
@@ -114,23 +114,23 @@ impl Features {
     /// A sender's order (R-TURN).
     #[doc(hidden)]
     pub const IN_ORDER: Self = Self(1 << 28);
-    /// All that is new in the release after `8ceff1d`.
+    /// All that is new in release 0.1.2.
     #[doc(hidden)]
-    pub const AFTER_8CEFF1D: Self = Self(1 << 18);
-    /// All that is new in the release after `0f955e9`.
+    pub const RELEASE_0_1_2: Self = Self(1 << 18);
+    /// All that is new in release 0.1.3.
     #[doc(hidden)]
-    pub const AFTER_0F955E9: Self = Self(1 << 19);
-    /// All that is new in the release after `80dc09f`.
+    pub const RELEASE_0_1_3: Self = Self(1 << 19);
+    /// All that is new in release 0.1.4.
     #[doc(hidden)]
-    pub const AFTER_80DC09F: Self = Self(1 << 23);
+    pub const RELEASE_0_1_4: Self = Self(1 << 23);
     /// All features that this release supports.
-    pub const ALL: Self = Self::OF_80DC09F.with(Self::AFTER_80DC09F);
+    pub const ALL: Self = Self::OF_80DC09F.with(Self::RELEASE_0_1_4);
     /// Those of release `80dc09f`.
     #[doc(hidden)]
-    pub const OF_80DC09F: Self = Self::OF_0F955E9.with(Self::AFTER_0F955E9);
+    pub const OF_80DC09F: Self = Self::OF_0F955E9.with(Self::RELEASE_0_1_3);
     /// Those of release `0f955e9`.
     #[doc(hidden)]
-    pub const OF_0F955E9: Self = Self::OF_8CEFF1D.with(Self::AFTER_8CEFF1D);
+    pub const OF_0F955E9: Self = Self::OF_8CEFF1D.with(Self::RELEASE_0_1_2);
     /// Those of release `8ceff1d`, the last that gave each feature a bit.
     #[doc(hidden)]
     pub const OF_8CEFF1D: Self = Self(

@@ -6,7 +6,7 @@
 //! **Why a quarter.** An archive must already protect what a command is about to free, but one forgotten transaction
 //! should not fill it. So it protects a backlog that holds a quarter of its quota, and a command frees at least that.
 //! It does nothing if the backlog's start has moved, since the backlog may have held less in between.
-//! **In force** from the entry that requires [`Features::AFTER_8CEFF1D`]. That format also changes which commands are
+//! **In force** from the entry that requires [`Features::RELEASE_0_1_2`]. That format also changes which commands are
 //! outdated (`changes`), and when a cursor is dropped (`dropping`).
 //! **Not here**: which archives have what (`server::order::archive`).
 //!
@@ -285,7 +285,7 @@ impl Ledger {
     fn archive_older_half(&mut self, index: usize) {
         // Only this format lets a cursor lie before its backlog.
         if !self.data.has_archive_format {
-            self.require(self.time, Features::AFTER_8CEFF1D);
+            self.require(self.time, Features::RELEASE_0_1_2);
         }
         let backlogs = &self.data.backlogs;
         let backlog = &backlogs.all()[index];

@@ -7,7 +7,7 @@
 //! **Votes** (R-DROP-VOTER). A vote cursor stays behind even while its service is idle, and is of no use without its
 //! replica's own cursor. So a backlog of votes judges and drops whole replicas. While it is full, no replica can move a
 //! cursor, so the servers give the sign of life for them. In force from the entry that requires
-//! `Features::AFTER_80DC09F`.
+//! `Features::RELEASE_0_1_4`.
 //!
 //! A server requires R-DROP-VOTER once a backlog of votes with a `drop_after` is half full. With archives, it waits
 //! until the backlog is full, or the archives are.

@@ -140,7 +140,7 @@ impl Ledger {
         // This stands for the commands that made the changes.
         self.counters.delivered += 1;
         if roster.has_votes && !self.data.has_votes {
-            self.require(self.time, Features::AFTER_0F955E9);
+            self.require(self.time, Features::RELEASE_0_1_3);
         }
         for index in (0..self.data.cursors.all.len()).rev() {
             let cursor = self.data.cursors.all[index];
@@ -165,7 +165,7 @@ impl Ledger {
         }
         // Only in this format can a cursor lie before its backlog.
         if !self.data.has_archive_format {
-            self.require(self.time, Features::AFTER_8CEFF1D);
+            self.require(self.time, Features::RELEASE_0_1_2);
         }
         // The roster knows no transaction of the participant. If this ledger does, the participant has expired since,
         // and its sequence begins again.

@@ -578,7 +578,7 @@ struct Timed(Ledger);
 impl Timed {
     fn new(archives: Health) -> Self {
         let mut it = Self(Ledger::new(limits()));
-        it.0.require(Timestamp::new(1), ordain_wire::Features::AFTER_8CEFF1D);
+        it.0.require(Timestamp::new(1), ordain_wire::Features::RELEASE_0_1_2);
         it.command(Command::Archives(archives));
         it
     }

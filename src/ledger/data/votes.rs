@@ -2,7 +2,7 @@
 //!
 //! **Why two pools.** Every service has a vote sequence. If both counted against the same limits, a cluster that is
 //! more than half full could not be upgraded. So the ids that are reserved for votes have these limits once more.
-//! **In force** from the entry that requires `Features::AFTER_0F955E9`.
+//! **In force** from the entry that requires `Features::RELEASE_0_1_3`.
 
 use ordain_types::NodeId;
 use ordain_wire::command::{Change, QUOTA_MIN};

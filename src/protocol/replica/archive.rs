@@ -30,7 +30,7 @@ impl<W: Copy> Replica<W> {
     /// # Errors
     /// [`Declined::Unsupported`] if a member is too old, and [`Declined::NotNow`] until then.
     pub fn require_archive_format(&mut self, now: Now) -> Result<(), Declined> {
-        self.require(now, Features::AFTER_8CEFF1D)?;
+        self.require(now, Features::RELEASE_0_1_2)?;
         self.supports_data(now)?;
         self.begin_data(now);
         match self.ledger.data_limits() {
@@ -42,21 +42,21 @@ impl<W: Copy> Replica<W> {
     /// Whether this process has founded the instance with servers that all have that format, and may use it.
     #[must_use]
     pub fn is_founded_with_archive_format(&self) -> bool {
-        self.commands.runs != Consent::Never && self.state.features.founded_with.has(Features::AFTER_8CEFF1D)
+        self.commands.runs != Consent::Never && self.state.features.founded_with.has(Features::RELEASE_0_1_2)
     }
 
     /// Whether the last process that was heard from a server reads the archive's messages.
     #[must_use]
     pub fn speaks_of_archives(&self, server: ServerId) -> bool {
-        self.settings.supports(Features::AFTER_8CEFF1D)
-            && self.state.features.of(server).features.has(Features::AFTER_8CEFF1D)
+        self.settings.supports(Features::RELEASE_0_1_2)
+            && self.state.features.of(server).features.has(Features::RELEASE_0_1_2)
     }
 
     /// Whether it also reads HOLDING.
     #[must_use]
     pub fn speaks_of_holdings(&self, server: ServerId) -> bool {
-        self.settings.supports(Features::AFTER_0F955E9)
-            && self.state.features.of(server).features.has(Features::AFTER_0F955E9)
+        self.settings.supports(Features::RELEASE_0_1_3)
+            && self.state.features.of(server).features.has(Features::RELEASE_0_1_3)
     }
 
     /// Whether a process of that server was heard, and the last was of a release without archives.
@@ -128,7 +128,7 @@ impl<W: Copy> Replica<W> {
         }
         if health == Health::Full && self.ledger.are_votes_pinned() {
             // Beside an older build, the votes are dropped as that build drops them.
-            if self.require(now, Features::AFTER_80DC09F) == Err(Declined::NotNow) {
+            if self.require(now, Features::RELEASE_0_1_4) == Err(Declined::NotNow) {
                 return false;
             }
         }
@@ -161,7 +161,7 @@ impl<W: Copy> Replica<W> {
             return;
         }
         // The rule keeps older builds out, so it comes into force only shortly before it is needed.
-        if self.require(now, Features::AFTER_80DC09F).is_err() {
+        if self.require(now, Features::RELEASE_0_1_4).is_err() {
             return;
         }
         if self.settings.mutation().is(RemovedRule::NoSignOfLife) {
@@ -213,7 +213,7 @@ impl<W: Copy> Replica<W> {
         let may_help = why == Why::TokenTooOld
             && self.commands.knows_archive
             && !refused.key.request.is_in_order()
-            && self.settings.supports(Features::AFTER_80DC09F);
+            && self.settings.supports(Features::RELEASE_0_1_4);
         if may_help { Refused { detail: ordain_wire::client::Refused::ASK_ARCHIVE, ..refused } } else { refused }
     }
 

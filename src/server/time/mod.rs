@@ -323,7 +323,7 @@ impl Timekeeper {
     /// Records what the sender of a fresh datagram shares of its wall clock.
     #[inline]
     pub(super) fn note_release(&mut self, from: Sender) {
-        self.clock.set_shares_wall(from.server, self.shares_wall && from.supports(Features::AFTER_0F955E9));
+        self.clock.set_shares_wall(from.server, self.shares_wall && from.supports(Features::RELEASE_0_1_3));
         if self.boot.trust() == WallTrust::Doubted {
             self.note_reads_doubt(from);
         }
@@ -331,7 +331,7 @@ impl Timekeeper {
 
     #[cold]
     fn note_reads_doubt(&mut self, from: Sender) {
-        if from.supports(Features::AFTER_80DC09F) {
+        if from.supports(Features::RELEASE_0_1_4) {
             self.read_doubt.insert(from.server);
         } else {
             self.read_doubt.remove(from.server);
@@ -384,7 +384,7 @@ impl Timekeeper {
     ) -> bool {
         self.note_release(from);
         if let Some((wall, trust)) = Wall::of(body) {
-            let tells_trust = from.supports(Features::AFTER_80DC09F) && mine.supports(Features::AFTER_80DC09F);
+            let tells_trust = from.supports(Features::RELEASE_0_1_4) && mine.supports(Features::RELEASE_0_1_4);
             let (_, received) = self.stamps.came(stamps);
             self.clock.take_wall(from.server, wall, tells_trust.then_some(trust), self.hook.reading(received));
             // The start of cluster time may have waited for this.
@@ -444,7 +444,7 @@ impl Timekeeper {
 
     /// Runs the clock's timers, after the protocol. Returns when the next turn is due.
     pub fn turn(&mut self, now: EngineNow, mine: Sender, marker: &mut Marker, is_member: bool) -> LocalTime {
-        self.shares_wall = mine.supports(Features::AFTER_0F955E9);
+        self.shares_wall = mine.supports(Features::RELEASE_0_1_3);
         if mine.instance == Instance::NONE || self.is_imposed {
             return LocalTime::NEVER;
         }

@@ -50,14 +50,14 @@ impl Sealer {
     #[inline]
     pub(crate) fn note(&mut self, from: ServerId, features: Features) {
         let others = self.older.without(from);
-        self.older = if features.has(Features::AFTER_8CEFF1D) { others } else { others.with(from) };
+        self.older = if features.has(Features::RELEASE_0_1_2) { others } else { others.with(from) };
     }
 
     /// Whether a body for one peer or for all gets AEGIS, given that there is room for the nonce.
     #[inline]
     pub(crate) fn wants_aegis(&self, sender: Sender, to: Option<ServerId>, body_len: usize) -> bool {
         let is_read = to.map_or(self.older.is_empty(), |to| !self.older.contains(to));
-        body_len >= AES_BODY_MIN && self.cipher(to).is_some() && is_read && sender.supports(Features::AFTER_8CEFF1D)
+        body_len >= AES_BODY_MIN && self.cipher(to).is_some() && is_read && sender.supports(Features::RELEASE_0_1_2)
     }
 
     /// Writes the envelope of an AEGIS datagram, and returns its length. It must pass [`finish`] before it is sent.

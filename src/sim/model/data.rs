@@ -343,7 +343,7 @@ impl Model {
     /// Puts the archive's format in force, if the command requires it. The model depends on no other feature.
     pub(super) fn require(&mut self, key: &Key) {
         let data = &mut self.data;
-        let extends = ordain_wire::command::required_by(key.session).is_some_and(|it| it.has(Features::AFTER_8CEFF1D));
+        let extends = ordain_wire::command::required_by(key.session).is_some_and(|it| it.has(Features::RELEASE_0_1_2));
         if !extends || data.is_extended {
             return;
         }

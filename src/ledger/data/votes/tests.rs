@@ -14,7 +14,7 @@ const LIMITS: DataLimits = DataLimits::new(0, REGISTERED_MAX * QUOTA_MIN);
 fn ledger(archives: Health) -> Ledger {
     let mut ledger = Ledger::new(Limits::laptop());
     ledger.reserve_data(DataLimits::new(0, 2 * LIMITS.backlog));
-    ledger.require(NOW, Features::AFTER_8CEFF1D.with(Features::AFTER_0F955E9));
+    ledger.require(NOW, Features::RELEASE_0_1_2.with(Features::RELEASE_0_1_3));
     let offer = Command::Offer { server: ServerId::default(), limits: LIMITS, vacant: ServerSet::EMPTY };
     ledger.deliver_command(NOW, Some(offer));
     ledger.deliver_command(NOW, Some(Command::Archives(archives)));

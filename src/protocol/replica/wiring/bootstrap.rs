@@ -114,7 +114,7 @@ impl<W: Copy> Replica<W> {
         let Some(first) = Configuration::genesis(instance, &members[..self.quorum.servers()]) else { return };
         self.install_first(now, first, out);
         let supported =
-            [Features::RUNS, Features::AFTER_8CEFF1D].into_iter().filter(|it| self.negotiation().all_support(*it, now));
+            [Features::RUNS, Features::RELEASE_0_1_2].into_iter().filter(|it| self.negotiation().all_support(*it, now));
         self.state.features.founded_with = supported.fold(Features::NOTHING, Features::with);
         self.send_message(To::Others, out, |body| first.body().put(body));
     }

@@ -48,7 +48,7 @@ impl<W: Copy> Replica<W> {
     /// Puts the rules for vote sequences in force (R-COMPANIONS).
     #[doc(hidden)]
     pub fn require_votes(&mut self, now: Now) -> Result<(), Declined> {
-        self.require(now, Features::AFTER_0F955E9)
+        self.require(now, Features::RELEASE_0_1_3)
     }
 
     /// Whether runs are in force (R-RUN).

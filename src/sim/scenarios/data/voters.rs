@@ -159,7 +159,7 @@ fn s290_no_replica_is_dropped_while_its_peer_is_down_or_has_stopped() {
 fn s290_the_rule_waits_for_its_first_use_and_for_the_last_upgrade() {
     let mut service = Service::new(None);
     let newer = service.sim.features;
-    let older = newer.without(Features::AFTER_80DC09F);
+    let older = newer.without(Features::RELEASE_0_1_4);
     service.wait(Span::millis(500));
     restart_with(&mut service.sim, C, older);
     assert!(service.sim.replicas[C].is_member(), "a rule that is not needed allows a downgrade");

@@ -213,7 +213,7 @@ impl World {
         if own.is_hidden && own.disk.files.bytes() > 0 {
             archives.blind_spots.note_off(server, self.now);
         }
-        if !replica.sender().supports(Features::AFTER_8CEFF1D) {
+        if !replica.sender().supports(Features::RELEASE_0_1_2) {
             archives.blind_spots.note_older_release(replica.ledger().retained_from().get(), self.now);
         }
         if archives.timeout > SHORT_PATIENCE {

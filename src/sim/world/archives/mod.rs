@@ -255,7 +255,7 @@ impl World {
             peer.oldest_heard[server] = 0;
         }
         let archive = &mut by_server[server];
-        archive.is_hidden = archive.is_off || !speaks.has(Features::AFTER_8CEFF1D);
+        archive.is_hidden = archive.is_off || !speaks.has(Features::RELEASE_0_1_2);
         if archive.is_hidden {
             archive.worker = None;
         } else {

@@ -70,7 +70,7 @@ impl Releases {
             // Draws beyond the list mean the present build, so many schedules have no older one.
             Oldest::Any => random.usize(0..12).min(present),
             Oldest::WithArchives if random.u32(0..4) == 0 => {
-                let with_archives = BUILDS.iter().position(|build| build.has(Features::AFTER_8CEFF1D));
+                let with_archives = BUILDS.iter().position(|build| build.has(Features::RELEASE_0_1_2));
                 with_archives.expect("the present build has archives")
             }
             Oldest::WithArchives | Oldest::Present => present,
@@ -106,7 +106,7 @@ impl Releases {
     /// this server, and so takes it for dead, is excused: the result is then false, and the datagram is dropped.
     fn check_readable(&self, server: usize, body: &[u8]) -> Result<bool, Broken> {
         let build = self.builds[server];
-        let is_unknown_wall = !build.has(Features::AFTER_0F955E9) && Wall::of(body).is_some();
+        let is_unknown_wall = !build.has(Features::RELEASE_0_1_3) && Wall::of(body).is_some();
         hold!(!is_unknown_wall, "features", "server {} with {build:?} is sent WALL", server + 1);
         for message in messages(body).flatten() {
             let needs = match &message {
@@ -123,8 +123,8 @@ impl Releases {
                 PeerMessage::Held(_) => Features::JOURNAL,
                 PeerMessage::Recovered(_) | PeerMessage::SetBack(_) => Features::WITNESS,
                 PeerMessage::Profile(_) => Features::PROFILES,
-                PeerMessage::Archive(ArchiveMessage::Holding(_)) => Features::AFTER_0F955E9,
-                PeerMessage::Archive(_) => Features::AFTER_8CEFF1D,
+                PeerMessage::Archive(ArchiveMessage::Holding(_)) => Features::RELEASE_0_1_3,
+                PeerMessage::Archive(_) => Features::RELEASE_0_1_2,
                 _ => Features::NOTHING,
             };
             hold!(build.has(needs), "features", "server {} with {build:?} is sent {message:?}", server + 1);
