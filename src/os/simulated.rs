@@ -247,6 +247,14 @@ pub enum Fix {
     LimitRetryReads,
     /// They have that quarter however many readers wait.
     ReserveRetryReads,
+    /// A late retry's place is read from the archive only once.
+    RememberFoundPlaces,
+    /// A late retry whose place is remembered does not queue behind searches.
+    AnswerFoundPlacesFirst,
+    /// For a while after a late retry, first attempts are looked up too.
+    ExpectMoreRepeats,
+    /// A late retry whose refusal the ledger withholds goes on without a retransmission.
+    ResumeAfterWithheldRefusal,
     /// Subscribers and requests that wait for the archive ask for chunks in turn.
     AlternateReads,
     /// A peer's fetch is not served from the backlog of the whole order.

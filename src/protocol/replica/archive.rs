@@ -196,7 +196,8 @@ impl<W: Copy> Replica<W> {
     }
 
     /// R-LATE: whether to keep quiet about a refusal at delivery, because an archive may have the record that the ledger
-    /// lacks. The client then retransmits, and gets the place or this refusal. So first attempts need no look-up.
+    /// lacks. The server searches if it still holds the request, and otherwise when the client retransmits. So first
+    /// attempts need no look-up.
     pub(crate) fn leaves_to_archive(&self, key: RequestKey, why: Why) -> bool {
         let has_ids_without_records = self.ledger.ids_from() < self.ledger.retained_from();
         let mut may_lack_record = why == Why::Plain(Refusal::WindowExceeded);

@@ -310,6 +310,7 @@ impl Order {
             journal: None,
             feed: None,
             late: None,
+            expects_repeats_until: LocalTime::default(),
             builder: None,
             guard: Guard::default(),
             tap: None,

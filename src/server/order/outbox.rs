@@ -108,6 +108,8 @@ pub(super) struct Out {
     pub(super) feed: Option<Box<archive::feed::Feed>>,
     /// It exists if any server's archive is on.
     pub(super) late: Option<archive::retries::LateRetries>,
+    /// Until this time, even a first attempt is checked for being a late retry.
+    pub(super) expects_repeats_until: LocalTime,
     pub(super) builder: Option<spare_ledger::LedgerBuilder>,
     pub(super) guard: Guard,
     pub(super) tap: Option<Box<dyn Tap>>,

@@ -99,7 +99,10 @@ fn submit_part(
     replica.submit(now, head, tail, waiter, out)
 }
 
-/// R-LANDMARK: checks that what the client has seen fits this order. Empties `tail` if the slot has a cut.
+/// R-LANDMARK: checks that this order still has the last transaction that the client has seen, its *landmark*.
+///
+/// Requests that were first sent before a restore name a *cut* instead, which is the last number that the restore has
+/// kept. They may only be told a place up to the cut. `tail` is emptied for them.
 #[inline(always)]
 fn check_history(
     replica: &mut Replica<Waiter>,
@@ -111,11 +114,13 @@ fn check_history(
     out: &mut Out,
 ) -> Check {
     let Some(&landmark) = slot.landmark() else { return Check::Passed };
+    // `&{ *head }` lends a copy, so that the usual path can keep `head` in registers.
     if let Some(cut_order) = slot.cut() {
         // A restore may have lost some transactions of the run and kept others, so each is judged by itself.
         tail.limit(0);
         if let Some(after_order) = search_before_cut(replica, &{ *head }, cut_order, out) {
-            // If the archive lacks the request, the request is submitted again, and its landmark is checked then.
+            // Only the archive can tell whether the request has survived. If the search finds nothing, the request
+            // comes here again, and is checked below.
             let access = access::judge(replica, now.local, &{ *head }, slot, waiter, out);
             if access == Access::Submit {
                 out.hold_late_retry(replica, now, slot, &{ *head }, after_order, waiter);
@@ -169,10 +174,16 @@ fn check_late_retry(
     out: &mut Out,
 ) -> Check {
     let Some(since) = slot.since else { return Check::Passed };
-    // Only an archive may know whether an earlier attempt was ordered, if the entry after `since` is no longer
-    // retained. Whatever its `since`, a retransmission may repeat a transaction of which the ledger has only the id.
-    let may_be_late = slot.is_retry || since.get() < replica.ledger().retained_from().get().wrapping_sub(1);
-    if may_be_late && out.late.is_some() {
+    if out.late.is_none() {
+        // No server has an archive to search.
+        return Check::Passed;
+    }
+    // An earlier attempt would have a place after `since`, and the ledger has dropped some records from there on.
+    let is_token_old = since.get() < replica.ledger().retained_from().get().wrapping_sub(1);
+    // A program that has lost its token repeats with a new one, so only the id shows the repeat. Looking up every id
+    // would slow all requests down, so that is done only where repeats are likely.
+    let is_repeat_likely = slot.is_retry || now.local < out.expects_repeats_until;
+    if is_token_old || is_repeat_likely {
         std::hint::cold_path();
         if let Some(after_order) = late_retry_after(replica, &{ *head }) {
             out.hold_late_retry(replica, now, slot, &{ *head }, after_order, waiter);

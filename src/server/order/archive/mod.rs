@@ -5,6 +5,7 @@
 //! | `buffers`, `feed` | sizes the memory between the threads; passes the numbered transactions on |
 //! | `cache`, `slot` | gives readers what the ledger no longer has; holds one chunk |
 //! | `retries` | lets late retries wait for the archive, and answers them |
+//! | `places` | remembers what was found for them |
 //! | `report` | tells how this archive stands, and takes what the peers say |
 //! | `fetch`, `serve` | fills this archive's holes; those of the peers |
 //! | `backlogs`, `backfill` | frees what a majority has archived (R-ARCHIVED); archives what only a backlog has |
@@ -25,6 +26,7 @@ pub(super) mod cache;
 mod due;
 pub(super) mod feed;
 mod fetch;
+mod places;
 mod report;
 pub(super) mod retries;
 mod serve;

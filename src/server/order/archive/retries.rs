@@ -1,7 +1,8 @@
 //! Lets a retry that may be older than the ledger's records wait until the archive has looked for it (R-LATE).
 //!
 //! **Invariant**: a request that was refused here meanwhile does not go on, since its client may rely on the refusal.
-//! **Limits**: [`PER_CHUNK`] requests for each chunk wait, a quarter of them of one principal. Clients repeat the others.
+//! **Limits**: [`PER_CHUNK`] requests for each chunk wait, and one principal's searches may fill a quarter of that.
+//! Clients repeat the others.
 //! **Not here**: what becomes of it (`ordain_archive::rules::late`).
 //!
 //! **Terms.** A request's *place* is where it stands in the order. Its *token* (`since`) is the last order number that
@@ -11,7 +12,8 @@ use std::collections::VecDeque;
 
 use ordain_archive::rules::late::{Action, Finding, InLedger, Match, judge_match, judge_retry, search_after};
 use ordain_os::simulated::Fix;
-use ordain_protocol::mutations::RemovedRule;
+use ordain_protocol::ledger::{InSession, Ledger};
+use ordain_protocol::mutations::{Mutation, RemovedRule};
 use ordain_protocol::replica::{Now, Replica, Submission};
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::{LocalTime, NodeId, OrderNo, Participants, Principal, Span, TxId};
@@ -19,7 +21,8 @@ use ordain_wire::answer::{AnswerHead, AnswerKind, put_parts};
 use ordain_wire::command::Declined;
 use ordain_wire::transaction::TransactionView;
 
-use super::cache::{Search, Unread};
+use super::cache::{Cache, Search, Unread};
+use super::places::{FoundPlaces, Query};
 use crate::messages::RequestSlot;
 use crate::order::{Order, Out, Waiter, runs};
 
@@ -28,11 +31,24 @@ const PER_CHUNK: usize = 32;
 const AT_ONCE: usize = 32;
 /// A request that its client has not repeated for this long is dropped.
 const WAIT_MAX: Span = Span::secs(10);
+/// For this long after a late retry, first attempts are looked up too. Repeats come in bursts, as when a program sends
+/// its outbox again, and each that is not looked up costs its client a timeout.
+const EXPECT_REPEATS_FOR: Span = Span::secs(10);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Searching,
+    /// Its entry is in flight. The ledger has its id without the record, and so will probably withhold a refusal.
+    Submitted,
+    /// Its session remembers that refusal, so no copy can be numbered any more. The archive tells what to reply.
+    SearchingAfterRefusal,
+}
 
 #[derive(Clone, Debug)]
 struct Waiting {
     slot: RequestSlot,
     waiter: Waiter,
+    stage: Stage,
     /// The archive has no place for it up to this number.
     after: OrderNo,
     /// Another transaction has used its id. Older builds may have numbered it all the same, so the search goes on.
@@ -49,6 +65,30 @@ impl Waiting {
             && self.slot.run().0 == data
     }
 
+    fn is_copy_of(&self, archived: &TransactionView<'_>) -> bool {
+        self.has_transaction(archived.tx, archived.parts().map(|(id, _)| id), archived.data)
+    }
+
+    /// Takes the address, token and deadline of a newer attempt, and keeps the progress that still holds.
+    fn replace_by_repeat(&mut self, mut repeat: Self) {
+        let participants = Participants::new(repeat.slot.payload());
+        let (data, ..) = repeat.slot.run();
+        let is_same = self.has_transaction(repeat.slot.tx, participants.iter(), data);
+        // Once its entry is delivered, the ledger's decision changes what the archive's transactions mean for it.
+        if is_same && self.stage != Stage::Submitted {
+            repeat.stage = self.stage;
+            repeat.after = self.after;
+            repeat.is_id_taken = self.is_id_taken;
+        }
+        // Entries name the request by its number, which both attempts share.
+        repeat.entries = self.entries;
+        *self = repeat;
+    }
+
+    fn query(&self) -> Query {
+        Query { instance: self.slot.instance, tx: self.slot.tx, after: self.after }
+    }
+
     fn key(&self) -> RequestKey {
         RequestKey {
             principal: self.slot.reply.principal,
@@ -61,20 +101,32 @@ impl Waiting {
 #[derive(Debug)]
 pub(crate) struct LateRetries {
     waiting: VecDeque<Waiting>,
+    found: FoundPlaces,
 }
 
 impl LateRetries {
     pub(super) const fn bytes(chunks: usize) -> usize {
-        chunks * PER_CHUNK * size_of::<Waiting>()
+        chunks * PER_CHUNK * size_of::<Waiting>() + FoundPlaces::BYTES
     }
 
     pub(super) fn new(chunks: usize) -> Self {
-        Self { waiting: VecDeque::with_capacity(chunks * PER_CHUNK) }
+        Self { waiting: VecDeque::with_capacity(chunks * PER_CHUNK), found: FoundPlaces::with_buffers() }
     }
 
     /// For a server that leaves late retries to the archives of its peers. It takes no memory.
-    pub(super) const fn without_archive() -> Self {
-        Self { waiting: VecDeque::new() }
+    pub(super) fn without_archive() -> Self {
+        Self { waiting: VecDeque::new(), found: FoundPlaces::default() }
+    }
+
+    /// Whether a retry may skip the queue: its place was found before, and it need not keep its sender's order.
+    fn needs_no_turn(&self, retry: &Waiting) -> bool {
+        if Fix::AnswerFoundPlacesFirst.is_undone() {
+            return false;
+        }
+        let Some(Ok(Some((found, _)))) = self.found.get(retry.query()).map(TransactionView::split) else {
+            return false;
+        };
+        retry.is_copy_of(&found) && !retry.slot.request().is_in_order()
     }
 }
 
@@ -117,6 +169,7 @@ impl Out {
     pub(in crate::order) fn forget_late_retries(&mut self) {
         if let Some(late) = &mut self.late {
             late.waiting.clear();
+            late.found.clear();
         }
     }
 
@@ -129,7 +182,7 @@ impl Out {
         }
     }
 
-    /// Lets one request of a slot wait. `after` is the number after which to look for it.
+    /// Queues one request of a slot until the archive has been searched for it, beginning after the number `after`.
     #[cold]
     pub(in crate::order) fn hold_late_retry(
         &mut self,
@@ -140,7 +193,10 @@ impl Out {
         after: OrderNo,
         waiter: Waiter,
     ) {
-        let Submission { request, data, .. } = *submission;
+        let request = submission.request;
+        if !Fix::ExpectMoreRepeats.is_undone() {
+            self.expects_repeats_until = now.local.plus(EXPECT_REPEATS_FOR);
+        }
         if self.feed.is_none() {
             // Only other servers have an archive. This refusal makes the client try one of them.
             let key = RequestKey { principal: request.principal, session: request.session, request: request.request };
@@ -148,22 +204,20 @@ impl Out {
             return;
         }
         // `late` is taken out only while `answer_late_retries` runs, and callers let no request wait then.
-        let Some(LateRetries { waiting }) = &mut self.late else { return };
+        let Some(late) = &mut self.late else { return };
         let until = self.now.plus(WAIT_MAX);
         let slot = slot_with_only(submission, slot);
-        let mut new = Waiting { slot, waiter, after, is_id_taken: false, until, entries: 0 };
-        if let Some(known) = waiting.iter_mut().find(|retry| retry.key() == new.key()) {
-            if known.has_transaction(request.tx, request.participants.iter(), data) {
-                // The search need not begin again.
-                new.after = known.after;
-                new.is_id_taken = known.is_id_taken;
-            }
-            *known = Waiting { entries: known.entries, ..new };
+        let new = Waiting { slot, waiter, stage: Stage::Searching, after, is_id_taken: false, until, entries: 0 };
+        if let Some(known) = late.waiting.iter_mut().find(|retry| retry.key() == new.key()) {
+            known.replace_by_repeat(new);
+            // If there is no quorum, the client is told so, and can try another server.
             if !Fix::TellHeldRetryNoQuorum.is_undone() {
                 replica.refuse_repeat_without_quorum(now, known.key(), waiter, self);
             }
-        } else if has_room_for(waiting, request.principal) {
-            waiting.push_back(new);
+        } else if late.needs_no_turn(&new) && late.waiting.len() < late.waiting.capacity() {
+            late.waiting.push_front(new);
+        } else if has_room_for(&late.waiting, request.principal) {
+            late.waiting.push_back(new);
         } else {
             self.metrics.late_retries_dropped.add(1);
         }
@@ -197,7 +251,11 @@ impl Out {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Progress {
+    /// It waits for a read or an entry.
     Waits,
+    /// It has taken a step, and can take the next at once.
+    Advanced,
+    /// It leaves the queue.
     Settled,
 }
 
@@ -220,34 +278,41 @@ impl Order {
             } else if late.waiting.iter().take(index).any(|other| Some(other.key()) == predecessor) {
                 // It would be refused as out of turn.
                 Progress::Waits
+            } else if late.waiting[index].stage == Stage::Submitted {
+                await_delivery(&mut self.replica, &mut late.waiting[index])
             } else {
-                self.settle(now, &mut late.waiting[index])
+                self.settle(now, &mut late.waiting[index], &mut late.found)
             };
-            if progress == Progress::Settled {
-                late.waiting.remove(index);
-            } else {
-                index += 1;
+            match progress {
+                Progress::Waits => index += 1,
+                Progress::Advanced => {}
+                Progress::Settled => {
+                    late.waiting.remove(index);
+                }
             }
         }
         self.out.late = Some(late);
     }
 
-    /// Searches the archive for the place of a late retry, and then answers, submits or refuses it.
-    fn settle(&mut self, now: Now, retry: &mut Waiting) -> Progress {
+    /// Searches the archive for the next use of a late retry's id. The rules of R-LATE then say whether to answer,
+    /// submit or refuse the retry, or to search on.
+    fn settle(&mut self, now: Now, retry: &mut Waiting, found_places: &mut FoundPlaces) -> Progress {
         let may_number = self.may_number();
         let Self { replica, out, readers, .. } = self;
         let can_serve = may_number && !replica.turns_requests_away() && retry.slot.instance == replica.instance();
         let tx = retry.slot.tx;
         let in_ledger = InLedger::of(replica.ledger(), retry.key(), tx, replica.mutation());
-        let search = match readers.cache().find(replica.ledger(), tx, Some(retry.after)) {
+        let search = match search_once(readers.cache(), found_places, replica.ledger(), retry.query()) {
+            // Even a server that cannot serve now may be able to when the read ends.
             Err(Unread::Pending) => return Progress::Waits,
-            _ if !can_serve => return send_elsewhere(replica, retry, out),
-            Ok(Search::Gone) | Err(_) if replica.mutation().is(RemovedRule::RetryAcrossHoles) => {
-                Search::Absent { through: in_ledger.least_token }
-            }
-            Err(_) => return send_elsewhere(replica, retry, out),
-            Ok(search) => search,
+            result => ignore_holes_in_test(result, in_ledger, replica.mutation()),
         };
+        if !can_serve {
+            return send_elsewhere(replica, retry, out);
+        }
+        // An error means that this archive lacks transactions which another may have.
+        let Ok(search) = search else { return send_elsewhere(replica, retry, out) };
+
         let mut place = None;
         let finding = match search {
             Search::Gone => Finding::Gone,
@@ -257,31 +322,108 @@ impl Order {
                     return send_elsewhere(replica, retry, out);
                 };
                 place = Some(found);
-                let is_same = retry.has_transaction(found.tx, found.parts().map(|(id, _)| id), found.data);
+                let is_same = retry.is_copy_of(&found);
                 judge_match(Match { order: found.order, is_same }, retry.slot.since, retry.slot.cut(), in_ledger)
             }
         };
+        // An id may have been used several times. Each search finds one use, so the retry remembers a foreign one.
         retry.is_id_taken |= matches!(finding, Finding::Taken(_));
         match judge_retry(finding, in_ledger, retry.is_id_taken) {
             Action::Answer => answer(replica, now, retry, &place.expect("only a place is answered"), out),
             Action::SearchAfter(order) => {
                 retry.after = order;
                 readers.cache().forget(tx);
-                Progress::Waits
+                Progress::Advanced
             }
             Action::Submit => submit(replica, now, retry, out),
-            Action::SubmitWithToken(token) => {
-                retry.slot.since = retry.slot.since.max(Some(token));
-                submit(replica, now, retry, out)
-            }
+            Action::SubmitWithToken(token) => submit_with_token(replica, now, retry, token, out),
             Action::Refuse => refuse(replica, now, retry, out),
         }
     }
 }
 
+/// Returns `result` unchanged, unless a test has the search take missing transactions for proof that the id is new.
+fn ignore_holes_in_test(
+    result: Result<Search<'_>, Unread>,
+    in_ledger: InLedger,
+    mutation: Mutation,
+) -> Result<Search<'_>, Unread> {
+    if !mutation.is(RemovedRule::RetryAcrossHoles) {
+        return result;
+    }
+    match result {
+        Ok(Search::Gone) | Err(_) => Ok(Search::Absent { through: in_ledger.least_token }),
+        Ok(search) => Ok(search),
+    }
+}
+
+/// Searches the archive, unless the result is remembered.
+fn search_once<'a>(
+    cache: &'a mut Cache,
+    found_places: &'a mut FoundPlaces,
+    ledger: &Ledger,
+    query: Query,
+) -> Result<Search<'a>, Unread> {
+    // The borrow checker rejects `if let` here, since the other path changes `found_places`.
+    if found_places.get(query).is_some() {
+        return Ok(Search::Found(found_places.get(query).expect("it was just found")));
+    }
+    let search = cache.find(ledger, query.tx, Some(query.after))?;
+    if let Search::Found(transaction) = search {
+        found_places.remember(query, transaction);
+    }
+    Ok(search)
+}
+
+/// Submits a retry that has no place up to `token`. Keeps it if the ledger may withhold its refusal.
+fn submit_with_token(
+    replica: &mut Replica<Waiter>,
+    now: Now,
+    retry: &mut Waiting,
+    token: OrderNo,
+    out: &mut Out,
+) -> Progress {
+    // The retry keeps its client's token, by which a later search is judged.
+    let mut slot = retry.slot.clone();
+    slot.since = slot.since.max(Some(token));
+    let was_in_flight = replica.waiter(&retry.key()).is_some();
+    runs::submit(replica, now, &slot, retry.waiter, out);
+    if Fix::ResumeAfterWithheldRefusal.is_undone() {
+        return Progress::Settled;
+    }
+    let is_admitted = !was_in_flight && replica.waiter(&retry.key()).is_some();
+    // The refusal of a request that keeps its sender's order is never withheld.
+    if is_admitted && replica.ledger().has_id(slot.tx) && !slot.request().is_in_order() {
+        retry.stage = Stage::Submitted;
+        return Progress::Waits;
+    }
+    Progress::Settled
+}
+
+/// Waits until a retry's entry is delivered. If its refusal was withheld, begins the search that a retransmission would.
+fn await_delivery(replica: &mut Replica<Waiter>, retry: &mut Waiting) -> Progress {
+    let key = retry.key();
+    if replica.waiter(&key).is_some() {
+        return Progress::Waits;
+    }
+    // Sending a refusal takes its retry out of the queue, so any that the session remembers was not sent.
+    let is_withheld = replica.ledger().in_session(key.principal, key.session, key.request) == InSession::Refused;
+    if !is_withheld {
+        return Progress::Settled;
+    }
+    let in_ledger = InLedger::of(replica.ledger(), key, retry.slot.tx, replica.mutation());
+    let Some(after) = retry.slot.since.and_then(|token| search_after(token, in_ledger)) else {
+        // No archive can change the refusal, and the client's retransmission gets it.
+        return Progress::Settled;
+    };
+    retry.stage = Stage::SearchingAfterRefusal;
+    retry.after = after;
+    Progress::Advanced
+}
+
 fn send_elsewhere(replica: &mut Replica<Waiter>, retry: &Waiting, out: &mut Out) -> Progress {
     // A refusal says that nothing was begun here, so a retry that was begun ends without one.
-    let was_begun = retry.entries > 0 || replica.waiter(&retry.key()).is_some();
+    let was_begun = retry.stage != Stage::Searching || retry.entries > 0 || replica.waiter(&retry.key()).is_some();
     if !was_begun {
         replica.turn_away(retry.key(), retry.waiter, out);
     }
@@ -317,7 +459,8 @@ fn answer(
 
 /// Refuses a retry whose id the archive has with other contents, once it is certain that no copy gets a number.
 fn refuse(replica: &mut Replica<Waiter>, now: Now, retry: &Waiting, out: &mut Out) -> Progress {
-    // Until older builds are kept out, R-ONCE may be suspended, and another copy numbered.
+    // With a server before 0.1.2 as a member, the ledger ignores tokens, and could still number another copy. Putting
+    // the archive's format in force keeps such servers out for good.
     match replica.require_archive_format(now) {
         Ok(()) => {
             let contents_differ = true;

@@ -2,7 +2,7 @@
 use ordain_client::{OrderError, RetryToken, SendError};
 use ordain_os::simulated::Fix;
 use ordain_protocol::mutations::RemovedRule;
-use ordain_types::Refusal;
+use ordain_types::{Refusal, TxId};
 use ordain_wire::archive::ArchiveMessage;
 use ordain_wire::client::ToClient;
 
@@ -52,6 +52,73 @@ fn a_repeat_without_its_token_gets_the_place_of_an_id_whose_record_is_archived()
         hold!(matches!(told, Ok(order) if order == place), "R-LATE", "the repeat of {place} is told {told:?}");
         Ok(())
     });
+}
+
+/// Orders two transactions whose records then leave the ledger, and repeats the first. Returns the second, and its place.
+fn second_id_after_a_repeat(cluster: &mut Cluster) -> (TxId, u64) {
+    let ids = [cluster.new_tx(), cluster.new_tx()];
+    let places = ids.map(|tx| cluster.attempt(tx, DATA, None).result.unwrap());
+    cluster.send(20);
+    let ledger = cluster.roles(A).ledger();
+    assert!(ids.iter().all(|tx| ledger.has_id(*tx) && ledger.by_tx(*tx).is_none()));
+    assert_eq!(cluster.attempt(ids[0], DATA, None).result.unwrap(), places[0]);
+    (ids[1], places[1])
+}
+
+#[test]
+fn only_the_first_of_several_repeats_without_tokens_costs_a_timeout() {
+    needs_fix(Fix::ExpectMoreRepeats, "silent", Setup::of(&[AMPLE]), |cluster| {
+        let (tx, place) = second_id_after_a_repeat(cluster);
+        let repeat = cluster.attempt(tx, DATA, None);
+        assert_eq!(repeat.result.unwrap(), place);
+        hold!(repeat.timeouts == 0, "R-LATE", "the client finds a healthy server silent");
+        Ok(())
+    });
+}
+
+#[test]
+fn an_archived_id_with_other_data_is_refused_without_a_retransmission() {
+    needs_fix(Fix::ResumeAfterWithheldRefusal, "silent", Setup::of(&[AMPLE]), |cluster| {
+        let (tx, _) = second_id_after_a_repeat(cluster);
+        let reuse = cluster.attempt(tx, b"other data", None);
+        let told = reuse.result.unwrap_err().to_string();
+        assert!(told.contains("other participants or data"), "{told}");
+        hold!(reuse.timeouts == 0, "R-LATE", "the client finds a healthy server silent");
+        Ok(())
+    });
+}
+
+/// The answer to a late retry is lost. Its repeat finds the disk stalled, and forty other retries waiting.
+#[test]
+fn the_repeat_of_an_answered_late_retry_waits_for_no_search() {
+    for fix in [Fix::RememberFoundPlaces, Fix::AnswerFoundPlacesFirst] {
+        needs_fix(fix, "waits for the disk", Setup::of(&[AMPLE]), |cluster| {
+            let tx = cluster.new_tx();
+            let token = cluster.token();
+            let place = cluster.attempt(tx, DATA, None).result.unwrap();
+            cluster.send(2 * PAST_IDS);
+            let retry = cluster.begin_attempt(tx, DATA, Some(token));
+            cut_off_at(cluster, &retry, |message| matches!(message, ToClient::Answer(_)));
+            cluster.machines[A].is_disk_stalled = true;
+            let mut others = Vec::new();
+            for _ in 0..40 {
+                let other = cluster.new_tx();
+                others.push(cluster.begin_attempt(other, DATA, Some(token)));
+            }
+            cluster.run(100 * MS);
+
+            cluster.heal();
+            cluster.run(SECOND);
+            let is_done = retry.is_done();
+            cluster.machines[A].is_disk_stalled = false;
+            assert_eq!(cluster.join(&retry).result.unwrap(), place);
+            for other in &others {
+                cluster.join(other).result.unwrap();
+            }
+            hold!(is_done, "R-LATE", "the repeat waits for the disk");
+            Ok(())
+        });
+    }
 }
 
 /// The repeat's session has its place, but the answer is lost. Its retransmission comes after the id was used again.
