@@ -244,6 +244,8 @@ impl Change {
         self.reason.is_some()
     }
 
+    /// To whom this process has promised a ballot. A promise that it has only read in a predecessor's journal does not
+    /// count. An orphan is a ballot whose owner has restarted since, and so will never finish it.
     pub(crate) fn promised_here(&self, quorum: Quorum) -> Promised {
         if !self.has_promised_here() {
             Promised::Nothing

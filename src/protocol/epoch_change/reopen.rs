@@ -31,6 +31,10 @@ struct Backoff {
 
 impl Backoff {
     /// Sets how long the server must wait for its next stream, after the one that opens now is closed.
+    ///
+    /// The first opening sets 10 ms, and openings in quick succession set 20 ms, 40 ms and so on, up to 10 s. If the
+    /// wait is 40 ms and the next opening comes 2 minutes later, it becomes 80 / 4 = 20 ms. After 4 minutes it would be
+    /// 80 / 16 = 5 ms, which is below the minimum and so becomes zero.
     fn on_open(&mut self, now: LocalTime) {
         let passed = self.opened_at.map_or(0, |last| now.since(last).get());
         self.opened_at = Some(now);
@@ -94,7 +98,8 @@ impl Reopen {
     ) -> Option<Candidate> {
         let candidate = learners[server.index()]?;
         let Backoff { opened_at, closed_at, wait } = self.backoff[server.index()];
-        // The back-off holds only while the order goes on without this server.
+        // The back-off holds only while the order goes on without this server. That takes a majority of writers that
+        // are not about to leave, and also a majority of writers that can vote in this epoch.
         let mut can_wait = roster.has_enough_writers() && roster.quorum.is_majority(roster.healthy() & roster.writers);
         if mutation.is(RemovedRule::PromoteWithoutBackoff) {
             can_wait = false;
@@ -104,7 +109,8 @@ impl Reopen {
             return Some(candidate);
         }
         let allowed_at = if roster.writers.contains(server) {
-            // The predecessor's stream is still open, so its life is not known to be short yet.
+            // The promotion would close the predecessor's stream, so the back-off counts from that stream's opening. It
+            // ends early once the stream has lasted for `SHORT_LIFE`, since only short lives are penalized.
             opened_at.plus(wait.min(SHORT_LIFE))
         } else if closed_at.since(opened_at) < SHORT_LIFE {
             closed_at.plus(wait)

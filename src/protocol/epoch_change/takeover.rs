@@ -11,7 +11,7 @@
 use ordain_types::{LocalTime, ServerSet, Span};
 
 /// With journals, every timeout doubles the next up to this. Beyond it, only a ballot that is given up does.
-const WITH_DISKS: Span = Span::millis(500);
+const DISK_TIMEOUT_CAP: Span = Span::millis(500);
 
 /// The timers by which a server leads one change.
 #[derive(Clone, Debug, Default)]
@@ -25,7 +25,7 @@ pub(crate) struct Takeover {
     /// The timeout for a reply, from which that was derived.
     pub(crate) basis: Span,
     /// The timeout of the last ballot that was given up, while these servers were heard.
-    too_short: Span,
+    failed_timeout: Span,
     heard: ServerSet,
     /// The servers whose disks the ballot waits for.
     awaited: ServerSet,
@@ -52,9 +52,16 @@ impl Takeover {
     /// Starts the timer. Each of the first two timeouts doubles `wait`, and with disks so do later ones.
     pub(crate) fn start(&mut self, now: LocalTime, wait: Span, has_disks: bool, extra: Span) {
         let doubled = |times: u32| wait.get() << self.timeouts.min(times);
-        let for_disks = doubled(16).min(WITH_DISKS.get()).max(2 * self.too_short.get());
+        let for_disks = doubled(16).min(DISK_TIMEOUT_CAP.get()).max(self.backoff().get());
         self.timeout = Span::new(doubled(2).max(if has_disks { for_disks } else { 0 }));
         self.expires_at = now.plus(self.timeout).plus(extra);
+    }
+
+    /// The least timeout of the next ballot in a cluster with journals: twice that of the last ballot that was given
+    /// up.
+    #[inline(always)]
+    fn backoff(&self) -> Span {
+        Span::new(2 * self.failed_timeout.get())
     }
 
     /// Whether the timer has expired. Counts the timeout.
@@ -71,20 +78,24 @@ impl Takeover {
         self.expires_at.since(now) > Span::secs(1) && self.basis.get() > 8 * basis().get()
     }
 
+    /// Records that the current timeout was too short for a ballot, which lengthens the `backoff`.
     pub(crate) fn give_up_ballot(&mut self) {
-        self.too_short = self.timeout;
+        self.failed_timeout = self.timeout;
     }
 
-    /// Records who is heard, and whose disks are awaited. Returns true if the timer must start anew: the last awaited
-    /// disk is done, or the set of heard servers has changed, which ends a back-off beyond `WITH_DISKS`.
+    /// Records which servers are heard, and whose disks the ballot waits for. Returns whether the caller must restart
+    /// the takeover timer.
     pub(crate) fn observe(&mut self, heard: ServerSet, awaited: ServerSet) -> bool {
         let mut drops_long_backoff = false;
         if heard != self.heard {
-            // With disks, `start` waits at least twice `too_short`, the timeout of the last ballot that was given up.
-            drops_long_backoff = 2 * self.too_short.get() > WITH_DISKS.get();
+            // Ballots that failed among other servers say nothing about these servers, so the back-off is dropped. The
+            // running timer still includes it. A back-off within the ordinary cap soon runs out by itself, but a longer
+            // one has no limit, and would hold up the epoch change unless the timer is restarted.
+            drops_long_backoff = self.backoff() > DISK_TIMEOUT_CAP;
             self.heard = heard;
-            self.too_short = Span::default();
+            self.failed_timeout = Span::default();
         }
+        // A ballot cannot advance while it waits for disks, so it gets a full timeout once the last disk has synced.
         let are_disks_done = !self.awaited.is_empty() && awaited.is_empty();
         self.awaited = awaited;
         drops_long_backoff || are_disks_done
@@ -120,12 +131,12 @@ mod tests {
             assert!(timer.poll(timer.due()));
             timer.timeout
         };
-        assert_eq!((0..100).map(|_| expire(&mut timer)).max(), Some(WITH_DISKS));
+        assert_eq!((0..100).map(|_| expire(&mut timer)).max(), Some(DISK_TIMEOUT_CAP));
         for doublings in 0..12 {
             timer.give_up_ballot();
             assert_eq!(expire(&mut timer), Span::secs(1 << doublings));
         }
         assert!(timer.observe(ServerSet::all(3), ServerSet::EMPTY));
-        assert_eq!(expire(&mut timer), WITH_DISKS);
+        assert_eq!(expire(&mut timer), DISK_TIMEOUT_CAP);
     }
 }

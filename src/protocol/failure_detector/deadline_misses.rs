@@ -161,20 +161,26 @@ impl DeadlineMisses {
         after >= self.least
     }
 
-    /// Checks a [late](Self::is_late) entry on delivery, after all smaller ones. `stamped` is the local time at which
-    /// cluster time reached its timestamp.
+    /// Whether ordering by deadline would have misordered this entry. That rule orders an entry a fixed time after its
+    /// timestamp, even if a smaller entry is still on its way.
+    ///
+    /// Call this for each entry that `is_late`, in the order of delivery. `stamped` is the local time at which cluster
+    /// time reached the entry's timestamp.
     pub fn delivered(&mut self, stamped: LocalTime, arrival: FrameArrival) -> Option<Miss> {
-        let latest = self.latest;
-        if arrival.at > latest.at {
+        let last_smaller = self.latest;
+        if arrival.at > last_smaller.at {
             self.latest = arrival;
         }
         let due = self.due(stamped);
-        // A miss: a smaller entry came after this one, and was still unknown when the rule would have ordered this one.
-        let wrong = latest.at > arrival.at && latest.unknown_until() > due;
-        wrong.then(|| Miss { cause: latest.cause, late: latest.at.since(due.max(arrival.at)) })
+        // A miss: a smaller entry was read after this one, and was still unknown at the deadline. `at` is when an entry
+        // was read. `unknown_until` is earlier by the time that input waited unread, because a server reads its input
+        // before it acts on a deadline.
+        let wrong = last_smaller.at > arrival.at && last_smaller.unknown_until() > due;
+        wrong.then(|| Miss { cause: last_smaller.cause, late: last_smaller.at.since(due.max(arrival.at)) })
     }
 
-    /// When the rule would have ordered an entry stamped at local time `stamped`.
+    /// When ordering by deadline would have ordered an entry stamped at local time `stamped`: the first moment at which
+    /// the entry's age reached the deadline that was then in force. `periods` lists the deadlines, newest first.
     fn due(&self, stamped: LocalTime) -> LocalTime {
         let mut until = LocalTime::NEVER;
         let mut due = until;

@@ -20,7 +20,7 @@ pub mod quantile;
 pub(crate) mod sampling;
 pub mod timeout;
 
-use ordain_types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
+use ordain_types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
 
 use super::configuration::Configuration;
 use super::interface::events::Waited;
@@ -63,6 +63,16 @@ impl Timeouts<'_> {
     pub(crate) fn promise(self) -> Span {
         let d = if self.clock_is_trusted { self.d.get() } else { 2 * self.d.get() };
         Span::new(d + self.settings.eps.get())
+    }
+
+    /// How far a peer's timestamp may plausibly be ahead of this server's clock: the configured limit plus the clock
+    /// error. It is zero if timestamps cannot be compared with the clock.
+    #[inline(always)]
+    fn timestamp_lead_max(self) -> Span {
+        let Settings { max_ahead, eps: clock_error, .. } = self.settings;
+        // Paced timestamps do not follow the clock: they are far ahead of it, and advance at half its rate (R-PACE).
+        let is_comparable = self.clock_is_trusted && !self.is_paced;
+        Span::new(if is_comparable { max_ahead.get() + clock_error.get() } else { 0 })
     }
 
     /// How long an idle server may be silent.
@@ -197,10 +207,12 @@ impl FailureDetector {
         let Some(timeout) = self.quorum_timeout else { return true };
         let is_in_touch = |server: &ServerId| {
             let peer = &peers[server.index()];
-            let last = peer.heard.unwrap_or_default().min(peer.echoed_at.unwrap_or_default());
-            // A stall of this process restarts the timeout, but only a few times in a row. Otherwise a server that
-            // stutters would never tell its clients that it is cut off.
-            now.since(last) < timeout || (last >= self.oldest_stall() && now.since(self.since) < timeout)
+            let last_contact = peer.heard.unwrap_or_default().min(peer.echoed_at.unwrap_or_default());
+            // The timeout restarts at `self.since`, the last install or the end of the last stall of this process. It
+            // does not restart for a peer that was out of contact through all `STALLS_EXCUSED` remembered stalls.
+            // Otherwise a server that stutters would never tell its clients that it is cut off.
+            now.since(last_contact) < timeout
+                || (last_contact >= self.oldest_stall() && now.since(self.since) < timeout)
         };
         quorum.peers().into_iter().filter(is_in_touch).count() + 1 >= quorum.majority()
     }
@@ -219,12 +231,18 @@ impl FailureDetector {
         self.quorum_timeout = d.map(|d| Span::new(varying(d) * QUORUM_TIMEOUTS + distance));
     }
 
-    /// Restarts the timeouts. A server without an open stream stays suspected until it is heard.
+    /// Restarts the timeouts after an epoch change. A server without an open stream stays suspected until it is heard.
     ///
-    /// A change that has changed nothing, and that this server joined at `idle_from`, restarts only those that had
-    /// expired by then. Otherwise servers with a shorter D could keep this one from ever suspecting a dead peer (S253).
-    pub(crate) fn on_install(&mut self, now: LocalTime, installed: &Configuration, idle_from: Option<LocalTime>) {
-        let restarted = match idle_from {
+    /// If the new epoch has the same members and streams as the old, `joined_noop_change_at` is when this server joined
+    /// that epoch change. Only the peers that were already suspected then get new timeouts. Otherwise servers with a
+    /// shorter failure timeout could, by a series of such changes, keep this server from ever suspecting a dead peer.
+    pub(crate) fn on_install(
+        &mut self,
+        now: LocalTime,
+        installed: &Configuration,
+        joined_noop_change_at: Option<LocalTime>,
+    ) {
+        let restarted = match joined_noop_change_at {
             Some(joined) => self.suspects.filter(|server| self.raised[server.index()].at <= joined),
             None => ServerSet::all(SERVERS_MAX),
         };
@@ -294,6 +312,8 @@ impl FailureDetector {
         for row in streams.open_rows().filter(|row| Some(*row) != streams.own_row()) {
             let server = streams[row].id.server;
             if self.read_until.since(view.heard(server)) >= timeouts.silence() {
+                // This raises no suspicion. It only keeps `deafness` from counting the time in which the writer was not
+                // heard, so it makes none of the allowances that `judge_writer` makes.
                 self.silent_at[server.index()] = now.local;
             }
             match self.judge_writer(now, &streams[row], view) {
@@ -327,7 +347,7 @@ impl FailureDetector {
         self.suspects = silent | late;
         self.silent = silent;
         self.deadline = next_deadline;
-        // An entry accepted later cannot time out before D from now.
+        // An entry that is accepted after this check cannot time out sooner than one promise timeout from now.
         self.check_at = next_deadline.min(now.local.plus(timeouts.promise()));
         new_suspects
     }
@@ -335,10 +355,14 @@ impl FailureDetector {
     /// R-SUSPECT for the writer of an open stream. A deadline has passed only once all input up to it has been read.
     fn judge_writer(&self, now: Now, stream: &Stream, view: &View<'_>) -> Finding {
         let server = stream.id.server;
-        let Some(timeouts) = self.timeouts_for(server, view) else { return Finding::StillSilent };
+        let Some(timeouts) = self.timeouts_for(server, view) else {
+            // No timeout runs for a suspect that has not been heard since the suspicion began.
+            return Finding::StillSilent;
+        };
         let timeouts = view.timeouts_of(server, timeouts);
         let silence_due = self.silent_since(server, view).plus(timeouts.silence());
-        // D is zero for a server with an heir, so any promise would be late. Its silence alone decides.
+        // An `inherited` server has restarted from its journal, so `timeouts_of` has set the failure timeout of its old
+        // process to zero. Any promise would then be late, so silence alone decides.
         let promise_due = if view.inherited.contains(server) {
             LocalTime::NEVER
         } else {
@@ -353,23 +377,31 @@ impl FailureDetector {
         let bound = if is_silence_first { timeouts.silence() } else { timeouts.promise() };
         let overdue = now.local.since(due);
         let waited = Waited { waited: Span::new(bound.get() + overdue.get()), bound, silent: is_silence_first };
+        // The writer is silent once the silence timeout has expired, even if the promise timeout expired first.
         if silence_due <= self.read_until { Finding::Silent(waited) } else { Finding::Late(waited) }
     }
 
-    /// How long a writer has been deaf, if that is too long: it is heard, but hears no peer.
-    /// Its stream serves no client, and if it is slow, no verdict can reach it to set it aside (R-ASIDE).
+    /// How long a writer has been deaf, if that is too long. A deaf writer is heard here, but hears none of its peers.
     ///
-    /// This needs no timer, because such a peer lags, and is then checked in every turn.
+    /// The caller suspects such a writer, so that an epoch change closes its stream. The writer cannot serve clients,
+    /// and if it slows the order down, its peers cannot tell it to step aside (R-ASIDE).
+    ///
+    /// This needs no timer, because a deaf peer lags, and a lagging peer is checked in every turn.
     fn deafness(&self, server: ServerId, timeouts: Timeouts<'_>, view: &View<'_>) -> Option<Waited> {
         let peer = &view.peers[server.index()];
-        let heard_there = view.quorum.all().without(server) - peer.status.suspects;
-        if !heard_there.is_empty() {
-            // It still hears some server, which would give it a new stream after each one that is closed.
+        let heard_by_writer = view.quorum.all().without(server) - peer.status.suspects;
+        if !heard_by_writer.is_empty() {
+            // The writer still hears some peer. Closing its stream would be futile: the writer would learn of that from
+            // the peer, and ask for a new stream each time.
             return None;
         }
-        // After a partition, it is heard a round trip before it can show that it hears.
-        let heard_since = self.watched_since[server.index()].max(self.silent_at[server.index()]);
-        let waited = self.read_until.since(self.last_heard_by(peer).max(heard_since));
+        // Deafness counts only from the end of the writer's last silence. When a partition heals, the writer is heard a
+        // round trip before it can show that it hears this server.
+        let silence_ended_at = self.silent_at[server.index()];
+        let audible_since = self.watched_since[server.index()].max(silence_ended_at);
+        let deaf_since = self.last_heard_by(peer).max(audible_since);
+        // Count only up to the time until which input has been read: an unread datagram may show that the writer hears.
+        let waited = self.read_until.since(deaf_since);
         let bound = timeouts.recent().max(DEAF_MIN);
         let mut is_deaf = waited > bound;
         if timeouts.settings.mutation().is(RemovedRule::TolerateDeafWriters) {
@@ -395,11 +427,13 @@ impl FailureDetector {
             if is_old(self.last_heard_by(&view.peers[peer.index()])) {
                 return true;
             }
-            let lacks_old_frame = |(stream, len): (&Stream, &FrameNo)| {
-                let is_delivered = len.next() < stream.head_frame();
+            let lacks_old_frame = |(stream, held_through): (&Stream, &FrameNo)| {
+                let first_unacked = held_through.next();
+                let is_delivered = first_unacked < stream.head_frame();
                 // A frame that has been truncated here counts as old.
-                is_delivered && stream.store.held(len.next()).is_none_or(|frame| is_old(frame.accepted))
+                is_delivered && stream.store.held(first_unacked).is_none_or(|frame| is_old(frame.accepted))
             };
+            // Which frames a peer holds is known only once that peer has installed this configuration.
             view.acks.installed().contains(peer)
                 && view.streams.open().iter().zip(view.acks.held_by(peer)).any(lacks_old_frame)
         })
@@ -423,24 +457,34 @@ impl FailureDetector {
         if heard < self.oldest_stall() { self.oldest_stall() } else { heard.max(self.watched_since[server.index()]) }
     }
 
-    /// When the first entry that waits for the promise of `awaited` times out. Any entry, not only the smallest: a
-    /// second crash must not hide behind the first.
+    /// When the writer of `awaited` is overdue with its promise, judged by the entry that has waited longest for it.
+    /// The entries of all streams count, not only the next to be delivered, so that a second crash cannot hide behind
+    /// the first.
     fn promise_due(&self, now: Now, awaited: &Stream, timeouts: Timeouts<'_>, view: &View<'_>) -> LocalTime {
-        let Some(since) = view.awaits_promises_since else { return LocalTime::NEVER };
-        let Settings { max_ahead, eps, .. } = timeouts.settings;
-        // The wait begins at the entry's timestamp, in local time. If the clock cannot tell that, at its arrival.
-        let is_comparable = timeouts.clock_is_trusted && !timeouts.is_paced;
-        let ahead_max = Span::new(if is_comparable { max_ahead.get() + eps.get() } else { 0 });
+        let Some(expected_since) = view.awaits_promises_since else { return LocalTime::NEVER };
+        let ahead_max = timeouts.timestamp_lead_max();
         let waiting = view.streams.live().iter().filter_map(|stream| stream.undelivered_above(awaited.promise()));
-        let begins = waiting.map(|(accepted, ts)| {
-            // The timestamp is ahead of the clock or behind it, so one of these two is zero.
-            let ahead = ts.since(now.clock);
-            let behind = now.clock.since(ts);
-            let stamped = LocalTime::new(now.local.plus(ahead).get().saturating_sub(behind.get()));
-            accepted.max(stamped.min(accepted.plus(ahead_max)))
-        });
-        let since = since.max(self.watched_since[awaited.id.server.index()]);
-        begins.min().map_or(LocalTime::NEVER, |begin| begin.max(since).plus(timeouts.promise()))
+        let begins = waiting.map(|(accepted, ts)| Self::wait_begins_at(now, accepted, ts, ahead_max));
+        // The writer is not to blame for the time before prompt promises were expected (R-QUIET), nor for the time
+        // before an epoch change or a stall of this process restarted its timeouts.
+        let counts_from = expected_since.max(self.watched_since[awaited.id.server.index()]);
+        begins.min().map_or(LocalTime::NEVER, |begin| begin.max(counts_from).plus(timeouts.promise()))
+    }
+
+    /// The local time from which an entry with timestamp `ts`, which arrived at `accepted`, waits for promises.
+    ///
+    /// The wait begins when the cluster clock reaches `ts`, but not before the entry's arrival. It begins at most
+    /// `ahead_max` after the arrival, so that a timestamp far in the future cannot put off a suspicion. For example,
+    /// with an arrival at 100 and an `ahead_max` of 5, timestamps that are reached at 98, 103 and 200 give 100, 103 and
+    /// 105.
+    #[inline(always)]
+    fn wait_begins_at(now: Now, accepted: LocalTime, ts: Timestamp, ahead_max: Span) -> LocalTime {
+        // Convert `ts` to local time. It is ahead of the cluster clock or behind it, so one of these two is zero.
+        let ahead = ts.since(now.clock);
+        let behind = now.clock.since(ts);
+        let reached_at = LocalTime::new(now.local.plus(ahead).get().saturating_sub(behind.get()));
+        let latest = accepted.plus(ahead_max);
+        accepted.max(reached_at.min(latest))
     }
 }
 

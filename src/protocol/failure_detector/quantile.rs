@@ -126,7 +126,7 @@ fn expected_beyond(samples: u64, beyond: u64) -> u64 {
 
 /// How many samples may exceed the bound for the quantile with tail share `beyond`: the expected number minus two
 /// standard deviations.
-fn allowed(samples: u64, beyond: u64) -> u64 {
+fn samples_allowed_above(samples: u64, beyond: u64) -> u64 {
     let expected = expected_beyond(samples, beyond);
     // ceil(2 sqrt(m)) = ceil(sqrt(4 m)).
     let quadrupled = expected.saturating_mul(4);
@@ -173,23 +173,28 @@ impl Tail {
     }
 }
 
-/// The quantiles of a link's delay; `None` with fewer than [`SAMPLES_MIN`] samples. With `largest_counts`, every
-/// extrapolated quantile is at least the largest sample. Deadline mode uses that, because too short a bound causes
-/// wrong answers.
+/// The quantiles of a link's delay; `None` with fewer than `SAMPLES_MIN` samples. Point i is the delay that the share
+/// `BEYOND[i]` of all delays exceeds.
+///
+/// With `must_cover_largest`, every extrapolated quantile is at least the largest sample. Deadline mode uses that,
+/// because too short a bound causes wrong answers.
 #[must_use]
-pub fn points(delays: &Delays, largest_counts: bool) -> Option<Points> {
+pub fn points(delays: &Delays, must_cover_largest: bool) -> Option<Points> {
     let samples = delays.samples();
     if samples < SAMPLES_MIN {
         return None;
     }
     // Quorum mode may always ignore one sample, so that a single spike does not slow down suspicion for a minute.
-    let ignored_samples_min = u64::from(!largest_counts);
-    let measured = delays.exceeded_by(&BEYOND.map(|beyond| allowed(samples, beyond).max(ignored_samples_min)));
+    let ignored_samples_min = u64::from(!must_cover_largest);
+    let measured =
+        delays.exceeded_by(&BEYOND.map(|beyond| samples_allowed_above(samples, beyond).max(ignored_samples_min)));
     let [largest] = delays.exceeded_by(&[0]);
+    // Fit one exponential tail from the 99 % quantile on, and one from the 99.5 % quantile on. The distribution often
+    // bends there, where scheduling delays take over from network delays, so one fit alone may be too short.
     let tails = [TAIL, TAIL + 1].map(|from| Tail::fit(delays, samples, from));
     let extrapolate = |index: usize| {
         let by_longer_tail = tails.iter().flatten().map(|tail| tail.at(index)).max().unwrap_or(largest);
-        if largest_counts { by_longer_tail.max(largest) } else { by_longer_tail }
+        if must_cover_largest { by_longer_tail.max(largest) } else { by_longer_tail }
     };
 
     let mut highest = 0;

@@ -193,14 +193,16 @@ impl DelaySampler {
         frame: &FrameView<'_>,
         stream: &Stream,
     ) -> FrameArrival {
-        let at_sender = stamps.sent.since(frame.last_ts());
+        let waited_at_sender = stamps.sent.since(frame.last_ts());
+        let in_transit = || stamps.received.since(stamps.sent);
         // The cause counts only if the frame turns out to be late. A relay or a closed stream points to a crash.
         let cause = if from != stream.id.server || stream.fin().is_some() {
             Cause::Crash
-        } else if stream.is_complete() && at_sender > stamps.received.since(stamps.sent) {
+        } else if stream.is_complete() && waited_at_sender > in_transit() {
             Cause::Sender
         } else {
-            // This includes a frame that other servers are known to hold: this server's was lost or late.
+            // Either transit took longer, or the stream is incomplete: other servers are known to hold frames that are
+            // missing here, so the copy for this server was lost or late.
             Cause::Link
         };
         FrameArrival { at: now.local, unread_ns: self.unread_ns.unwrap_or_default(), cause }
@@ -304,24 +306,26 @@ impl DelaySampler {
         }
     }
 
-    /// Recomputes D, given this server's longest retransmission timeout and round trip to the `writers`. Returns
-    /// whether D has become shorter.
+    /// Recomputes the failure timeout D, given this server's longest retransmission timeout and round trip to the
+    /// `writers`. Returns whether D has become shorter.
     pub(crate) fn update(
         &mut self,
         now: LocalTime,
         settings: &Settings,
         writers: ServerSet,
-        eta: Span,
+        own_retransmit_timeout: Span,
         round_trip: Span,
     ) -> bool {
-        let eta = writers.into_iter().map(|server| self.links[server.index()].eta).fold(eta, Span::max);
-        // Entries also wait for links between other servers. A measured eta is at most two round trips and a beat.
-        // A configured one says nothing about round trips.
+        let stated_by_writers = writers.into_iter().map(|server| self.links[server.index()].eta);
+        let retransmit_timeout = stated_by_writers.fold(own_retransmit_timeout, Span::max);
+        // Entries also wait for links between other servers, whose round trips are inferred here. A measured
+        // retransmission timeout is at most two round trips and a heartbeat. A configured one says nothing about them.
+        let is_configured = settings.delays.eta.is_some();
         let two_round_trips =
-            if settings.delays.eta.is_some() { 0 } else { eta.get().saturating_sub(settings.beat.get()) };
+            if is_configured { 0 } else { retransmit_timeout.get().saturating_sub(settings.beat.get()) };
         self.bound.set_round_trip(round_trip.max(Span::new(two_round_trips / 2)));
         let d_before = self.terms.d;
-        self.terms = self.bound.parts(writers.bits(), eta, now);
+        self.terms = self.bound.parts(writers.bits(), retransmit_timeout, now);
         self.terms.d < d_before
     }
 }

@@ -271,10 +271,10 @@ impl Bound {
     /// Recomputes the sketches of this server's incoming links.
     pub fn refresh(&mut self, now: LocalTime) {
         // In this mode an extrapolated quantile is never below the largest sample.
-        let largest_counts = self.hops == Hops::AnyDependence;
+        let must_cover_largest = self.hops == Hops::AnyDependence;
         for (link, own) in self.links.iter().zip(&mut self.own) {
             let heard = link.last().is_some_and(|last| now.since(last) < SILENT_AFTER);
-            *own = if heard { points(link, largest_counts) } else { None };
+            *own = if heard { points(link, must_cover_largest) } else { None };
         }
         self.own_d = self.worst_link();
         self.refreshed = Some(now);
@@ -300,14 +300,23 @@ impl Bound {
         self.own.iter().flatten().map(|points| points[self.limits.missed.point()]).max().unwrap_or(0)
     }
 
-    /// D over the servers whose bits are set in `counted`, with the largest eta that any of them states.
+    /// Computes the failure timeout D, and the terms of its sum. `counted` has a bit for each server to consider, and
+    /// `retransmit_timeout` is the largest that any of them states.
+    ///
+    /// D bounds how long a frame takes to get here if its sender dies after reaching only one other server, the relay:
+    ///
+    /// - The frame travels from the sender to the relay, which is the first hop.
+    /// - The relay waits for a retransmission timeout, the reordering window and its relay delay, and then sends.
+    /// - That datagram is lost, so the relay sends again after another retransmission timeout.
+    /// - The frame travels from the relay to this server, which is the second hop.
     #[must_use]
-    pub fn parts(&self, counted: u8, eta: Span, now: LocalTime) -> BoundTerms {
-        let Limits { floor, omega, .. } = self.limits;
+    pub fn parts(&self, counted: u8, retransmit_timeout: Span, now: LocalTime) -> BoundTerms {
+        let Limits { floor, omega: reorder_window, .. } = self.limits;
         let ceil = self.ceiling();
-        let put_off = self.limits.put_off(self.servers);
+        let relay_delay = self.limits.put_off(self.servers);
         let counted = (ServerSet::from_bits(counted) & ServerSet::all(self.servers)).without(self.me);
         let others = || counted.into_iter().map(ServerId::index);
+        // The slowest pair of sender and relay counts.
         let mut hops: Option<Span> = None;
         for relay in others() {
             // A sender is its own relay only if no third server counts.
@@ -315,13 +324,13 @@ impl Bound {
                 hops = hops.max(self.two_hops(sender, relay, now));
             }
         }
-        // The relay waits eta + omega + `put_off` before it sends, and only its retransmission, after another eta, is
-        // assumed to arrive. Without any measured delay, D is the ceiling.
+        // Without any measured delay, D is the ceiling.
         let d = hops.map_or(ceil, |hops| {
-            let waits = eta.get().saturating_mul(2).saturating_add(omega.get()).saturating_add(put_off.get());
+            let retransmissions = retransmit_timeout.get().saturating_mul(2);
+            let waits = retransmissions.saturating_add(reorder_window.get()).saturating_add(relay_delay.get());
             Span::new(hops.get().saturating_add(waits)).clamp(floor.min(ceil), ceil)
         });
-        BoundTerms { d, hops, eta, omega, put_off }
+        BoundTerms { d, hops, eta: retransmit_timeout, omega: reorder_window, put_off: relay_delay }
     }
 
     /// The delay of the two hops from `sender` via `relay` to here. With only one other server left there is no relay,

@@ -31,7 +31,7 @@ pub(crate) struct Claims<'a> {
 impl Claims<'_> {
     /// Whether a checkpoint may begin if the `free` peers write none. If they are no majority, they must be all the
     /// peers that vote, at least one, and no other peer may be busy with a checkpoint.
-    fn suffice(&self, free: ServerSet) -> bool {
+    fn is_majority_or_all_voters(&self, free: ServerSet) -> bool {
         self.quorum.is_majority(free) || (free == self.voters && !free.is_empty() && !self.is_other_busy)
     }
 }
@@ -50,24 +50,31 @@ pub(super) enum Turn {
 }
 
 impl Turn {
-    /// The next step of a server that wants to write a checkpoint.
+    /// The next state of this server's claim to write a checkpoint. A checkpoint slows a server's votes, so the server
+    /// first announces a claim, and begins only once enough peers have seen that claim and made none of their own.
     pub(super) fn next(self, claims: Claims<'_>) -> Self {
         let Claims { quorum, peers, voters, .. } = claims;
         // A peer is free if it neither claims a turn nor writes a checkpoint.
         let free = voters.filter(|peer| !peers[peer.index()].flags.has(StateFlags::CHECKPOINT));
         match self {
-            Self::Unclaimed if claims.suffice(free) => Self::Claimed(claims.last_sent),
+            Self::Unclaimed if claims.is_majority_or_all_voters(free) => Self::Claimed(claims.last_sent),
             Self::Claimed(sent) => {
+                // Every header after `sent` carries the claim, so a peer that echoes such a header has seen the claim.
                 let have_seen_claim = free.filter(|peer| peers[peer.index()].echoed > sent);
                 let higher_ids = voters.filter(|peer| peer.index() > quorum.me().index());
                 if quorum.is_majority(have_seen_claim) {
+                    // This server may begin: the free peers are a majority without it, so no vote will wait for its
+                    // disk.
                     Self::Granted
-                } else if claims.suffice(have_seen_claim) {
+                } else if claims.is_majority_or_all_voters(have_seen_claim) {
+                    // Too few peers vote for a majority to grant the turn, but all of them are free. So this server
+                    // takes the turn without a grant, and may begin as well.
                     Self::Taken
-                } else if claims.suffice(free | higher_ids) {
+                } else if claims.is_majority_or_all_voters(free | higher_ids) {
                     // Claimants with higher ids withdraw for this server, so it keeps its claim and waits.
                     self
                 } else {
+                    // Too few peers would be free even then, so this server withdraws its claim.
                     Self::Unclaimed
                 }
             }

@@ -233,8 +233,11 @@ impl Journal {
         self.whole_at.is_some_and(|at| at <= self.synced)
     }
 
-    /// Whether a REPORT, ACCEPT or ACCEPTED may leave. With the journal off, only an heir waits: for the removal of
-    /// the state that it has read, which its vote would turn into a lie.
+    /// Whether a Paxos vote (REPORT, ACCEPT or ACCEPTED) may be sent.
+    ///
+    /// With the journal off, only an heir waits, which is a process that has started from the state saved at a clean
+    /// stop. That state must be durably deleted first. Otherwise a later process could recover it, and would not know
+    /// of the vote.
     pub(crate) fn has_synced(&self, votes: Votes<'_>, is_heir: bool) -> bool {
         if self.is_on() {
             return self.is_whole() && self.ballots == votes.ballots() && self.ballots_end <= self.synced;
@@ -296,10 +299,12 @@ impl Journal {
         }
     }
 
-    /// Records the configuration that is about to be installed. It cannot wait for room, since frames past its cuts go.
+    /// Records the configuration that is about to be installed. If the journal has no room, it gets a gap. The records
+    /// cannot be appended later, because the install discards the frames past the end of each stream that it closes.
     pub(crate) fn on_install<W>(&mut self, next: &Configuration, streams: &mut Streams, out: &mut impl Outbox<W>) {
         self.ballots = Ballots::default();
         self.ballots_end = 0;
+        // After a gap, the records no longer lead to the server's state, so there is nothing to build on.
         if !self.is_following {
             return self.on_gap();
         }
@@ -307,6 +312,7 @@ impl Journal {
         if !has_all_frames {
             return self.on_gap();
         }
+        // The buffer is far larger than any configuration, so this write does not fail.
         let len = Row::Configuration(next.body()).write(&mut self.buffer).unwrap_or_default();
         let is_appended = self.append_buffer(Kind::Install, len, out);
         if !is_appended {
@@ -363,8 +369,9 @@ impl Journal {
     /// appends nothing. Returns whether all changes are appended.
     #[inline]
     fn append_changes<W>(&mut self, source: &mut Source<'_>, out: &mut impl Outbox<W>) -> bool {
-        // A value may need the memory of streams that are delivered. If recovery had to deliver those again, it might
-        // wait for a dead server's promise, and could never install the value.
+        // The delivery position must precede a vote. The configuration that was voted for may need to reuse the memory
+        // of streams that are fully delivered. Without the position, recovery would have to deliver those streams
+        // again, might wait for a dead server's promise to do so, and could then never install that configuration.
         let has_voted = self.ballots != source.votes.ballots();
         let mut vote_needs_position = has_voted;
         if self.mutation.is(RemovedRule::VoteWithoutDelivered) {
@@ -636,8 +643,11 @@ impl Journal {
         }
         // This counts the appended changes of the profiles, so zero has the profiles appended again too.
         self.profiles = 0;
+        // R-STAGGER: servers take turns at checkpoints. If the journal has grown by the full distance between two
+        // checkpoints, this server's turn did not come in time, and it will claim the next turn earlier.
         self.has_missed_turn = self.since_checkpoint >= self.distance();
         if !self.has_turn() {
+            // No majority has granted this turn. The peers must still see a claim, so that their checkpoints wait.
             self.turn = Turn::Taken;
         }
         // The delivery position is repeated too: if this checkpoint is never finished, recovery does not learn it here.

@@ -542,18 +542,19 @@ impl Streams {
 
 /// Taking and installing a snapshot (R-SNAP). `own_epoch` is this server's epoch, if it has one.
 impl Streams {
-    /// How far each stream is delivered: all rows, because they are addressed by index, and other streams only if they
-    /// have undelivered entries.
+    /// How far each stream is delivered. Every stream that the configuration lists is included, because those are
+    /// addressed by index. A stream left from an earlier epoch is included only if it has undelivered entries.
     pub(super) fn positions(&self) -> StreamRows {
-        let mut rows = Few::new();
-        for (row, stream) in self.live().iter().enumerate() {
-            if row >= self.rows && stream.is_delivered() {
+        let mut positions = Few::new();
+        for (index, stream) in self.live().iter().enumerate() {
+            let is_listed = index < self.rows;
+            if !is_listed && stream.is_delivered() {
                 continue;
             }
-            let fits = rows.push(stream.snapshot_row());
+            let fits = positions.push(stream.snapshot_row());
             assert!(fits.is_ok(), "more streams than there is memory for");
         }
-        rows
+        positions
     }
 
     /// Whether the streams of a snapshot match its configuration, and those that are held here.
@@ -610,7 +611,8 @@ impl Streams {
             let is_own = self.writes(self.all[slot].id);
             let held = &mut self.all[slot];
             let Some(position) = positions.iter().find(|position| position.stream == held.id) else {
-                // R-FINISHED: the source has delivered it to its end. So has this server, with the further ledger.
+                // R-FINISHED: a snapshot omits a stream of its epoch or an earlier one only if that stream is fully
+                // delivered. Whichever ledger this server keeps is at least as far, so the stream is finished here too.
                 if held.id.opened <= theirs {
                     held.reset();
                 }
@@ -633,6 +635,7 @@ impl Streams {
         if !self.mutation.is(RemovedRule::SnapshotWithoutClock) {
             self.max_ts = self.max_ts.max(moment.max_ts);
         }
+        // `merged` is the last entry that the snapshot's sender had delivered.
         self.last_delivered = self.last_delivered.max(moment.merged);
     }
 

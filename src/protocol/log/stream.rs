@@ -383,7 +383,7 @@ impl Stream {
         self.speculated.max((self.next, self.offset.max(FRAME_HEAD_LEN)))
     }
 
-    /// What the stream holds at the `unforeseen` position.
+    /// The stream's first entry that is neither delivered nor executed speculatively for a provisional answer.
     #[must_use]
     pub fn next_unforeseen(&self) -> Next {
         let (number, offset) = self.unforeseen();
@@ -392,6 +392,8 @@ impl Stream {
         }
         match self.store.bytes(number).and_then(|bytes| EntryView::ts_at(bytes, offset)) {
             Some(ts) => Next::Entry(ts),
+            // The stream is closed and `fin`, its last frame, is not passed yet. So this frame exists, and is missing
+            // here.
             None if self.fin.is_some() => Next::Lacking,
             None => Next::Nothing,
         }
@@ -566,9 +568,11 @@ impl Stream {
         self.repair.on_progress(self.len(), now, omega);
     }
 
-    /// R-TAKE: a promise, from a header or an OWN, counts only once its prefix is held (S16); until then it
-    /// is kept, the newest one only, and what is missing will be pulled after `omega`.
-    pub fn take_promise(&mut self, last: FrameNo, promise: Timestamp, now: LocalTime, omega: Span) {
+    /// R-TAKE: takes the writer's promise that no frame after `last` has a timestamp at or below `promise`.
+    ///
+    /// The promise counts only once all frames up to `last` are held (S16). Until then the newest such promise is kept,
+    /// and the missing frames are pulled after `pull_delay`.
+    pub fn take_promise(&mut self, last: FrameNo, promise: Timestamp, now: LocalTime, pull_delay: Span) {
         let mut holds_prefix = self.len() >= last;
         if self.mutation.is(RemovedRule::PromiseWithoutPrefix) {
             holds_prefix = true;
@@ -578,24 +582,25 @@ impl Stream {
             return;
         }
         let deferred = DeferredPromise { last, promise };
-        let is_plausible = last.get() <= self.furthest();
+        let is_plausible = last.get() <= self.last_plausible_frame();
         if is_plausible && self.deferred_promise.is_none_or(|held| deferred > held) {
             self.deferred_promise = Some(deferred);
         }
-        self.note_known(last, now, omega);
+        // An implausible `last` does no harm here, because `note_known` caps it.
+        self.note_known(last, now, pull_delay);
     }
 
     /// Some server holds the frames up to `last`. Those missing here may be in flight, so they are pulled after
     /// `omega`.
     #[inline]
     pub fn note_known(&mut self, last: FrameNo, now: LocalTime, omega: Span) {
-        let furthest = self.fin.unwrap_or(FrameNo::new(self.furthest()));
+        let furthest = self.fin.unwrap_or(FrameNo::new(self.last_plausible_frame()));
         self.repair.on_known(last.min(furthest), self.len(), now, omega);
     }
 
     /// The highest plausible frame number: no server can be more than one full ring ahead of what all servers hold. A
     /// higher number is a bug or a lie, and must neither be pulled for ever nor mask a true promise.
-    fn furthest(&self) -> u64 {
+    fn last_plausible_frame(&self) -> u64 {
         self.len().get().saturating_add(self.store.frames_max())
     }
 

@@ -29,7 +29,8 @@ impl Truncation<'_> {
     /// Discards the delivered frames that all servers hold. A writer that is short of memory waits for fewer servers.
     #[inline]
     pub(crate) fn apply(self, streams: &mut Streams) {
-        let Self { quorum, acks, detector, left, has_timeout, redundancy, retransmit } = self;
+        let Self { quorum, acks, detector, left: stopped, has_timeout: handles_failures, redundancy, retransmit } =
+            self;
         let me = quorum.me();
         let own_row = streams.own_row();
         for (row, stream) in streams.listed_mut().iter_mut().enumerate() {
@@ -45,11 +46,12 @@ impl Truncation<'_> {
                 held_by_all_through = held_by_all_through.min(retransmit.sent_through(me));
             }
             let by_majority = || acks.held_by_majority(row, quorum.all() - detector.silent(), me);
-            let unsuspected = quorum.all() - detector.suspects() - left;
+            let unsuspected = quorum.all() - detector.suspects() - stopped;
             // Never fewer than a majority: a server that lacks a frame needs a snapshot, and the order must not wait.
             let if_short = || acks.held_by_all(row, unsuspected).min(by_majority());
-            // Without failure handling no server is left behind, so the writer waits for all.
-            let if_exhausted = || if has_timeout { by_majority() } else { FrameNo::default() };
+            // Without failure handling no server is left behind, so even a full ring drops only what all servers hold.
+            let no_further_frames = FrameNo::default();
+            let if_exhausted = || if handles_failures { by_majority() } else { no_further_frames };
             stream.discard(held_by_all_through, if_short, if_exhausted);
         }
     }

@@ -166,8 +166,11 @@ impl Negotiation<'_> {
         self.members_support(feature, now, |member, heard| heard.incarnation == member && heard.features.has(feature))
     }
 
-    /// Like `all_support`, but `supports` judges a member by the process that was heard last, and its features. If
-    /// none was heard, the member's profile stands in.
+    /// Whether this server and every other member support `feature`. `supports` judges a member by the last
+    /// announcement from its server. If none was heard, the member's stored profile stands in.
+    ///
+    /// A process without the feature may be about to join. So the result is also false for the time `HEARD` after any
+    /// such process was heard.
     pub(crate) fn members_support(
         &self,
         feature: Features,
@@ -185,7 +188,7 @@ impl Negotiation<'_> {
         };
         let mut judged_at = now.local;
         if self.settings.mutation().is(RemovedRule::RememberOlderBuilds) {
-            // At time 0, every older build was heard recently.
+            // This mutation never forgets an older build: seen from time 0, no time has passed since one was heard.
             judged_at = LocalTime::default();
         }
         self.settings.supports(feature)

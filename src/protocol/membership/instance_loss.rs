@@ -152,7 +152,9 @@ impl InstanceLoss {
         applicant.incarnation == from.incarnation && peers[from.server.index()].heard > Some(applicant.first_heard)
     }
 
-    /// The peers, other than vacant ones, that have recently said that they have no vote, and whose member is dead.
+    /// The peers that have restarted without their state: a new process there, the applicant, has recently asked to
+    /// join, while the process that the configuration names has fallen silent. An applicant that has recovered a
+    /// journal (an heir) still has its state. Vacant servers are left out.
     pub(crate) fn stateless(
         &self,
         now: LocalTime,
@@ -182,31 +184,42 @@ impl InstanceLoss {
         stateless.filter(|server| applicant(server).last_heard.is_some_and(overlaps))
     }
 
-    /// Whether this process has just learnt that more than f servers are stateless at the same time. `is_named` says
-    /// whether `installed` names this process, or one whose heir it is.
+    /// Whether this process has just learnt that the instance is lost: a majority of the servers are without their
+    /// state at the same time, so no majority can ever vote again.
+    ///
+    /// `has_vote` says whether `installed` names this process, or a predecessor whose journal this process has
+    /// recovered.
     pub(crate) fn detects_loss(
         &self,
         now: LocalTime,
         quorum: Quorum,
         installed: Option<&Configuration>,
-        is_named: bool,
+        has_vote: bool,
         peers: &[Peer],
         round_trip: impl Fn() -> Span,
     ) -> bool {
-        if self.is_lost || (installed.is_none() && self.remembered == Instance::NONE) {
+        if self.is_lost {
+            return false;
+        }
+        if installed.is_none() && self.remembered == Instance::NONE {
+            // This server belongs to no instance, neither now nor from an earlier run, so it has none to lose.
             return false;
         }
         let vacant = installed.map_or(ServerSet::EMPTY, Configuration::vacant) & quorum.peers();
         let stateless = self.stateless(now, quorum, installed, peers);
-        let together = if stateless.is_empty() { stateless } else { self.lasting(stateless, round_trip()) };
+        // In a rolling restart, one peer may regain its vote before the next loses its own, while its old messages are
+        // still in flight. So a peer counts only if it is still heard to be stateless well over a round trip after the
+        // last stateless peer appeared. Such a message was sent after that appearance.
+        let simultaneous = if stateless.is_empty() { stateless } else { self.lasting(stateless, round_trip()) };
         // This process counts too, unless it has its server's vote.
-        let without_vote = (together | vacant).len() + usize::from(!is_named);
+        let without_vote = (simultaneous | vacant).len() + usize::from(!has_vote);
         if without_vote < quorum.majority() {
             return false;
         }
-        // A member of a later epoch may know a successor that was promoted.
-        let hears_later_epoch =
-            peers.iter().filter_map(|peer| peer.heard_in_future).any(|at| now.since(at) < STATELESS_TTL);
+        // If a later epoch is running, the configuration here is outdated, and the stateless peers may be members
+        // again.
+        let mut heard_later_epoch_at = peers.iter().filter_map(|peer| peer.heard_in_future);
+        let hears_later_epoch = heard_later_epoch_at.any(|at| now.since(at) < STATELESS_TTL);
         !hears_later_epoch
     }
 }

@@ -28,11 +28,14 @@ pub(crate) struct Profiles {
 impl Profiles {
     /// Keeps a profile if it is of a member, and adds to what is known.
     pub(crate) fn learn(&mut self, configuration: &Configuration, new: Profile) {
+        // Incarnation 0 marks a vacant server, which has no member.
         let is_its_member = |member: &Incarnation| *member == new.inc && member.get() != 0;
         let Some(index) = configuration.incarnations().iter().position(is_its_member) else { return };
-        // A profile that was inferred from a datagram has no offer, so its backlog is zero. The full one replaces it.
-        let is_news = self.by_server[index].is_none_or(|old| old.inc != new.inc || old.backlog < new.backlog);
+        // A profile that was inferred from a datagram offers no limits of data, so its `backlog` limit is zero.
+        let adds_offer_to = |old: &Profile| old.backlog < new.backlog;
+        let is_news = self.by_server[index].is_none_or(|old| old.inc != new.inc || adds_offer_to(&old));
         if is_news {
+            // `wanted` asks the receiver of one message for a reply, so it must not be passed on with the profile.
             self.by_server[index] = Some(Profile { wanted: 0, ..new });
             self.changes += 1;
         }

@@ -25,7 +25,9 @@ use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 
 impl<W: Copy> Replica<W> {
-    /// Receives or sends a snapshot, or asks for promotion. Returns when to call again.
+    /// Starts this process over if it was replaced or its journal has proved outdated, and lets it vote again once it
+    /// has caught up after a snapshot. Then receives or sends a snapshot, or asks for promotion. Returns when to call
+    /// again.
     pub(crate) fn poll_rejoin(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         if self.state.was_member && !self.is_in_configuration() {
             // R-REMOVED: a decided configuration names another incarnation of this server.
@@ -35,12 +37,14 @@ impl<W: Copy> Replica<W> {
         if let Some(witness) = self.state.witness.exposed_by()
             && self.state.heirs.is_heir()
         {
-            // R-WITNESS: the journal was set back. Discarding it makes the evidence outlive the witness.
+            // R-WITNESS: this process votes from a recovered journal, but the peer `witness` has seen acknowledgements
+            // that the journal lacks. Discard the journal, or it would be trusted again once that peer is gone.
             self.reset(SnapshotReason::SetBack { witness }, out);
             return now.local;
         }
         if self.lacks_bases && self.configuration().is_some_and(|installed| self.streams.holds(installed)) {
-            // R-JUMP: this server votes again. It has not watched its peers meanwhile, so their timeouts begin now.
+            // R-JUMP: this server now holds the frames that its configuration requires (the bases), so it votes again.
+            // It has not watched its peers meanwhile, so their timeouts begin now.
             self.lacks_bases = false;
             self.state.failure_detector.restart(now.local);
         }
@@ -82,12 +86,13 @@ impl<W: Copy> Replica<W> {
             return;
         }
         let Some(installed) = self.state.configuration else { return };
-        let standing = installed.incarnation(to.server).unwrap_or_default();
-        if standing != to.incarnation && !to.flags().has(StateFlags::HEIR) {
+        let named_incarnation = installed.incarnation(to.server).unwrap_or_default();
+        // The event reports a process without a vote. An heir has one: it has recovered the named process's journal.
+        if named_incarnation != to.incarnation && !to.flags().has(StateFlags::HEIR) {
             let is_second = self.instance_loss.is_duplicate(to, &self.state.peers);
             out.event(Event::PeerNotNamed { server: to.server, incarnation: to.incarnation, is_second });
         }
-        let exists = Exists { instance: installed.instance, standing, epoch: installed.epoch };
+        let exists = Exists { instance: installed.instance, standing: named_incarnation, epoch: installed.epoch };
         self.send_message(To::One(to.server), out, |body| {
             exists.put(body)?;
             installed.body().put(body)
@@ -164,24 +169,35 @@ impl<W: Copy> Replica<W> {
         });
     }
 
-    /// Handles JOIN: records the learner if it echoes a recent nonce, and otherwise challenges it.
+    /// Handles JOIN, by which a restarted process asks to become a member. Records what the message shows about its
+    /// sender. If this process is a member, it also considers the sender for promotion.
+    ///
+    /// An *heir* is a restarted process that has recovered a member's journal, and votes in that member's name.
     pub(crate) fn on_join(&mut self, now: Now, from: Sender, join: &Join, out: &mut impl Outbox<W>) {
+        // Even a JOIN that is refused below shows a restart, which counts towards detecting a lost instance.
         self.note_stateless(now, from, out);
         // A process that cannot vote yet still takes note of heirs, because it may need a snapshot from one.
         let is_valid = (self.is_member_or_heir() || from.flags().has(StateFlags::HEIR)) && join.inc == from.incarnation;
         if !is_valid || self.refuses_settings(now, from, &join.terms, out) {
             return;
         }
-        // An heir that has been promoted, and does not know it yet, has no vote as an heir any more.
+        // If the configuration names the sender, the sender has been promoted already, and is no longer an heir.
         if !self.is_named(from) {
             self.note_possible_heir(now, from);
         }
         self.state.settings_exchange.on_offer(from, &join.terms);
-        // A process that asks to join receives no snapshot, so another may have one.
+        // A process sends JOIN only while it is not loading a snapshot. So end any transfer to the sender, which frees
+        // the ledger's one snapshot for other peers.
         self.snapshot_sender.finish(from, &mut self.ledger);
-        if !self.is_member() {
-            return;
+        if self.is_member() {
+            self.consider_for_promotion(now, from, join, out);
         }
+    }
+
+    /// Records the sender of a JOIN as a candidate if it echoes a recent nonce, which shows that the JOIN is no replay.
+    /// Sends a CHALLENGE with a nonce if the sender has no valid one, or needs a new one soon.
+    #[inline(always)]
+    fn consider_for_promotion(&mut self, now: Now, from: Sender, join: &Join, out: &mut impl Outbox<W>) {
         let is_recent = self.state.nonces.is_valid(now.local, from.server, join.nonce);
         if is_recent {
             self.state.promotion.on_join(now.local, from.server, join.inc, join.pos);

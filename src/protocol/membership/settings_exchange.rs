@@ -106,7 +106,8 @@ impl DataOffers<'_> {
         }
         let mut limits = self.smallest_known();
         if self.members.into_iter().any(|server| self.of(server).is_none()) {
-            // A member's offer is unknown, so no limit may rise. If none is in force, assume the smallest default.
+            // The check above waits only for members that are up and can tell an offer. Another member's offer is
+            // unknown, so no limit may rise. If none is in force, assume the smallest default.
             limits = limits.with(in_force.unwrap_or(DataLimits::LAPTOP), usize::min);
         }
         if let Some(in_force) = in_force
@@ -117,7 +118,9 @@ impl DataOffers<'_> {
             limits.retain_data = in_force.retain_data.min(self.reduce(up, usize::max).retain_data);
         }
         // The backlog must hold the quotas that have been granted.
-        Some(limits.with(DataLimits::from_words([0, self.ledger.quotas()]), usize::max))
+        let retain_data_min = 0;
+        let backlog_min = self.ledger.quotas();
+        Some(limits.with(DataLimits::from_words([retain_data_min, backlog_min]), usize::max))
     }
 
     /// The servers whose values in the ledger have to be set to `limits`.
@@ -251,8 +254,11 @@ impl SettingsExchange {
         self.wake_at(now.plus(STAGGER));
     }
 
-    /// The first difference to the sender's `terms` that matters, and why it does. `others` says whether the other
-    /// peers support this exchange.
+    /// The first setting in the sender's `terms` that keeps the sender out of the cluster, and why that setting must
+    /// not differ.
+    ///
+    /// Builds with `Features::SETTINGS` tolerate differences in some settings, while older builds need equal values
+    /// everywhere. `others` says whether the other peers have that feature.
     pub(crate) fn mismatch(
         &self,
         from: Sender,
@@ -261,20 +267,26 @@ impl SettingsExchange {
         view: &View<'_>,
     ) -> Option<(SettingsMismatch, Apart)> {
         let is_bootstrap = !view.has_instance && from.instance == Instance::NONE;
-        let both_exchange = from.features().and(view.settings.speaks).has(Features::SETTINGS);
-        // Older builds need equal values everywhere. So a member allows a difference only if no other peer is one.
-        let may_differ = both_exchange && (view.member_of.is_none() || others == Support::All);
-        let required = required_terms(terms, may_differ, is_bootstrap, view);
+        let both_tolerate = from.features().and(view.settings.speaks).has(Features::SETTINGS);
+        // A member allows a difference only if no other peer is an older build either.
+        let all_builds_tolerate = both_tolerate && (view.member_of.is_none() || others == Support::All);
+        let required = required_terms(terms, all_builds_tolerate, is_bootstrap, view);
         let mismatch = match required.mismatch(terms) {
             Some(mismatch) => mismatch,
-            None if both_exchange => return None,
+            None if both_tolerate => return None,
+            // The sender matches this server. But one of the two is an older build, so the sender must also match every
+            // other member, whose values may differ from this server's.
             None => self.mismatch_with_members(from.server, terms, &required, view)?,
         };
-        Some((mismatch, mismatch_reason(view.settings, mismatch.index, both_exchange && is_bootstrap)))
+        // A setting that could otherwise differ is refused either because the cluster is still forming, or because of
+        // an older build. If both apply, the older build is given as the reason.
+        let is_due_to_bootstrap = both_tolerate && is_bootstrap;
+        Some((mismatch, mismatch_reason(view.settings, mismatch.index, is_due_to_bootstrap)))
     }
 
     /// The first difference between an older sender's `terms` and another member's offer. An older build rejects
-    /// datagrams longer than its own, so even the settings that may otherwise differ freely must match.
+    /// datagrams longer than its own, so even the settings that may otherwise differ freely must match. `required` is
+    /// what this server itself requires of the sender.
     fn mismatch_with_members(
         &self,
         sender: ServerId,
@@ -284,20 +296,14 @@ impl SettingsExchange {
     ) -> Option<SettingsMismatch> {
         view.peers.without(sender).into_iter().find_map(|member| {
             let offer = self.offer_of(member, view)?;
-            let mut of_member = *required;
-            let values = of_member.settings.as_mut_slice().iter_mut().zip(offer);
-            for ((value, offered), differs) in values.zip(&view.settings.differ) {
-                if *differs == Differs::Freely {
-                    *value = *offered;
-                }
-            }
-            of_member.mismatch(terms)
+            with_free_settings_of(offer, required, view.settings).mismatch(terms)
         })
     }
 }
 
 /// The terms that a peer must have: this server's, with the peer's own value wherever any value will do.
-fn required_terms(theirs: &Terms, may_differ: bool, is_bootstrap: bool, view: &View<'_>) -> Terms {
+/// `all_builds_tolerate` says that no older build is involved, which would need equal values everywhere.
+fn required_terms(theirs: &Terms, all_builds_tolerate: bool, is_bootstrap: bool, view: &View<'_>) -> Terms {
     let mut required = view.settings.terms;
     if !is_bootstrap {
         // The list of omitted servers matters only during bootstrap.
@@ -305,10 +311,10 @@ fn required_terms(theirs: &Terms, may_differ: bool, is_bootstrap: bool, view: &V
     }
     let in_force = view.in_force.words();
     let values = required.settings.as_mut_slice().iter_mut().zip(theirs.settings.as_slice());
-    for ((value, their_value), differs) in values.zip(&view.settings.differ) {
-        match *differs {
-            Differs::Freely if may_differ => *value = *their_value,
-            Differs::Limit(_) if may_differ && !is_bootstrap => *value = *their_value,
+    for ((value, their_value), policy) in values.zip(&view.settings.differ) {
+        match *policy {
+            Differs::Freely if all_builds_tolerate => *value = *their_value,
+            Differs::Limit(_) if all_builds_tolerate && !is_bootstrap => *value = *their_value,
             // A build that cannot learn limits uses its own settings, so these must equal the limits in force.
             Differs::Limit(limit) if view.member_of.is_some() => {
                 *value = in_force.get(limit).copied().unwrap_or(*value)
@@ -317,6 +323,18 @@ fn required_terms(theirs: &Terms, may_differ: bool, is_bootstrap: bool, view: &V
         }
     }
     required
+}
+
+/// A copy of `terms` that has the value from `offer` for each setting that servers may choose freely.
+fn with_free_settings_of(offer: &[u64], terms: &Terms, settings: &Settings) -> Terms {
+    let mut merged = *terms;
+    let values = merged.settings.as_mut_slice().iter_mut().zip(offer);
+    for ((value, offered), policy) in values.zip(&settings.differ) {
+        if *policy == Differs::Freely {
+            *value = *offered;
+        }
+    }
+    merged
 }
 
 /// Why the setting at `index` must not differ. `is_bootstrap`: two servers that both support this exchange are forming

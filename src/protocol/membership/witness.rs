@@ -52,11 +52,13 @@ impl Witness {
         self.earlier[server.index()].filter(|earlier| earlier.member == member)
     }
 
-    /// Records how far an heir says that its member's journal had got.
+    /// Handles RECOVERED, in which a restarted process (an heir) states how far its journal had got when the member
+    /// that wrote the journal ended.
     pub(crate) fn on_recovered(&mut self, from: Sender, recovered: &Recovered) {
         let statement = &mut self.statements[from.server.index()];
-        // With `later_writers`, the position includes what heirs have fetched since, which could hide that the journal
-        // was set back. So an earlier statement about the same member stands.
+        // If `later_writers` is above 0, the position includes frames that the processes of earlier restarts have
+        // fetched since the member ended. Those could hide that the journal has lost records, so an earlier statement
+        // about the same member stands.
         let position = match *statement {
             Some(first) if first.position.member == recovered.member && recovered.later_writers > 0 => first.position,
             _ => *recovered,
@@ -73,8 +75,12 @@ impl Witness {
         }
     }
 
-    /// In recovery, a writer's records end here, so `member` has acknowledged nothing beyond `lens`. `writers` have
-    /// written the journal so far, the oldest first.
+    /// Records how far this server's journal had got when `member`, the process that the configuration names, ended: to
+    /// `epoch` and the stream lengths `lens`. This process later states that position to its peers. A peer that has
+    /// seen `member` acknowledge more then knows that the journal has lost records.
+    ///
+    /// Each restart adds a process that writes to the same journal. Recovery calls this at the end of each process's
+    /// records, and `writers` lists the processes so far, the oldest first.
     pub(crate) fn on_member_end(
         &mut self,
         member: Incarnation,
@@ -82,10 +88,13 @@ impl Witness {
         epoch: Epoch,
         lens: Few<FrameNo, SERVERS_MAX>,
     ) {
-        // What the member's heirs have fetched since must not hide that its own records were set back.
+        // Only the first call for a member counts. Later processes have fetched frames from peers, and those frames
+        // would hide a loss among the member's own records.
         if self.own.is_some_and(|earlier| earlier.member == member) {
             return;
         }
+        // Usually `member` is the last writer, and this count is 0. If a later process's checkpoint has replaced the
+        // member's records, the count warns the peers that the position includes the work of later processes.
         let later_writers = writers.iter().rev().take_while(|writer| **writer != member).count();
         let later_writers = u8::try_from(later_writers).unwrap_or(u8::MAX);
         self.own = Some(Recovered::from_parts(member, epoch, later_writers, lens));

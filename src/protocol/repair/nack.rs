@@ -125,21 +125,25 @@ impl AskTimer {
         self.due
     }
 
-    /// Whom to ask about the open stream in `row`, if the entry waits for its writer. An acknowledgement can come only
-    /// from that writer; a promise also from any peer that has heard it.
-    pub(crate) fn target(&self, view: &View<'_>, entry: &BlockedEntry, row: usize) -> Option<To> {
-        let writer = view.streams[row].id.server;
-        let needs_promise = entry.unpromised & (1 << row) != 0;
+    /// Whom to ask about the open stream in `awaited_row`, if `entry`, which may be of any stream, waits for that
+    /// stream's writer. An acknowledgement can come only from that writer; a promise also from any peer that has heard
+    /// it.
+    pub(crate) fn target(&self, view: &View<'_>, entry: &BlockedEntry, awaited_row: usize) -> Option<To> {
+        let writer = view.streams[awaited_row].id.server;
+        let needs_promise = entry.unpromised & (1 << awaited_row) != 0;
         let is_unacked = || view.acks.is_some() && view.acked(writer, entry.row) < view.streams[entry.row].head_frame();
         // A peer is asked only if the entry lacks its promise, or is undecided and lacks its acknowledgement.
-        if Some(row) == view.streams.own_row() || !(needs_promise || (entry.undecided && is_unacked())) {
+        if Some(awaited_row) == view.streams.own_row() || !(needs_promise || (entry.undecided && is_unacked())) {
             return None;
         }
         // First ask only the writer, if it was heard since the entry arrived. Later ask all peers, because the writer
         // may be unreachable from here.
         let is_heard = view.peers[writer.index()].heard >= Some(entry.accepted);
-        // R-QUIET: the peers have not timed an entry that `was_quiet`, so all must learn at once that it is late.
+        // R-QUIET: if the entry arrived while acknowledgements were delayed (`was_quiet`), the peers have started no
+        // timeout for it. So all of them must learn at once that it is late.
         let asks_writer_alone = !needs_promise || (self.tries == 0 && is_heard && !entry.was_quiet);
+        // After a restart, the writer may be this very server: its previous process's stream is open until an epoch
+        // change.
         Some(if asks_writer_alone && writer != view.quorum.me() { To::One(writer) } else { To::Others })
     }
 

@@ -180,17 +180,21 @@ impl Retransmitter {
         Some(if view.streams.open_rows().any(is_pending) { due } else { LocalTime::NEVER })
     }
 
-    /// The frames of `row` that are due for `peer`. If there is a batch, the caller sends it and calls
-    /// [`Self::on_sent`].
+    /// The frames of `row` that are due to be sent to `peer` again. If there is a batch, the caller sends it and calls
+    /// `on_sent`. A frame whose timeout has passed is sent in one of three cases:
+    ///
+    /// - With `Redundancy::Always`, every own frame is sent twice, even if it was acknowledged.
+    /// - The frame is lost: the peer lacks it, although the peer has confirmed (echoed) a later datagram.
+    /// - Otherwise the peer may only be slow, so it gets just one datagram's worth of frames, the loss probe.
     pub(crate) fn due_frames(
         &self,
         scan: &mut Scan,
         view: &View<'_>,
         row: usize,
         peer: ServerId,
-        eta: Span,
+        retransmit_timeout: Span,
     ) -> Option<Batch> {
-        scan.min_eta = scan.min_eta.min(eta);
+        scan.min_eta = scan.min_eta.min(retransmit_timeout);
         let stream = &view.streams[row];
         let writer = stream.id.server;
         if writer == peer || !is_watched(view, row) {
@@ -211,8 +215,8 @@ impl Retransmitter {
         let mut is_probe_full = false;
         while next <= last_sendable && next.get() - first.get() < FRAMES_MAX {
             let Some(frame) = stream.store.held(next) else { break };
-            // An acknowledgement is overdue after eta. A relay waits longer, so that the writer goes first.
-            let due = frame.accepted.max(waits_from).plus(eta).plus(delay);
+            // A relay waits for `delay` beyond the timeout, so that the writer goes first.
+            let due = frame.accepted.max(waits_from).plus(retransmit_timeout).plus(delay);
             if due > scan.at {
                 scan.due = scan.due.min(due);
                 break;
@@ -230,6 +234,7 @@ impl Retransmitter {
             }
             next = next.next();
         }
+        // This makes `on_sent` schedule another scan soon. That scan checks whether the remaining frames are due.
         let has_more = next <= last_sendable && !is_probe_full;
         if next == first {
             return None;

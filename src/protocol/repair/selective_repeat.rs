@@ -124,22 +124,24 @@ impl SelectiveRepeat {
     /// The stream has grown to `len`. Under load, peers' acknowledgements always run slightly ahead of the frames. So
     /// the reordering window starts again, or each frame would be pulled while in flight.
     #[inline]
-    pub(crate) fn on_progress(&mut self, len: FrameNo, now: LocalTime, omega: Span) {
+    pub(crate) fn on_progress(&mut self, len: FrameNo, now: LocalTime, reorder_window: Span) {
         // After a repeated PULL, it is not known which one this frame answers (Karn's algorithm).
         if let Phase::Pulling { at, tries: 1, .. } = self.phase {
             self.timeout.sample(now.since(at));
         }
         match self.phase {
             _ if len >= self.known => self.phase = Phase::Idle,
-            Phase::Idle | Phase::Reordering { .. } => self.pull_at(now.plus(omega)),
+            Phase::Idle | Phase::Reordering { .. } => self.pull_at(now.plus(reorder_window)),
             // The requested frames have arrived. Pull at once if more were already missing then; otherwise the rest is
             // in flight.
-            Phase::Pulling { to, known, .. } if len >= to => {
-                self.pull_at(if len < known { now } else { now.plus(omega) })
+            Phase::Pulling { to, known: known_at_pull, .. } if len >= to => {
+                self.pull_at(if len < known_at_pull { now } else { now.plus(reorder_window) })
             }
             Phase::Pulling { to, known, at, .. } => {
-                // The rest of the reply is in flight. Only its first frame is a sample of the timeout.
-                self.phase = Phase::Pulling { to, known, at, due: now.plus(self.timeout.get(omega, 0)), tries: 0 };
+                // The rest of the reply is in flight. `tries` counts unanswered PULLs, so it returns to 0. That also
+                // keeps the reply's later frames from being sampled above.
+                let due = now.plus(self.timeout.get(reorder_window, 0));
+                self.phase = Phase::Pulling { to, known, at, due, tries: 0 };
             }
         }
     }
@@ -203,15 +205,17 @@ impl SelectiveRepeat {
         received: &Received<'_>,
         target: ServerId,
         now: LocalTime,
-        eta: Span,
+        retransmit_timeout: Span,
         round_trip: Span,
     ) -> Burst {
         let len = received.len.get();
         // The reorder buffer takes frames up to `reach` ahead of `len`. A sweep covers at most `window` frames.
         let reach = received.early.reach();
         let frames_behind = self.known.get().saturating_sub(len);
+        // A full reply ends the phase `Pulling`. If the phase still lasts, the last sweep has timed out.
         let has_timed_out = matches!(self.phase, Phase::Pulling { .. });
-        // The window doubles unless the last sweep has timed out, but not beyond the most that may be wanted below.
+        // After a timeout the window falls back to `reach`. Otherwise it doubles, up to twice the frames that are
+        // missing, since no sweep asks for more than that.
         let window = if has_timed_out { reach } else { (2 * self.sweep.window).min(2 * frames_behind).max(reach) };
         let frames_wanted = if frames_behind > reach {
             // New frames are out of reach and are dropped, so also ask for those that will be written meanwhile.
@@ -219,10 +223,11 @@ impl SelectiveRepeat {
         } else {
             Self::frames_through_last_buffered(received, frames_behind)
         };
-        let last = (len + frames_wanted.min(window)).min(received.fin.map_or(u64::MAX, FrameNo::get));
+        let stream_end = received.fin.map_or(u64::MAX, FrameNo::get);
+        let last = (len + frames_wanted.min(window)).min(stream_end);
         self.sweep = Sweep { window, next: len + 1, last, target, due: None, earliest_reply: now.plus(round_trip) };
         let burst = self.sweep.burst(received, now);
-        self.on_pull_sent(burst.as_slice().last().map_or(received.len, |(_, to)| *to), now, eta);
+        self.on_pull_sent(burst.as_slice().last().map_or(received.len, |(_, to)| *to), now, retransmit_timeout);
         burst
     }
 
@@ -238,14 +243,15 @@ impl SelectiveRepeat {
 
     /// The next burst and whom it goes to, if the sweep has not timed out.
     pub(crate) fn continue_sweep(&mut self, received: &Received<'_>, now: LocalTime) -> Option<(ServerId, Burst)> {
-        let Phase::Pulling { to, due, .. } = &mut self.phase else { return None };
-        let has_timed_out = now >= self.sweep.earliest_reply.max(*due);
-        if self.sweep.due.is_none() || has_timed_out {
+        let Phase::Pulling { to: pulled_through, due: timeout_at, .. } = &mut self.phase else { return None };
+        let has_timed_out = now >= self.sweep.earliest_reply.max(*timeout_at);
+        let has_sent_all_bursts = self.sweep.due.is_none();
+        if has_sent_all_bursts || has_timed_out {
             return None;
         }
         let burst = self.sweep.burst(received, now);
         if let Some(&(_, last_pulled)) = burst.as_slice().last() {
-            *to = last_pulled;
+            *pulled_through = last_pulled;
         }
         Some((self.sweep.target, burst))
     }

@@ -21,6 +21,9 @@ use crate::requests::submission::Submission;
 const TICK_AFTER: Span = Span::millis(200);
 const TICK_STAGGER: Span = Span::millis(50);
 
+/// The feature that puts R-DROP-VOTER in force.
+const DROP_VOTER_RULE: Features = Features::RELEASE_0_1_4;
+
 /// How many entries may try to record a place in a request's session. If all fail, the ledger has no room for it.
 const PLACED_MAX: u8 = 3;
 
@@ -74,7 +77,9 @@ impl<W: Copy> Replica<W> {
     /// release has archives but does not say.
     #[must_use]
     pub fn knows_archive(&self, peer: ServerId) -> Option<bool> {
-        if self.speaks_of_holdings(peer) {
+        // The flag came with the same release as the message HOLDING.
+        let sends_archive_flag = self.speaks_of_holdings(peer);
+        if sends_archive_flag {
             Some(self.state.features.of(peer).flags.has(StateFlags::ARCHIVE))
         } else if self.is_before_archives(peer) {
             Some(false)
@@ -127,10 +132,15 @@ impl<W: Copy> Replica<W> {
             return false;
         }
         if health == Health::Full && self.ledger.are_votes_pinned() {
-            // Beside an older build, the votes are dropped as that build drops them.
-            if self.require(now, Features::RELEASE_0_1_4) == Err(Declined::NotNow) {
+            // Once the ledger learns that the archives are full, it may drop cursors that keep services' votes there.
+            // So first put R-DROP-VOTER in force, by which it drops such a cursor only together with its replica.
+            let drop_voter_rule = self.require(now, DROP_VOTER_RULE);
+            if drop_voter_rule == Err(Declined::NotNow) {
+                // The rule is not in force yet. The caller tries again.
                 return false;
             }
+            // Either the rule is in force, or a member is too old for it. The command cannot wait for an upgrade, so in
+            // that case the ledger drops cursors by the older rule.
         }
         self.append_command(now, Command::Archives(health))
     }
@@ -141,14 +151,17 @@ impl<W: Copy> Replica<W> {
         self.append_command(now, Command::Archived(archived))
     }
 
-    /// R-DROP: keeps service time running while the order is idle. Returns whether it has appended an entry.
+    /// R-DROP: appends an entry without effect if the order is idle while a cursor's timeout runs. Such timeouts count
+    /// service time, which advances only with the timestamps of delivered entries. Returns whether it has appended an
+    /// entry.
     pub fn tick(&mut self, now: Now) -> bool {
         // Servers wait longer the higher their index is, so that the first one's tick usually spares the others theirs.
         let rank = u64::from(self.settings.me.byte());
         let idle = Span::new(TICK_AFTER.get() + rank * TICK_STAGGER.get());
-        // R-PACE: while timestamps are ahead of the clock, only the paced time shows how long ago the last one was.
-        let paced_time = self.half_speed.at_least(now.clock, now.local);
-        if !self.ledger.needs_tick(paced_time, idle) {
+        // The present time on the scale of timestamps. That is usually the clock. But timestamps that are far ahead of
+        // the clock advance from where they are, at half its speed (R-PACE).
+        let timestamp_now = self.half_speed.at_least(now.clock, now.local);
+        if !self.ledger.needs_tick(timestamp_now, idle) {
             return false;
         }
         self.append_barrier(now)
@@ -161,7 +174,7 @@ impl<W: Copy> Replica<W> {
             return;
         }
         // The rule keeps older builds out, so it comes into force only shortly before it is needed.
-        if self.require(now, Features::RELEASE_0_1_4).is_err() {
+        if self.require(now, DROP_VOTER_RULE).is_err() {
             return;
         }
         if self.settings.mutation().is(RemovedRule::NoSignOfLife) {
@@ -173,13 +186,14 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// R-LATE: whether a request with this token may have a place of which the ledger has no record.
+    /// R-LATE: whether a request may be a late retry: one that was ordered so long ago that the ledger has dropped its
+    /// record. `retry_token` is an order number from before the request's first attempt.
     #[must_use]
-    pub fn may_be_late(&mut self, new: &Submission<'_>, since: OrderNo) -> bool {
+    pub fn may_be_late(&mut self, new: &Submission<'_>, retry_token: OrderNo) -> bool {
         let request = &new.request;
-        let may_be_forgotten = !self.ledger.is_unknown_since(request.tx, since)
-            && self.ledger.checks_retries()
-            && self.ledger.by_tx(request.tx).is_none();
+        let is_certainly_new = self.ledger.is_unknown_since(request.tx, retry_token);
+        let may_be_forgotten =
+            !is_certainly_new && self.ledger.checks_retries() && self.ledger.by_tx(request.tx).is_none();
         if !may_be_forgotten {
             return false;
         }
@@ -195,10 +209,15 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// R-LATE: whether to keep quiet about a refusal at delivery, because an archive may have the record that the ledger
-    /// lacks. The client then retransmits, and gets the place or this refusal. So first attempts need no look-up.
+    /// R-LATE: whether to keep quiet about a refusal at delivery, because this server knows of an archive that may have
+    /// the record that the ledger lacks.
+    ///
+    /// The unanswered client retransmits. The archive is searched then, and the client gets the place or this refusal.
+    /// Thanks to this fallback, the archive need not be searched before each first attempt.
     pub(crate) fn leaves_to_archive(&self, key: RequestKey, why: Why) -> bool {
         let has_ids_without_records = self.ledger.ids_from() < self.ledger.retained_from();
+        // The ledger gives this refusal, among other cases, if it remembers an id but has dropped the record with its
+        // place.
         let mut may_lack_record = why == Why::Plain(Refusal::WindowExceeded);
         if self.settings.mutation().is(RemovedRule::WithholdTokenTooOld) {
             may_lack_record |= why == Why::TokenTooOld;
@@ -232,7 +251,8 @@ impl<W: Copy> Replica<W> {
         order: OrderNo,
         attempts: &mut u8,
     ) -> Result<bool, Declined> {
-        // Until older builds are kept out, R-ONCE may be suspended, and another copy numbered.
+        // While an older build is a member, the check for retries (R-ONCE) may be suspended, so another copy of this
+        // request could get a second number. Requiring the archive's format keeps such builds out.
         self.require_archive_format(now)?;
         let RequestKey { principal, session, request } = key;
         if let Some(agrees) = self.ledger.agrees_with_session(principal, session, request, order) {
@@ -252,6 +272,7 @@ impl<W: Copy> Replica<W> {
             // So many commands have left no trace in the session, so the ledger has no room to remember the place.
             return Ok(false);
         }
+        // From now on, admission checks for a `Placed` command in flight before it refuses a request.
         self.commands.has_placed = true;
         let is_in_flight = self.append_command(now, Command::Placed(principal, session, request, order));
         if is_in_flight {

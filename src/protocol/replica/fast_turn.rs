@@ -78,8 +78,10 @@ impl FastTurn {
         for (row, stream) in streams.live().iter().enumerate() {
             let waits_since = if Some(row) == streams.own_row() {
                 // An own frame waits until it is delivered here and every peer has acknowledged it.
-                let everywhere = acks.map(|acks| acks.everywhere(row)).unwrap_or_default();
-                let oldest = everywhere.next().min(stream.head_frame()).max(stream.store.first());
+                let first_unacked = acks.map(|acks| acks.everywhere(row)).unwrap_or_default().next();
+                let first_undelivered = stream.head_frame();
+                let first_retained = stream.store.first();
+                let oldest = first_unacked.min(first_undelivered).max(first_retained);
                 stream.store.held(oldest).map(|held| held.accepted)
             } else {
                 // R-QUIET: the acknowledgements of a peer's frame may take a heartbeat.

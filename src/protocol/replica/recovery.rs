@@ -195,8 +195,11 @@ impl<W: Copy, O: Outbox<W>> Recovery<'_, W, O> {
     fn finish(mut self, replayed: &Replayed) -> Result<Recovered, RecoveryError> {
         let Replayed { records, bytes } = *replayed;
         let installed = self.replica.state.configuration.ok_or(Invalid("the configuration"))?;
+        // The bases are the frames that the configuration requires. Without them, this process must not vote yet.
         self.replica.lacks_bases = !self.replica.streams.holds(&installed);
+        // This process is an heir, and takes over a vote, if the configuration names an earlier writer of the journal.
         self.replica.state.heirs.on_install(self.replica.quorum, &installed, self.replica.incarnation);
+        // The previous process's records end here. Peers will check that they cover all that it has acknowledged.
         self.note_member_end();
 
         let replica = self.replica;
@@ -233,7 +236,9 @@ impl<W: Copy, O: Outbox<W>> Recovery<'_, W, O> {
             Kind::Rows => {
                 for row in rows(record.body) {
                     let row = row.map_err(|_| Invalid("a row of the ledger"))?;
-                    if loader.is_early() {
+                    // The rows that set the sizes of the ledger's tables come first.
+                    let may_still_grow_tables = loader.is_early();
+                    if may_still_grow_tables {
                         reserve(self.replica.ledger.growth_for(&row), &mut self.out)?;
                     }
                     loader.row(&mut self.replica.ledger, &row).map_err(|_| Invalid("a row of the ledger"))?;

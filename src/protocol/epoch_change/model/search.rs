@@ -83,12 +83,14 @@ pub(super) fn check(bounds: Bounds) -> Result<usize, (Violation, Vec<String>)> {
 }
 
 impl State {
+    /// The initial state of a search in which only the server `may_restart` can restart.
     fn first(table: &mut Table, may_restart: Option<ServerId>) -> Self {
         let bounds = table.bounds;
         let mut first = Self::default();
         first.cluster.may_restart = may_restart;
         for me in bounds.all() {
-            let server = Server::new(bounds, me, may_restart == Some(me) && bounds.restart != Restart::WithoutState);
+            let has_disk = may_restart == Some(me) && bounds.restart != Restart::WithoutState;
+            let server = Server::new(bounds, me, has_disk);
             if server.acknowledges(bounds) {
                 first.acks.insert(me);
             }
@@ -119,6 +121,7 @@ impl State {
             if server.change.promised() > 0 {
                 inputs.extend(peers.map(|peer| Input::Lead(table.server(servers[peer.index()]).change.promised())));
             } else if ballots == 0 && bounds.restart == Restart::Never {
+                // This is a bound of the search, not a rule of the protocol: a real server may follow in other cases.
                 inputs.extend(peers.map(Input::Follow));
             }
         }
@@ -127,33 +130,33 @@ impl State {
 
     /// The state after server `me` has handled `input`; `None` if the input changes nothing.
     fn after(&self, table: &mut Table, me: ServerId, input: Input) -> Option<Self> {
-        let before = self.cluster.servers[me.index()];
-        let (id, _) = table.step(before, input);
-        if id == before {
+        let old_state_id = self.cluster.servers[me.index()];
+        let (state_id, _) = table.step(old_state_id, input);
+        if state_id == old_state_id {
             return None;
         }
         let mut next = self.clone();
         let Self { cluster, network, acks, .. } = &mut next;
-        cluster.servers[me.index()] = id;
+        cluster.servers[me.index()] = state_id;
         cluster.ballots += u8::from(matches!(input, Input::Lead(_) | Input::Follow(_)));
         if input == Input::Restart {
             cluster.may_restart = None;
-            cluster.forgotten = table.server(before).decided().map(|it| it.body().digest());
+            cluster.forgotten = table.server(old_state_id).decided().map(|it| it.body().digest());
         }
-        if table.server(id).acknowledges(table.bounds) {
+        if table.server(state_id).acknowledges(table.bounds) {
             acks.insert(me);
         }
         // R-FRESH: a new process gets no datagram that is older than itself, but its peers repeat theirs.
         network.retain(|(to, _)| *to != me || input != Input::Restart);
-        for sent in cluster.servers[..table.bounds.servers].iter().filter_map(|id| table.sent(*id)) {
+        for sent in cluster.servers[..table.bounds.servers].iter().filter_map(|state_id| table.sent(*state_id)) {
             // Replace the copies of this message that are in flight, so that none is listed twice.
-            network.retain(|(_, at)| *at != sent.at);
+            network.retain(|(_, message_id)| *message_id != sent.at);
             network.extend(sent.to.into_iter().map(|to| (to, sent.at)));
         }
         // Drop the messages that would not change their receivers, to keep the search small.
-        network.retain(|&(to, at)| {
+        network.retain(|&(to, message_id)| {
             let receiver = cluster.servers[to.index()];
-            table.step(receiver, Input::Receive(at)).0 != receiver
+            table.step(receiver, Input::Receive(message_id)).0 != receiver
         });
         Some(next)
     }

@@ -112,6 +112,8 @@ impl Bounds {
 }
 
 impl Server {
+    /// A member at the start of the epoch. The last server has written the model's one frame, and no other server has
+    /// received that frame yet.
     pub(super) fn new(bounds: Bounds, me: ServerId, has_disk: bool) -> Self {
         let mut server = Self {
             me,
@@ -121,11 +123,12 @@ impl Server {
             disk: has_disk.then(Disk::default),
             installed: None,
         };
-        server.end_wait(bounds);
+        server.skip_wait_for_one_more(bounds);
         server
     }
 
-    fn end_wait(&mut self, bounds: Bounds) {
+    /// `Restart::FromJournal` models the time after the wait of R-ONE-MORE, when any majority suffices.
+    fn skip_wait_for_one_more(&mut self, bounds: Bounds) {
         if bounds.restart == Restart::FromJournal {
             self.change.trust_journals();
         }
@@ -216,9 +219,12 @@ impl Server {
         // The model has one frame. A value that keeps it can be accepted or installed only with that frame.
         let holds = |value: &Configuration| has_frame || !bounds.keeps_frame(value);
         let change = &mut self.change;
+        // Phase 1: once enough servers have reported, the leader adopts a reported value, or else builds a new one.
         if change.needs_value()
             && let Some(reporters) = change.count_reports(voter, &own_report).filter(|it| change.suffices(voter, *it))
         {
+            // A new value makes a member of each heir that has reported. `HEIR` is the incarnation of a restarted
+            // process.
             let mut wishes = Wishes::default();
             for heir in reporters & change.heirs() {
                 wishes.admit[heir.index()] = HEIR;
@@ -228,7 +234,10 @@ impl Server {
             let value = change.highest_reported_value(voter.mutation).or_else(new_value).unwrap();
             change.choose(self.me, value);
         }
-        change.try_accept(NOW, voter, holds, |_| true);
+        // Phase 2: accept the leader's value. Memory is never short in the model.
+        let has_room = |_: &Configuration| true;
+        change.try_accept(NOW, voter, holds, has_room);
+        // A value is decided once enough servers have accepted it.
         if self.change.decided().is_none()
             && let Some((voters, digest)) = self.change.majority_vote(voter, self.is_synced(bounds))
             && self.change.suffices(voter, voters)
@@ -236,6 +245,7 @@ impl Server {
         {
             self.change.decide(value, self.me);
         }
+        // R-ENTER: install the decided value, which ends the epoch.
         if let Some(&value) = self.change.decided().filter(|value| holds(value)) {
             self.installed = Some(value);
             self.change = Change::default();
@@ -252,50 +262,71 @@ impl Server {
             self.role = Role::Heir;
             self.change.restore(self.me, disk.fence, disk.accepted);
             self.change.note_heir(self.me, HEIR);
-            self.end_wait(bounds);
+            self.skip_wait_for_one_more(bounds);
         }
     }
 
-    /// Takes an input and a turn, except that reports may queue up before one. Returns whether it replies with REFUSE.
-    fn take(&mut self, bounds: Bounds, input: Input, datagrams: &[Datagram]) -> bool {
+    /// Applies one input, and then runs a `turn` of Paxos. A server that has no vote, or has left the epoch, ignores
+    /// every input except a restart.
+    fn take(&mut self, bounds: Bounds, input: Input, datagrams: &[Datagram]) -> Reply {
         let voter = self.voter(bounds);
         match input {
             Input::Restart => self.restart(bounds),
             _ if !self.votes(bounds) => {}
             Input::Receive(at) => match self.receive(bounds, &datagrams[at]) {
                 Err(Objection::Defect) => panic!("{:?} is a defect", datagrams[at]),
-                Err(Objection::Outdated) => return true,
-                Ok(()) if matches!(datagrams[at].2, Message::Report(..)) => return false,
+                Err(Objection::Outdated) => return Reply::Refuse,
+                // No turn follows a report, so that a leader may collect several reports before it chooses a value.
+                Ok(()) if matches!(datagrams[at].2, Message::Report(..)) => return Reply::Nothing,
                 Ok(()) => {}
             },
             Input::Frame => self.has_frame = true,
             Input::Refused(ballot) => self.change.note_ballot(ballot),
             Input::Turn => {}
-            Input::Lead(refused) => {
-                self.change.note_ballot(refused);
-                // An heir's first ballot skips a random number, to miss those that a journal which was set back has
-                // forgotten. With a whole journal, safety must not rest on that luck, so the model skips none there.
-                let skip = if bounds.restart == Restart::SetBack { SKIP } else { 0 };
-                self.change.lead(NOW, voter, Reason::Suspected, || skip);
-            }
+            Input::Lead(refused) => self.lead(bounds, refused),
             Input::Follow(first) => {
                 self.change.promise(NOW, voter, ballot_above(0, first, voter.quorum), Reason::Suspected)
             }
-            Input::Sync if bounds.restart == Restart::SetBack => {}
-            Input::Sync => {
-                let votes = self.change.votes();
-                let has_frame = self.has_frame;
-                let accepted = votes.accepted.map(|(ballot, value)| (ballot, *value));
-                if let Some(disk) = &mut self.disk {
-                    *disk = Disk { fence: votes.fence, accepted, has_frame };
-                }
-            }
+            Input::Sync => self.sync_disk(bounds),
         }
         if self.votes(bounds) {
             self.turn(bounds);
         }
-        false
+        Reply::Nothing
     }
+
+    /// Leads a ballot that is above `refused`, and above all that this server has seen.
+    fn lead(&mut self, bounds: Bounds, refused: u32) {
+        let voter = self.voter(bounds);
+        self.change.note_ballot(refused);
+        // A server that restarts from a backup has forgotten which ballots it has led, and must not reuse one. So a
+        // real server skips a random number of ballots after it has recovered a journal. With a complete journal,
+        // safety must not depend on that luck, so the model skips ballots only after a restart from a backup.
+        let skip = if bounds.restart == Restart::SetBack { SKIP } else { 0 };
+        self.change.lead(NOW, voter, Reason::Suspected, || skip);
+    }
+
+    /// Updates the state that a restart of this server will recover.
+    fn sync_disk(&mut self, bounds: Bounds) {
+        if bounds.restart == Restart::SetBack {
+            // The restart will find a backup from the start of the epoch, whatever has been synced since.
+            return;
+        }
+        let votes = self.change.votes();
+        let has_frame = self.has_frame;
+        let accepted = votes.accepted.map(|(ballot, value)| (ballot, *value));
+        if let Some(disk) = &mut self.disk {
+            *disk = Disk { fence: votes.fence, accepted, has_frame };
+        }
+    }
+}
+
+/// A server's direct reply to an input.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reply {
+    Nothing,
+    /// REFUSE: the server has promised a higher ballot than that of the message.
+    Refuse,
 }
 
 type Datagram = (ServerId, Role, Message);
@@ -374,8 +405,8 @@ impl Table {
             return *next;
         }
         let mut server = self.server(id).clone();
-        let refuses = server.take(self.bounds, input, &self.datagrams);
-        let next = (self.add(server), refuses);
+        let reply = server.take(self.bounds, input, &self.datagrams);
+        let next = (self.add(server), reply == Reply::Refuse);
         self.steps.insert((id, input), next);
         next
     }

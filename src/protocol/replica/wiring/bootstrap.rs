@@ -63,15 +63,18 @@ impl<W: Copy> Replica<W> {
         self.state.bootstrap.hello_due()
     }
 
-    /// Handles HELLO. A member replies with EXISTS. A stateless process votes, unless it or the coordinator belongs to
-    /// an instance.
+    /// Handles HELLO, by which a process without state looks for a cluster. A member replies with EXISTS. A process
+    /// without state replies to the bootstrap's coordinator with PLEDGE, its vote for a new instance, unless either of
+    /// the two already belongs to an instance.
     pub(crate) fn on_hello(&mut self, now: Now, from: Sender, hello: &Hello, out: &mut impl Outbox<W>) {
         self.note_stateless(now, from, out);
         if self.refuses_settings(now, from, &hello.terms, out) {
             return;
         }
-        if self.is_heir() && self.remembered() == Instance::NONE && !self.is_named(from) {
-            // Perhaps no majority has synced this instance. Then all must start over, which a learner never does.
+        if self.has_recovered_unconfirmed_instance() && !self.is_named(from) {
+            // The instance may have to be abandoned for a new bootstrap, which needs the sender's vote. So do not
+            // reply. The configuration does not name the sender, so EXISTS would make it join as a learner, and a
+            // learner never returns to bootstrap by itself.
             return;
         }
         if self.state.configuration.is_some() {
@@ -91,6 +94,12 @@ impl<W: Copy> Replica<W> {
             let pledge = Pledge { inc: self.incarnation, to: hello.inc, terms: self.settings.terms };
             self.send_message(To::One(from.server), out, |body| pledge.put(body));
         }
+    }
+
+    /// Whether this process has recovered a member's journal, but does not know that a majority has ever synced that
+    /// instance. A server remembers its instance only once it knows that.
+    fn has_recovered_unconfirmed_instance(&self) -> bool {
+        self.is_heir() && self.remembered() == Instance::NONE
     }
 
     /// Handles PLEDGE. The coordinator counts it as a vote if it names the present incarnations of both ends.

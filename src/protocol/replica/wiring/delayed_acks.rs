@@ -27,8 +27,11 @@ impl<W: Copy> Replica<W> {
         self.delayed_acks.readers_wait_until(now, self.ordering_round_trip(now), &self.streams)
     }
 
-    /// Whether this server may consent. It may not with provisional answers, which need prompt relays, or without
-    /// retransmissions, because then only the peers' headers reveal a lost frame.
+    /// Whether the settings and the state of the cluster let this server consent to delayed acknowledgements.
+    ///
+    /// Deadline mode rules that out, because its provisional answers need prompt relays. Writers must also retransmit
+    /// the frames that a peer is missing (`Redundancy::Missing`), since without retransmissions only the peers' headers
+    /// reveal a lost frame.
     pub(crate) fn may_delay_acks(&self) -> bool {
         self.settings.supports(Features::QUIET)
             && self.quorum.servers() > 1
@@ -61,24 +64,38 @@ impl<W: Copy> Replica<W> {
         if self.delayed_acks.is_on() { self.late_at() } else { LocalTime::NEVER }
     }
 
-    /// Turns the delay on or off for this turn, and resets the timers that depend on it.
+    /// R-QUIET: decides whether acknowledgements are delayed in this turn, and resets the timers that depend on that.
+    /// The delay is on while this server and all its peers consent.
     pub(crate) fn poll_delayed_acks(&mut self, now: Now) {
         self.delayed_acks.note_load(now.local, self.counters.completions);
-        let is_allowed = self.delayed_acks.is_willing(now.local) && self.may_delay_acks();
-        if is_allowed && now.local >= self.late_at() {
+        // Consent needs a quiet spell (no recent load, reader or late entry), and suitable settings in a healthy
+        // cluster.
+        let can_consent = self.delayed_acks.is_willing(now.local) && self.may_delay_acks();
+        if can_consent && now.local >= self.late_at() {
             // An entry that this very turn can deliver is no reason to turn the delay off.
             let is_excused = self.delayed_acks.is_on() && self.blocked().is_deliverable();
             if !is_excused {
                 self.delayed_acks.note_late_entry(now.local);
             }
         }
-        // An entry is late, here or at a peer that has sent ASK. The wait that made it so counts towards the timeouts.
-        let waited = self.delayed_acks.must_backdate().then(|| self.late_after(self.eta().max(self.bound_parts().eta)));
-        let have_timeouts_changed = self.delayed_acks.poll(now.local, self.quorum.peers(), is_allowed, waited);
+        // No timeout for a promise runs while the delay is on. So when an entry turns out to be late, here or at a peer
+        // that has sent ASK, the start of those timeouts is moved back by the time that the entry has waited. A dead
+        // server is then suspected as early as without the delay.
+        let backdate_by = self.delayed_acks.must_backdate().then(|| self.wait_of_late_entry());
+        let have_timeouts_changed = self.delayed_acks.poll(now.local, self.quorum.peers(), can_consent, backdate_by);
         if have_timeouts_changed {
             self.state.failure_detector.reset_timer();
             self.state.retransmit.reset_timer();
             self.state.ask_timer.reset();
         }
+    }
+
+    /// How long an entry has waited by the time that a server finds it late. That depends on the server's
+    /// retransmission timeout. That server may be any writer, so the longest timeout is assumed.
+    #[inline(always)]
+    fn wait_of_late_entry(&self) -> Span {
+        let own_retransmit_timeout = self.eta();
+        let longest_among_writers = self.bound_parts().eta;
+        self.late_after(own_retransmit_timeout.max(longest_among_writers))
     }
 }

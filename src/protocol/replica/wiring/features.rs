@@ -39,9 +39,11 @@ impl<W: Copy> Replica<W> {
             }
         };
         if may_append {
+            // A control entry has no client, so its session id is free to encode the command and the feature.
             let key = RequestKey { session: requiring(feature), ..RequestKey::default() };
             self.append_control_entry(now, key, TxId::default());
         }
+        // Even an appended entry takes effect only on delivery. The caller retries until the first check succeeds.
         Err(Declined::NotNow)
     }
 
@@ -63,7 +65,8 @@ impl<W: Copy> Replica<W> {
         self.commands.runs = consent;
     }
 
-    /// Puts runs in force, if that is due. Call it when a request could be passed in.
+    /// Enables runs, which are batches of consecutive requests of one session (R-RUN), once the operator consents and
+    /// all members support them. This appends an entry, so call it only while the server may order requests.
     #[inline]
     pub fn poll_runs(&mut self, now: Now) {
         let is_wanted = || match self.commands.runs {

@@ -114,8 +114,11 @@ impl<W: Copy> Replica<W> {
         Wishes { open: wishes.open & !absent.bits(), drain: absent.bits(), ..wishes }
     }
 
-    /// R-ONE-MORE: returns whether the reports or votes of a majority suffice. A bare majority with heirs begins
-    /// to wait for another server. It trusts the journals after a timeout, or if no missing server can ever vote.
+    /// R-ONE-MORE: returns whether the reports or votes of the majority `voters` suffice.
+    ///
+    /// A restarted process votes from its journal, which may be an old copy. So a bare majority with such a voter waits
+    /// for one more server. It trusts the journals instead once `patience` has passed, or no missing server can ever
+    /// vote. If `patience` is `None`, it never trusts them.
     pub(crate) fn poll_one_more(&mut self, now: Now, voters: ServerSet, out: &mut impl Outbox<W>) -> bool {
         if self.state.change.suffices(self.voter(), voters) {
             return true;

@@ -52,7 +52,8 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// Detects when the instance becomes certain, or is lost.
+    /// Binds this server to its instance once a majority has installed that instance, and detects when a majority has
+    /// lost its state.
     pub(crate) fn poll_instance_loss(&mut self, now: Now, out: &mut impl Outbox<W>) {
         self.remember_instance_if_certain();
         let installed = self.configuration();
@@ -61,13 +62,16 @@ impl<W: Copy> Replica<W> {
         if installed.is_none() && self.snapshot_receiver.instance().is_some() {
             return;
         }
+        // A named process has its server's state, even while it lacks frames that it needs to vote as a member or heir.
         let is_named = self.is_named_or_heir();
         let round_trip = || self.max_round_trip(now.local);
         if !self.instance_loss.detects_loss(now.local, self.quorum, installed, is_named, peers, round_trip) {
             return;
         }
         if self.is_member_or_heir() && self.remembered() == Instance::NONE && self.ledger.delivered() == 0 {
-            // No server has ordered anything in this instance.
+            // This voter holds all frames that its epoch requires, has delivered nothing, and has never seen a majority
+            // in the instance, or it would remember the instance. Ordering takes a majority, so the instance counts as
+            // unused, and the server starts over without an operator.
             self.reset(SnapshotReason::Unused, out);
             return;
         }

@@ -100,7 +100,7 @@ impl<W: Copy> Replica<W> {
         self.journal.is_on() || signs.into_iter().any(|sign| self.state.features.any_has(sign))
     }
 
-    /// Appends what has changed. The frame of the turn must be closed. Returns when to call again.
+    /// Appends what has changed. The caller must first close the frame that it is writing. Returns when to call again.
     #[inline(never)]
     pub(crate) fn poll_journal(&mut self, now: LocalTime, out: &mut impl Outbox<W>) -> LocalTime {
         let Some(configuration) = &self.state.configuration else { return LocalTime::NEVER };
@@ -121,6 +121,8 @@ impl<W: Copy> Replica<W> {
                 quorum: self.quorum,
                 peers: &self.state.peers,
                 voters,
+                // The voters' claims are read from `peers`. A peer that cannot vote now may be writing a checkpoint
+                // too, which matters when the voters are too few to grant a turn.
                 is_other_busy: (peers - voters).into_iter().any(claims_checkpoint),
                 last_sent: self.state.heartbeat.last_sent(),
             });

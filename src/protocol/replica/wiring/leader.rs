@@ -13,38 +13,61 @@ use crate::replica::Replica;
 const QUICKER: u64 = 4;
 
 impl<W: Copy> Replica<W> {
-    /// R-LEAD: begins a ballot if it is this server's turn. Returns when to call again.
+    /// R-LEAD: begins a Paxos ballot if an epoch change is needed and this server is the one to lead it. Returns when
+    /// to call again.
     #[inline]
     pub(crate) fn poll_leader(&mut self, now: Now) -> LocalTime {
         if self.state.change.decided().is_some() {
             return LocalTime::NEVER;
         }
-        // Every turn asks, and nearly always nobody suspects or wants anything.
+        // Servers request an epoch change to join, or to have their streams opened or closed.
         let request_at = self.request_due(now);
-        let peers = &self.state.peers[..self.quorum.servers()];
-        let is_calm = self.suspects() == 0 && peers.iter().all(|peer| peer.status.suspects.is_empty());
-        if is_calm && self.fence() == 0 && now.local < request_at && !self.is_heir() {
+        if self.needs_no_epoch_change(now, request_at) {
+            // This is the usual case. Servers queue up to lead a needed change, so forget any time spent in that line.
             self.state.change.takeover.leave_line();
             return request_at;
         }
         if now.local < request_at {
             self.take_turn(now, None).min(request_at)
         } else {
-            self.take_turn(now, self.wishes(now).reason())
+            let requested_changes = self.wishes(now);
+            self.take_turn(now, requested_changes.reason())
         }
     }
 
-    /// Does what R-LEAD says. `request` is the reason for a change that is asked for, and due.
+    /// A cheap test that rules out every reason for an epoch change:
+    ///
+    /// - Some server suspects another.
+    /// - A change is unfinished: the fence, which is the ballot that this server has promised, is not 0.
+    /// - A requested change is due, which it is from `request_at` on.
+    /// - This process is an heir: it has restarted from a journal, and only a change can make it a member.
+    #[inline(always)]
+    fn needs_no_epoch_change(&self, now: Now, request_at: LocalTime) -> bool {
+        let peers = &self.state.peers[..self.quorum.servers()];
+        let nobody_suspects = self.suspects() == 0 && peers.iter().all(|peer| peer.status.suspects.is_empty());
+        nobody_suspects && self.fence() == 0 && now.local < request_at && !self.is_heir()
+    }
+
+    /// Leads a ballot, follows another server's, or waits (R-LEAD). `request` is the reason for an epoch change that is
+    /// asked for, and due.
+    ///
+    /// While a change is needed, the servers stand in a line. The first leads at once, and each other after a wait that
+    /// grows with its place. If a ballot does not end in time, a server takes over by leading a higher one. Returns
+    /// when this server's wait in line, or else its takeover timer, ends.
     #[inline(never)]
     fn take_turn(&mut self, now: Now, request: Option<Reason>) -> LocalTime {
         let outlook = Outlook { is_requested: request.is_some(), ..self.outlook(now) };
         let turn = outlook.turn();
         let has_promised = self.state.change.has_promised_here();
         let in_line_since = self.note_place_in_line(now.local, turn);
-        let has_timed_out = if self.fence() == 0 { false } else { self.poll_takeover(now, &outlook) };
+        // The fence is the promised ballot, or 0. Unlike `has_promised`, it includes a promise read from the journal.
+        let has_ballot = self.fence() != 0;
+        let has_timed_out = if has_ballot { self.poll_takeover(now, &outlook) } else { false };
 
         match turn {
             Turn::Follow(first) => {
+                // The next ballot of the first server in line is predictable. Promising it now saves waiting for its
+                // PREPARE.
                 let ballot = ballot_above(self.fence(), first, self.quorum);
                 self.state.change.promise(now.local, self.voter(), ballot, Reason::Suspected);
             }
@@ -53,6 +76,7 @@ impl<W: Copy> Replica<W> {
             Turn::TakeOverOnTimeout if self.may_skip_timeout(&outlook) => {
                 self.promise_own_ballot(now, self.state.change.reason());
             }
+            // This server may not take over now, so an expired timer just starts again.
             Turn::TakeOverOnTimeout | Turn::Wait if has_promised => self.extend_ballot(now.local),
             // Without a ballot there is no timer to run.
             Turn::TakeOverOnTimeout | Turn::Wait => return LocalTime::NEVER,
@@ -66,6 +90,7 @@ impl<W: Copy> Replica<W> {
                 self.promise_own_ballot(now, reason.unwrap_or(Reason::Admit));
             }
         }
+        // Every promised ballot is timed, whoever leads it, so that this server can take over if the leader fails.
         self.start_takeover(now.local);
         self.state.change.takeover.due()
     }
@@ -85,13 +110,15 @@ impl<W: Copy> Replica<W> {
         outlook.is_next_after_stalled_owner() && !self.waits_for_disks() && !self.state.change.has_led()
     }
 
+    /// Replaces a ballot that has timed out with a higher ballot, which this server leads.
     fn take_over_after_timeout(&mut self, now: Now) {
-        // A ballot that waits for one more voter has not failed for lack of time, so the next gets no more.
-        let mut lacked_time = self.state.change.waits_for_one_more().is_none();
+        // `give_up_ballot` doubles the next ballot's timeout in a cluster with journals. That would not help if the
+        // ballot was waiting on purpose for one more voter (R-ONE-MORE).
+        let mut needs_longer_timeout = self.state.change.waits_for_one_more().is_none();
         if self.settings.mutation().is(RemovedRule::OutrunDisks) {
-            lacked_time = false;
+            needs_longer_timeout = false;
         }
-        if lacked_time {
+        if needs_longer_timeout {
             self.state.change.takeover.give_up_ballot();
         }
         self.promise_own_ballot(now, self.state.change.reason());
@@ -198,16 +225,22 @@ impl<W: Copy> Replica<W> {
         !self.state.change.takeover.awaited().is_empty() || !self.are_votes_synced()
     }
 
-    /// Records whose disks the ballot waits for. No server takes over meanwhile.
+    /// R-WAIT: records the servers whose disks the promised ballot waits for. This server does not take over while
+    /// there are any, because a higher ballot would make them sync their votes all over again.
     fn watch_disks(&mut self, now: Now, outlook: &Outlook) {
         let owner = owner_of(self.fence(), self.quorum);
         let in_touch = outlook.in_touch();
         let syncing = in_touch & self.flagged(StateFlags::SYNCING);
+        // First, the disks that a ballot of this server would need too. How many votes it needs depends on whether
+        // recovered journals are trusted by now (R-ONE-MORE).
         let mut awaited = outlook.needed_disks(syncing, self.state.change.trusts_journals());
 
-        // A ballot could do without the owner's disk, but taking over pays only if this one is much quicker.
+        // Second, the disk of the ballot's owner. A takeover could do without that disk, but pays only if this server's
+        // disk is much quicker. The owner is timed only while none of the disks above holds up the ballot.
+        let is_blocked_anyway = !awaited.is_empty();
         let takeover = &mut self.state.change.takeover;
-        let waited_for_owner = takeover.unblocked_for(now.local, !awaited.is_empty());
+        let waited_for_owner = takeover.unblocked_for(now.local, is_blocked_anyway);
+        // An owner in `no_vote` is not worth waiting for: its journal has stalled, has failed or is being rewritten.
         let is_owner_syncing = (syncing - outlook.no_vote).contains(owner);
         if is_owner_syncing && waited_for_owner.get() < QUICKER * self.journal.recent_wait().get() {
             awaited.insert(owner);
@@ -229,8 +262,8 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// Sets when this server takes over the change: after two round trips, plus one for each server before it in line.
-    /// The timeout doubles on retries and has random jitter, so that two servers do not stay in lockstep.
+    /// Sets when this server takes over the epoch change: after two reply timeouts, plus one for each server before it
+    /// in line. Random jitter keeps two servers from staying in lockstep.
     pub(crate) fn set_takeover(&mut self, now: LocalTime) {
         let servers_ahead = self.outlook(Now { local: now, heard: now, ..Now::default() }).servers_ahead();
         let timeout = self.reply_timeout().get();
@@ -238,7 +271,10 @@ impl<W: Copy> Replica<W> {
         let wait = Span::new((2 + servers_ahead as u64) * timeout);
         // A ballot takes three syncs, one after the other.
         let extra = jitter + 3 * self.journal.sync_allowance().get();
+        // The reply timeout is kept, so that the timer can be set anew if replies turn out to be much quicker.
         self.state.change.takeover.basis = Span::new(timeout);
+        // `start` doubles `wait` after earlier timeouts, and more often if votes wait for disks. It adds `extra` as it
+        // is.
         self.state.change.takeover.start(now, wait, self.has_disks(), Span::new(extra));
     }
 }

@@ -45,23 +45,34 @@ impl<W: Copy> Replica<W> {
         self.state.reopen.wishes(now.local, &self.roster(), &self.promotable(now), self.settings.mutation())
     }
 
-    /// When a change on request is due.
+    /// When an epoch change is due that some server has asked for: to get a new stream, to have its stream closed, or
+    /// to become a member. `NEVER` if there is no request that this server could act on.
     pub(crate) fn request_due(&self, now: Now) -> LocalTime {
-        if self.fence() != 0 || !self.is_member() {
+        let has_promised_ballot = self.fence() != 0;
+        if has_promised_ballot || !self.is_member() {
+            // Only a member grants requests, and only while no epoch change is running.
             return LocalTime::NEVER;
         }
-        if self.settings.mutation().is(RemovedRule::ReopenOnlyWithTimeout) && self.bound().is_none() {
+        if self.settings.mutation().is(RemovedRule::ReopenOnlyWithTimeout) && !self.handles_failures() {
             return LocalTime::NEVER;
         }
-        if self.bound().is_none() && !self.wants_open() {
-            // Without failure handling no stream is closed, except that an heir may have been promoted without one.
+        if !self.handles_failures() && !self.wants_open() {
+            // Without failure handling, streams are not closed and reopened. The one request that counts is this
+            // server's own for a stream: after a restart from its journal, it may have become a member without a
+            // stream.
             return LocalTime::NEVER;
         }
-        // Every turn asks, and nearly always every server writes and none wants to leave or join.
+        // A shortcut for the usual case: every server has an open stream, and none is suspected, stopping or slow.
         let all_write = self.writers() - self.state.failure_detector.suspects() == self.quorum.all();
         if all_write && (self.state.peers.left | self.leavers() | self.aside()).is_empty() {
             return LocalTime::NEVER;
         }
         self.state.reopen.due(&self.roster(), &self.promotable(now), self.settings.mutation())
+    }
+
+    /// Whether there is a failure timeout, after which the servers go on without a silent server.
+    #[inline(always)]
+    fn handles_failures(&self) -> bool {
+        self.bound().is_some()
     }
 }

@@ -114,16 +114,19 @@ impl<W: Copy> Replica<W> {
     /// frame is needed and no source is left.
     #[inline(always)]
     fn begin_pull_sweep(&mut self, now: Now, row: usize, stream: StreamId, frame: FrameNo, out: &mut impl Outbox<W>) {
+        // The servers whose messages in an epoch change show that they may hold the frame.
         let base_holders = self.base_holders(row, frame);
         let sources = Sources::new(&self.repair_view(), row, frame, self.is_member(), base_holders);
         let target = sources.target();
-        let eta = self.eta().max(self.eta_of(target));
+        let retransmit_timeout = self.eta().max(self.eta_of(target));
         let round_trip = self.round_trip(target).unwrap_or_default();
         let (repair, received) = self.streams[row].repair_mut();
-        let burst = repair.begin_sweep(&received, target, now.local, eta, round_trip);
+        let burst = repair.begin_sweep(&received, target, now.local, retransmit_timeout, round_trip);
         self.send_pulls(now, stream, target, &burst, out);
-        // A later configuration may end the stream before that frame.
-        let is_needed = !self.is_behind() || frame <= self.required_len(row);
+        // A later epoch, which is not installed here yet, may have closed the stream before this frame. Then the frame
+        // is worth a snapshot only if a known configuration requires it.
+        let has_later_epoch = self.is_behind();
+        let is_needed = !has_later_epoch || frame <= self.required_len(row);
         let possible_senders = self.possible_senders(now);
         if is_needed && let Some(senders) = sources.exhausted(possible_senders) {
             self.catch_up_by_snapshot(now, SnapshotReason::Gone { stream, frame }, senders, out);
@@ -153,7 +156,8 @@ impl<W: Copy> Replica<W> {
         });
     }
 
-    /// Sends ASKs once the blocked entry is late. Returns when to call again.
+    /// Once the next entry to deliver is late, sends ASKs, which request the promises and acknowledgements that the
+    /// entry lacks. Returns when to call again.
     fn poll_ask(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let Blocked::Head { row, ts, unpromised, undecided } = self.blocked() else { return LocalTime::NEVER };
         // No ASK is sent if the entry has all promises and is decided, or while acknowledgements are delayed anyway.
@@ -170,11 +174,14 @@ impl<W: Copy> Replica<W> {
         let was_quiet = self.delayed_acks.covers(accepted);
         if !self.state.ask_timer.runs_for(ts, row) {
             let since = accepted.max(self.delayed_acks.waits_from());
-            let eta = self.eta();
+            let retransmit_timeout = self.eta();
+            let reorder_window = self.settings.delays.omega;
             let due = if was_quiet {
-                since.plus(self.late_after(eta))
+                // The same sum as below, but at most half the failure timeout. The peers have been silent on purpose,
+                // and need the other half to answer before they are suspected.
+                since.plus(self.late_after(retransmit_timeout))
             } else {
-                since.plus(eta).plus(self.settings.delays.omega)
+                since.plus(retransmit_timeout).plus(reorder_window)
             };
             self.state.ask_timer = AskTimer::new(ts, row, due);
         }
@@ -282,9 +289,11 @@ impl<W: Copy> Replica<W> {
         self.counters.frames_pulled += self.send_frames(now, from, row, pull.from, last, out);
     }
 
-    /// Answers an ASK: with a header for this server's own stream, otherwise with the newest promise held (OWN).
+    /// Answers an ASK for the promise of `stream`. The stream's writer answers with a header. Any other server relays
+    /// the newest promise that it holds from the writer, in the message OWN.
     pub(crate) fn on_ask(&mut self, now: Now, from: ServerId, stream: StreamId, out: &mut impl Outbox<W>) {
         self.delayed_acks.note_ask();
+        // The reply has a header, whose promise must cover what this turn has stamped so far.
         self.streams.close_frame(now.local);
         let Some(held) = self.streams.open().iter().find(|held| held.id == stream) else { return };
         if self.streams.writes(stream) {
@@ -292,11 +301,11 @@ impl<W: Copy> Replica<W> {
             return;
         }
         // A promise for one prefix of the stream also holds for any longer prefix.
-        let own = Own { stream, last: held.len(), promise: held.promise() };
+        let relayed_promise = Own { stream, last: held.len(), promise: held.promise() };
         let header = self.header(now);
         self.send_message(To::One(from), out, |body| {
             header.put(body)?;
-            own.put(body)
+            relayed_promise.put(body)
         });
     }
 
@@ -313,11 +322,13 @@ impl<W: Copy> Replica<W> {
     ) -> u64 {
         let header = self.header(now);
         let first = first.max(self.streams[row].store.first());
+        // Datagrams are filled up to `path_max`, which the network path carries. `body_max` below is the hard limit.
         let path_max = self.transport.body_max_to(to);
         let mut next = first;
         while next <= last && out.room(To::One(to)) > 0 {
             let first_in_datagram = next;
-            // A frame that is longer than this server's own frames gets a datagram to itself.
+            // A peer's frame may be longer than this server's settings allow. So the limit always has room for two
+            // messages, the header and the first frame, each with a message head of `HEAD_LEN` bytes.
             let frame_bytes = self.streams[row].store.bytes(next).map_or(0, <[u8]>::len);
             let body_max = self.settings.body_max.max(header.len() + frame_bytes + 2 * HEAD_LEN);
             self.send_within(body_max, To::One(to), out, |body, replica| {
@@ -334,7 +345,7 @@ impl<W: Copy> Replica<W> {
             });
             assert!(next > first_in_datagram, "frame {next} of {} does not fit a datagram", self.streams[row].id);
         }
-        // A change may be overdue because the path drops long datagrams (S242).
+        // If an epoch change is overdue, the cause may be that the path drops long datagrams.
         let mut may_exceed_mtu = next > first && self.overdue_change(now.local).is_some();
         if self.settings.mutation().is(RemovedRule::TrustPathMtu) {
             may_exceed_mtu = false;
@@ -345,8 +356,10 @@ impl<W: Copy> Replica<W> {
         next.get() - first.get()
     }
 
-    /// Sends a frame again, in datagrams that every path carries. Heavy loss can hide a black hole from the probes. A
-    /// report may still pass, and the change then needs frames that only its sender holds (S242).
+    /// Sends a frame again, in datagrams that every path carries.
+    ///
+    /// Under heavy loss, MTU discovery may not notice that a path drops all long datagrams. This server's short REPORT
+    /// still gets through, and the epoch change may then wait for reported frames that only this server holds.
     #[cold]
     fn repeat_within_base_mtu(&mut self, now: Now, to: ServerId, row: usize, frame: FrameNo, out: &mut impl Outbox<W>) {
         let header = self.header(now);
