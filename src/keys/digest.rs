@@ -50,6 +50,12 @@ pub struct KeyDigest {
 }
 
 impl KeyDigest {
+    /// Digests a key's revocations as a polynomial in the variable `t`, so that `is_within` can test by a division
+    /// whether one list of revocations contains another.
+    ///
+    /// Each revocation is a factor `1 + xt`, where `x` is a keyed 32-bit hash of the revoked name. For example, the
+    /// hashes 2 and 3 give `(1 + 2t)(1 + 3t) = 1 + 5t + 6t²`, which is stored as `[5, 6, 0, ..]`. Coefficients wrap
+    /// modulo 2³², and powers of `t` above `TERMS` are dropped.
     fn of(entry: &Entry) -> Self {
         let key = blake3::derive_key(CONTEXT, entry.key.expose());
         // The constant term is not stored, so zeros are the polynomial 1, and each `factor` begins as `1 + xt`.

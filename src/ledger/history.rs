@@ -53,8 +53,12 @@ impl Ledger {
     /// and with each instance that only `branch` continues. Ancestors are never pushed out for them.
     pub fn note_branch(&mut self, branch: Instance, branch_ancestry: &Ancestry) {
         let Some(shared) = self.ancestry.shared_with(branch_ancestry) else { return };
+        // A cut names the instance that it ends in `parent`. So one more cut adds `branch` to the list of its
+        // ancestors.
+        let is_lossless = false;
+        let ancestors_and_branch = branch_ancestry.then(Cut::new(branch, shared, is_lossless));
         // `branch` itself comes first, then its ancestors from the newest, so the oldest are left out if room runs out.
-        for cut in branch_ancestry.then(Cut::new(branch, shared, false)).cuts().iter().rev() {
+        for cut in ancestors_and_branch.cuts().iter().rev() {
             if !self.ancestry.has(cut.parent) && self.ancestry.cuts().len() < CUTS_MAX {
                 self.ancestry = self.ancestry.with_branch(cut.parent, cut.order.min(shared));
             }
@@ -160,13 +164,14 @@ impl Ledger {
         }
     }
 
-    /// How a landmark whose id is forgotten fits the end of a participant's sequence, and its backlog.
-    fn fit_in_sequence(&self, id: NodeId, seen: Seen) -> Fit {
-        let (last_seq, _) = self.participant(id).unwrap_or_default();
+    /// Compares a reader's last transaction with a participant's sequence and backlog, when the ledger has forgotten
+    /// the transaction id at that order number. `Fit::Lost` means that the reader's history has diverged from this one.
+    fn fit_in_sequence(&self, participant: NodeId, seen: Seen) -> Fit {
+        let (last_seq, _) = self.participant(participant).unwrap_or_default();
         if last_seq < seen.seq {
             return Fit::Ahead;
         }
-        match self.first_from(Lookup::Participant(id, seen.seq)) {
+        match self.first_from(Lookup::Participant(participant, seen.seq)) {
             Some(first) if first.seq == seen.seq && first.landmark != seen.landmark => Fit::Lost,
             // Nothing that is still kept contradicts the reader.
             _ => Fit::Held,
@@ -189,9 +194,17 @@ impl Ledger {
     /// Whether a number of a participant's sequence was given at or before a cut. In doubt, only if nothing was lost.
     fn is_within(&self, id: NodeId, seq: ParticipantSeq, cut: Cut) -> bool {
         let (last_seq, last_order) = self.participant(id).unwrap_or_default();
-        if last_seq <= seq || last_order <= cut.order {
-            // The end of the sequence decides.
-            return seq <= last_seq && last_order <= cut.order;
+        if seq > last_seq {
+            // The number has not been given at all.
+            return false;
+        }
+        if last_order <= cut.order {
+            // The whole sequence lies at or before the cut.
+            return true;
+        }
+        if seq == last_seq {
+            // The number was given at `last_order`, which is after the cut.
+            return false;
         }
         let Some(first) = self.first_from(Lookup::Participant(id, seq)) else { return cut.is_lossless };
         // `first` is the oldest known transaction from that number on, and order numbers rise along a sequence.

@@ -15,8 +15,11 @@ use ordain_wire::frame::Since;
 use super::state::Ledger;
 
 impl Ledger {
-    /// Notes the order number that the next entry names as from before its first attempt (R-ONCE). Ids outlive their
-    /// records only while entries name one: older builds name none, and keep no such ids.
+    /// Sets the retry token of the entry that is delivered next (R-ONCE). The token is an order number that was given
+    /// before the transaction was first sent.
+    ///
+    /// This also switches the retention of transaction ids. With a token, ids outlive their records. Without one, such
+    /// ids are forgotten, because older builds write no tokens and keep no such ids, and all servers must decide alike.
     #[inline(always)]
     pub fn expect(&mut self, since: Option<Since>) {
         if let Some(since) = since {

@@ -34,13 +34,17 @@ impl Ledger {
         matches!(self.sessions.recall(row, request), RequestOutcome::Answered(_))
     }
 
-    /// R-LATE: a request has a place that only the archives still know.
+    /// R-LATE: lets a session remember `order` as the answer to a request, after an archive has found the request's
+    /// transaction at that number.
     pub(super) fn note_place(&mut self, principal: Principal, session: SessionId, request: RequestNo, order: OrderNo) {
         if !(1..=self.last_order().get()).contains(&order.get()) {
+            // This ledger has never given that number, so the command is invalid.
             return;
         }
+        // If the session is refused, for example because it has ended, there is nowhere to remember the answer.
         let Ok(row) = self.sessions.enter(principal, session, self.time, self.counters.delivered) else { return };
-        // An outcome that another copy of the request has got meanwhile must stand.
+        // An outcome that another copy of the request has got meanwhile must stand. And a request that keeps its
+        // sender's order may count as answered only if its predecessor does (R-TURN).
         if self.is_open(row, request) && !self.is_out_of_turn(row, request) {
             self.sessions.remember(row, request, RequestOutcome::Answered(order));
         }

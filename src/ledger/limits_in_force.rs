@@ -71,11 +71,16 @@ impl Ledger {
     pub fn growth_for_entry(&self, entry: &EntryView<'_>, data: &[u8]) -> usize {
         // Growing copies the whole ledger, with its data.
         let bytes_of_copy = |capacity: Limits| {
-            let data = self.data_capacity().into_iter().chain(self.data_limits());
-            capacity.bytes() + data.reduce(|one, other| one.with(other, usize::max)).map_or(0, |data| data.bytes())
+            let allocated_and_in_force = self.data_capacity().into_iter().chain(self.data_limits());
+            let largest = allocated_and_in_force.reduce(|one, other| one.with(other, usize::max));
+            capacity.bytes() + largest.map_or(0, |limits| limits.bytes())
         };
         let bytes = match (entry.purpose(), Command::of(entry, data)) {
-            (Purpose::Order, _) => self.room_for_data(data.len()).map(|_| bytes_of_copy(self.capacity)),
+            (Purpose::Order, _) => {
+                // `room_for_data` returns the room that has yet to be reserved, if any.
+                let must_grow = self.room_for_data(data.len()).is_some();
+                must_grow.then(|| bytes_of_copy(self.capacity))
+            }
             (Purpose::Limits, _) => {
                 let capacity = Limits::of_entry(entry).map(|limits| limits.or_larger(&self.capacity));
                 capacity.filter(|capacity| *capacity != self.capacity).map(bytes_of_copy)
@@ -100,6 +105,7 @@ impl Ledger {
         self.data.has_votes |= features.has(Features::RELEASE_0_1_3);
         self.data.drops_voters |= features.has(Features::RELEASE_0_1_4);
         if features.has(Features::RELEASE_0_1_2) && !self.data.has_archive_format {
+            // This enables the archive's format, and converts the existing backlogs to it.
             self.data.extend(ts, self.counters.delivered);
         }
     }

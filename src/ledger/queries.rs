@@ -75,9 +75,9 @@ struct Walk {
 
 /// A transaction that a scan has found.
 enum Found<'a> {
-    Retained(Record<'a>),
-    /// In a backlog, encoded.
-    Kept(&'a [u8]),
+    InRecords(Record<'a>),
+    /// A backlog holds its transactions encoded.
+    InBacklog(&'a [u8]),
 }
 
 /// Puts a record into a page from its part `first` on. Returns the part to go on with, unless it is whole.
@@ -87,7 +87,8 @@ pub fn put_record(page: &mut RecordsWriter<'_>, record: &impl RecordSource, firs
     // ledger.
     let first = if first < total { first } else { 0 };
     if page.count() > 0 && !page.has_room(total - first) {
-        // Only a record that has a page to itself is split.
+        // Only a record that has a page to itself is split, so this one goes to the next page whole. `first` is 0 here,
+        // since only the first record of a page can continue an earlier page.
         return Some(0);
     }
     // If nothing fits, the next page begins at `first` again.
@@ -102,19 +103,28 @@ impl Ledger {
     /// records, and `next` is the next number to be assigned, which may be below `from`.
     #[must_use]
     pub fn page(&self, lookup: Lookup, part: u8, limit: u16, mut page: RecordsWriter<'_>) -> Filled {
+        // This becomes `Some` at the first record that does not go into the page whole, which ends the scan.
         let mut resume_part = None;
-        let (range, looked) = self.scan(lookup, usize::from(limit).min(page.records_max()), |found, is_asked| {
-            let first = if is_asked { part } else { 0 };
+        let most = usize::from(limit).min(page.records_max());
+        let (range, records_examined) = self.scan(lookup, most, |found, is_first_requested| {
+            let first_part = if is_first_requested { part } else { 0 };
             resume_part = match found {
-                Found::Retained(record) => put_record(&mut page, &record, first),
-                Found::Kept(bytes) => {
-                    let view = TransactionView::split(bytes).ok().flatten();
-                    view.map_or(Some(0), |(transaction, _)| put_record(&mut page, &transaction, first))
-                }
+                Found::InRecords(record) => put_record(&mut page, &record, first_part),
+                Found::InBacklog(bytes) => match TransactionView::split(bytes).ok().flatten() {
+                    Some((transaction, _)) => put_record(&mut page, &transaction, first_part),
+                    // The page ends before a transaction that cannot be decoded.
+                    None => Some(0),
+                },
             };
             resume_part.is_none()
         });
-        Filled { count: page.count(), len: page.finish(&range), page: range, part: resume_part.unwrap_or(0), looked }
+        Filled {
+            count: page.count(),
+            len: page.finish(&range),
+            page: range,
+            part: resume_part.unwrap_or(0),
+            looked: records_examined,
+        }
     }
 
     /// Passes up to `most` consecutive transactions (at least 1) to `each`, [encoded](ordain_wire::transaction) with
@@ -122,8 +132,8 @@ impl Ledger {
     pub fn read(&self, lookup: Lookup, most: usize, mut each: impl FnMut(&[u8]) -> bool) -> Page {
         let mut buf = [0; TRANSACTION_MAX];
         let take = |found: Found<'_>, _| match found {
-            Found::Retained(record) => each(record.encode(&mut buf)),
-            Found::Kept(bytes) => each(bytes),
+            Found::InRecords(record) => each(record.encode(&mut buf)),
+            Found::InBacklog(bytes) => each(bytes),
         };
         let (page, _) = self.scan(lookup, most, take);
         page
@@ -138,7 +148,7 @@ impl Ledger {
                 let Some(record) = self.by_tx(tx).and_then(|order| self.record(order)) else {
                     return (Page::default(), 1);
                 };
-                let is_whole = take(Found::Retained(record), true);
+                let is_whole = take(Found::InRecords(record), true);
                 (Page { more: !is_whole, ..Page::default() }, 1)
             }
             Lookup::Participant(id, asked) => self.scan_sequence(id, asked.get().max(1), most, take),
@@ -146,22 +156,25 @@ impl Ledger {
         }
     }
 
-    /// `scan` for the whole order, from number `asked` or the oldest that is left.
+    /// Passes up to `most` transactions of the whole order to `take`, from number `asked` or the oldest that is left.
+    /// Returns the page's range, and its cost: 1 for the lookup, plus 1 for each retained record that was taken.
     fn scan_order(&self, asked: u64, most: usize, mut take: impl FnMut(Found<'_>, bool) -> bool) -> (Page, usize) {
         let end_order = self.last_order().get() + 1;
         let from = asked.max(self.retained_from().get());
         if let Some(backlog) = self.data.backlogs.get(None) {
-            let kept_from = backlog.row.gone.seq.saturating_add(1).max(asked);
+            let backlog_from = backlog.row.gone.seq.saturating_add(1).max(asked);
             // The backlog is read only where it reaches further back than the records.
-            if kept_from < from {
-                let next = self.scan_backlog(backlog, asked, kept_from, most, take);
-                return (Page { more: next < end_order, gone_below: kept_from > asked, from: kept_from, next }, 1);
+            if backlog_from < from {
+                let next = self.scan_backlog(backlog, asked, backlog_from, most, take);
+                let page = Page { more: next < end_order, gone_below: backlog_from > asked, from: backlog_from, next };
+                return (page, 1);
             }
         }
         let mut count = 0;
         for order in (from..end_order).take(most) {
             let Some(record) = self.record(OrderNo::new(order)) else { break };
-            if !take(Found::Retained(record), order == asked) {
+            let is_first_requested = order == asked;
+            if !take(Found::InRecords(record), is_first_requested) {
                 break;
             }
             count += 1;
@@ -172,6 +185,9 @@ impl Ledger {
 
     /// Passes up to `most` transactions of a participant to `take`, as `scan_backlog` does, from number `asked` or the
     /// oldest that is left. Returns the page's range, and the cost of the walk along the records.
+    ///
+    /// The page has one source. That is the backlog if it has `asked`. Otherwise it is the backlog or the retained
+    /// records, whichever reaches further back.
     fn scan_sequence(
         &self,
         id: NodeId,
@@ -185,28 +201,31 @@ impl Ledger {
         }
         let backlog = self.data.backlogs.get(id);
         // This is the first number from `asked` on that the backlog has, or `end_seq` if it has none.
-        let kept_from = backlog.map_or(end_seq, |backlog| backlog.row.gone.seq.saturating_add(1).clamp(asked, end_seq));
+        let backlog_from =
+            backlog.map_or(end_seq, |backlog| backlog.row.gone.seq.saturating_add(1).clamp(asked, end_seq));
         // A backlog can be read forwards, so it is preferred to a walk along the records.
         if let Some(backlog) = backlog
-            && kept_from == asked
+            && backlog_from == asked
         {
             let next = self.scan_backlog(backlog, asked, asked, most, take);
             return (Page { more: next < end_seq, gone_below: false, from: asked, next }, 0);
         }
         let mut links = [Link::NONE; PAGE_RECORDS_MAX];
         let Walk { oldest, found, looked } = self.links(id, ParticipantSeq::new(asked), &mut links[..most]);
-        // If the whole sequence is past retention, continue after its last number.
-        let from = oldest.map_or(end_seq, ParticipantSeq::get).min(kept_from);
+        // If neither source has anything, both begin at `end_seq`, so the reader continues after the last number.
+        let records_from = oldest.map_or(end_seq, ParticipantSeq::get);
+        let from = records_from.min(backlog_from);
         let mut next = from;
         if let Some(backlog) = backlog
-            && from == kept_from
+            && from == backlog_from
             && from < end_seq
         {
             // The number that was asked for is gone, and the backlog has the oldest that is left.
             next = self.scan_backlog(backlog, asked, from, most, take);
         } else {
             for record in links[..found].iter().rev().map_while(|link| self.record(link.order())) {
-                if !take(Found::Retained(record), next == asked) {
+                let is_first_requested = next == asked;
+                if !take(Found::InRecords(record), is_first_requested) {
                     break;
                 }
                 next += 1;
@@ -231,7 +250,7 @@ impl Ledger {
         let mut next = from;
         while next < from + most as u64 {
             let Some(bytes) = self.data.backlogs.read(backlog, &mut mark, &mut buf) else { break };
-            if !take(Found::Kept(bytes), next == asked) {
+            if !take(Found::InBacklog(bytes), next == asked) {
                 break;
             }
             next += 1;
@@ -248,9 +267,10 @@ impl Ledger {
             Lookup::Participant(id, seq) => (Some(id), seq.get().max(1)),
             Lookup::Order(order) => (None, order.get().max(1)),
         };
-        self.data.backlogs.get(participant).is_none_or(|backlog| number <= backlog.row.gone.seq)
-            && number <= self.last_of(participant)
-            && self.order_at(participant, number).is_none_or(|order| order < self.retained_from())
+        let is_in_backlog = || self.data.backlogs.get(participant).is_some_and(|it| number > it.row.gone.seq);
+        let was_ordered = || number <= self.last_of(participant);
+        let is_retained = || self.order_at(participant, number).is_some_and(|order| order >= self.retained_from());
+        !is_in_backlog() && was_ordered() && !is_retained()
     }
 
     /// The last number of a participant's sequence, or of the whole order.
@@ -270,11 +290,12 @@ impl Ledger {
         let Some(end) = self.participants.sequence_end(id) else {
             return SequenceStart::At(self.last_order().get() + 1);
         };
-        // An anchor has only the low bits of its order number, so this is the latest number that it can stand for.
+        // The sequence numbers 1, 16,385, 32,769 and so on are the anchors of the top level. `end` has the low 32 bits
+        // of the newest such anchor's order number. `anchor` becomes the latest order number with those bits.
         let distance = end.last.low().wrapping_sub(end.anchors[TOP]);
         let anchor = end.last.order().get().saturating_sub(distance.into());
-        // Number 1 is an anchor of the top level. While it is the newest, it shows the start exactly, unless the order
-        // is so long that the low 32 bits could also stand for an earlier number.
+        // While the newest anchor is sequence number 1, it shows the start exactly, unless the order is so long that
+        // the low 32 bits could also stand for an earlier order number.
         let is_first_number = anchor_below(end.seq, TOP) == 1;
         if is_first_number && u32::try_from(anchor).is_ok() {
             SequenceStart::At(anchor)
@@ -322,6 +343,14 @@ impl Ledger {
 
     /// Finds the participant's part with number `wanted`, clamped between its oldest retained part and its latest;
     /// `None` if no part at or above `from` is retained. Also returns the number of records examined.
+    ///
+    /// The parts form a skip list. Each links to the part before it. An *anchor* belongs to exactly one level, and its
+    /// `jump` also links to the previous anchor of that level:
+    /// - level 0 has the multiples of 128: the sequence numbers 128, 256, 384 and so on;
+    /// - level 1 has the multiples of 16,384, plus one: 1, 16,385, 32,769 and so on.
+    ///
+    /// For example, to find 16,255 in a sequence of 40,000: start at 32,769, jump on level 1 to 16,385, step to 16,384,
+    /// jump on level 0 to 16,256, and step to 16,255.
     fn seek(&self, id: NodeId, from: ParticipantSeq, wanted: ParticipantSeq) -> (Option<Spot>, usize) {
         let Some(end) = self.participants.sequence_end(id).filter(|end| end.seq >= from) else { return (None, 0) };
         let Some(part) = self.records.linked(end.last) else { return (None, 1) };
@@ -346,7 +375,7 @@ impl Ledger {
                 spot = anchor;
                 examined += 1;
             }
-            // One step back is an anchor of the next level.
+            // The part before an anchor of level 1 is an anchor of level 0, so one step back descends a level.
             if let Some(before) = self.before(spot).filter(|before| before.part.seq >= wanted) {
                 spot = before;
             }

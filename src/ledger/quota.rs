@@ -20,6 +20,8 @@ use super::participants::ParticipantTable;
 const PRINCIPALS_MAX: usize = 4_096;
 /// Stands for all principals that found no row.
 const OTHERS: Principal = Principal::new(0);
+/// The short number by which the participant table refers to the row of `OTHERS`. Zero there means no owner.
+const OWNER_OF_OTHERS: u16 = 1;
 const ROWS: usize = PRINCIPALS_MAX + 1;
 /// The bytes that the counts allocate.
 pub(super) const BYTES: usize = 2 * ROWS * size_of::<QuotaRow>();
@@ -50,8 +52,9 @@ impl Quota {
         let drops = share == IdShare::ALL && self.rows.iter().any(|row| row.ids > 0);
         if share == IdShare::ALL {
             self.rows.clear();
-        } else if self.rows.is_empty() {
-            self.rows.push(QuotaRow { principal: OTHERS, ids: 0, owner: 1 });
+        } else if !self.is_in_force() {
+            // Counting is on while there is any row, so this first row starts it.
+            self.rows.push(QuotaRow { principal: OTHERS, ids: 0, owner: OWNER_OF_OTHERS });
         }
         drops
     }

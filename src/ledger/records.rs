@@ -20,11 +20,13 @@ use ordain_types::{NodeId, OrderNo, ParticipantSeq, Participants, Principal, Tim
 use ordain_wire::transaction::{self, TRANSACTION_MAX};
 
 pub(super) use self::link::{Link, PartRow};
+pub(super) use self::sizes::{Extent, Spare};
 use super::data::ring::{self, DataRef, DataRing};
 use super::hash::TableHasher;
 use super::tx_index::{self, Retained, Scalar, Search, TxIndex};
 
 mod link;
+mod sizes;
 
 /// How many rows ahead the rings are prefetched. The processor's own prefetch stops at each page.
 const AHEAD: usize = 32;
@@ -32,24 +34,6 @@ const AHEAD: usize = 32;
 /// The size in bytes of the rings, including their spare rows, and of the index.
 pub(super) const fn bytes(entries: usize, parts: usize, spare: Spare) -> usize {
     spare.with(entries) * size_of::<Row>() + spare.with(parts) * size_of::<PartRow>() + tx_index::bytes(entries)
-}
-
-/// How much longer records are held than they are retained.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Spare {
-    /// No longer.
-    None,
-    /// By an eighth.
-    Eighth,
-}
-
-impl Spare {
-    const fn with(self, rows: usize) -> usize {
-        match self {
-            Self::None => rows,
-            Self::Eighth => rows + rows.div_ceil(8),
-        }
-    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -62,19 +46,6 @@ struct Row {
 }
 
 const _: () = assert!(size_of::<Row>() == 32 && size_of::<PartRow>() == 24);
-
-/// A number of consecutive records, and of their parts.
-#[derive(Clone, Copy, Default)]
-pub(super) struct Extent {
-    pub(super) records: usize,
-    pub(super) parts: usize,
-}
-
-impl Extent {
-    pub(super) const fn plus(self, other: Self) -> Self {
-        Self { records: self.records + other.records, parts: self.parts + other.parts }
-    }
-}
 
 /// A transaction with its hash in the index, so that search and insertion compute it once.
 #[derive(Clone, Copy)]
@@ -103,8 +74,8 @@ pub(super) struct Records {
     ids_len: usize,
     keeps_ids: bool,
     /// The first record whose parts begin in the previous lap of their ring, and in the present one.
-    previous_lap: OrderNo,
-    present_lap: OrderNo,
+    first_of_previous_lap: OrderNo,
+    first_of_present_lap: OrderNo,
     /// Where the next record's parts begin.
     parts_next: usize,
 }
@@ -127,8 +98,8 @@ impl Records {
             parts_max: parts,
             ids_len: 0,
             keeps_ids: false,
-            previous_lap: OrderNo::new(1),
-            present_lap: OrderNo::new(1),
+            first_of_previous_lap: OrderNo::new(1),
+            first_of_present_lap: OrderNo::new(1),
             parts_next: 0,
         }
     }
@@ -165,7 +136,13 @@ impl Records {
     #[inline]
     pub(super) const fn keep_ids(&mut self, keeps_ids: bool) {
         self.keeps_ids = keeps_ids;
-        if !keeps_ids {
+        self.forget_dropped_ids_unless_kept();
+    }
+
+    /// Forgets the transaction ids of the dropped records, unless ids outlive their records.
+    #[inline(always)]
+    const fn forget_dropped_ids_unless_kept(&mut self) {
+        if !self.keeps_ids {
             self.ids_len = self.len;
         }
     }
@@ -186,17 +163,19 @@ impl Records {
     /// Restores the next expected id, which has this index from the oldest. Returns false if there is none. The ids can
     /// be found once the last has come.
     pub(super) fn restore_id(&mut self, index: usize, ts: Timestamp, tx: TxId) -> bool {
-        let expected = self.ids_len - self.len;
-        if index >= expected {
+        let ids_without_records = self.ids_len - self.len;
+        if index >= ids_without_records {
             return false;
         }
+        // `index` counts from the oldest id, but `self.row` counts back from the newest.
         let row = self.row(self.ids_len - 1 - index);
         self.rows[row] = Row { ts, tx, first_part: 0, parts: 0, data: DataRef::NONE };
         // Each id misses the cache in the index. They are entered in groups, so that those misses overlap.
         self.warm(tx);
         let restored = index + 1;
-        if restored.is_multiple_of(AHEAD) || restored == expected {
-            for member in index / AHEAD * AHEAD..restored {
+        if restored.is_multiple_of(AHEAD) || restored == ids_without_records {
+            let group_start = index / AHEAD * AHEAD;
+            for member in group_start..restored {
                 let tx = self.rows[self.row(self.ids_len - 1 - member)].tx;
                 let order = OrderNo::new(self.first_id().get() + member as u64);
                 self.by_tx.restore(self.hasher.tx(tx), order, self.retained());
@@ -254,8 +233,8 @@ impl Records {
     pub(super) fn held(&self, order: OrderNo) -> Option<Record<'_>> {
         let row = self.held_row(order)?;
         // Parts of the previous lap are intact only where the present lap has not reached them yet.
-        let is_ahead_of_writer = order >= self.previous_lap && row.first_part as usize >= self.parts_next;
-        let is_whole = order >= self.present_lap || is_ahead_of_writer;
+        let is_ahead_of_writer = order >= self.first_of_previous_lap && row.first_part as usize >= self.parts_next;
+        let is_whole = order >= self.first_of_present_lap || is_ahead_of_writer;
         (is_whole && self.data.holds(order, row.data)).then_some(Record { records: self, row, order })
     }
 
@@ -302,22 +281,26 @@ impl Records {
         self.put_row(ts, self.hashed(tx), first, wanted)
     }
 
-    /// Drops the oldest records until one with `new_parts` fits, and counts that one. Returns how many it dropped,
-    /// and the ids remembered before it. The counts stay within the lengths of the rings, so they cannot wrap.
+    /// Drops the oldest records until a new record with `new_parts` parts fits, and adds it to the counts. Returns how
+    /// many it dropped, and the order numbers whose transaction ids are remembered, as yet without the new record's.
+    ///
+    /// `len <= ids_len <= len_max` and `parts_len <= parts_max` hold before and after, so no count wraps.
     #[inline(always)]
     fn make_room(&mut self, new_parts: usize) -> (u64, Retained) {
         let mut dropped = 0;
         if self.len == self.len_max {
-            // In the steady state, the new record just replaces the oldest.
+            // In the steady state, the new record just replaces the oldest. `self.row` counts back from the newest.
             let oldest_row = self.row(self.len.wrapping_sub(1));
-            // The spare rows lie between it and the newest, so the prefetch for new rows does not reach it.
+            // The ring has more rows than are retained, so the prefetch for new rows does not reach the oldest record.
             prefetch_item(&self.rows, oldest_row.wrapping_add(AHEAD));
             let parts_len = self.parts_len.wrapping_sub(self.rows[oldest_row].parts.into()).wrapping_add(new_parts);
             if parts_len <= self.parts_max {
+                // `len` and `ids_len` both stay at `len_max`.
                 self.parts_len = parts_len;
                 return (1, self.retained());
             }
         }
+        // If `len` is at `len_max` here, the parts have not fitted above. So this drops a record, and `len` can grow.
         if self.parts_len.wrapping_add(new_parts) > self.parts_max {
             dropped = self.evict_for_parts(new_parts);
         }
@@ -335,8 +318,7 @@ impl Records {
             self.drop_oldest();
             dropped += 1;
         }
-        // This forgets the ids of the dropped records, unless ids outlive their records.
-        self.keep_ids(self.keeps_ids);
+        self.forget_dropped_ids_unless_kept();
         dropped
     }
 
@@ -369,8 +351,8 @@ impl Records {
             core::hint::cold_path();
             // The record that is being written, `last + 1`, began in the lap that ends here. The next begins the new
             // lap.
-            self.previous_lap = self.present_lap;
-            self.present_lap = self.last.next().next();
+            self.first_of_previous_lap = self.first_of_present_lap;
+            self.first_of_present_lap = self.last.next().next();
             self.parts_next = 0;
         }
     }
@@ -415,8 +397,8 @@ impl Records {
         self.parts_len = 0;
         self.parts_next = 0;
         self.keep_ids(false);
-        self.previous_lap = last.next();
-        self.present_lap = last.next();
+        self.first_of_previous_lap = last.next();
+        self.first_of_present_lap = last.next();
     }
 
     /// Parts of all records retained.
@@ -459,7 +441,8 @@ impl Records {
         let first = order.next().max(self.first());
         let Some(extent) = self.since(first) else { return 0 };
         let by_count = (4 * extent.records / self.len_max).max(4 * extent.parts / self.parts_max);
-        // The first record with data tells how much data follows. The steps grow, since millions may have none.
+        // A record with data tells how much data follows it. Millions may have none, so the steps grow. They may skip
+        // records with data, and so underestimate. The result only paces the archives, and decides no outcome.
         let mut ahead = 0;
         while self.data.retained() > 0
             && let Some(record) = self.record(OrderNo::new(first.get() + ahead))
@@ -498,7 +481,7 @@ impl Records {
         self.parts_len = self.parts_of_newest(kept);
         self.len = kept;
         self.ids_len = self.ids_len.min(len_max);
-        self.keep_ids(self.keeps_ids);
+        self.forget_dropped_ids_unless_kept();
         dropped as u64
     }
 
@@ -512,7 +495,7 @@ impl Records {
     pub(super) fn drop_first(&mut self) {
         if self.len > 0 {
             self.drop_oldest();
-            self.keep_ids(self.keeps_ids);
+            self.forget_dropped_ids_unless_kept();
         }
     }
 
@@ -597,7 +580,7 @@ impl Records {
         for _ in 0..dropped {
             self.drop_oldest();
         }
-        self.keep_ids(self.keeps_ids);
+        self.forget_dropped_ids_unless_kept();
         dropped
     }
 }

@@ -186,10 +186,10 @@ impl Sessions {
 
     /// Sets the limits from `now` on. Excess sessions stay until they have been unused for long enough.
     pub(super) fn limit(&mut self, limits: &Limits, now: Timestamp) {
-        // Sessions were evicted or forgotten because they were too old to be created again. A longer time to live must
-        // not undo that.
-        let too_old = now.get().checked_sub(self.ttl.get()).map_or(0, |created| created + 1);
-        self.oldest = self.oldest.max(Timestamp::new(too_old));
+        // A session may be forgotten once it is older than the time to live, since a late duplicate of its requests can
+        // then no longer create it anew. A longer time to live must not allow that again, so the bound is kept.
+        let earliest_allowed = now.get().checked_sub(self.ttl.get()).map_or(0, |last_expired| last_expired + 1);
+        self.oldest = self.oldest.max(Timestamp::new(earliest_allowed));
         self.len_max = limits.sessions;
         self.per_key = limits.sessions_per_key;
         self.ttl = limits.session_ttl;
@@ -305,6 +305,7 @@ impl Sessions {
         let index = row as usize;
         self.rows[index] = Row { id, last_used, highest, principal, touched, key, used: true };
         self.windows[index] = [0; WINDOW];
+        // The snapshot's next row brings the second half of the window, for `restore_slots`.
         self.windows[index][..HALF].copy_from_slice(&slots);
         self.index.insert(self.hasher.session(id), row);
         Some(row)

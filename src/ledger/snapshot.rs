@@ -119,6 +119,8 @@ impl Ledger {
     pub fn begin_snapshot(&mut self) -> Snapshot {
         self.snapshots += 1;
         self.sessions.expire_tombstones(self.time);
+        // Delivery goes on during a snapshot. So `keep_for`, `keep_data` and `keep` each freeze a table's present
+        // state. The last two also return how many rows that state takes.
         self.sessions.keep_for(self.snapshots);
         let wide = |rows: usize| rows as u64;
         let head = Head {
@@ -131,15 +133,18 @@ impl Ledger {
             sessions: wide(self.sessions.len()),
             counters: counted(&self.counters, self.sessions.evicted()),
         };
-        let ids = self.checks_retries().then(|| head.first.get() - self.ids_from().get());
+        // Under R-ONCE, the ledger remembers the transaction ids of some dropped records. They are sent in equal shares
+        // after the retained records.
+        let ids_without_records = self.checks_retries().then(|| head.first.get() - self.ids_from().get());
         let (data, backlogs) = self.keep_data().unzip();
         // Every record gets the same number of positions, used or not, so a division finds the record at a position.
         let data_rows = if data.is_some() { DATA_ROWS } else { 0 };
-        let ids_per_record = ids.unwrap_or(0).div_ceil(wide(self.records.len().max(1)));
+        let ids_per_record = ids_without_records.unwrap_or(0).div_ceil(wide(self.records.len().max(1)));
         let stride = data_rows + RECORD_ROWS + ids_per_record;
         let required = Some(self.required).filter(|features| *features != Features::NOTHING);
         // The head is followed by one row each for the required features, data and the count of ids, if in force.
-        let head_rows = 1 + u64::from(required.is_some()) + u64::from(data.is_some()) + u64::from(ids.is_some());
+        let head_rows =
+            1 + u64::from(required.is_some()) + u64::from(data.is_some()) + u64::from(ids_without_records.is_some());
         let records_end = head_rows + wide(self.records.len()) * stride;
         let participants_end = records_end + wide(self.participants.rows());
         let sessions_end = participants_end + wide(self.sessions.rows()) * SESSION_ROWS;
@@ -160,7 +165,7 @@ impl Ledger {
             data,
             required,
             tombstones: tombstones.start,
-            ids,
+            ids: ids_without_records,
             stride,
         }
     }
@@ -269,8 +274,15 @@ impl Ledger {
         Some(if offset.is_multiple_of(SESSION_ROWS) { Row::Session(session) } else { Row::Slots(second_half) })
     }
 
-    /// [`Ledger::tell`] for positions among the records and ids. Most of those are empty, so it goes record by record.
-    /// Returns the position of the row that `put` has refused, or else the end of `within`.
+    /// Passes to `put` the rows at the snapshot positions `within`, which lie among the records. Returns the position
+    /// of the row that `put` has refused, or else the end of `within`.
+    ///
+    /// Each record takes `stride` positions. A position holds at most one row, and most hold none:
+    ///
+    /// ```text
+    /// data_at             parts_at             ids_at
+    /// | the record's data | the record's parts | a share of the ids of dropped records |
+    /// ```
     fn emit_record_rows(
         &self,
         snapshot: &Snapshot,
@@ -278,13 +290,12 @@ impl Ledger {
         put: &mut impl FnMut(&Row) -> bool,
     ) -> Result<u64, Overtaken> {
         let Snapshot { head, ids, data, stride, records_start, .. } = *snapshot;
-        let ids = ids.unwrap_or(0);
+        let id_count = ids.unwrap_or(0);
         let data_rows = data.map_or(0, |_| DATA_ROWS);
         let ids_per_record = stride - data_rows - RECORD_ROWS;
         let first_index = (within.start - records_start) / stride;
         let end_index = (within.end - records_start).div_ceil(stride);
         for index in first_index..end_index {
-            // A record's positions hold its data, then its parts, then its share of the ids.
             let data_at = records_start + index * stride;
             let parts_at = data_at + data_rows;
             let ids_at = data_at + data_rows + RECORD_ROWS;
@@ -308,7 +319,7 @@ impl Ledger {
                 }
             }
             // The ids without a record are those of the numbers just before the first record. They go oldest first.
-            let ids_left = ids.saturating_sub(index * ids_per_record);
+            let ids_left = id_count.saturating_sub(index * ids_per_record);
             for position in wanted(ids_at, ids_per_record.min(ids_left)) {
                 let oldest_left = head.first.get() - ids_left;
                 let order = OrderNo::new(oldest_left + (position - ids_at));
@@ -350,6 +361,10 @@ impl Ledger {
 
     /// Takes a sequence back in jumps, the longest first. Each jump undoes an anchor that came after `snapshot_order`,
     /// with all later parts.
+    ///
+    /// An *anchor* is a part whose `jump` locates the previous anchor of its level. Level 0 has the sequence numbers
+    /// 128, 256, 384 and so on. Level 1 has the multiples of 16,384, plus one: 1, 16,385, 32,769 and so on. `anchors`
+    /// locates the newest anchor of each level. Both hold the low 32 bits of an order number.
     #[inline(always)]
     fn undo_by_anchors(
         &self,
@@ -366,8 +381,9 @@ impl Ledger {
                 if order <= snapshot_order {
                     break;
                 }
-                // The sequence now ends at the part before this anchor. That part is the newest anchor below this
-                // level, because a higher anchor directly follows a lower one.
+                // The sequence now ends at the part before this anchor. For example, undoing 32,769 on level 1 leaves
+                // 32,768 as the end. That is a multiple of 128, and so the newest anchor of level 0. The newest of
+                // level 1 is then 16,385, to which `jump` leads.
                 anchors[..level].fill(part.before.low());
                 anchors[level] = part.jump;
                 seq = ParticipantSeq::new(anchor.get() - 1);
@@ -484,7 +500,8 @@ impl SnapshotLoader {
         if self.session.is_some() != matches!(row, Row::Slots(_)) {
             return Err(SnapshotError::OutOfTurn);
         }
-        // The row after the required features may still make the ledger grow, so `is_early` must go on holding.
+        // Callers expect a row that makes the ledger allocate only while the stage is `Head` (see `is_early`).
+        // `Row::Data` is such a row, and follows `Row::Required`, which therefore must not advance the stage.
         if !matches!(row, Row::Required(_)) {
             self.stage = stage;
         }

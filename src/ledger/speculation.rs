@@ -278,13 +278,16 @@ impl Speculation {
     /// new.
     fn number(&mut self, ledger: &Ledger, entry: &Entry<'_>, share: IdShare) -> Option<(Outcome, u8)> {
         let participants = entry.participants;
-        let newcomers = self.copy_participants(ledger, entry)?;
-        // All predicted ids count as this principal's: another principal's id never costs it more than its own.
+        let new_to_ledger = self.copy_participants(ledger, entry)?;
         let free = ledger.participants.available();
-        let available = if newcomers == 0 { free } else { ledger.quota.available(entry.principal, share, free) };
-        if self.newcomers + usize::from(newcomers) > available || !self.records.has_room(participants.len()) {
+        let available = if new_to_ledger == 0 { free } else { ledger.quota.available(entry.principal, share, free) };
+        // The new participants of earlier predictions are all charged to this principal's quota, whoever brought them.
+        // That is conservative: it may withhold a prediction, but never makes a wrong one.
+        let new_in_all_predictions = self.newcomers + usize::from(new_to_ledger);
+        if new_in_all_predictions > available || !self.records.has_room(participants.len()) {
             return None;
         }
+        // The speculation's own table needs a row for each participant too.
         let found = self.participants.find_all(participants);
         if usize::from(found.new) > self.participants.available() {
             return None;
@@ -292,7 +295,7 @@ impl Speculation {
         let order = self.records.last().next();
         let next_part = |index, id| self.participants.advance(&found, index, id, order);
         self.records.append(entry.ts, self.records.hashed(entry.tx), participants, next_part);
-        Some((Outcome::Numbered(order), newcomers))
+        Some((Outcome::Numbered(order), new_to_ledger))
     }
 
     /// Copies the ledger's rows of an entry's participants here, and returns how many of the participants are new.

@@ -476,10 +476,13 @@ impl Ledger {
         participants: Participants<'_>,
         data: &[u8],
     ) -> Option<Result<OrderNo, Why>> {
+        // A client that keeps its order numbers its requests in a chain, and begins a new chain after a failure
+        // (R-TURN). That overrides the session's window for a request of an earlier chain, or one below the window.
         let in_chain = self.recall_in_chain(row, request, tx, participants, data);
         match in_chain.unwrap_or(self.sessions.recall(row, request)) {
             RequestOutcome::Open => None,
             RequestOutcome::TooOld => Some(Err(Refusal::WindowExceeded.into())),
+            // Only a mutation test takes this arm, to show what happens without deduplication.
             RequestOutcome::Answered(_) if self.forgets_duplicates() => None,
             RequestOutcome::Answered(order) => Some(match self.records.record(order) {
                 None => Err(Refusal::WindowExceeded.into()),
@@ -508,6 +511,7 @@ impl Ledger {
             core::hint::cold_path();
             return self.repeat(order, entry, data);
         }
+        // This judges the entry's retry token, which `expect` has stored in `self.since`.
         if self.may_have_forgotten() {
             // An earlier attempt may have a place whose id is forgotten, and this would be its second (R-ONCE).
             return DetailedOutcome::Refused(Why::TokenTooOld);
@@ -519,6 +523,7 @@ impl Ledger {
         }
         let order = self.records.last().next();
         let first_part = self.records.parts_next();
+        // `prefix` is the function that extends the running hash of the order: by head, parts and data, in turn.
         let head_digest = prefix.head(self.hash, order, entry);
         // Where the compiler knows the length, it unrolls the loops over participants.
         let unrolled = match entry.participants.len() {
@@ -528,6 +533,7 @@ impl Ledger {
             _ => None,
         };
         let digest = match unrolled {
+            // The fast path does not apply. The general path fails only if new participants lack room.
             None => self.put_parts(entry.participants, entry.principal, share, prefix, head_digest),
             Some(digest) => Some(digest),
         };
@@ -565,7 +571,8 @@ impl Ledger {
         DetailedOutcome::Repeated(order)
     }
 
-    /// Gives the next record its parts, and adds them to `digest`. Returns `None` if new participants lack room.
+    /// Gives the next record its parts, and adds them to `digest` with the hash function `prefix`. Returns `None` if
+    /// new participants lack room.
     #[inline(never)]
     fn put_parts(
         &mut self,
@@ -587,9 +594,11 @@ impl Ledger {
         }
         if found.new > 0 {
             self.participants.own_new(participants, self.quota.owner(principal));
+            // Once the participants outgrow their small table, this moves them all into the full-size one.
             let have_rows_moved = self.participants.spread();
             if have_rows_moved {
-                // A snapshot that is being sent is overtaken.
+                // A snapshot in progress reads rows by index, so it must be aborted. Raising `snapshots` does that,
+                // because only the snapshot with the current number is valid.
                 self.snapshots += 1;
             }
         }

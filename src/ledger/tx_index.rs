@@ -49,7 +49,7 @@ struct Slot {
 #[repr(C, align(64))]
 pub(super) struct Line {
     slots: [Slot; SLOTS],
-    overflowed: u64,
+    last_overflow: u64,
 }
 
 const _: () = assert!(size_of::<Line>() == 64);
@@ -126,7 +126,7 @@ impl TxIndex {
     pub(super) fn new(records: usize) -> Self {
         let lines = lines(records);
         Self {
-            lines: vec![Line { slots: [Slot::default(); SLOTS], overflowed: 0 }; lines],
+            lines: vec![Line { slots: [Slot::default(); SLOTS], last_overflow: 0 }; lines],
             sweep_interval: SWEPT_WITHIN / lines.next_power_of_two() as u64,
             planned: [0; PLANNED],
         }
@@ -135,7 +135,7 @@ impl TxIndex {
     /// Forgets all of them; the next number is the one after `last`.
     pub(super) fn clear(&mut self, last: OrderNo) {
         let slot = Retained { last: last.get(), len: 0 }.stale();
-        self.lines.fill(Line { slots: [slot; SLOTS], overflowed: 0 });
+        self.lines.fill(Line { slots: [slot; SLOTS], last_overflow: 0 });
     }
 
     /// Finds the retained number with this hash that matches according to `has_tx`.
@@ -150,7 +150,7 @@ impl TxIndex {
         let line = &self.lines[self.home(hash)];
         // Nearly every transaction is new, and its own line says so: nothing that is still retained has overflowed from
         // it, and no slot has the hash.
-        if line.overflowed <= retained.last.wrapping_sub(retained.len) && !search.has(line, hash) {
+        if line.last_overflow <= retained.last.wrapping_sub(retained.len) && !search.has(line, hash) {
             return None;
         }
         self.search(hash, retained, has_tx)
@@ -162,12 +162,13 @@ impl TxIndex {
         // In a small table every line may have overflowed, so stop after one full cycle.
         for _ in 0..self.lines.len() {
             let line = &self.lines[index];
-            let backs = line.slots.iter().filter(|slot| slot.hash == hash).filter_map(|slot| retained.back(*slot));
-            if let Some(order) = backs.map(|back| OrderNo::new(retained.last - back)).find(|order| has_tx(*order)) {
+            // A record's age is how many numbers it lies before the last. Stale slots have none.
+            let ages = line.slots.iter().filter(|slot| slot.hash == hash).filter_map(|slot| retained.back(*slot));
+            if let Some(order) = ages.map(|age| OrderNo::new(retained.last - age)).find(|order| has_tx(*order)) {
                 return Some(order);
             }
-            if line.overflowed + retained.len <= retained.last {
-                // Nothing that is still retained has overflowed from this line.
+            if line.last_overflow + retained.len <= retained.last {
+                // The last order number that has overflowed from this line lies before the oldest retained one.
                 return None;
             }
             index = self.after(index);
@@ -178,7 +179,7 @@ impl TxIndex {
     /// Prefetches the line of a hash.
     #[inline]
     pub(super) fn warm(&self, hash: u32) {
-        prefetch(&self.lines[self.home(hash)].overflowed);
+        prefetch(&self.lines[self.home(hash)].last_overflow);
     }
 
     /// Plans that prefetch for when `order` is inserted. Each line misses the TLB too, and a burst of those stalls the
@@ -194,7 +195,7 @@ impl TxIndex {
         let order = retained.last + 1;
         // `warm_at` may have planned a line to prefetch at this number. That affects only speed.
         let planned = core::mem::take(&mut self.planned[low(order) as usize % PLANNED]) as usize;
-        prefetch(&self.lines[planned].overflowed);
+        prefetch(&self.lines[planned].last_overflow);
         // The next line is read too if that one has overflowed.
         prefetch_item(&self.lines, planned.wrapping_add(1));
         // The interval is a power of two, so this tests for a multiple of it.
@@ -213,7 +214,7 @@ impl TxIndex {
         let back = retained.last - order.get();
         // A line whose last slot is retained is full. Mark each such line, so that searches go on past it.
         while retained.back(self.lines[index].slots[SLOTS - 1]).is_some() {
-            self.lines[index].overflowed = self.lines[index].overflowed.max(order.get());
+            self.lines[index].last_overflow = self.lines[index].last_overflow.max(order.get());
             index = self.after(index);
         }
         let slots = &mut self.lines[index].slots;
@@ -232,7 +233,7 @@ impl TxIndex {
             if self.lines[index].put(hash, retained) {
                 return;
             }
-            self.lines[index].overflowed = order;
+            self.lines[index].last_overflow = order;
             index = self.after(index);
         }
         panic!("no free slot for transaction {order} among {} lines", self.lines.len());
@@ -284,7 +285,7 @@ mod tests {
         for (at, hash) in (0..16).flat_map(|at| [1, 1 << 31, u32::MAX].map(|hash| (at, hash))) {
             let word = |index: usize| if index == at { hash } else { 0 };
             let slots = core::array::from_fn(|slot| Slot { hash: word(2 * slot), order: word(2 * slot + 1) });
-            let line = Line { slots, overflowed: u64::from(word(14)) | u64::from(word(15)) << 32 };
+            let line = Line { slots, last_overflow: u64::from(word(14)) | u64::from(word(15)) << 32 };
             let is_hash = at % 2 == 0 && at < 2 * SLOTS;
             assert_eq!((Scalar.has(&line, hash), avx2.has(&line, hash)), (is_hash, is_hash), "word {at}");
         }

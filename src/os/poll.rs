@@ -23,6 +23,9 @@ const WAIT_MAX: Span = Span::secs(3_600);
 /// How often an [`interruptible`] wait asks whether to end.
 const ASK_EVERY: Span = Span::millis(50);
 
+/// The most descriptors that `Interrupter::wait` can poll besides its own.
+const WATCHED_FDS_MAX: usize = 4;
+
 /// How an [`interruptible`] wait learns that it is to end.
 #[derive(Clone, Copy)]
 struct Interrupt {
@@ -101,7 +104,7 @@ impl Interrupter {
     fn wait(&self, fds: &[BorrowedFd<'_>], timeout: Duration) -> nix::Result<libc::c_int> {
         // The interrupter's own descriptor follows those of the caller. The rest of the array is not polled.
         let fd = |at| PollFd::new(fds.get(at).copied().unwrap_or(self.0.woken.as_fd()), PollFlags::POLLIN);
-        let mut all: [_; 5] = std::array::from_fn(fd);
+        let mut all: [_; WATCHED_FDS_MAX + 1] = std::array::from_fn(fd);
         let ready = wait(&mut all[..=fds.len()], timeout)?;
         if all[fds.len()].any() != Some(true) {
             return Ok(ready);
@@ -136,6 +139,9 @@ pub fn readable(fd: BorrowedFd<'_>, until: LocalTime) -> io::Result<bool> {
 
 /// Like [`readable`], for several descriptors; true if any of them can be read.
 ///
+/// It may return false before `until`, even without having polled, so call it in a loop. The callback of
+/// `interruptible` can end any wait. An `Interrupter` can end only a wait for at most four descriptors.
+///
 /// # Errors
 /// If polling the descriptors fails.
 pub fn any_readable<const N: usize>(fds: [BorrowedFd<'_>; N], until: LocalTime) -> io::Result<bool> {
@@ -143,36 +149,46 @@ pub fn any_readable<const N: usize>(fds: [BorrowedFd<'_>; N], until: LocalTime) 
         return waited;
     }
     let now = clock::monotonic();
-    let interrupt = INTERRUPT.get();
-    if let Some(Interrupt { is_interrupted, ask_at }) = interrupt
+    // Within `interruptible`, a callback must be asked at intervals whether to give up. The callback cannot wake this
+    // thread, so no sleep may last beyond `ask_at`.
+    let callback = INTERRUPT.get();
+    if let Some(Interrupt { is_interrupted, ask_at }) = callback
         && ask_at <= now
     {
         INTERRUPT.set(Some(Interrupt { is_interrupted, ask_at: now.plus(ASK_EVERY) }));
+        // The callback may take any time, which outdates `now`. So polling is left to the caller's next call.
         return if is_interrupted() { Err(io::ErrorKind::Interrupted.into()) } else { Ok(false) };
     }
-    let until = interrupt.map_or(until, |interrupt| interrupt.ask_at.min(until));
+    let until = callback.map_or(until, |callback| callback.ask_at.min(until));
     let timeout = Duration::from_nanos(until.since(now).min(WAIT_MAX).get());
-    // A client may be closed by a destructor, when the thread's own variables are gone.
-    let watched = WATCHED.try_with(|watched| watched.borrow().clone()).ok().flatten();
-    let ready = match watched {
-        // A call that does not sleep leaves an interrupt for the next one. `Interrupter::wait` has room for four.
-        Some(watched) if N <= 4 && !timeout.is_zero() => {
-            let is_interrupted = watched.take();
-            if is_interrupted {
+
+    // Within `Interrupter::watch`, another thread can end the sleep at once, through one more descriptor.
+    let ready = match watched_interrupter() {
+        Some(interrupter) if N <= WATCHED_FDS_MAX && !timeout.is_zero() => {
+            let was_interrupted = Interrupter::take(&interrupter);
+            if was_interrupted {
                 return Err(io::ErrorKind::Interrupted.into());
             }
-            watched.wait(&fds, timeout)
+            interrupter.wait(&fds, timeout)
         }
+        // If this call does not sleep, or has too many descriptors, an interrupt stays pending for a later call.
         _ => wait(&mut fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)), timeout),
     };
     match ready {
         Err(Errno::EINTR) => {
-            // A signal has come, so the next wait asks at once.
-            INTERRUPT.set(interrupt.map(|interrupt| Interrupt { ask_at: now, ..interrupt }));
+            // A signal has come, so the next call asks the callback at once.
+            INTERRUPT.set(callback.map(|callback| Interrupt { ask_at: now, ..callback }));
             Ok(false)
         }
         ready => Ok(ready? > 0),
     }
+}
+
+/// The interrupter within whose `watch` this thread is running, if any.
+#[inline(always)]
+fn watched_interrupter() -> Option<Interrupter> {
+    // A destructor may close a client after the thread-local variables are gone. Then there is no interrupter.
+    WATCHED.try_with(|watched| watched.borrow().clone()).ok().flatten()
 }
 
 /// Sleeps for at most `span`, as a wait that can be interrupted.

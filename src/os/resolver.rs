@@ -119,14 +119,15 @@ impl Resolver {
         }
     }
 
-    /// One of the best-ranked addresses of a name that has some. It is the same as last time, unless that was so recent
-    /// that the host must still be silent there.
-    fn choose(&mut self, at: usize, now: LocalTime) -> SocketAddr {
+    /// Chooses one of the best-ranked addresses of a name that has some, normally the same as last time. But a repeat
+    /// within `ROTATE_WITHIN` means that the caller got no answer at that address, so it gets the next one.
+    fn choose(&mut self, name_index: usize, now: LocalTime) -> SocketAddr {
         let is_other_family = |address: &SocketAddr| self.is_ipv6.is_some_and(|wanted| address.is_ipv6() != wanted);
-        let rank = |address: &SocketAddr| (is_other_family(address), rank(address));
-        let first = self.known[at].iter().copied().min_by_key(rank).expect("`resolve_all` finds one at least");
-        let equals = || self.known[at].iter().copied().filter(|address| rank(address) == rank(&first));
-        let chosen = match self.returned[at].filter(|(last, _)| equals().any(|address| address == *last)) {
+        let sort_key = |address: &SocketAddr| (is_other_family(address), rank(address));
+        let addresses = &self.known[name_index];
+        let first = addresses.iter().copied().min_by_key(sort_key).expect("`resolve_all` finds one at least");
+        let equals = || addresses.iter().copied().filter(|address| sort_key(address) == sort_key(&first));
+        let chosen = match self.returned[name_index].filter(|(last, _)| equals().any(|address| address == *last)) {
             // Take the next higher address, or else the lowest: a name service may rotate its list with every lookup.
             Some((last, when)) if now.since(when) < ROTATE_WITHIN => {
                 equals().min_by_key(|next| (*next <= last, *next)).unwrap_or(first)
@@ -134,7 +135,7 @@ impl Resolver {
             Some((last, _)) => last,
             None => first,
         };
-        self.returned[at] = Some((chosen, now));
+        self.returned[name_index] = Some((chosen, now));
         chosen
     }
 

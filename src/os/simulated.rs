@@ -179,9 +179,12 @@ pub fn send(to: SocketAddr, datagram: &[u8]) -> Option<Reading> {
 }
 
 /// Waits until `until`, or until one of these sockets has a datagram; true in that case.
+///
+/// Returns `None` on a real host. A simulated host without `suspend` cannot sleep, so its waits fail as interrupted.
 pub(crate) fn wait(sockets: &[BorrowedFd<'_>], until: LocalTime) -> Option<io::Result<bool>> {
+    let has_several_sockets = with(|host| host.ports.is_some())?;
     // A program with several sockets may loop without reading the one that is ready. Time must pass meanwhile.
-    let mut must_suspend = with(|host| host.ports.is_some())?;
+    let mut must_suspend = has_several_sockets;
     loop {
         let Some(suspend) = with(|host| host.suspend)? else { return Some(Err(io::ErrorKind::Interrupted.into())) };
         let is_readable = with(|host| sockets.iter().any(|socket| host.is_readable(*socket)))?;

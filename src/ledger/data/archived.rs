@@ -15,6 +15,7 @@
 use ordain_types::{NodeId, OrderNo, Participants, Timestamp};
 use ordain_wire::Features;
 use ordain_wire::archive::ArchiveNeed;
+use ordain_wire::command::QUOTA_MIN;
 use ordain_wire::snapshot::{CELL, CursorRow, Mark};
 use ordain_wire::transaction::transaction_len;
 
@@ -53,15 +54,17 @@ impl DataState {
         backlog.has_rule && self.slowest_in_archive(backlog).is_some()
     }
 
-    /// Puts the archive's format in force at this entry. A quota that is not the default was asked for, so it stays a
-    /// cap.
+    /// Enables the archive's format, from the entry with timestamp `ts` at `position` on.
     pub(crate) fn extend(&mut self, ts: Timestamp, position: u64) {
         self.has_archive_format = true;
         let Some(limits) = self.limits else { return };
+        // Outages are measured from here on. Otherwise all the time before this entry would count as an outage.
         self.service.last = ts;
         for index in 0..self.backlogs.all().len() {
             let row = self.backlogs.row_mut(index);
+            // This counts as a change of the backlog, so an add that was decided under the old rules becomes stale.
             row.changed_at = position;
+            // A quota other than the default must have been asked for by a client, so it stays a hard limit.
             self.backlogs.cap_mut(index).is_set = row.quota != (limits.default_quota() / CELL) as u64;
         }
     }
@@ -72,13 +75,12 @@ impl DataState {
         if !self.service.is_archiving {
             return (limits.default_quota() / CELL) as u64;
         }
-        // A default quota is a sixteenth of the limit. Here it is a smaller share of what is still free.
+        // Without archives, the default is a sixteenth of the limit. Here it is a smaller share of what is still free:
+        // with 4 backlogs, a twentieth. `None` selects the ordinary pool, which leaves out the backlogs of votes.
         let pool = self.pool_of(None);
-        let free = limits.backlog.saturating_sub(narrow(pool.quotas) * CELL);
-        let share = free / (16 + pool.backlogs);
-        // `default_quota` divides by 16 again. It also rounds the share to cells, and raises it to the least quota.
-        let reduced = DataLimits { backlog: share * 16, ..limits };
-        (reduced.default_quota() / CELL) as u64
+        let free_bytes = limits.backlog.saturating_sub(narrow(pool.quotas) * CELL);
+        let share_bytes = free_bytes / (16 + pool.backlogs);
+        (share_bytes.max(QUOTA_MIN) / CELL) as u64
     }
 
     /// Delivers a command that frees the beginning of a backlog, unless it is outdated.
@@ -88,9 +90,11 @@ impl DataState {
         let row = backlog.row;
         // If the backlog has changed since the command was made, the archives may not have protected all of it.
         let is_current = row.changed_at == command.changed_at && row.acked.seq == command.start;
-        if !is_current || !self.is_archived(&backlog) {
+        let uses_archives = self.is_archived(&backlog);
+        if !is_current || !uses_archives {
             return;
         }
+        // The new start must lie within the backlog. `precedes` also holds for equal marks, so both ends are allowed.
         if row.acked.precedes(command.through) && command.through.precedes(row.end) {
             self.leave_to_archive(index, command.through, command.oldest);
         }
@@ -115,7 +119,8 @@ impl DataState {
         if let Some(cursor) = self.slowest_in_archive(backlog) {
             return Some(cursor.oldest);
         }
-        // No command frees a capped backlog, or less than a quarter of a quota.
+        // No cursor needs the archives yet. But a command that frees the backlog may be in flight, so the archives must
+        // already protect what it would free. No command frees a capped backlog, or less than a quarter of a quota.
         if backlog.cap.is_set || backlog.used() < backlog.row.quota / 4 {
             return None;
         }

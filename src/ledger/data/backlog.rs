@@ -244,7 +244,8 @@ impl Backlogs {
         let next = Mark::from_parts(end.seq + 1, end.cell + cells_of(transaction.len()));
         backlog.row.end = next;
         assert!(next.seq == seq && backlog.used() <= quota, "backlog of participant {id}");
-        // Move `lap` to the start of the lap that is being written. No cell changes its slot by that.
+        // Move `lap` to the start of the lap that is being written, so that `offset` needs no division for new cells.
+        // This affects only speed. So if that lap would begin before cell number 0, `lap` can stay as it is.
         if let Some(lap) = end.cell.checked_sub(backlog.offset(end.cell)) {
             backlog.lap = lap;
         }
@@ -258,7 +259,8 @@ impl Backlogs {
         assert!(backlog.has_room(cells), "backlog of participant {} would overwrite its end", backlog.row.id);
         let old_start = backlog.row.acked;
         let new_start = Mark::from_parts(old_start.seq - 1, old_start.cell - cells);
-        // Cells that a snapshot has left out stay a gap, until the entry that frees them.
+        // The backlog begins at `acked`, and can be read from `gone` on. The two differ only if a snapshot has left out
+        // the cells `acked..gone`. Then `gone` must stay, or readers would run into those missing cells.
         if !backlog.has_gap() {
             backlog.row.gone = new_start;
         }

@@ -8,7 +8,7 @@
 //! **Numbers.** `seq`, `after` and `reach` count in a backlog's sequence. `seen`, `changed_at` and a row's `added_at`
 //! are positions: counts of delivered entries, commands included. A cell is the unit of a backlog's memory (`backlog`).
 //! A cursor's *rule* is its `drop_after`.
-use ordain_types::{NodeId, OrderNo, ParticipantSeq, Span, Timestamp, updated};
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, Span, Timestamp};
 use ordain_wire::command::{Change, Declined, NO_QUOTA, QUOTA_MIN, REGISTERED_MAX};
 use ordain_wire::data::cursor::{CURSORS_MAX, CursorId};
 use ordain_wire::snapshot::{BacklogRow, CELL, CursorRow, Mark};
@@ -49,6 +49,37 @@ struct Quota {
 impl Quota {
     const fn of(backlog: &Backlog) -> Self {
         Self { cells: backlog.row.quota, is_cap: backlog.cap.is_set }
+    }
+}
+
+/// Where a delivered add asks its cursor to start, relative to the backlog that exists already.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Start {
+    /// At this place, which lies after the backlog's start.
+    Inside(Mark),
+    /// At or before the backlog's start. Or the add names no start, or there is no backlog yet.
+    NotInside,
+    /// After the backlog's start, but the server that made the command had not seen that part of this backlog.
+    Outdated,
+}
+
+impl Start {
+    /// Classifies the start of a cursor that is to read the transactions after the sequence number `after_seq`.
+    fn of(command: CursorChange, after_seq: Option<u64>, backlog: Option<&Backlog>) -> Self {
+        let Some(Backlog { row, .. }) = backlog else { return Self::NotInside };
+        let Some(after_seq) = after_seq else { return Self::NotInside };
+        if after_seq <= row.acked.seq {
+            return Self::NotInside;
+        }
+        // Delivery may not search the backlog's memory, since a snapshot may have left parts out. So the command says
+        // in which cell of that memory the cursor starts, and in `added_at` which backlog it means.
+        let mark = Mark::from_parts(after_seq, command.cell);
+        let is_same_backlog = row.added_at == command.added_at;
+        if is_same_backlog && row.acked.precedes(mark) && mark.precedes(row.end) {
+            Self::Inside(mark)
+        } else {
+            Self::Outdated
+        }
     }
 }
 
@@ -105,17 +136,22 @@ impl DataState {
         if seq.get() <= cursor.acked.seq {
             return Ok(None);
         }
-        let cell = if seq.get() > backlog.row.gone.seq {
-            self.backlogs.after(backlog, seq.get()).cell
-        } else if self.has_archive_format {
-            // The number has no cell here. In its place goes the timestamp from which the cursor still needs the
-            // archives, marked by `FLAG`. Zero says that this time is unknown.
-            archived.map_or(0, |next| CursorChange::FLAG | next.ts.get())
-        } else {
-            // A snapshot left this number out, so an ack that covers it is in the order already.
+        let ack = CursorChange { added_at: cursor.added_at, ..CursorChange::new(id, Change::Ack { seq }) };
+        let is_in_backlog = seq.get() > backlog.row.gone.seq;
+        if is_in_backlog {
+            let cell = self.backlogs.after(backlog, seq.get()).cell;
+            return Ok(Some(CursorChange { cell, ..ack }));
+        }
+        if !self.has_archive_format {
+            // Without archives, the number can be missing only because a snapshot has left it out. A snapshot leaves
+            // out only what all cursors have acknowledged at its sender, and this server will deliver those acks too.
             return Ok(None);
-        };
-        Ok(Some(CursorChange { id, change: Change::Ack { seq }, added_at: cursor.added_at, cell }))
+        }
+        Ok(Some(match archived {
+            Some(next) => ack.needing_archives_from(next.ts),
+            // The timestamp is unknown here, so the archives go on keeping as much for the cursor as before.
+            None => ack,
+        }))
     }
 
     /// Delivers a remove, which is the entry at `position`.
@@ -141,8 +177,11 @@ impl DataState {
             // The ack is for an earlier cursor with this id, which was removed.
             return;
         }
-        // A number that has left the backlog has no cell, so it takes that of the backlog's start.
-        let through = if seq <= row.acked.seq { updated!(row.acked, seq) } else { Mark::from_parts(seq, command.cell) };
+        // A mark pairs a sequence number with a cell, which is a place in the backlog's memory. A number that has left
+        // the backlog for the archives has no such place, so the cell of the backlog's start stands in.
+        let has_left_backlog = seq <= row.acked.seq;
+        let cell = if has_left_backlog { row.acked.cell } else { command.cell };
+        let through = Mark::from_parts(seq, cell);
         // A cursor moves only forwards, by number and by cell, and never past the end. So a late duplicate does
         // nothing.
         let is_ahead = cursor.acked.seq < seq && cursor.acked.cell.max(row.acked.cell) <= through.cell;
@@ -150,11 +189,13 @@ impl DataState {
             return;
         }
         cursor.acked = through;
+        // The cursor has moved, so its `drop_after` timeout starts again.
         cursor.since = now;
-        // An ack within the archives carries the timestamp from which the cursor still needs them.
-        if let Some(needed_from) = command.flagged_cell() {
-            cursor.oldest = cursor.oldest.max(Timestamp::new(needed_from));
+        if let Some(needed_from) = command.archives_needed_from() {
+            cursor.oldest = cursor.oldest.max(needed_from);
         }
+        // Snapshots carry `moved_at` only in the archive's format. Until that is in force the field stays zero, or a
+        // server that has loaded a snapshot would differ from the others.
         if self.has_archive_format {
             cursor.moved_at = now;
         }
@@ -172,6 +213,8 @@ impl DataState {
             0 => unchanged(),
             // This lifts the cap: the backlog keeps its size, and the archives take what does not fit.
             NO_QUOTA if self.service.is_archiving => Quota { is_cap: false, ..unchanged() },
+            // A size that a client asks for is a cap: a hard limit, which the archives do not relieve. Only the
+            // archive's format records that. Without archives, `NO_QUOTA` is just a huge size, which is declined later.
             _ => Quota { cells: bytes.div_ceil(CELL as u64), is_cap: self.has_archive_format },
         }
     }
@@ -197,11 +240,6 @@ impl Ledger {
     }
 
     /// The command that adds a cursor, or changes its quota or rule; `None` if that would change nothing.
-    ///
-    /// What the command's `added_at` and `cell` carry depends on where a new cursor asks to start:
-    /// - in the archives: the timestamp of its first transaction, and the last archived order number with `FLAG`;
-    /// - in the backlog: the position at which the backlog was added, and the cell of the start;
-    /// - anywhere else, or nowhere: zeros.
     fn plan_add(
         &self,
         id: CursorId,
@@ -216,13 +254,13 @@ impl Ledger {
             // The cursor can start in the archives. What follows them may be too much for the backlog, but only until
             // they have synced it, so the client should ask again.
             let add = self.judge_add(id, change, Some(last_archived), limits).map_err(|_| Declined::NotNow)?;
-            let command =
-                CursorChange { id, change, added_at: start_ts.get(), cell: CursorChange::FLAG | last_archived.get() };
+            let command = CursorChange::new(id, change).starting_in_archives(start_ts, last_archived);
             return Ok(add.map(|_| command));
         }
         let Some(add) = without_archives? else { return Ok(None) };
         let mut command = CursorChange::new(id, change);
-        // Delivery may not search cells, so the command names the cell of a start within the backlog.
+        // Delivery may not search cells. So for a start in the readable part of the backlog, from `gone` on, the
+        // command names the cell, and identifies the backlog by the position at which that was added.
         if let Some(backlog) = self.data.backlogs.get(id.participant())
             && let Some(after_seq) = add.after
             && after_seq >= backlog.row.gone.seq
@@ -243,7 +281,8 @@ impl Ledger {
         let held_from = self.data.cursors.all[index].acked.max(backlog.row.acked);
         let freed = ack.cell.saturating_sub(held_from.cell);
         // An ack within the archives has a timestamp in place of its cell, so `freed` means nothing for it.
-        let frees_a_quarter = ack.flagged_cell().is_none() && freed >= backlog.row.quota / 4;
+        let is_in_archive = ack.archives_needed_from().is_some();
+        let frees_a_quarter = !is_in_archive && freed >= backlog.row.quota / 4;
         Some((index, frees_a_quarter))
     }
 
@@ -307,7 +346,8 @@ impl Ledger {
     }
 
     /// The sequence number after which a backlog must begin, so that it and the archives keep all after `after`. It may
-    /// grow by `room` cells for that. The archives have the transactions up to the order number `archived`.
+    /// grow by `room` cells for that. `archived` is `Some` only if a majority of the archives has all transactions from
+    /// the one that follows `after` up to that order number.
     fn reach_for(
         &self,
         participant: Option<NodeId>,
@@ -322,7 +362,8 @@ impl Ledger {
         let backlog = self.data.backlogs.get(participant);
         let start_seq = backlog.map_or(last_seq, |backlog| backlog.row.acked.seq);
         if let Some(slowest) = backlog.and_then(|backlog| self.data.slowest_in_archive(backlog)) {
-            // The archives keep all from that cursor up to the backlog, which therefore need not grow.
+            // The archives keep all from the slowest cursor up to the backlog, which therefore need not grow. An even
+            // earlier start is possible only if `archived` vouches for it.
             let is_covered = slowest.acked.seq <= after || archived.is_some();
             return if is_covered { Ok(start_seq) } else { Err(Declined::Gone) };
         }
@@ -358,7 +399,7 @@ impl Ledger {
 
     /// Judges an add again, by the limits in force; `None` if it is declined or changes nothing.
     fn judge_delivered(&self, command: CursorChange) -> Option<Add> {
-        let archived = if self.data.has_archive_format { command.flagged_cell().map(OrderNo::new) } else { None };
+        let archived = if self.data.has_archive_format { command.last_archived() } else { None };
         let limits = self.data.limits.unwrap_or(DataLimits::LEAST);
         self.judge_add(command.id, command.change, archived, limits).ok().flatten()
     }
@@ -386,32 +427,22 @@ impl Ledger {
         }
     }
 
-    /// Delivers an add: sizes the backlog, fills it back to the cursor's start, and adds the cursor or changes its
-    /// rule.
+    /// Delivers an add: sizes the backlog, fills it back to the cursor's start, and adds the cursor. A cursor that
+    /// exists stays where it is, and only takes the new `drop_after`.
     fn add(&mut self, command: CursorChange) {
-        let Some(add) = self.judge_delivered(command) else { return };
+        let Some(plan) = self.judge_delivered(command) else { return };
         let participant = command.id.participant();
         let old_backlog = self.data.backlogs.get(participant).copied();
-        // A start inside the existing backlog takes its cell from the command, since delivery may not search cells.
-        let mut start_within = None;
-        if let Some(Backlog { row, .. }) = old_backlog
-            && let Some(after) = add.after
-            && after > row.acked.seq
-        {
-            let start = Mark::from_parts(after, command.cell);
-            let is_same_backlog = row.added_at == command.added_at;
-            let is_in_backlog = is_same_backlog && row.acked.precedes(start) && start.precedes(row.end);
-            if !is_in_backlog {
-                // The command's server had not seen this part of the backlog. The client asks again.
-                return;
-            }
-            start_within = Some(start);
+        let start = Start::of(command, plan.after, old_backlog.as_ref());
+        if start == Start::Outdated {
+            // The add does nothing, and its client asks again.
+            return;
         }
         // The slowest cursor covers a new one that starts no earlier: all that the new one needs is kept already.
         let slowest = self.data.cursors.slowest(participant).copied();
-        let covered_by = slowest.filter(|slowest| add.after.is_none_or(|after| slowest.acked.seq <= after));
+        let covered_by = slowest.filter(|slowest| plan.after.is_none_or(|after| slowest.acked.seq <= after));
 
-        let backlog_index = self.size_and_fill_backlog(participant, add, old_backlog.as_ref());
+        let backlog_index = self.size_and_fill_backlog(participant, plan, old_backlog.as_ref());
 
         let found = self.data.cursors.index(command.id);
         let is_new_cursor = found.is_err();
@@ -419,45 +450,53 @@ impl Ledger {
             Ok(cursor_index) => {
                 let now = self.data.service_time(self.time);
                 let cursor = &mut self.data.cursors.all[cursor_index];
-                cursor.drop_after = add.drop_after;
+                cursor.drop_after = plan.drop_after;
                 cursor.since = now;
             }
             Err(cursor_index) => {
                 let backlog_start = self.data.backlogs.all()[backlog_index].row.acked;
-                let mut cursor = self.new_cursor(command, add, backlog_start, covered_by);
-                cursor.acked = start_within.unwrap_or(cursor.acked);
+                let mut cursor = self.new_cursor(command, plan, backlog_start, covered_by);
+                if let Start::Inside(mark) = start {
+                    cursor.acked = mark;
+                }
                 self.data.cursors.all.insert(cursor_index, cursor);
             }
         }
 
-        // Raising `changed_at` makes the adds in flight stale. A new cursor that is covered, and keeps the quota,
-        // changes nothing that they rest on.
-        let keeps_quota = old_backlog.is_some_and(|old| Quota::of(&old) == add.quota);
-        let only_joins = self.data.has_archive_format && keeps_quota && is_new_cursor && covered_by.is_some();
-        if !only_joins {
+        // Raising `changed_at` makes the other adds in flight stale. That is needless if a covered cursor only joins
+        // the backlog. But older builds raise it for every add, and all servers must decide alike. So the exception
+        // applies only in the archive's format, which excludes those builds.
+        let keeps_quota = old_backlog.is_some_and(|old| Quota::of(&old) == plan.quota);
+        let only_joins = keeps_quota && is_new_cursor && covered_by.is_some();
+        if !self.data.has_archive_format || !only_joins {
             self.data.backlogs.row_mut(backlog_index).changed_at = self.delivered();
         }
-        self.data.backlogs.cap_mut(backlog_index).is_set = add.quota.is_cap;
+        self.data.backlogs.cap_mut(backlog_index).is_set = plan.quota.is_cap;
+
+        // Find the slowest cursor again, free what lies before it, and note whether any cursor has a `drop_after`.
         self.data.cursors.reindex();
         self.data.follow_new_cursors(backlog_index);
+        // A replica of a service has several cursors, which must all have the same `drop_after`.
         self.data.share_rule(command.id);
         assert!(self.data.has_cursor(backlog_index), "every backlog has a cursor");
     }
 
     /// Gives a backlog the quota of an add, and the earlier transactions that its cursor needs. Returns its index.
     fn size_and_fill_backlog(&mut self, participant: Option<NodeId>, add: Add, old_backlog: Option<&Backlog>) -> usize {
+        const SEQUENCE_START: u64 = 0;
         let backlog_index = self.set_quota(participant, add.quota.cells);
         match add.reach {
             Some(reach) => self.reach_back(backlog_index, reach, add.quota.cells),
             // The participant may not have applied what is still retained. Half of the quota stays free for what comes.
-            None if old_backlog.is_none() => self.reach_back(backlog_index, 0, add.quota.cells / 2),
+            None if old_backlog.is_none() => self.reach_back(backlog_index, SEQUENCE_START, add.quota.cells / 2),
             None => {}
         }
         backlog_index
     }
 
     /// The cursor that an add makes, with the cell of the backlog's start. Its number is the one that it asked for, or
-    /// else that of the slowest cursor, or else the backlog's start.
+    /// else that of the slowest cursor, or else the backlog's start. If that number lies inside the backlog, the caller
+    /// corrects the cell. If it lies before the backlog, the cell means nothing.
     fn new_cursor(
         &self,
         command: CursorChange,
@@ -468,10 +507,8 @@ impl Ledger {
         let slowest_seq = covered_by.map(|slowest| slowest.acked.seq);
         let seq = add.after.or(slowest_seq).unwrap_or(backlog_start.seq);
         let oldest = if seq < backlog_start.seq {
-            // It starts in the archives. Unless a cursor covers it, the command carries the timestamp of its start, in
-            // the field that otherwise has a position.
-            let start_ts = Timestamp::new(command.added_at);
-            covered_by.map_or(start_ts, |slowest| slowest.oldest)
+            // The cursor starts in the archives, which must keep everything from this timestamp on.
+            covered_by.map_or(command.start_timestamp(), |slowest| slowest.oldest)
         } else {
             Timestamp::default()
         };
@@ -480,8 +517,9 @@ impl Ledger {
         CursorRow {
             id: command.id,
             added_at: position,
-            acked: updated!(backlog_start, seq),
+            acked: Mark::from_parts(seq, backlog_start.cell),
             drop_after: add.drop_after,
+            // `drop_after` counts from `since`. `moved_at` is the reader's sign of life, which the older format lacks.
             since: now,
             moved_at: if self.data.has_archive_format { now } else { Timestamp::default() },
             oldest,
@@ -517,7 +555,8 @@ impl Ledger {
         let row = self.data.backlogs.all()[index].row;
         let mut buf = [0; TRANSACTION_MAX];
         let newest = self.order_at(row.participant(), row.acked.seq);
-        for (_, record) in (after..row.acked.seq).zip(backwards(&self.records, row.participant(), newest)) {
+        let missing = narrow(row.acked.seq.saturating_sub(after));
+        for record in backwards(&self.records, row.participant(), newest).take(missing) {
             let transaction = record.encode(&mut buf);
             if self.data.backlogs.all()[index].used() + cells_of(transaction.len()) > cells_max {
                 break;

@@ -44,15 +44,44 @@ pub struct CursorChange {
 
 impl CursorChange {
     /// No cell has this bit. With it, the change is about a number before the backlog.
-    pub(super) const FLAG: u64 = 1 << 63;
+    const FLAG: u64 = 1 << 63;
 
     /// A change that names no cell.
     pub(super) const fn new(id: CursorId, change: Change) -> Self {
         Self { id, change, added_at: 0, cell: 0 }
     }
 
-    /// What stands in place of a cell that has the flag: a timestamp for an ack, and an order number for an add.
-    pub(super) fn flagged_cell(self) -> Option<u64> {
+    /// Makes this an ack within the archives, whose cursor still needs them from `ts` on. Such an ack has no cell to
+    /// name, so `cell` carries the timestamp.
+    pub(super) fn needing_archives_from(self, ts: Timestamp) -> Self {
+        Self { cell: Self::FLAG | ts.get(), ..self }
+    }
+
+    /// For an ack: the timestamp that `needing_archives_from` has stored, if any.
+    #[inline(always)]
+    pub(super) fn archives_needed_from(self) -> Option<Timestamp> {
+        self.flagged_cell().map(Timestamp::new)
+    }
+
+    /// Makes this an add whose cursor starts in the archives, at the transaction with timestamp `start_ts`. A majority
+    /// has archived all from there up to `last_archived`. Such an add names no backlog and no cell, so those two fields
+    /// carry these values.
+    pub(super) fn starting_in_archives(self, start_ts: Timestamp, last_archived: OrderNo) -> Self {
+        Self { added_at: start_ts.get(), cell: Self::FLAG | last_archived.get(), ..self }
+    }
+
+    /// For an add that starts in the archives: the timestamp that `starting_in_archives` has stored.
+    pub(super) const fn start_timestamp(self) -> Timestamp {
+        Timestamp::new(self.added_at)
+    }
+
+    /// For an add: the order number that `starting_in_archives` has stored, if any.
+    pub(super) fn last_archived(self) -> Option<OrderNo> {
+        self.flagged_cell().map(OrderNo::new)
+    }
+
+    /// The value of `cell` without `FLAG`, which is its top bit; `None` if that bit is not set.
+    fn flagged_cell(self) -> Option<u64> {
         self.cell.checked_sub(Self::FLAG)
     }
 }
@@ -221,35 +250,35 @@ impl Command {
         // principal and the transaction id carry three words, whose meaning depends on the kind.
         let subject = u32::try_from(entry.session.nonce & u64::from(u32::MAX)).ok()?;
         let id = NodeId::new(subject);
-        let first = entry.principal.get();
-        let [low, high] = hash::tx_words(entry.tx);
-        let words = data.as_chunks().0.first_chunk::<5>().map(|words| words.map(u64::from_le_bytes));
+        let principal_word = entry.principal.get();
+        let [tx_low, tx_high] = hash::tx_words(entry.tx);
+        let data_words = data.as_chunks().0.first_chunk::<5>().map(|words| words.map(u64::from_le_bytes));
         Some(match entry.session.nonce >> 32 {
             OFFER => Self::Offer {
                 server: ServerId::from_index(usize::try_from(subject).ok()?)?,
-                limits: DataLimits::from_words([low, high]),
-                vacant: ServerSet::from_bits(u8::try_from(first).ok()?),
+                limits: DataLimits::from_words([tx_low, tx_high]),
+                vacant: ServerSet::from_bits(u8::try_from(principal_word).ok()?),
             },
-            ADD => Self::Add { id, quota: low, seen: first },
-            REMOVE => Self::Remove { id, seen: first },
-            ACK => Self::Ack { id, added_at: first, through: Mark::from_parts(low, high) },
+            ADD => Self::Add { id, quota: tx_low, seen: principal_word },
+            REMOVE => Self::Remove { id, seen: principal_word },
+            ACK => Self::Ack { id, added_at: principal_word, through: Mark::from_parts(tx_low, tx_high) },
             NAMED => {
                 let Ok(Backlog { cursor: Some(id), action: Action::Change(change), .. }) = Backlog::read(data) else {
                     return None;
                 };
-                Self::Named(CursorChange { id, change, added_at: low, cell: high })
+                Self::Named(CursorChange { id, change, added_at: tx_low, cell: tx_high })
             }
-            ARCHIVES => Self::Archives(*Health::ALL.get(usize::try_from(first).ok()?)?),
+            ARCHIVES => Self::Archives(*Health::ALL.get(usize::try_from(principal_word).ok()?)?),
             ARCHIVED => {
-                let [changed_at, start, seq, cell, oldest] = words?;
-                // The first word is 1 for the backlog of the whole order (`fields_of_archived`).
-                let participant = (first == 0).then_some(id);
+                let [changed_at, start, seq, cell, oldest] = data_words?;
+                let is_whole_order = principal_word != 0;
+                let participant = if is_whole_order { None } else { Some(id) };
                 let through = Mark::from_parts(seq, cell);
                 let oldest = Timestamp::new(oldest);
                 Self::Archived(Archived { participant, changed_at, start, through, oldest })
             }
             PLACED => {
-                let [principal, created, nonce, request, order] = words?;
+                let [principal, created, nonce, request, order] = data_words?;
                 let session = SessionId { created: Timestamp::new(created), nonce };
                 Self::Placed(Principal::new(principal), session, RequestNo::new(request), OrderNo::new(order))
             }

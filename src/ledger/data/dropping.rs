@@ -38,8 +38,8 @@ const RETRY_MAX_MS: u8 = 50;
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Room {
     Now,
-    /// After a replica's sign of life.
-    Soon,
+    /// A replica that keeps up would remain, but it must first show that it is alive.
+    AfterSignOfLife,
     None,
 }
 
@@ -106,8 +106,8 @@ impl DataState {
                 self.drop_cursors(index, position, is_in_the_way);
                 Ok(())
             }
-            Room::Soon if is_in_grace => Err(back_off(full_for)),
-            Room::Soon | Room::None => Err(cause.into()),
+            Room::AfterSignOfLife if is_in_grace => Err(back_off(full_for)),
+            Room::AfterSignOfLife | Room::None => Err(cause.into()),
         }
     }
 
@@ -121,17 +121,20 @@ impl DataState {
             return Room::None;
         }
         if row.is_order {
+            // The cursors of the whole order are no participant's replicas, so none of them has to remain (R-DROP).
             return Room::Now;
         }
-        // Unless one replica keeps up, dropping another helps nobody, and the participant could lose transactions.
+        // A backlog of votes is judged by whole replicas, but only once R-DROP-VOTER is in force (`drops_voters`).
         let has_voters = self.drops_voters && cursors.iter().any(|cursor| votes::is_vote_cursor(cursor.id));
+        // Unless one replica keeps up, dropping another helps nobody, and the participant could lose transactions. A
+        // replica that needs more than half the quota does not count, since it may soon be in the way itself.
         let keeps_up = |cursor: &CursorRow| {
             !is_in_the_way(cursor) && backlog.held_by(cursor) <= row.quota / 2 && self.can_serve(cursor, has_voters)
         };
         if cursors.iter().any(|cursor| keeps_up(cursor) && self.has_live_replica(cursor, now)) {
             Room::Now
         } else if cursors.iter().any(keeps_up) {
-            Room::Soon
+            Room::AfterSignOfLife
         } else {
             Room::None
         }
@@ -168,7 +171,8 @@ impl DataState {
             now.since(cursor.since) >= cursor.drop_after
         };
         let has_rule = cursor.drop_after.get() > 0;
-        // The time of a vote cursor also runs while there are no calls. That of its replica does not.
+        // A vote cursor stays behind even while its service is idle. So it times out only if the same replica's cursor
+        // in the service's calls, which `voter_of` finds, has timed out too.
         has_rule && is_over(cursor) && self.voter_of(cursor).is_none_or(is_over)
     }
 
@@ -188,16 +192,20 @@ impl DataState {
         }
     }
 
-    /// Drops the cursors that are in the way. Those that keep votes go with their replicas.
+    /// Drops the cursors that are in the way in the backlog at `index`, for the entry at `position`.
+    ///
+    /// A replica of a service has a cursor in the backlog of calls, and another in the backlog of votes. If its vote
+    /// cursor is in the way, both are dropped.
     fn drop_cursors(&mut self, index: usize, position: u64, is_in_the_way: impl Fn(&CursorRow) -> bool) {
         let participant = self.backlogs.all()[index].row.participant();
+        // Each round drops one replica's cursor in the calls. That also removes its vote cursor, so the loop ends.
         while let Some(voter) = self.first_voter(participant, &is_in_the_way) {
             if self.backlogs.mutation.is(RemovedRule::DropVotesAlone) {
                 break;
             }
-            // The replica that keeps up has a cursor in both backlogs, so neither is removed, and `index` stays valid.
-            let calls = self.backlogs.index(voter.participant()).expect("a cursor has a backlog");
-            self.drop_from_backlog(calls, position, |cursor| cursor.id == voter);
+            // `judge_drop` has found a replica that stays. Its cursors keep both backlogs, so `index` remains valid.
+            let calls_index = self.backlogs.index(voter.participant()).expect("a cursor has a backlog");
+            self.drop_from_backlog(calls_index, position, |cursor| cursor.id == voter);
         }
         self.drop_from_backlog(index, position, is_in_the_way);
     }
@@ -218,24 +226,30 @@ impl DataState {
 
     /// Whether more service time could change which cursors of this backlog may be dropped.
     fn waits_for_time(&self, backlog: &Backlog, now: Timestamp) -> bool {
+        // Dropping takes a cursor with a `drop_after`, and something to free: either cells of the backlog, or archived
+        // transactions that a cursor still needs (`is_pinned`).
         let may_drop = (backlog.has_rule && backlog.used() > 0) || self.is_pinned(backlog);
         if !may_drop {
             return false;
         }
         self.cursors.of(backlog.row.participant()).iter().any(|cursor| {
+            // `moved_at` is the cursor's last sign of life. It has been behind without moving from `since` on.
             let counts_as_alive = now.since(cursor.moved_at) < ALIVE;
             let timeout_runs = cursor.acked != backlog.row.end && now.since(cursor.since) < cursor.drop_after;
             counts_as_alive || timeout_runs
         })
     }
 
-    /// The archives are full: drops the cursors that need them, as far as their rules allow.
+    /// Drops the cursors that need the archives, as far as their `drop_after` allows. The entry at `position` has
+    /// reported that the archives are full.
     pub(super) fn drop_from_archive(&mut self, now: Timestamp, position: u64) {
         // Go backwards, because a backlog is removed with its last cursor.
         for index in (0..self.backlogs.all().len()).rev() {
             let backlog = self.backlogs.all()[index];
             let is_in_the_way = |cursor: &CursorRow| backlog.is_in_archive(cursor);
-            if self.is_pinned(&backlog) && self.judge_drop(&backlog, now, is_in_the_way) == Room::Now {
+            // `is_pinned` says that a cursor needs the archives, and that some cursor has a `drop_after`.
+            let may_drop_now = self.is_pinned(&backlog) && self.judge_drop(&backlog, now, is_in_the_way) == Room::Now;
+            if may_drop_now {
                 self.drop_cursors(index, position, is_in_the_way);
             }
         }
@@ -297,13 +311,15 @@ impl Ledger {
         self.data.vote_backlogs().any(|(_, backlog)| self.data.is_pinned(backlog))
     }
 
-    /// The services whose votes are full, and lack only a sign of life to drop their slowest replica.
+    /// The services whose backlog of votes is full, and whose slowest replica can be dropped as soon as a replica that
+    /// keeps up shows that it is alive.
     pub fn awaiting_sign_of_life(&self) -> impl Iterator<Item = NodeId> {
         let data = &self.data;
         let now = data.service_time(data.service.last);
         data.vote_backlogs().filter_map(move |(service, backlog)| {
             let is_slowest = |cursor: &CursorRow| backlog.held_by(cursor) == backlog.used();
-            let awaits = backlog.cap.full_since.is_some() && data.judge_drop(backlog, now, is_slowest) == Room::Soon;
+            let awaits =
+                backlog.cap.full_since.is_some() && data.judge_drop(backlog, now, is_slowest) == Room::AfterSignOfLife;
             awaits.then_some(service)
         })
     }

@@ -45,23 +45,49 @@ impl LateAcks {
         self.gaps.contains_key(&cursor.id.participant())
     }
 
-    /// Records that a cursor has acknowledged up to this number by now.
+    /// Notes in a backup's row of a cursor that the live cursor has meanwhile acknowledged up to the number `acked`.
+    ///
+    /// The row's own `acked` cannot take that number, since it must fit the backlog as that was when the backup began.
+    /// A restore moves the cursor after it has loaded the backup, in `apply`.
     pub fn record(&self, cursor: &mut CursorRow, acked: u64) {
-        let Some(start) = self.gaps.get(&cursor.id.participant()) else { return };
-        if acked > start.seq {
-            // A cursor in the archive needs `oldest` as a timestamp. This one has left the archive by now, so it moves
-            // to its backlog's start, which frees that field.
-            cursor.acked = if cursor.acked.seq < start.seq { *start } else { cursor.acked };
-            cursor.oldest = Timestamp::new(IS_ACK | acked);
+        let Some(backlog_start) = self.gaps.get(&cursor.id.participant()) else {
+            // The backup has the whole backlog, so the cursor can read on from its old place.
+            return;
+        };
+        if acked <= backlog_start.seq {
+            // The ack covers none of the transactions that the backup has left out.
+            return;
         }
+        if cursor.acked.seq < backlog_start.seq {
+            // The row has the cursor in the archive, which it has left by now. `store_late_ack` needs it in the
+            // backlog.
+            cursor.acked = *backlog_start;
+        }
+        store_late_ack(cursor, acked);
     }
+}
+
+/// Stores an acknowledged sequence number in the row of a cursor that lies within its backlog.
+///
+/// Older releases could not read a row with a new field. So the number goes into the timestamp `oldest`, which only a
+/// cursor in the archive uses. `IS_ACK` tells it from a real timestamp.
+fn store_late_ack(cursor: &mut CursorRow, acked: u64) {
+    cursor.oldest = Timestamp::new(IS_ACK | acked);
+}
+
+/// Removes and returns the sequence number that `store_late_ack` has put into `oldest`, if there is one.
+fn take_late_ack(cursor: &mut CursorRow) -> Option<u64> {
+    let stored = cursor.oldest.get();
+    if stored & IS_ACK == 0 {
+        return None;
+    }
+    cursor.oldest = Timestamp::default();
+    Some(stored & !IS_ACK)
 }
 
 /// Moves a cursor by what was recorded for it, but not beyond `start`, where the cells of its backlog begin.
 pub(super) fn apply(cursor: &mut CursorRow, start: Mark) {
-    // `record` has put the number into `oldest`, with the top bit set. Without that bit, nothing was recorded.
-    let Some(acked) = cursor.oldest.get().checked_sub(IS_ACK) else { return };
-    cursor.oldest = Timestamp::default();
+    let Some(acked) = take_late_ack(cursor) else { return };
     if acked >= start.seq {
         cursor.acked = cursor.acked.max(start);
     } else {

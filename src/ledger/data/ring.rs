@@ -52,7 +52,7 @@ impl DataRef {
     }
 }
 
-/// The ring. `retained` and `held` count cells backwards from `next`.
+/// The ring. `retained_cells` and `held` count cells backwards from `next`.
 #[derive(Debug, Default)]
 pub(crate) struct DataRing {
     bytes: Vec<u8>,
@@ -64,7 +64,7 @@ pub(crate) struct DataRing {
     /// The most cells that may be retained.
     limit: usize,
     /// The cells of the items that have not expired.
-    retained: usize,
+    retained_cells: usize,
     /// The cells of the items that are not overwritten.
     held: usize,
     /// The last record whose data is overwritten.
@@ -90,7 +90,7 @@ impl DataRing {
     }
 
     pub(crate) const fn retained(&self) -> usize {
-        self.retained * CELL
+        self.retained_cells * CELL
     }
 
     pub(crate) fn set_limit(&mut self, limit: usize) {
@@ -99,7 +99,7 @@ impl DataRing {
 
     pub(crate) fn clear(&mut self) {
         self.next = 0;
-        self.retained = 0;
+        self.retained_cells = 0;
         self.held = 0;
         self.overwritten = OrderNo::default();
     }
@@ -119,18 +119,19 @@ impl DataRing {
     /// Returns the oldest record that may stay.
     #[inline(always)]
     fn expire(&mut self, mut first: OrderNo, cells_max: usize) -> OrderNo {
-        while self.retained > 0 {
-            let (order, cells) = self.oldest_of(self.retained);
+        while self.retained_cells > 0 {
+            let (order, cells) = self.oldest_of(self.retained_cells);
             if order >= first {
-                if self.retained <= cells_max {
+                if self.retained_cells <= cells_max {
                     break;
                 }
-                // The record is still retained, but its data must make room, so it is dropped.
+                // Too many cells are in use, so this item must go, and the caller must drop its record with it.
                 first = order.next();
             }
-            self.retained -= cells;
-            // The items behind it are newer, so the next need not be read.
-            if order.get().wrapping_add(1) == first.get() && self.retained <= cells_max {
+            self.retained_cells -= cells;
+            // This is only a shortcut. All remaining items are of records from `first` on, so the next round would read
+            // one more item from memory only to stop.
+            if order.get().wrapping_add(1) == first.get() && self.retained_cells <= cells_max {
                 break;
             }
         }
@@ -143,8 +144,8 @@ impl DataRing {
         let len = u16::try_from(data.len()).expect("at most DATA_MAX");
         let start = self.next;
         let cells = cells_of(data.len());
-        self.retained = self.retained.wrapping_add(cells);
-        assert!(self.retained <= self.limit.min(self.cells), "retained data would be overwritten");
+        self.retained_cells = self.retained_cells.wrapping_add(cells);
+        assert!(self.retained_cells <= self.limit.min(self.cells), "retained data would be overwritten");
         // Expired items stay readable for a snapshot until the new one needs their cells.
         while self.held.wrapping_add(cells) > self.cells {
             let (oldest_order, freed) = self.oldest_of(self.held);
@@ -183,7 +184,7 @@ impl DataRing {
     }
 
     /// The oldest item within the newest `count` cells: its order number, and how many cells it takes. An item must
-    /// begin exactly there, as one does for `retained` and `held`.
+    /// begin exactly there, as one does for `retained_cells` and `held`.
     #[inline(always)]
     fn oldest_of(&self, count: usize) -> (OrderNo, usize) {
         // This is `next - count` around the ring, without a division.

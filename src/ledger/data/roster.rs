@@ -130,43 +130,49 @@ impl Roster {
 }
 
 impl Ledger {
-    /// For a restore: takes the cursors of a roster from when this ledger's last number was the last. Those that it has
-    /// already stay where they are, since their participants' databases may be as old as this ledger's backup.
+    /// For a restore: makes the ledger's set of cursors that of `roster`. The roster must have been written at the
+    /// order number that this ledger has now reached.
+    ///
+    /// A cursor that the ledger has already is not advanced, since its participant's database may be as old as this
+    /// ledger's backup.
     ///
     /// # Panics
     /// If the roster is of another moment.
     pub fn adopt(&mut self, roster: &Roster) {
         assert_eq!(roster.last, self.last_order(), "a roster of another moment");
-        // This stands for the commands that made the changes.
+        // A change of cursors is stamped with the count of delivered entries, by which stale commands are recognised.
+        // The archive lacks the commands that made these changes, so they count as one entry, to get a new stamp.
         self.counters.delivered += 1;
         if roster.has_votes && !self.data.has_votes {
-            self.require(self.time, Features::RELEASE_0_1_3);
+            // The archive also lacks the command that put vote sequences in force.
+            const VOTE_SEQUENCES: Features = Features::RELEASE_0_1_3;
+            self.require(self.time, VOTE_SEQUENCES);
         }
+        self.remove_outdated_cursors(roster);
+        for cursors in roster.backlogs() {
+            self.adopt_backlog(cursors);
+        }
+    }
+
+    /// Removes the cursors that had been removed by the time at which `roster` was written.
+    fn remove_outdated_cursors(&mut self, roster: &Roster) {
         for index in (0..self.data.cursors.all.len()).rev() {
             let cursor = self.data.cursors.all[index];
-            // One that has gone back was removed, and added again.
+            // No cursor moves backwards. If the roster has it at an earlier number, it was removed and added again.
             if roster.get(cursor.id).is_none_or(|listed| listed.acked < cursor.acked.seq) {
                 let backlog = self.data.backlogs.index(cursor.id.participant()).expect("a cursor has a backlog");
                 self.data.cursors.all.remove(index);
                 self.data.on_removal(backlog, self.counters.delivered);
             }
         }
-        for cursors in roster.backlogs() {
-            self.adopt_backlog(cursors);
-        }
     }
 
-    /// Creates or resizes the backlog that these cursors of a roster share, and gives it those that it lacks.
+    /// Creates or resizes the backlog that these cursors of a roster share, and adds the cursors that it lacks.
     fn adopt_backlog(&mut self, cursors: &[Listed]) {
-        let Listed { id, last, quota, is_capped, .. } = cursors[0];
+        // Each cursor of a roster repeats the fields of its backlog.
+        let Listed { id, last, is_capped, .. } = cursors[0];
         let participant = id.participant();
-        if self.data.limits.is_none() {
-            self.apply_offers();
-        }
-        // Only in this format can a cursor lie before its backlog.
-        if !self.data.has_archive_format {
-            self.require(self.time, Features::RELEASE_0_1_2);
-        }
+        self.enable_adopted_cursors();
         // The roster knows no transaction of the participant. If this ledger does, the participant has expired since,
         // and its sequence begins again.
         if let Some(participant) = participant
@@ -175,21 +181,47 @@ impl Ledger {
             self.forget(participant);
         }
 
-        let known = self.data.backlogs.get(participant).copied();
-        let cells = (quota / CELL as u64).max(known.map_or(0, |backlog| backlog.used()));
-        let has_cursor_in_archive = known.is_some_and(|backlog| self.data.slowest_in_archive(&backlog).is_some());
-        let backlog_index = self.set_quota(participant, cells);
-        // As in `reach_for`, a backlog with a cursor in the archive does not grow backwards.
-        if !has_cursor_in_archive {
-            let slowest_seq = cursors.iter().map(|listed| listed.acked).min().unwrap_or(last);
-            self.reach_back(backlog_index, slowest_seq, cells);
-        }
+        // The backlog is filled first, because each new cursor looks up its place in it.
+        let backlog_index = self.size_and_fill_adopted_backlog(cursors);
         for listed in cursors {
             self.adopt_cursor(backlog_index, listed);
         }
         self.data.backlogs.cap_mut(backlog_index).is_set = is_capped;
+        // Find the slowest cursor again, free what lies before it, and note whether any cursor has a `drop_after`.
         self.data.cursors.reindex();
         self.data.follow_new_cursors(backlog_index);
+    }
+
+    /// Puts in force what a roster's cursors depend on, in case the backup is older than the commands that did so.
+    fn enable_adopted_cursors(&mut self) {
+        // Backlogs need limits of data, which `apply_offers` sets. In a running cluster, the first command does that.
+        if self.data.limits.is_none() {
+            self.apply_offers();
+        }
+        // Only in the archive's format can a cursor lie before its backlog.
+        if !self.data.has_archive_format {
+            const ARCHIVE_FORMAT: Features = Features::RELEASE_0_1_2;
+            self.require(self.time, ARCHIVE_FORMAT);
+        }
+    }
+
+    /// Creates or resizes the backlog that these cursors of a roster share. Then copies retained transactions in front
+    /// of its start, back to the slowest of these cursors or until it is full. Returns its index.
+    fn size_and_fill_adopted_backlog(&mut self, cursors: &[Listed]) -> usize {
+        let Listed { id, last, quota, .. } = cursors[0];
+        let participant = id.participant();
+        let old_backlog = self.data.backlogs.get(participant).copied();
+        // A backlog cannot shrink below what it holds.
+        let cells = (quota / CELL as u64).max(old_backlog.map_or(0, |old| old.used()));
+        let has_cursor_in_archive = old_backlog.is_some_and(|old| self.data.slowest_in_archive(&old).is_some());
+        let backlog_index = self.set_quota(participant, cells);
+        // A cursor in the archive lies before the backlog, and names no valid cell. If the backlog grew back past that
+        // cursor, the cursor would point to a wrong place in it. So nothing is copied then.
+        if !has_cursor_in_archive {
+            let slowest_seq = cursors.iter().map(|listed| listed.acked).min().unwrap_or(last);
+            self.reach_back(backlog_index, slowest_seq, cells);
+        }
+        backlog_index
     }
 
     /// Adds a roster's cursor to the backlog at this index. One that exists keeps its place, and takes only

@@ -41,7 +41,7 @@ pub(crate) fn record_data(record: &Record<'_>, piece: u64) -> Option<Row> {
 impl Backlogs {
     /// Copies each backlog's row into `kept`, for a snapshot that begins now. Returns how many of the snapshot's
     /// positions the backlogs take.
-    fn keep(&mut self) -> u64 {
+    fn freeze_for_snapshot(&mut self) -> u64 {
         // The vector is taken out because `all` borrows the whole of `self`. It keeps its memory.
         let mut kept = core::mem::take(&mut self.kept);
         let mut end = 0;
@@ -55,7 +55,7 @@ impl Backlogs {
         end
     }
 
-    /// The row at one of the positions that `keep` has counted; `None` past the last backlog.
+    /// The row at one of the positions that `freeze_for_snapshot` has counted; `None` past the last backlog.
     fn kept_row(&self, position: u64) -> Option<Row> {
         let index = self.kept.partition_point(|kept| kept.end <= position);
         let KeptBacklog { row, end } = *self.kept.get(index)?;
@@ -90,9 +90,20 @@ impl Backlogs {
 }
 
 impl DataState {
+    /// Moves the cursors that lie within a backlog forward to `start`, unless they are past it already.
+    fn advance_cursors_to(&mut self, backlog: &Backlog, start: Mark) {
+        for cursor in self.cursors.of_mut(backlog.row.participant()) {
+            // A cursor may lie before the backlog, from a time when the backlog used the archives. Such a cursor has
+            // yet to read the archived transactions, so it stays.
+            if !backlog.is_in_archive(cursor) {
+                cursor.acked = cursor.acked.max(start);
+            }
+        }
+    }
+
     /// Copies the backlogs' rows, the cursors and the service time as they are now, since delivery goes on during a
     /// snapshot. Returns how many of the snapshot's positions they take, in the layout that `kept_row` reads.
-    fn keep(&mut self) -> u64 {
+    fn freeze_for_snapshot(&mut self) -> u64 {
         let Self { cursors, backlogs, .. } = self;
         cursors.kept.clear();
         for cursor in &cursors.all {
@@ -102,7 +113,7 @@ impl DataState {
         }
         cursors.kept_dropped = cursors.dropped;
         self.kept_service = self.has_archive_format.then_some(self.service);
-        let backlog_rows = backlogs.keep();
+        let backlog_rows = backlogs.freeze_for_snapshot();
         if !cursors.are_named && !self.has_archive_format {
             // Each backlog implies its one cursor, as older builds expect.
             return backlog_rows;
@@ -112,7 +123,8 @@ impl DataState {
         backlog_rows + heads + cursors.all.len() as u64
     }
 
-    /// The row at one of these positions. After the backlogs come the count of cursors, the service time if the
+    /// A row of the current snapshot, from the copies in the `kept` fields that were made when it began. `position`
+    /// counts from the first backlog's row. After the backlogs come the count of cursors, the service time if the
     /// archive's format is in force, and the cursors.
     pub(crate) fn kept_row(&self, position: u64) -> Option<Row> {
         let backlogs_end = self.backlogs.kept.last().map_or(0, |last| last.end);
@@ -120,6 +132,7 @@ impl DataState {
             return self.backlogs.kept_row(position);
         }
         let cursors = &self.cursors.kept;
+        // `kept_service` is `Some` exactly in the archive's format, which also has longer rows for cursors.
         match (position - backlogs_end, self.kept_service) {
             (0, _) => Some(Row::Cursors(cursors.len() as u64, self.cursors.kept_dropped)),
             (offset, None) => cursors.get(narrow(offset - 1)).map(|(cursor, _)| Row::Cursor(*cursor)),
@@ -130,8 +143,8 @@ impl DataState {
 }
 
 impl Ledger {
-    /// The row for a snapshot that begins now, and the positions that its backlogs take; `None` unless data is in
-    /// force.
+    /// Freezes the state of backlogs and cursors for a snapshot that begins now. Returns the row with the offers and
+    /// totals, and the number of rows that backlogs and cursors take; `None` unless data is in force.
     pub(crate) fn keep_data(&mut self) -> Option<(DataRow, u64)> {
         self.data.limits?;
         self.records.expire_data();
@@ -143,7 +156,7 @@ impl Ledger {
             backlogs.all().len() as u64,
             backlogs.quotas(),
         );
-        let positions = self.data.keep();
+        let positions = self.data.freeze_for_snapshot();
         Some((row, positions))
     }
 
@@ -154,26 +167,28 @@ impl Ledger {
         self.settle_backlogs();
     }
 
-    /// Frees the cells that a snapshot has left out.
+    /// Makes each backlog begin after the cells that the loaded snapshot has left out, and adjusts its cursors.
+    ///
+    /// A snapshot leaves out the cells that are freed while it is written. A running server goes on to deliver the
+    /// entries that freed them. A restored ledger never does, so this stands in for those entries.
     pub fn settle_backlogs(&mut self) {
         let data = &mut self.data;
         for index in 0..data.backlogs.all().len() {
             let backlog = data.backlogs.all()[index];
             // The backlog now begins at its first readable cell. `gone` lies past the end if it is `ALL_GONE`.
             let start = backlog.row.gone.min(backlog.row.end);
+            // A backup may record what each cursor has acknowledged while it was written. Those acks are certain.
             for cursor in data.cursors.of_mut(backlog.row.participant()) {
                 late_acks::apply(cursor, start);
             }
-            if data.is_archived(&backlog) {
+            let uses_archives = data.is_archived(&backlog);
+            if uses_archives {
                 // The missing cells may have been archived, and not acknowledged. So the cursors stay where they are,
                 // and the timestamp zero makes the archives keep everything for them.
                 data.leave_to_archive(index, start, Timestamp::default());
             } else {
-                for cursor in data.cursors.of_mut(backlog.row.participant()) {
-                    if !backlog.is_in_archive(cursor) {
-                        cursor.acked = cursor.acked.max(start);
-                    }
-                }
+                // Without archives, cells are freed only once no cursor needs them. So the cursors can skip them.
+                data.advance_cursors_to(&backlog, start);
             }
             let row = data.backlogs.row_mut(index);
             row.acked = start;
@@ -226,30 +241,38 @@ fn is_consistent(cursor: &CursorRow, backlog: &Backlog, others: &[CursorRow]) ->
 /// invalid.
 #[derive(Clone, Debug)]
 pub(crate) struct DataLoader {
-    row: Option<DataRow>,
+    /// The row with the servers' offers of limits, which must come before all other rows about data.
+    offers_row: Option<DataRow>,
     /// The data of the next record.
     sender: Principal,
     data: [u8; DATA_MAX],
-    len: usize,
+    buffered_len: usize,
     /// The next cell of the last backlog.
     cell: u64,
     /// How many cursors are still to come.
-    cursors: u64,
+    cursors_left: u64,
 }
 
 impl Default for DataLoader {
     fn default() -> Self {
-        Self { row: None, sender: Principal::default(), data: [0; DATA_MAX], len: 0, cell: 0, cursors: 0 }
+        Self {
+            offers_row: None,
+            sender: Principal::default(),
+            data: [0; DATA_MAX],
+            buffered_len: 0,
+            cell: 0,
+            cursors_left: 0,
+        }
     }
 }
 
 impl DataLoader {
     /// Loads the row with the offers, and reserves the memory for data; `None` if that row has come before.
     pub(crate) fn begin(&mut self, ledger: &mut Ledger, row: &DataRow) -> Option<()> {
-        if self.row.is_some() {
+        if self.offers_row.is_some() {
             return None;
         }
-        self.row = Some(*row);
+        self.offers_row = Some(*row);
         ledger.data.offers = offers(row);
         ledger.data.removed_at = row.removed_at;
         ledger.reserve_data(needed(row));
@@ -257,19 +280,20 @@ impl DataLoader {
         Some(())
     }
 
+    /// Buffers a piece of the next record's data; `None` if the piece comes too early, or makes the data too long.
     pub(crate) fn record_data(&mut self, row: &RecordDataRow) -> Option<()> {
-        // Without the row of the offers, there is no ring for data.
-        self.row?;
+        // The memory for data is reserved when the row with the offers is loaded, so that row must have come.
+        self.offers_row?;
         let bytes = row.bytes.as_slice();
-        self.data.get_mut(self.len..self.len + bytes.len())?.copy_from_slice(bytes);
+        self.data.get_mut(self.buffered_len..self.buffered_len + bytes.len())?.copy_from_slice(bytes);
         self.sender = row.sender;
-        self.len += bytes.len();
+        self.buffered_len += bytes.len();
         Some(())
     }
 
     /// Gives the newest record the data that came before it. Returns how many records that drops.
     pub(crate) fn attach(&mut self, ledger: &mut Ledger) -> u64 {
-        match core::mem::take(&mut self.len) {
+        match core::mem::take(&mut self.buffered_len) {
             0 => 0,
             len => ledger.records.attach(self.sender, &self.data[..len]),
         }
@@ -313,18 +337,18 @@ impl DataLoader {
     /// the row comes before the offers or a second time, or if there are too many.
     pub(crate) fn cursors(&mut self, ledger: &mut Ledger, count: u64, dropped: u64) -> Option<()> {
         let cursors = &mut ledger.data.cursors;
-        if self.row.is_none() || cursors.are_named || narrow(count) > CURSOR_SLOTS {
+        if self.offers_row.is_none() || cursors.are_named || narrow(count) > CURSOR_SLOTS {
             return None;
         }
         cursors.all.clear();
-        self.cursors = count;
+        self.cursors_left = count;
         cursors.are_named = true;
         cursors.dropped = dropped;
         Some(())
     }
 
     pub(crate) fn service(&self, ledger: &mut Ledger, row: &ServiceRow) -> Option<()> {
-        if self.row.is_none() || !ledger.data.has_archive_format {
+        if self.offers_row.is_none() || !ledger.data.has_archive_format {
             return None;
         }
         ledger.data.service = *row;
@@ -333,11 +357,12 @@ impl DataLoader {
 
     /// Loads the next cursor; `None` if none is due, it is out of order, or it does not fit its backlog.
     pub(crate) fn cursor(&mut self, ledger: &mut Ledger, row: &CursorRow, cap: Option<Cap>) -> Option<()> {
+        let has_archive_format = ledger.data.has_archive_format;
         // Cursors come with their backlog's cap exactly if the archive's format is in force.
-        if self.cursors == 0 || cap.is_some() != ledger.data.has_archive_format {
+        if self.cursors_left == 0 || cap.is_some() != has_archive_format {
             return None;
         }
-        self.cursors -= 1;
+        self.cursors_left -= 1;
         let DataState { cursors, backlogs, .. } = &mut ledger.data;
         let participant = row.id.participant();
         let index = backlogs.index(participant).ok()?;
@@ -345,7 +370,7 @@ impl DataLoader {
         let backlog = &backlogs.all()[index];
         // A cursor may lie before its backlog only in the archive's format, and then holds no cell of it.
         let fits = if backlog.is_in_archive(row) {
-            cap.is_some() && row.acked.cell <= backlog.row.acked.cell
+            has_archive_format && row.acked.cell <= backlog.row.acked.cell
         } else {
             is_consistent(row, backlog, cursors.of(participant))
         };
@@ -365,7 +390,8 @@ impl DataLoader {
         }
         let index = backlogs.all().len().checked_sub(1)?;
         let backlog = backlogs.row_mut(index);
-        // Rows are made at different times, and again after a loss, so either mark may be the later one.
+        // Rows are made at different times, and again after a loss, so either mark may be the later one. But a mark is
+        // a pair of sequence number and cell, and neither mark precedes the other if those two disagree.
         let is_ordered = backlog.gone.precedes(row.gone) || row.gone.precedes(backlog.gone);
         if !is_ordered || !may_be_gone(backlog, row.gone) {
             return None;
@@ -396,18 +422,19 @@ impl DataLoader {
         data.cursors.reindex();
         for index in 0..data.backlogs.all().len() {
             let start = data.backlogs.all()[index].row.acked;
+            // This frees what lies before the slowest cursor. The sender's backlog held nothing there, so the snapshot
+            // is invalid if the start moves.
             data.follow_new_cursors(index);
-            // The sender's backlog held nothing before its slowest cursor, so that cannot have freed anything.
             if !data.has_cursor(index) || data.backlogs.all()[index].row.acked != start {
                 return Err("cursors");
             }
         }
-        if self.cursors > 0 {
+        if self.cursors_left > 0 {
             return Err("cursors");
         }
-        let row = self.row.unwrap_or_default();
+        let row = self.offers_row.unwrap_or_default();
         let backlogs = &ledger.data.backlogs;
-        if ledger.data_retained() as u64 != row.retained || self.len > 0 {
+        if ledger.data_retained() as u64 != row.retained || self.buffered_len > 0 {
             return Err("bytes of data");
         }
         let is_whole = backlogs.all().len() as u64 == row.backlogs && backlogs.quotas() == row.quotas;

@@ -106,8 +106,8 @@ impl DataState {
         self.has_votes && votes::is_vote_cursor(cursor) && self.replica_of(cursor).is_none()
     }
 
-    /// Gives a replica's `drop_after` to its companions, after any of them was added or changed. Otherwise they would
-    /// keep what the rule is meant to free.
+    /// Copies `drop_after` from a replica's own cursor to its companions: its vote cursor, and the cursor that marks it
+    /// as stopped. Otherwise they would keep what dropping is meant to free. `changed` may be any of the three.
     pub(super) fn share_rule(&mut self, changed: CursorId) {
         if !self.has_votes {
             return;
@@ -117,7 +117,9 @@ impl DataState {
             let Some((backlog, index)) = self.find(companion) else { continue };
             let cursor = &mut self.cursors.all[index];
             cursor.drop_after = replica.drop_after;
+            // The timeout counts from `since`. A companion must not time out before the replica's own cursor.
             cursor.since = cursor.since.max(replica.since);
+            // The backlog caches whether any of its cursors has a `drop_after`, which this brings up to date.
             self.follow_new_cursors(backlog);
         }
     }

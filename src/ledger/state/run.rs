@@ -179,8 +179,8 @@ impl Ledger {
         self.records.warm_histories(order);
     }
 
-    /// Prefetches the index for a frame that is delivered later, if it has long data. Such a frame has few entries, which
-    /// would reach the index before the lines that [`Ledger::warm_frame`] asks for.
+    /// Prefetches the index for a frame that is delivered later, if it has long data. Such a frame has too few entries
+    /// to hide the latency of the prefetches that `warm_frame` issues just before delivery.
     #[inline(never)]
     pub fn warm_later_frame(&self, frame: &[u8]) {
         let mut entries = Entries::of(frame);

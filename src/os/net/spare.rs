@@ -52,18 +52,24 @@ struct Spare {
 }
 
 impl Spare {
-    /// A spare for `full`, in the address family of `to`.
+    /// Opens a second socket that sends to `to` in place of `full`, whose send buffer has no room.
+    ///
+    /// The spare must send from the same port as `full`, but take none of its input. So it binds that port at a
+    /// multicast address whose group it never joins, and each send names the real source address.
     fn open(full: &UdpSocket, to: SocketAddr) -> io::Result<Self> {
         let local = full.local_addr()?;
+        // The multicast address has the family of `to`, where an IPv4-mapped address counts as IPv4.
         let group = own_group(unmapped(to));
         let fd = open(group)?;
-        // The kernel doubles this, so the spare holds more than waits for one dead host.
+        // Up to `UNRESOLVED_BYTES` stay in the buffer while a dead host does not answer ARP. The kernel doubles the
+        // size that is set here, so one dead host cannot fill the spare.
         let bytes = getsockopt(full, sockopt::SndBuf)?.max(UNRESOLVED_BYTES);
         setsockopt(&fd, sockopt::SndBuf, &bytes)?;
         // The spares of other threads have the same address. Only sockets of the same user can share a port this way.
         setsockopt(&fd, sockopt::ReusePort, &true)?;
         let bind_spare = || bind(&fd, SocketAddr::new(group, local.port()));
         let source = if local.ip().is_unspecified() {
+            // `full` has the port at all addresses, including the multicast one, so it must allow this bind.
             sharing_port(full, bind_spare)?;
             None
         } else {

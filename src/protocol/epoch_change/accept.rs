@@ -65,6 +65,9 @@ impl<W: Copy> Replica<W> {
     }
 
     /// The value to propose if no reporter has accepted one; `None` while it is better to wait for more reports.
+    ///
+    /// *Wishes* are the requests to open or close streams, and to promote learners. An *heir* is a restarted process
+    /// that votes in its predecessor's name, from that one's journal.
     fn new_value(&self, now: Now) -> Option<Configuration> {
         let installed = self.configuration()?;
         let change = &self.state.change;
@@ -78,11 +81,12 @@ impl<W: Copy> Replica<W> {
         let heirs = change.reporters() & change.heirs();
         let members = change.reporters() - heirs;
         if !heirs.is_empty() && !self.quorum.is_majority(members) {
-            // The order needs these heirs as members, even if their streams have to wait for a later change.
+            // The order needs these heirs as members, so the wish to promote them must stand. If room is short, only
+            // the new streams wait for a later change.
             let value = value_for(self.wishes_with_heirs(now))?;
             return if fits(&value) { Some(value) } else { without_new_streams(&value) };
         }
-        // Without wishes a value opens no stream, so it needs no room.
+        // Here all wishes can wait if room is short. Without wishes a value opens no stream, so it needs no room.
         let value = match value_for(self.wishes(now)) {
             Some(value) if fits(&value) => value,
             _ => value_for(Wishes::default())?,

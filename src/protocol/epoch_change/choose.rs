@@ -31,6 +31,11 @@ pub struct Wishes {
 }
 
 impl Wishes {
+    /// Whether a learner is to be promoted to this server's member. The incarnation zero stands for none.
+    fn has_learner_for(&self, server: ServerId) -> bool {
+        self.admit[server.index()].get() != 0
+    }
+
     /// Why a change is needed; `None` if nothing is asked for.
     pub(crate) fn reason(&self) -> Option<Reason> {
         if self.drain != 0 {
@@ -66,6 +71,14 @@ impl Reports<'_> {
         self.all.iter().flatten().filter_map(len).max().unwrap_or_default()
     }
 
+    /// The next base of a stream that stays open: its largest reported length. Only a mutation keeps `old_base`.
+    fn base_of_open(&self, row: usize, old_base: FrameNo) -> FrameNo {
+        if self.mutation.is(RemovedRule::NoBaseForOpen) {
+            return old_base;
+        }
+        self.longest(row)
+    }
+
     /// The timestamp above which a new stream begins. No decided entry is later.
     fn start_timestamp(&self) -> Timestamp {
         if self.mutation.is(RemovedRule::OpenFromZero) || self.mutation.is(RemovedRule::StampAnywhere) {
@@ -98,7 +111,7 @@ pub fn choose(
     // A member that has reported is alive, so it is neither replaced nor closed on suspicion.
     let servers = ServerSet::all(current.servers());
     let unreported = servers.filter(|server| reports.of_member(server.index()).is_none());
-    let promoted = unreported.filter(|server| wishes.admit[server.index()].get() != 0);
+    let promoted = unreported.filter(|server| wishes.has_learner_for(server));
     let suspected = unreported.filter(|server| reports.accusers(server) >= current.majority());
     // A promoted learner gets a new stream, and its predecessor's is closed. So its server may get two rows.
     let opening = promoted | ServerSet::from_bits(wishes.open);
@@ -115,10 +128,7 @@ pub fn choose(
             && !closing.contains(server)
         {
             let row = current.rows()[row_index];
-            let mut base = reports.longest(row_index);
-            if mutation.is(RemovedRule::NoBaseForOpen) {
-                base = row.base;
-            }
+            let base = reports.base_of_open(row_index, row.base);
             add_row(&mut rows, Row { base, ..row });
         } else if opening.contains(server) {
             let stream = StreamId { server, opened: epoch };

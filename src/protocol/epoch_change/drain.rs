@@ -76,7 +76,8 @@ impl Drain {
         }
     }
 
-    /// Whether all servers stop. The servers that are `gone` need not announce it.
+    /// Whether all servers stop. The servers that are `gone` need not announce it. A vacant server has no member that
+    /// could announce it, so unless it is among `gone`, it counts as staying: a process may be about to join as it.
     pub(crate) fn all_stop(
         &self,
         me: ServerId,
@@ -91,7 +92,8 @@ impl Drain {
         (ServerSet::all(installed.servers()) - gone).into_iter().all(|server| {
             let has_announced = !installed.vacant().contains(server)
                 && installed.incarnation(server) == Some(self.announced[server.index()]);
-            // A peer that left before the last announcement may have a successor by now, which stays.
+            // A peer that left before the last announcement may have a successor by now, which stays. So each peer must
+            // have echoed a header that this server sent after `announced_at`, when it heard that announcement.
             let has_answered_since = server == me || peers[server.index()].echoed > self.announced_at;
             has_announced && has_answered_since
         })

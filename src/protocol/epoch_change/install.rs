@@ -14,7 +14,8 @@ use ordain_types::{DATA_MAX, Instance, PARTICIPANTS_MAX, ServerSet};
 use super::choose::is_idle;
 use super::describe::{Excused, describe_step, report_streams};
 use crate::configuration::Configuration;
-use crate::interface::events::Event;
+use crate::failure_detector::FailureDetector;
+use crate::interface::events::{Event, Step};
 use crate::interface::io::{Now, Outbox, Request};
 use crate::ledger::Participants;
 use crate::mutations::RemovedRule;
@@ -26,6 +27,18 @@ use crate::replication::header_rx::Route;
 /// There are no free slots for the streams that a configuration opens.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NoRoomForStreams;
+
+/// What a server knew just before it installed a configuration.
+struct BeforeInstall {
+    configuration: Option<Configuration>,
+    failure_detector: FailureDetector,
+    /// The servers that were stopping gracefully, which may include this one.
+    stopping: ServerSet,
+    /// The reason for the change, and how long it has blocked entries; `None` for the first configuration.
+    step: Option<Step>,
+    /// This process was voting in its predecessor's name, from that one's journal.
+    was_heir: bool,
+}
 
 impl<W: Copy> Replica<W> {
     /// Installs the next configuration if it is decided and all its bases are held. Returns whether it did.
@@ -54,39 +67,18 @@ impl<W: Copy> Replica<W> {
         }
         let is_named = new.incarnation(self.quorum.me()) == Some(self.incarnation);
         if is_named {
+            // The log must be able to tell this process's streams from a predecessor's before it closes or opens any.
             self.streams.note_named(&new);
         }
-        // Entries that are already stamped belong to the old stream.
+        // Entries that are already stamped belong to the old stream, so their frame ends before the switch.
         self.streams.close_frame(now.local);
 
-        // The events describe what has led to the change, which the steps below erase.
-        let old = self.state.configuration;
-        let old_detector = self.state.failure_detector;
-        let mut stopping = self.state.peers.leaving(self.quorum.peers());
-        if self.is_draining() {
-            stopping.insert(self.quorum.me());
-        }
-        let excused = Excused { stopping, aside: self.aside() };
-        let step = old.map(|old| describe_step(now.local, &old, &new, excused, &self.streams));
-        let was_heir = self.state.heirs.is_heir();
+        // The events describe what has led to the change, which the switch erases.
+        let before = self.capture_before_install(now, &new);
+        self.switch_configuration(now, &before, &new, is_named, out);
+        self.report_install(&before, &new, is_named, out);
 
-        self.install_streams(&new, is_named, out);
-        self.begin_epoch(now, old.as_ref(), &new);
-        self.state.peers.left = (self.state.peers.left | stopping) - new.writers();
-        self.notify_mechanisms(now, old.as_ref(), &new);
-        // Acknowledge now: a ballot may be promised in this turn, and peers must know that the bases are held here.
-        self.acknowledge();
-        self.state.peers.forget_statuses();
-
-        self.counters.epochs += 1;
-        out.event(Event::Entered { epoch: new.epoch, instance: new.instance, step });
-        if was_heir && !self.state.heirs.is_heir() && !is_named {
-            out.event(Event::JournalSuperseded);
-        }
-        if old.is_some() {
-            report_streams(&new, &old_detector, Excused { stopping, aside: self.aside() }, out);
-        }
-
+        // The members may have changed, so that all of them now support the check of retries (R-ONCE).
         self.poll_idempotency(now);
         // Headers of the new epoch that arrived before it was installed count now.
         for server in self.quorum.all() {
@@ -94,8 +86,68 @@ impl<W: Copy> Replica<W> {
                 self.apply_header(now, &header, Route::Direct, HeaderKind::Vote, out);
             }
         }
+        // If this server's stream was closed, the entries that were cut off go into its new stream.
         self.restamp_backlog(now);
         Ok(())
+    }
+
+    /// Copies the state that installing `new` overwrites, and that is still needed afterwards.
+    fn capture_before_install(&self, now: Now, new: &Configuration) -> BeforeInstall {
+        let configuration = self.state.configuration;
+        let failure_detector = self.state.failure_detector;
+        let mut stopping = self.state.peers.leaving(self.quorum.peers());
+        if self.is_draining() {
+            stopping.insert(self.quorum.me());
+        }
+        // A server that stops, or is set aside as slow, loses its stream without having failed.
+        let excused = Excused { stopping, aside: self.aside() };
+        let step = configuration.map(|old| describe_step(now.local, &old, new, excused, &self.streams));
+        BeforeInstall { configuration, failure_detector, stopping, step, was_heir: self.state.heirs.is_heir() }
+    }
+
+    /// Moves the streams and all other state to `new`. `is_named` says whether `new` has this process as a member.
+    fn switch_configuration(
+        &mut self,
+        now: Now,
+        before: &BeforeInstall,
+        new: &Configuration,
+        is_named: bool,
+        out: &mut impl Outbox<W>,
+    ) {
+        let old = before.configuration.as_ref();
+        // These two come first, because the later steps read the new streams and the new epoch.
+        self.install_streams(new, is_named, out);
+        self.begin_epoch(now, old, new);
+        // A stopping server counts as having left from when its stream is closed, until it has an open stream again.
+        self.state.peers.left = (self.state.peers.left | before.stopping) - new.writers();
+        self.notify_mechanisms(now, old, new);
+        // Peers must learn that this server holds the frames that `new` requires. That cannot wait: the server may
+        // promise a ballot later in this turn, and then acknowledges nothing more in this epoch.
+        self.acknowledge();
+        // The peers' suspicions and requests were for the old epoch, and would begin the next change at once.
+        self.state.peers.forget_statuses();
+    }
+
+    /// Counts the epoch that was just installed, and emits its events. `is_named` says whether `new` has this process
+    /// as a member.
+    fn report_install(
+        &mut self,
+        before: &BeforeInstall,
+        new: &Configuration,
+        is_named: bool,
+        out: &mut impl Outbox<W>,
+    ) {
+        self.counters.epochs += 1;
+        out.event(Event::Entered { epoch: new.epoch, instance: new.instance, step: before.step });
+        if before.was_heir && !self.state.heirs.is_heir() && !is_named {
+            // This process has lost the vote that it had from its predecessor's journal, without becoming a member.
+            out.event(Event::JournalSuperseded);
+        }
+        if before.configuration.is_some() {
+            // The slow servers are read afresh, because a server whose process was replaced is no longer set aside.
+            let excused = Excused { stopping: before.stopping, aside: self.aside() };
+            report_streams(new, &before.failure_detector, excused, out);
+        }
     }
 
     /// Closes and opens the streams, and raises the clock to the start of every open one.
@@ -121,6 +173,7 @@ impl<W: Copy> Replica<W> {
         if let Some(old) = old {
             assert!(new.epoch > old.epoch, "epoch {} must not follow epoch {}", new.epoch, old.epoch);
             if let Some(acks) = &self.state.acks {
+                // The witness remembers each member's last acknowledgement beyond the epoch that ends here.
                 self.state.witness.on_leave(old, acks);
             }
         }
@@ -129,11 +182,15 @@ impl<W: Copy> Replica<W> {
         self.state.acks = Some(Acks::new(new));
         self.state.change = Default::default();
 
-        let mut keeps_timeouts = old.is_some_and(|old| new.follows(old) && is_idle(old, new));
+        // A change that changes nothing must not restart the timeouts, or a series of them would hide a crash (the
+        // simulator's scenario S253).
+        let changes_nothing = old.is_some_and(|old| new.follows(old) && is_idle(old, new));
+        let mut keeps_timeouts = changes_nothing;
         if self.settings.mutation().is(RemovedRule::RestartAllTimeouts) {
             keeps_timeouts = false;
         }
-        // A change that changes nothing must not restart the timeouts, or a series of them would hide a crash (S253).
+        // Even then, the timeouts that had expired when this server joined the change do restart: the change has
+        // considered those suspicions, and closed no stream for them.
         self.state.failure_detector.on_install(now.local, new, keeps_timeouts.then_some(joined_change_at));
     }
 

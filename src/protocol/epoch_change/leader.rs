@@ -83,9 +83,13 @@ impl Outlook {
     pub(crate) fn turn(&self) -> Turn {
         let Some(need) = self.need() else { return Turn::Wait };
         let me = self.voter.quorum.me();
+        // To follow a server is to promise its next ballot unasked. That cannot work for an heir (a restarted process
+        // that votes from its journal), since an heir's first ballot has a random number.
         let first_if_other_member =
             self.first_in_line().filter(|first| *first != me && !self.all_heirs().contains(*first));
         match first_if_other_member {
+            // The first in line hears a majority's suspicion too, and leads at once. Other needs may be known only
+            // here.
             Some(first) if need == Need::Suspicion => Turn::Follow(first),
             _ if !self.can_lead() => Turn::Wait,
             _ => match (need, self.servers_ahead()) {
@@ -104,7 +108,7 @@ impl Outlook {
             // A server that is not in line comes after all others.
             return self.voter.quorum.servers();
         }
-        let has_owner = matches!(self.promised, Promised::To(owner) if !self.is_suspected(owner));
+        let has_owner = matches!(self.promised, Promised::To(owner) if !self.is_suspected_by_majority(owner));
         usize::from(has_owner) + line.filter(|server| self.rank(server) < self.rank(me)).len()
     }
 
@@ -130,20 +134,27 @@ impl Outlook {
         self.linked(self.heirs, self.voter.is_heir)
     }
 
-    /// R-WAIT: those of the `syncing` servers whose votes a ballot of this server would have to wait for again.
-    pub(crate) fn needed_disks(&self, syncing: ServerSet, trusts_journals: bool) -> ServerSet {
+    /// R-WAIT: those of the `syncing` servers whose votes a ballot of this server would have to wait for again. While
+    /// they write their votes to disk, taking over gains nothing, so the caller does not.
+    ///
+    /// R-ONE-MORE matters here. An heir is a restarted process that votes from a journal, which may have been set back.
+    /// So a bare majority with heirs, once it has voted, waits for one more voter. `has_given_up_extra_voter` says that
+    /// this wait has ended without one, so that any majority suffices.
+    pub(crate) fn needed_disks(&self, syncing: ServerSet, has_given_up_extra_voter: bool) -> ServerSet {
         let quorum = self.voter.quorum;
         let ready = self.in_touch() - syncing - self.no_vote;
         if !quorum.is_majority(ready) {
-            // No majority can vote without them.
-            syncing
-        } else if suffice(quorum, ready, self.all_heirs()) || trusts_journals {
-            // The ready ones suffice, or have stopped waiting for one more. Only the leader's own disk counts.
-            syncing & ServerSet::of(quorum.me())
-        } else {
-            // A disk that never answers must not keep a bare majority from beginning its wait (R-ONE-MORE).
-            syncing - self.no_vote
+            // No ballot can succeed without the syncing servers, so even a stalled disk is worth waiting for.
+            return syncing;
         }
+        let needs_extra_voter = !suffice(quorum, ready, self.all_heirs()) && !has_given_up_extra_voter;
+        if needs_extra_voter {
+            // A syncing server can be the extra voter. But a disk in `no_vote` may never answer. Waiting for it would
+            // keep the ready majority from voting, and so from ever starting the timeout for the extra voter.
+            return syncing - self.no_vote;
+        }
+        // The ready servers suffice. Only this server's own disk counts, since it would lead the ballot.
+        syncing & ServerSet::of(quorum.me())
     }
 
     fn members(&self) -> ServerSet {
@@ -188,7 +199,7 @@ impl Outlook {
         has_majority && !self.no_vote.contains(self.voter.quorum.me())
     }
 
-    /// The servers that this one expects to lead in their turn. If it is not among them, its turn comes after all.
+    /// The servers that this one expects to lead in their turn. If it is not among them, it leads last.
     fn line(&self) -> ServerSet {
         let me = self.voter.quorum.me();
         // A suspicion of an heir's server is meant for its predecessor, so it does not count.
@@ -197,7 +208,7 @@ impl Outlook {
         };
         (self.in_touch() - self.no_vote).filter(|server| {
             let is_fit = if server == me { self.can_lead() } else { !suspects(me, server) && !suspects(server, me) };
-            is_fit && !self.is_suspected(server)
+            is_fit && !self.is_suspected_by_majority(server)
         })
     }
 
@@ -212,7 +223,7 @@ impl Outlook {
     }
 
     /// Whether a majority suspects the process that votes for `server`. Members suspect an heir's predecessor only.
-    fn is_suspected(&self, server: ServerId) -> bool {
+    fn is_suspected_by_majority(&self, server: ServerId) -> bool {
         self.is_accused(server) && !self.all_heirs().contains(server)
     }
 

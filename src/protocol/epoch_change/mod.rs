@@ -80,9 +80,11 @@ impl<W: Copy> Replica<W> {
     pub(super) fn poll_epoch_change(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let mut due = self.poll_failure_detector(now, out);
         self.poll_config_request(now, out);
+        // Track how far the peers have come, to notice if this server fails to catch up with them.
         self.renew_goal(now);
         if self.votes() {
             if self.is_heir() {
+                // This process has restarted, and votes in its predecessor's name, from that one's journal.
                 self.poll_heir(now);
             }
             self.run_paxos(now, out);
@@ -102,6 +104,7 @@ impl<W: Copy> Replica<W> {
             due = now.local;
         }
         if self.is_changing() {
+            // Fetch the frames that the installed or the next configuration requires this server to hold.
             self.request_bases(now);
             due = due.min(self.poll_stalled_change(now, out));
         }
