@@ -192,18 +192,19 @@ fn add_metric(block: &ReadBlock, metric: &Read, help: String, page: &mut Page) {
 /// A metric's name in Prometheus, which ends with `suffix`, and the divisor that converts its values to the base unit.
 fn name_and_divisor(block: &ReadBlock, entry: &MetricEntry, suffix: &str) -> (String, f64) {
     let name = SPELT_OUT.iter().find(|(short, _)| *short == entry.name).map_or(entry.name.as_str(), |(_, long)| long);
-    let (name, unit) = name.strip_suffix("_ppm").map_or((name, entry.unit.as_str()), |bare| (bare, "ppm"));
-    let (unit, divisor) = match unit {
+    // A metric in parts per million declares no unit, and has it only at the end of its name.
+    let (stem, stored_unit) = name.strip_suffix("_ppm").map_or((name, entry.unit.as_str()), |stem| (stem, "ppm"));
+    let (base_unit, divisor) = match stored_unit {
         "ns" => ("_seconds", 1e9),
         "bytes" => ("_bytes", 1.0),
         "ppb" => ("_ratio", 1e9),
         "ppm" => ("_ratio", 1e6),
         _ => ("", 1.0),
     };
-    // The base unit takes the place of the unit at the end of the name.
-    let bare = name.strip_suffix(entry.unit.as_str()).map_or(name, |bare| bare.trim_end_matches('_'));
+    // The base unit also replaces a declared unit at the end of the name: `delay_ns` becomes `delay_seconds`.
+    let bare = stem.strip_suffix(entry.unit.as_str()).map_or(stem, |bare| bare.trim_end_matches('_'));
     let prefix = if matches!(block.name.as_str(), "core" | "io") { format!("{}_", block.name) } else { String::new() };
-    (format!("ordain_{prefix}{bare}{unit}{suffix}"), divisor)
+    (format!("ordain_{prefix}{bare}{base_unit}{suffix}"), divisor)
 }
 
 /// The number that a stored word stands for; `None` if it stands for unknown.
@@ -212,6 +213,7 @@ fn known_value(entry: &MetricEntry, stored: u64) -> Option<f64> {
         // Every word is a value here: `u64::MAX` is -1.
         return Some(signed(stored));
     }
+    // Such a gauge has a slot for each possible element, such as each peer, and the unused slots stay 0.
     let is_gauge_with_elements = entry.kind != Kind::Counter && !entry.elements.is_empty();
     let is_unknown = stored == u64::MAX || (is_gauge_with_elements && stored == 0);
     if is_unknown { None } else { Some(real(stored)) }

@@ -382,7 +382,8 @@ impl Transfer {
         let index = self.segments.partition_point(|segment| segment.range.end <= range.start);
         let overlapped = self.segments.get(index).filter(|segment| segment.range.start < range.end);
         match overlapped.cloned() {
-            // No request waits for it, but it fills a gap.
+            // No request waits for it, but it fills a gap. If the list of segments is full, `insert` evicts the last
+            // one. So there is room for any chunk but one that would come behind a full list.
             None if index < self.slots => self.insert(index, Segment { range: range.clone(), slot: None }),
             // It answers a request. A segment has no slot until its chunk arrives.
             Some(Segment { range: asked, slot: None }) if asked.start == range.start && range.end <= asked.end => {
@@ -398,6 +399,7 @@ impl Transfer {
         }
         self.density.note(range.end - range.start, bytes as u64);
         self.resize_window_on_arrival();
+        // A slot is always free here: there are no more segments than slots, and this segment has none yet.
         let slot = self.free.pop();
         self.segments[index] = Segment { range, slot };
         slot

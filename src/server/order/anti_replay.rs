@@ -33,8 +33,9 @@ struct Sealed {
 }
 
 impl Sealed {
-    /// A reply is sealed when it is made, not when it is sent, because the receiver drops datagrams that were marked
-    /// before a response.
+    /// Seals a challenge or a response, which gives it its packet number. That must not wait until it is sent: a peer
+    /// accepts only packet numbers above that of the response to its challenge, and would drop the datagrams that were
+    /// sealed in between.
     fn new(
         socket: SocketId,
         to: SocketAddr,
@@ -80,6 +81,7 @@ impl Order {
     /// Returns whether a datagram may reach the replica or the clock, and challenges or answers its sender (R-FRESH).
     #[inline]
     pub(super) fn check_fresh(&mut self, now: LocalTime, arrival: &Arrival<'_, SocketAddr>, socket: SocketId) -> bool {
+        // Only a simulated server has a tap, through which the simulator may skip the check or change its verdict.
         if self.out.tap.as_ref().is_some_and(|tap| !tap.checks_replays()) {
             return true;
         }
@@ -88,6 +90,8 @@ impl Order {
         if let Some(reply) = reply {
             self.queue_check(socket, arrival.source, reply);
         }
+        // `Checked` and `Met` mean that the datagram was itself a challenge or a response, so it goes no further. `Met`
+        // is a first contact, before which one server has dropped the other's datagrams, greetings included.
         match verdict {
             Verdict::Fresh | Verdict::Checked => {}
             Verdict::Stale => self.out.metrics.peer_stale.add(1),

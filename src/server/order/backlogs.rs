@@ -29,6 +29,10 @@ const WAITING_MAX: usize = 256;
 const LATE: Span = Span::millis(100);
 /// How long a read is kept for that attempt.
 const KEEP: Span = Span::secs(5);
+/// In place of the default quota, this tells a client that has named no cursor that it must name one.
+const QUOTA_NAME_REQUIRED: u64 = 0;
+/// The replies to a BACKLOG take no part in flow control.
+const NO_GRANT: u16 = 0;
 
 /// A BACKLOG that was taken from the queue of an ingress.
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +53,7 @@ impl Pending {
 
     /// Whether this is a subscriber's periodic question of what is in force, which is an acknowledgement of 0. That is
     /// not worth a barrier each time, so the reply never states that its cursor is missing.
-    fn is_routine(&self) -> bool {
+    fn is_subscriber_poll(&self) -> bool {
         self.is_of_subscriber && matches!(self.message.action, Action::Change(Change::Ack { seq }) if seq.get() == 0)
     }
 
@@ -121,8 +125,8 @@ impl WaitingReads {
 }
 
 impl Order {
-    /// Answers the BACKLOGs that the readers have taken in this turn. Returns whether an entry may have been appended,
-    /// which only the next turn sends.
+    /// Answers the BACKLOG messages that the readers have taken in this turn, by which clients show, list or change
+    /// cursors. Returns whether an entry may have been appended, which only the next turn sends.
     pub(super) fn serve_backlogs(&mut self, now: Now) -> bool {
         let mut may_have_appended = false;
         // A reader's landmark that this order lacks may show a rollback. `note_fit` may append a barrier to find out.
@@ -135,8 +139,8 @@ impl Order {
             may_have_appended = true;
             match self.why_not_backlog(now, &pending) {
                 Some(reason) => self.refuse_backlog(pending.waiter, reason),
-                None if pending.is_routine() || !self.is_read(&pending.message) => self.answer_backlog(now, &pending),
-                None => self.begin_read(now, pending),
+                None if self.needs_barrier(&pending) => self.begin_read(now, pending),
+                None => self.answer_backlog(now, &pending),
             }
         }
         if self.readers.past_the_end().has_waiting() {
@@ -149,9 +153,14 @@ impl Order {
     /// Advances the readers that have asked past the end of a sequence. Only a barrier shows that this server does not
     /// merely lag. Returns whether it has appended one for them.
     fn poll_past_the_end(&mut self, now: Now) -> bool {
+        // A barrier is a command, and a member can read commands if it supports data.
         let supported = self.replica.supports_data(now);
-        // While a member is too old to read a barrier, the readers wait for none.
-        let barriers = (supported != Err(Declined::Unsupported)).then(|| self.replica.barriers());
+        let barriers = match supported {
+            // A member is too old to read a barrier, so the readers wait for none.
+            Err(Declined::Unsupported) => None,
+            // The other error means that a member was not heard yet. The readers then wait, but no barrier is appended.
+            Ok(()) | Err(_) => Some(self.replica.barriers()),
+        };
         let is_needed = self.readers.past_the_end().poll(barriers);
         if !is_needed || supported.is_err() || !self.may_number() {
             return false;
@@ -161,7 +170,11 @@ impl Order {
 
     /// Whether the reply must wait for a barrier, as that to a show or a list does. So does the reply to an
     /// acknowledgement whose named cursor is missing here, since a subscriber takes that for a fact.
-    fn is_read(&self, message: &Backlog) -> bool {
+    fn needs_barrier(&self, pending: &Pending) -> bool {
+        if pending.is_subscriber_poll() {
+            return false;
+        }
+        let message = &pending.message;
         match message.action {
             Action::Change(Change::Ack { .. }) => {
                 message.cursor.is_some_and(|id| self.replica.ledger().backlog(id).is_none())
@@ -233,7 +246,7 @@ impl Order {
         let is_final = reason == Refusal::WrongInstance;
         let retry_after_us = if is_final { 0 } else { RETRY_AFTER_US };
         let refused = Refused { request: RequestNo::default(), retry_after_us, reason, is_final, detail: 0 };
-        self.out.reply(waiter, self.replica.instance(), 0, |body| {
+        self.out.reply(waiter, self.replica.instance(), NO_GRANT, |body| {
             let fits = refused.put(body);
             debug_assert!(fits.is_ok(), "a REFUSED fits every slot");
         });
@@ -254,6 +267,8 @@ impl Order {
             Action::List => None,
             Action::EnableVotes if participant.is_some_and(|id| rights.may_respond(principal, id)) => None,
             Action::EnableVotes => Some(Right::Act),
+            // The replica meant here is a client: one copy of a replicated service. It needs no further right for the
+            // cursors that accompany its own, such as that on its vote sequence.
             Action::Change(change) if rights.is_replicas_change(principal, cursor, change, self.replica.ledger()) => {
                 None
             }
@@ -296,7 +311,8 @@ impl Order {
         let cursor = pending.message.subject();
         if let Change::Add { .. } | Change::AddCursor { .. } = change {
             if self.prepare_for_cursors(now).is_err() {
-                // The reply shows that nothing has changed, so the client asks again.
+                // The commands that must precede the cursor are not delivered yet. As with any change in flight, the
+                // reply shows the old state, so the client asks again.
                 return Ok(());
             }
             if self.lacks_memory(cursor, change) {
@@ -307,9 +323,10 @@ impl Order {
         // `next` is the transaction after the number in the change, which is the first that the cursor needs.
         let archived = pending.next.map(|(order, ts)| self.in_archive(order, ts));
         match self.replica.change_cursor(now, cursor, change, archived) {
-            // No barrier was awaited, so the cursor may only be missing because this server lags.
-            Err(Declined::NotRegistered) if pending.is_routine() => Ok(()),
-            // The archives may have that transaction in a moment, so the client is told to ask again.
+            // A subscriber's poll waits for no barrier, so the cursor may only be missing because this server lags.
+            Err(Declined::NotRegistered) if pending.is_subscriber_poll() => Ok(()),
+            // The change was declined, so nothing is in flight. But the archives may have that transaction in a moment,
+            // so the client is told to ask again.
             Err(Declined::Gone) if pending.next.is_some_and(|(order, _)| self.awaits_archives(order)) => {
                 Err(Declined::NotNow)
             }
@@ -330,16 +347,16 @@ impl Order {
         let may_see = |participant| rights.may_see(waiter.reply.principal, participant);
         let ledger = replica.ledger();
         let limits = replica.data_limits_or_offer();
-        let shows_one_cursor = action != Action::List && declined != Some(Declined::Forbidden);
+        let is_list = action == Action::List;
+        let shows_one_cursor = !is_list && declined != Some(Declined::Forbidden);
         let has_only_named_cursors =
             || !cursor.is_named() && ledger.backlog(cursor).is_none() && ledger.slowest(participant).is_some();
-        // A default quota of 0 tells a client that has named no cursor that it must name one.
         let needs_name = shows_one_cursor && has_only_named_cursors();
-        let default_quota = if needs_name { 0 } else { ledger.default_quota(limits) };
+        let default_quota = if needs_name { QUOTA_NAME_REQUIRED } else { ledger.default_quota(limits) };
         let free_quota = wide(limits.backlog).saturating_sub(ledger.quotas());
         let head = BacklogsHead::from_parts(id, declined, ledger.delivered(), default_quota, free_quota);
-        out.reply(waiter, replica.instance(), 0, |body| {
-            let fits = if action == Action::List {
+        out.reply(waiter, replica.instance(), NO_GRANT, |body| {
+            let fits = if is_list {
                 let is_listed = |cursor: CursorId| (is_long || !cursor.is_named()) && may_see(cursor.participant());
                 head.put_as(body, is_long, ledger.backlogs_from(cursor).filter(|state| is_listed(state.cursor)))
             } else {

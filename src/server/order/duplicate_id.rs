@@ -28,23 +28,25 @@ pub(super) struct Claim {
 
 impl Claim {
     /// Notes a datagram of another process than `member`. Returns whether the two run side by side: the member was last
-    /// `heard` well after the claim began, and only a moment ago.
-    fn note(&mut self, member: Incarnation, heard: LocalTime, now: LocalTime) -> bool {
+    /// heard well after the claim began, and only a moment ago.
+    fn note(&mut self, member: Incarnation, now: LocalTime) -> bool {
         if member != self.member || now.since(self.last) >= SILENCE {
             self.member = member;
             self.first = now;
         }
         self.last = now;
-        heard.since(self.first) >= TOGETHER && now.since(heard) < TOGETHER
+        self.member_heard.since(self.first) >= TOGETHER && now.since(self.member_heard) < TOGETHER
     }
 }
 
 impl Order {
-    /// Handles a fresh datagram that did not prove a member alive.
+    /// Handles a fresh datagram that did not prove a member alive. Its sender may be an heir, which is a restarted
+    /// process that votes in its predecessor's name, or another process that claims a member's server id.
     #[inline(never)]
     pub(super) fn note_non_member(&mut self, from: Sender, source: SocketAddr, now: Now) {
         if self.replica.is_voting_heir(now, from) {
-            // Its server counts as heard both ways: heirs take no part in the echoes that show a one-way fault.
+            // The gauges say when this server last heard the peer, and when the peer last heard this server. Only
+            // members tell the latter, so both are set here: an heir must not look like a one-way fault.
             self.out.metrics.heard_ns[from.server.index()].set(now.local.get());
             self.out.metrics.hears_ns[from.server.index()].set(now.local.get());
         } else {
@@ -52,6 +54,9 @@ impl Order {
         }
     }
 
+    /// Notes a datagram that has a member's server id but comes from another process, and publishes a warning if the
+    /// two run side by side. After a mere restart, the member's process is silent. So the proof of a second process is
+    /// that the member is still heard well after the other one appeared.
     fn note_claim(&mut self, from: Sender, source: SocketAddr, now: LocalTime) {
         // A member of another cluster sends here because this server has taken over one of its addresses.
         if ![Instance::NONE, self.replica.instance()].contains(&from.instance) {
@@ -60,8 +65,9 @@ impl Order {
         let member = self.replica.configuration().and_then(|held| held.incarnation(from.server));
         let Some(member) = member.filter(|member| *member != from.incarnation) else { return };
         let claim = &mut self.claims[from.server.index()];
-        let is_second = claim.note(member, claim.member_heard, now);
-        if is_second {
+        // A claim is against one incarnation of the member, whichever process makes it.
+        let is_member_still_running = claim.note(member, now);
+        if is_member_still_running {
             SecondProcess::publish(from.server, source, now, &self.out.metrics);
         }
     }
@@ -76,12 +82,13 @@ mod tests {
         let at = |ms: u64| LocalTime::new(1 << 40).plus(Span::millis(ms));
         let mut claim = Claim::default();
         let [one, two] = [1, 2].map(Incarnation::new);
-        assert!(
-            !claim.note(one, at(0), at(10)) && !claim.note(one, at(20), at(700)),
-            "a late datagram of the dead one"
-        );
-        assert!(!claim.note(two, at(1_400), at(1_410)), "its successor was admitted, and is restarted in turn");
-        assert!(claim.note(two, at(2_000), at(2_010)), "both are heard");
-        assert!(!claim.note(two, at(2_000), at(2_600)), "the member has died");
+        let mut note = |member: Incarnation, member_heard: LocalTime, now: LocalTime| {
+            claim.member_heard = member_heard;
+            claim.note(member, now)
+        };
+        assert!(!note(one, at(0), at(10)) && !note(one, at(20), at(700)), "a late datagram of the dead one");
+        assert!(!note(two, at(1_400), at(1_410)), "its successor was admitted, and is restarted in turn");
+        assert!(note(two, at(2_000), at(2_010)), "both are heard");
+        assert!(!note(two, at(2_000), at(2_600)), "the member has died");
     }
 }

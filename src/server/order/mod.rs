@@ -212,7 +212,7 @@ pub struct Order {
     plain: Box<[u8]>,
     payload_max: usize,
     /// When the most recently read datagram arrived at this host.
-    received: LocalTime,
+    last_arrival: LocalTime,
     clock: Timekeeper,
     addresses: PeerAddresses,
     linger: Option<Linger>,
@@ -330,7 +330,7 @@ impl Order {
             encryption: Encryption::Off,
             plain: vec![0; PAYLOAD_MAX].into(),
             payload_max,
-            received: LocalTime::default(),
+            last_arrival: LocalTime::default(),
             clock,
             addresses: setup.whereabouts,
             linger: None,
@@ -373,19 +373,21 @@ impl Order {
         self.out.flush_journal();
         let mut work = 0;
         if !has_more_input {
-            work += self.hurry(io);
+            work += self.send_early_if_idle(io);
         }
         let wake = self.replica.end_turn(now, wake, &mut self.out);
         self.out.flush_journal();
+        // Sending must know the peers whose path MTU is lower than configured.
         self.out.narrow = ServerSet::from_bits(self.replica.narrow_paths());
         self.out.delivering = None;
         self.out.waits.end_turn(now.clock, &self.out.metrics);
+        // The slice is the turn's time budget for delivery. It has measured how long how many entries took.
         if let Some((busy, delivered)) = self.out.slice.end() {
             self.replica.note_work(busy, delivered);
             work += usize::try_from(delivered).unwrap_or(0);
         }
         if self.out.timings.is_active() {
-            self.follow_timed(now);
+            self.update_request_timings(now);
         }
         work += self.out.send(io);
         Step { work, wake }
@@ -415,7 +417,7 @@ impl Order {
 
     /// Ends a turn for the timed requests, before its frames are sent.
     #[cold]
-    fn follow_timed(&mut self, now: Now) {
+    fn update_request_timings(&mut self, now: Now) {
         let Self { out, replica, clock, .. } = self;
         let round_trip = |peer| clock.round_trip_to(peer).or(replica.round_trip(peer)).unwrap_or_default();
         out.timings.end_turn(now, replica, round_trip);
@@ -425,7 +427,7 @@ impl Order {
     /// At very light load, sends the turn's frames and headers at once, so that peers wake while this server finishes
     /// its turn. Returns their number. Measured at 1,000 requests a second on an idle host: without this, p50 is 4 %
     /// higher and p99 13 %. On a busy host it makes no difference.
-    fn hurry(&mut self, io: &mut dyn Io) -> usize {
+    fn send_early_if_idle(&mut self, io: &mut dyn Io) -> usize {
         if self.out.waiting.is_empty() || !self.replica.is_nearly_idle() {
             return 0;
         }
@@ -459,10 +461,12 @@ impl Order {
             is_stalled: !replica.has_quorum(now) || replica.is_catching_up() || replica.steps_aside(),
             is_draining: replica.is_draining(),
         };
+        let next_turn = now.local;
         let stale_until = match demand {
             Demand::Prompt => replica.catches_up_until(now.local),
-            // The replica was not told of any reader, so a query waits for the next turn, which tells it.
-            Demand::None | Demand::Relaxed => Some(now.local),
+            // The replica is told to catch up only on `Prompt`, so the ledger may be stale. A query that is put off
+            // makes the demand of the next turn `Prompt`.
+            Demand::None | Demand::Relaxed => Some(next_turn),
         };
         let (work, wake) = self.readers.turn(Source { ledger: replica.ledger(), standing, stale_until }, now.local);
         if self.readers.has_backups() {
@@ -487,8 +491,8 @@ impl Order {
         }
     }
 
-    /// Runs the timekeeper's turn, after all other work; its datagrams leave at once. Returns when its next turn is
-    /// due.
+    /// Runs the timekeeper's turn, after all other work, and copies its view of cluster time. Returns when its next
+    /// turn is due.
     fn poll_clock(&mut self, now: EngineNow) -> LocalTime {
         if let Some(again) = self.clock.rests_until(now) {
             return again;
@@ -498,16 +502,19 @@ impl Order {
         let again =
             self.clock.turn(now, self.replica.sender(), self.out.anti_replay.marker(), self.replica.is_member());
         self.out.clock_view = self.clock.dial();
-        if self.out.clock_view.shows() {
+        let has_cluster_time = self.out.clock_view.shows();
+        if has_cluster_time {
             let clock = self.out.clock_view.at(now.oscillator);
             self.replica.pace_timestamps(Now { clock, local: now.local, heard: now.local });
         }
         // Only servers with open streams stamp entries, so only their clocks count. Without a configuration, all do.
         let writers = self.replica.configuration().map_or(ServerSet::from_bits(u8::MAX), |held| held.writers());
-        self.replica.set_clock(self.out.clock_view.is_trusted(), self.clock.pairwise_among(now, writers));
-        let told = self.clock.tell_wall(now, self.replica.sender(), &mut self.out);
-        // What is queued leaves with the next turn.
-        if told.is_empty() { again } else { AT_ONCE }
+        let max_skew = self.clock.pairwise_among(now, writers);
+        self.replica.set_clock(self.out.clock_view.is_trusted(), max_skew);
+        // The timekeeper sends its requests at once. But this host's wall clock is only queued for the peers, and needs
+        // another turn to leave.
+        let recipients = self.clock.tell_wall(now, self.replica.sender(), &mut self.out);
+        if recipients.is_empty() { again } else { AT_ONCE }
     }
 
     /// The time up to which all input has been read: now, or the arrival of the last datagram read if more input is
@@ -516,7 +523,7 @@ impl Order {
         if !more_input {
             return now.read;
         }
-        let lag = now.local.since(self.received).min(BACKLOG_MAX);
+        let lag = now.local.since(self.last_arrival).min(BACKLOG_MAX);
         LocalTime::new(now.local.get().saturating_sub(lag.get())).min(now.read)
     }
 
@@ -620,22 +627,24 @@ impl Order {
     ) {
         let from = arrival.from;
         let peer = envelope.from;
-        self.received = arrival.came;
+        self.last_arrival = arrival.came;
         self.out.macs.note(engine.local, peer, from.features());
         self.out.sealer.note(peer, from.features());
         self.out.sources.on_datagram(peer, datagram.socket, datagram.from, from.features(), engine.local);
 
         let clock_view = self.clock.dial();
         let now = Now { clock: clock_view.at(engine.oscillator), local: engine.local, heard: engine.local };
-        let received = if age == Span::default() { now.clock } else { clock_view.ago(engine.oscillator, age) };
-        let stamps = Stamps { sent: envelope.sent, received };
+        let cluster_arrival = if age == Span::default() { now.clock } else { clock_view.ago(engine.oscillator, age) };
+        let stamps = Stamps { sent: envelope.sent, received: cluster_arrival };
+        // The peer that was heard last gets each of this turn's datagrams first.
         self.out.last_heard = peer.byte().into();
         let queued_before = self.out.waiting.len();
         let proves_alive = self.replica.datagram(now, from, stamps, arrival.body, &mut self.out);
         if self.out.timings.is_active() {
-            // The timekeeper dates no datagram that has waited through a long stall.
-            let arrived = datagram.stamp.and_then(ordain_os::clock::arrival).unwrap_or(arrival.came);
-            self.out.timings.note_progress(peer, arrived, &self.replica);
+            // `arrival.came` is local time too, but leaves out the wait of a datagram that has sat through a long
+            // stall.
+            let local_arrival = datagram.stamp.and_then(ordain_os::clock::arrival).unwrap_or(arrival.came);
+            self.out.timings.note_progress(peer, local_arrival, &self.replica);
         }
 
         // Before the first configuration, even a replayed datagram has `proves_alive`, and that must not change the
@@ -651,7 +660,7 @@ impl Order {
             self.note_member(peer, now.local);
             // A one-way delay is the difference of two clocks, so both must be good.
             if clock_view.is_trusted() && envelope.eps_ns != UNTRUSTED {
-                self.out.metrics.delay_ns[peer.index()].record(received.since(envelope.sent).get());
+                self.out.metrics.delay_ns[peer.index()].record(cluster_arrival.since(envelope.sent).get());
             }
         } else {
             self.note_non_member(from, datagram.from, now);

@@ -113,6 +113,16 @@ pub(super) struct Out {
     pub(super) tap: Option<Box<dyn Tap>>,
 }
 
+/// R-RIGHTS: makes a `forbidden` refusal apply only to the attempt in the client's datagram number `packet`, because a
+/// later attempt may meet other rights. `packet` is 0 for an older client, whose datagrams have no numbers. Such a
+/// client cannot tell its attempts apart, so its refusal may stay final.
+#[inline(always)]
+const fn restrict_to_packet(forbidden: &mut RefusedMessage, packet: u32) {
+    // On the wire, a `forbidden` has no delay, and carries the packet number in that field.
+    forbidden.retry_after_us = packet;
+    forbidden.is_final &= packet == 0;
+}
+
 impl Outbox<Waiter> for Out {
     fn datagram(&mut self, to: To, sender: Sender, body: &[u8]) {
         let Some(space) = self.body_space(body.len()) else {
@@ -225,28 +235,28 @@ impl Outbox<Waiter> for Out {
     fn refuse(&mut self, waiter: Waiter, refused: &Refused) {
         self.show(|tap| tap.refuse(waiter.into(), refused));
         self.forget_late_retry(&refused.key);
-        let lost = if refused.why == Refusal::NotMember { self.lost } else { Instance::NONE };
+        // If this server is no member because the state of its instance is lost, an operator must decide. The client
+        // learns of that from the detail `LOST`, and from the envelope which instance is meant.
+        let lost_instance = if refused.why == Refusal::NotMember { self.lost } else { Instance::NONE };
         let mut message = RefusedMessage {
             request: refused.key.request,
             retry_after_us: u32::try_from(refused.retry_after.get() / 1_000).unwrap_or(u32::MAX),
             reason: refused.why,
             is_final: refused.is_final,
-            detail: if lost == Instance::NONE { refused.detail } else { RefusedMessage::LOST },
+            detail: if lost_instance == Instance::NONE { refused.detail } else { RefusedMessage::LOST },
         };
         match Cause::of(refused.why, refused.detail) {
             Some(Cause::Forbidden) => {
                 self.metrics.write_forbidden.add(1);
-                // R-RIGHTS: a later attempt may meet other rights. So the refusal names the packet that it answers,
-                // and is final only for a client that numbers none.
-                message.retry_after_us = self.forbidden_packet;
-                message.is_final &= self.forbidden_packet == 0;
+                // The check of the rights has stored the request's packet number just before it caused this call.
+                restrict_to_packet(&mut message, self.forbidden_packet);
             }
             Some(Cause::DataUnsupported) => self.metrics.data_unsupported.add(1),
             _ => {}
         }
-        // Request 0 stands for an OPEN. Its refusal names the instance, because a server that opens no session still
-        // counts towards the majority from which the client learns that.
-        let named_instance = if refused.key.request.get() == 0 { self.instance } else { lost };
+        // Request 0 stands for an OPEN. A client learns the current instance from the replies of a majority to its
+        // OPEN, and refusals count too, so they name the instance.
+        let named_instance = if refused.key.request.get() == 0 { self.instance } else { lost_instance };
         self.reply(waiter, named_instance, refused.grant, |body| {
             let fits = message.put(body);
             debug_assert!(fits.is_ok(), "a REFUSED fits every slot");
@@ -452,6 +462,8 @@ impl Out {
     #[inline(never)]
     fn slow_down(&mut self, stream: StreamId, ts: Timestamp) {
         if let Some(tap) = &mut self.tap {
+            // Simulated time does not pass by spinning. The simulator is shown the entry instead, and decides whether
+            // the turn's time budget allows another one.
             tap.merged(stream, ts);
             self.slice.overrule(|delivered| tap.goes_on(delivered));
             return;

@@ -48,9 +48,11 @@ impl Out {
     #[inline]
     fn send_one(&mut self, index: usize, io: &mut dyn Io) {
         let Queued { to, is_probe, start, end } = self.waiting[index];
+        // A datagram that uses AEGIS is encrypted only now, once for all recipients.
         finish(self.sealer.aegis(), &mut self.bytes[start..end]);
         let datagram = &self.bytes[start..end];
-        // Rotate the set, so that the peer heard last comes first.
+        // Rotate the set, so that the peer heard last comes first. With `last_heard` 2, the peers 0, 2 and 3 become the
+        // bits 6, 0 and 1. Adding 2 modulo 8 to each, from the lowest bit on, gives the peers 2, 3 and 0.
         let mut recipient_bits = self.recipients(to).bits().rotate_right(self.last_heard);
         let mut is_queued = false;
         while recipient_bits != 0 {
@@ -63,8 +65,9 @@ impl Out {
                 buffer[..datagram.len()].copy_from_slice(datagram);
                 datagram.len()
             };
+            let has_small_mtu = self.narrow.contains(server);
             // Once the datagram is queued for one peer, the next peer's copy may share its buffer.
-            let sent = if self.narrow.contains(server) || is_probe {
+            let sent = if has_small_mtu || is_probe {
                 io.send_alone(socket, address, &mut fill)
             } else if is_queued {
                 io.send_again(socket, address, datagram)

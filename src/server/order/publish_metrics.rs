@@ -52,10 +52,13 @@ impl Order {
         // A simulated server, which has a tap, keeps to the interval even if it is not steady: nobody waits for its
         // metrics.
         if (is_steady || self.out.tap.is_some()) && now.local.since(self.published.metrics) < PUBLISH_EVERY {
+            // Any turn after `PUBLISH_EVERY` publishes, but only the longer `STALE_MAX` is worth a wake-up.
             return self.published.metrics.plus(STALE_MAX);
         }
         self.published.metrics = now.local;
+        // This step is no metric. It only shares their timer.
         self.journal_delivered_when_idle(now.local);
+        // The gauge `insurance` says how a silent server is handled at the moment.
         self.out.metrics.insurance.set(self.replica.in_force(now) as u64);
         self.out.metrics.outage.set(Outage::of(&self.replica, now, self.may_number()).map_or(0, Outage::number));
         let lead = self.replica.timestamp_lead(now);
@@ -233,15 +236,15 @@ impl Order {
     fn publish_dropped_cursors(&mut self) {
         let ledger = self.replica.ledger();
         let out = &mut self.out;
-        // `cursors_dropped` is also the count of those logged so far. If none is left to log, it takes the ledger's
-        // total.
-        let (mut logged, _) = ledger.dropped_cursors();
-        let unlogged = ledger.dropped_after(out.metrics.cursors_dropped.get());
-        for (count, last) in unlogged.take(DROPPED_AT_ONCE) {
+        let (total, _) = ledger.dropped_cursors();
+        // The metric advances only as far as the log has come, so it also says where to go on.
+        let logged_before = out.metrics.cursors_dropped.get();
+        let mut last_logged = None;
+        for (count, last) in ledger.dropped_after(logged_before).take(DROPPED_AT_ONCE) {
             out.event(Event::CursorsDropped { last });
-            logged = count;
+            last_logged = Some(count);
         }
-        out.metrics.cursors_dropped.set(logged);
+        out.metrics.cursors_dropped.set(last_logged.unwrap_or(total));
     }
 
     /// Publishes the state of flow control and the ledger's limits, and less often the largest principals' shares.

@@ -12,7 +12,7 @@ use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, NodeId, Participants, Principal, Span};
 use ordain_wire::PAYLOAD_MIN;
 use ordain_wire::data::relay::{Asker, Piece, Relay, Verb};
-use ordain_wire::history::Fit;
+use ordain_wire::history::{Fit, Landmark};
 
 use super::{Now, Out, Replica, Waiter};
 use crate::limits::LONGEST_ANSWER;
@@ -164,8 +164,25 @@ impl Relays {
     }
 }
 
+/// Whether this server's order has the transaction that `landmark` names by its order number and timestamp.
+///
+/// If the transaction is `Ahead` of the ledger, this server either lags or was rolled back. The replica is told, and
+/// may order a barrier to find out which. It is not told of a `Lost` one, which it would count as a rollback: a client
+/// may well ask about a transaction that a restore has cut off.
+fn check_landmark(replica: &mut Replica<Waiter>, now: Now, landmark: Landmark) -> Fit {
+    if Fix::RelayOwnHistory.is_undone() {
+        return Fit::Held;
+    }
+    let fit = replica.ledger().fit(landmark);
+    if fit == Fit::Ahead {
+        replica.note_fit(now, landmark, fit);
+    }
+    fit
+}
+
 impl Out {
-    /// Handles a client's RELAY, which ingress has validated.
+    /// Handles a client's RELAY, which ingress has validated: a question for a transaction's outcome, or a message of
+    /// a responder, which answers such questions for a participant.
     #[cold]
     #[inline(never)]
     pub(super) fn on_relay(&mut self, replica: &mut Replica<Waiter>, now: Now, payload: &[u8], from: Waiter) {
@@ -174,16 +191,10 @@ impl Out {
             return;
         };
         let id = message.subject.participant;
-        let landmark = message.subject.landmark;
-        let mut fit = replica.ledger().fit(landmark);
-        if Fix::RelayOwnHistory.is_undone() {
-            fit = Fit::Held;
-        }
-        // A lost ticket is no sign of a rollback: it may be from beyond the cut of a restore.
-        if fit == Fit::Ahead {
-            replica.note_fit(now, landmark, fit);
-        }
-        // An unasked outcome may overtake its transaction's delivery here. Its caller has the landmark from the order.
+        let fit = check_landmark(replica, now, message.subject.landmark);
+        // An answer is passed on only if this order has its transaction. The exception is an outcome that a responder
+        // sends unasked, which may overtake the transaction's delivery here. That is safe, because the caller has got
+        // the transaction's landmark from the order itself.
         let is_unasked = message.asker.id == 0;
         let fits_history = fit == Fit::Held || (fit == Fit::Ahead && is_unasked);
         match message.verb {
@@ -239,14 +250,18 @@ impl Out {
         }
     }
 
-    /// A watch only saves questions, so nobody is told if it is dropped.
+    /// Passes on a watch, by which a caller asks a participant's responders to send it all its outcomes unasked. The
+    /// caller can still ask for each outcome, so nobody is told if a watch is dropped.
     fn pass_watch(&mut self, watch: Relay<'_>, from: Waiter) {
         let id = watch.subject.participant;
         let may_write = self.guard.rights.to(Right::Write).names(from.reply.principal, id);
+        // A message goes to at most `REPLICAS_MAX` responders. One that missed the watch would send nothing unasked,
+        // although the caller would wait for that.
         let reaches_all = self.relays.responders.of_participant(id).len() <= REPLICAS_MAX;
         if !may_write || !reaches_all {
             return;
         }
+        // Note the way back. A client that sends a watch can read the newer verbs too, which `EXTENDED` says.
         if self.relays.askers.note(self.now, None, from, Asker::EXTENDED).is_ok() {
             self.pass_to_responders(watch, from);
         }

@@ -5,7 +5,7 @@
 //! **Limits**: [`TAKE_MAX`] requests of each ingress in a turn. **Not here**: transactions (`runs`).
 use ordain_protocol::replica::{Now, Replica};
 use ordain_protocol::requests::in_flight::RequestKey;
-use ordain_stats::cells::Run;
+use ordain_stats::cells::Run as HistogramBatch;
 use ordain_types::{Instance, RequestNo, Span, WINDOW};
 use ordain_wire::client::OpenedSession;
 use ordain_wire::since;
@@ -41,11 +41,12 @@ impl Order {
         out.instance = replica.instance();
         out.lost = if replica.is_lost() { replica.instance() } else { Instance::NONE };
         if rules.may_number {
+            // This may append the entry that puts the format with runs in force, so it must wait as requests do.
             replica.poll_runs(now);
         }
         let mut taken = 0;
         // Requests that arrived together share one record in the histogram.
-        let mut arrivals = Run::default();
+        let mut arrivals = HistogramBatch::default();
         for (ingress, ring) in requests.iter_mut().enumerate() {
             record_depth(ingress, ring.len(), out);
             let ingress = u8::try_from(ingress).unwrap_or(u8::MAX);

@@ -91,20 +91,20 @@ impl Roles {
         let done = Done::default();
         let stop = Stop::new();
         let payload_max = settings.body_max + OVERHEAD;
-        let replies = (LONGEST_ANSWER + depth).next_power_of_two();
-        let (requests, asked) = local_link(depth);
-        let (told, replies) = local_link(replies);
-        let (queries, inquiries) = local_link(depth);
-        let (sheets, pages) = local_link(4);
+        let reply_slots = (LONGEST_ANSWER + depth).next_power_of_two();
+        let (requests_tx, requests_rx) = local_link(depth);
+        let (replies_tx, replies_rx) = local_link(reply_slots);
+        let (queries_tx, queries_rx) = local_link(depth);
+        let (pages_tx, pages_rx) = local_link(4);
         let ingress = IngressSetup {
             socket: CLIENTS,
             keys: ClientKeys::new(keyring),
             payload_max,
-            asked: requests,
-            told: replies,
-            inquiries: queries,
+            asked: requests_tx,
+            told: replies_rx,
+            inquiries: queries_tx,
             queries_per_key: depth / 2,
-            sheets: pages,
+            sheets: pages_rx,
             counts: Owner::in_memory(),
             about: About {
                 server: settings.me,
@@ -124,7 +124,11 @@ impl Roles {
             whereabouts: track_peers(Resolver::new([]), peers).0,
             keys: PeerKeys::new(keyring),
             payload_max,
-            gates: vec![IngressLink { asked, told, desk: ReaderLink { inquiries, sheets } }],
+            gates: vec![IngressLink {
+                asked: requests_rx,
+                told: replies_tx,
+                desk: ReaderLink { inquiries: queries_rx, sheets: pages_tx },
+            }],
             read: ReadRules::default(),
             events: ring(1).0,
             counts: Owner::in_memory(),

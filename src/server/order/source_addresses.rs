@@ -112,7 +112,8 @@ impl Sources {
         if source.socket != socket && source.is_ipv4 == from.is_ipv4() && !source.is_in_use(now) {
             source.socket = socket;
             self.is_changed = true;
-            // On a socket bound to all addresses, this is the best guess for peers that have not sent yet.
+            // On a socket bound to all addresses, a `SocketId` also names one local address, which `get` leaves out.
+            // That address is the best guess for the peers on the same socket that have not sent yet.
             let is_guess = |other: &&mut Source| other.last_used.is_none() && other.socket.get() == socket.get();
             for other in self.by_peer.iter_mut().filter(is_guess) {
                 other.socket = socket;

@@ -35,6 +35,9 @@ use crate::host::permissions;
 const AGAIN: Span = Span::secs(10);
 /// Maximum length of a truncated row at the end of a log.
 const ROW_MAX: u64 = 1 << 20;
+/// The mode of a log that root creates, and what is added to it in a directory that a group shares.
+const LOG_MODE: u32 = 0o644;
+const GROUP_WRITE_IF_SHARED: u32 = 0o020;
 
 /// A stage, and its bucket counts when its last row was written.
 #[derive(Debug)]
@@ -167,7 +170,8 @@ impl LatencyLogs {
         let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&self.path);
         let file = file.map_err(|cause| permissions::explain_state(cause, &self.path, dir))?;
         if is_new {
-            permissions::hand_over(&self.path, 0o644, 0o020);
+            // A file that root has created goes to the directory's owner, so that the service can still write it.
+            permissions::hand_over(&self.path, LOG_MODE, GROUP_WRITE_IF_SHARED);
         }
         Ok(file)
     }

@@ -71,10 +71,13 @@ impl Guard {
     /// `admitted` counts all requests that were admitted so far.
     pub(crate) fn change(&mut self, now: LocalTime, admitted: u64) -> Option<Arc<Rights>> {
         self.incoming.pop_batch(1, |slot| {
-            // New rights wait while copies of the last forbidden request may be in flight, or one could be admitted.
+            // New rights wait while copies of the last forbidden request may be in flight. Otherwise a copy of a
+            // request that was refused could be admitted.
             self.next = slot.take().map(|new| (new, self.copies_until));
         });
         let (new, _) = self.next.take_if(|(_, in_force_at)| now >= *in_force_at)?;
+        // `may_forbid` refuses nothing until the requests admitted so far have ended, and `admits_overtaken` keeps out
+        // the overtaken datagrams of the principals that were refused so far.
         self.admitted_before = Some(admitted);
         self.forbidden_before = self.forbidden;
         Some(std::mem::replace(&mut self.rights, new))

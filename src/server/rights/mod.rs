@@ -122,12 +122,13 @@ impl Rights {
     /// outcomes.
     fn digest(&self, right: Right) -> u64 {
         let digest = self.to(right).digest();
-        // The responders differ from those who may act only where `act.allowed` inherits: from `read.allowed` for
-        // acting, but from the local principal alone for outcomes.
+        // The responders differ from those who may act only if `act.allowed` says `inherit`. For acting, that word
+        // stands for `read.allowed`. For giving outcomes, it stands for the local principal alone. A list's digest is
+        // at most 2^32, so the sums cannot overflow.
         if right != Right::Act || self.responders == *self.to(right) {
             digest
         } else if self.responders == Allowed::only_local() {
-            // Servers of all releases must agree on a plain `inherit`.
+            // This is a plain `inherit`. Older releases add 1 for it, and servers of all releases must agree.
             digest + 1
         } else {
             digest + self.responders.digest()

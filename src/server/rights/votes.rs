@@ -32,15 +32,18 @@ impl Rights {
         data: &[u8],
         ledger: &Ledger,
     ) -> Option<Objection> {
-        let voter = votes::voter(participants.iter(), data);
-        if let Some(service) = voter
+        // If the transaction is a vote, this is the service in whose name it votes.
+        let voting_service = votes::voter(participants.iter(), data);
+        if let Some(service) = voting_service
             && !self.may_respond(principal, service)
         {
             return Some(Objection::Lacks(Right::Act, service));
         }
         for id in participants.iter() {
-            // Shards that commit together vote into each other's sequences. Replicas see whose vote it is.
-            if voter.is_some() && self.voters.service_of(id).is_some() {
+            // A vote may name any service's vote sequence, since shards that commit together vote into each other's.
+            // It cannot pass for a vote of that service: it names its own, for which the right was checked above.
+            let is_vote_into_vote_sequence = voting_service.is_some() && self.voters.service_of(id).is_some();
+            if is_vote_into_vote_sequence {
                 continue;
             }
             if !self.to(Right::Write).names(principal, id) {

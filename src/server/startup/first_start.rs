@@ -84,10 +84,11 @@ impl Marker {
     /// directory is created.
     #[must_use]
     pub fn objection(&self) -> Option<Finding> {
-        let before = self.read().unwrap_or_default();
-        let mut pairs = self.state_dir.ancestors().zip(before.lines());
+        // The marker has one line for the state directory, and then one for each directory above it.
+        let recorded_identities = self.read().unwrap_or_default();
+        let mut pairs = self.state_dir.ancestors().zip(recorded_identities.lines());
         // The nearest directory that still exists decides.
-        let has_disk_changed = pairs.find_map(|(dir, before)| Some(identity(dir)? != before)).unwrap_or(false);
+        let has_disk_changed = pairs.find_map(|(dir, recorded)| Some(identity(dir)? != recorded)).unwrap_or(false);
         if has_disk_changed {
             return Some(Finding::StateMissing);
         }
@@ -97,7 +98,8 @@ impl Marker {
         None
     }
 
-    /// Records the directories as they are, now that they hold an instance file.
+    /// Writes the marker, now that the state directory holds an instance file. It identifies each directory above too:
+    /// should the state directory vanish, the nearest one that is left shows whether the disk is still the same.
     pub fn leave(&self) {
         let dirs: String = self.state_dir.ancestors().map(|dir| identity(dir).unwrap_or_default() + "\n").collect();
         let text = format!("{TITLE}cluster {}\nstate_dir {}\n{dirs}", self.cluster, self.state_dir.display());
@@ -106,7 +108,8 @@ impl Marker {
             let _ = fs::remove_file(&self.path);
             // The directory of the configuration is often read-only.
             if regular::create(&self.path, &text, 0o644).is_ok() {
-                permissions::hand_over(&self.path, 0o644, 0);
+                let extra_mode_for_group = 0;
+                permissions::hand_over(&self.path, 0o644, extra_mode_for_group);
             }
         }
     }

@@ -9,7 +9,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ordain_os::net::SocketError;
-use ordain_os::resolver::{OWN_NAME, listed, resolve_all};
+use ordain_os::resolver::{OWN_NAME as DEBIAN_HOSTNAME_IP, listed, resolve_all};
 use ordain_types::ServerId;
 use tracing::warn;
 
@@ -96,21 +96,27 @@ fn find(server: &Server, peers: &[Option<SocketAddr>]) -> Result<Vec<OwnAddress>
     Ok(own)
 }
 
-/// The loopback address behind which a host hides the address that others use, if it does.
+/// Detects that this server's `host` resolves here to a loopback address, although other hosts must reach it at a real
+/// one. `found` is what it has resolved to. Returns that loopback address.
 fn hidden_behind(host: &str, found: &[SocketAddr], peers: &[Option<SocketAddr>]) -> Option<IpAddr> {
     let found = || found.iter().map(SocketAddr::ip);
     let peers = || peers.iter().flatten();
     let is_name = host.parse::<IpAddr>().is_err() && !host.split('.').any(|label| label == "localhost");
-    // Debian's /etc/hosts gives a host's own name `OWN_NAME`, which hides the IPv4 address that others get for it.
-    if is_name && found().any(|ip| ip == OWN_NAME) && found().all(|ip| ip.is_loopback() || ip.is_ipv6()) {
+    // Debian's /etc/hosts maps a host's own name to 127.0.1.1, which hides the IPv4 address that others get for it.
+    if is_name && found().any(|ip| ip == DEBIAN_HOSTNAME_IP) && found().all(|ip| ip.is_loopback() || ip.is_ipv6()) {
         // Servers that share this host and a port, each at a loopback address of its own, need those addresses.
-        let is_beside = |peer: &SocketAddr| peer.ip().is_loopback() && peer.ip() != OWN_NAME;
+        let is_beside = |peer: &SocketAddr| peer.ip().is_loopback() && peer.ip() != DEBIAN_HOSTNAME_IP;
         if !peers().any(is_beside) {
-            return Some(OWN_NAME);
+            return Some(DEBIAN_HOSTNAME_IP);
         }
     }
-    // A peer whose name has no address yet is elsewhere too, unless this server is on the loopback on purpose.
-    let is_elsewhere = |peer: &SocketAddr| if *peer == NOWHERE { is_name } else { !peer.ip().is_loopback() };
+    // Any other loopback address is a problem only if some peer is on another host.
+    let is_elsewhere = |peer: &SocketAddr| {
+        let is_unresolved = *peer == NOWHERE;
+        // An unresolved peer is taken to be on another host, unless this server is on the loopback on purpose, which a
+        // literal address or `localhost` shows.
+        if is_unresolved { is_name } else { !peer.ip().is_loopback() }
+    };
     found().next().filter(|first| first.is_loopback() && peers().any(is_elsewhere))
 }
 

@@ -267,7 +267,10 @@ impl Assembly {
     pub fn keep(&self) -> Result<bool, InstanceFileError> {
         let instance = Instance::new(self.counts.order.remembered.get());
         if instance != Instance::NONE && instance != self.saved_instance.get() {
-            self.memory.update(&Remembered { instance, vacant: 0 })?;
+            let instance_file = &self.memory;
+            // `vacant` names the servers to leave out when an instance forms, and this one has formed.
+            instance_file.update(&Remembered { instance, vacant: 0 })?;
+            // Write the marker by which a later start notices that the state directory's disk is missing.
             self.marker.leave();
             self.saved_instance.set(instance);
         }
@@ -503,12 +506,14 @@ fn rings(plan: &Plan<'_>, worker: &WorkerPlan, order: &Sleeper, ingress: &Sleepe
     let has_own_thread = !worker.roles.contains(&Part::Order);
     let order = has_own_thread.then_some(order);
     let ingress = has_own_thread.then_some(ingress);
-    let (requests, asked) = link_to(order, plan.depth());
-    let (told, replies) = link_to(ingress, plan.depth());
-    let (queries, inquiries) = link_to(order, queries::QUERY_SLOTS);
-    let (sheets, pages) = link_to(ingress, plan.page_slots());
-    let link = IngressLink { asked, told, desk: ReaderLink { inquiries, sheets } };
-    (link, IngressEnds { requests, replies, queries, pages })
+    let (requests_tx, requests_rx) = link_to(order, plan.depth());
+    let (replies_tx, replies_rx) = link_to(ingress, plan.depth());
+    let (queries_tx, queries_rx) = link_to(order, queries::QUERY_SLOTS);
+    let (pages_tx, pages_rx) = link_to(ingress, plan.page_slots());
+    let reader_ends = ReaderLink { inquiries: queries_rx, sheets: pages_tx };
+    let order_ends = IngressLink { asked: requests_rx, told: replies_tx, desk: reader_ends };
+    let ingress_ends = IngressEnds { requests: requests_tx, replies: replies_rx, queries: queries_tx, pages: pages_rx };
+    (order_ends, ingress_ends)
 }
 
 /// Creates every ingress of the map with `make`, each with its sockets, its metrics and its link to `order`.
@@ -630,7 +635,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
 
     // Take over the state directory. The marker is judged first, since `blocks` creates that directory.
     let marker = Marker::new(config, id, &keyring);
-    let objection = marker.at_start();
+    let why_not_bootstrap = marker.at_start();
     let mut blocks = blocks(&plan, &keyring)?;
     let (instance_file, before, saved_instance) = open_instance_file(config, id, &keyring, &marker)?;
     let mut quiet = QuietTime::begin(before.instance);
@@ -645,9 +650,10 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
     let rows = rows(&plan, &for_peers, &clients, stamped);
     let bytes = plan.bytes(&protocol) + backends.bytes();
 
+    // Recover the replica's state from the disk.
     let about = about(&plan, &metrics, &blocks.file);
     let sleepers = sleepers(&plan, &stop)?;
-    let started = recovery::start(&plan, &mut protocol, objection, &mut blocks.file, &metrics, &sleepers)?;
+    let started = recovery::start(&plan, &mut protocol, why_not_bootstrap, &mut blocks.file, &metrics, &sleepers)?;
     let (journal, last_state) = JournalWatch::new(config, id, protocol.limits.bytes() as u64, &started);
 
     // Create the roles, and the rings between them.
@@ -689,6 +695,7 @@ pub fn start_unless(config: &Config, id: ServerId, is_stopped: &dyn Fn() -> bool
         slow: settings.engine_test.slow,
         slice: SLICE,
     };
+    // On a host that has just booted, the wall clock is doubted until a time service may have set it.
     let boot = plan.boot_doubt(&setup.clock);
     let order = Order::resume(setup, started, last_state).reloading(&mut reload, &sleepers[plan.order_worker()]);
     let order = order.with_boot_doubt(boot);

@@ -58,15 +58,17 @@ pub(super) fn start(
     metrics: &RoleMetrics,
     sleepers: &[Sleeper],
 ) -> Result<Started, StartError> {
+    // The server must not start if the install of a successor instance was interrupted.
     check_is_finished(&plan.config.state_dir(plan.id), settings.remembered)?;
     let loaded = Recovery::new(plan).load(settings, stats, &mut fastrand::Rng::with_seed(seed()?));
-    let (mut started, job) = match loaded {
+    let (mut started, journal_job) = match loaded {
         Ok(loaded) => loaded,
         Err(_) if (plan.is_stopped)() => return Err(StartError::Stopped),
         Err(problem) => {
             // The stats file lets `ordain status` say why this server does not run. If it fails, the log still does.
             stats.block().disk_finding.set(finding(&problem).unwrap_or(Finding::JournalUnusable) as u64);
             let _ = stats.publish(&plan.labels(&[]));
+            // `Drained` says only that no request was left unanswered, and this server has taken none.
             stats.ended(Ended::Drained, metrics);
             return Err(refusal(&problem));
         }
@@ -81,7 +83,7 @@ pub(super) fn start(
     let order_waker = sleepers[plan.order_worker()].waker();
     // A worker may spin at real-time priority, and every vote waits for this thread.
     let pinned: Vec<usize> = plan.map.threads().filter_map(|worker| worker.cpu).collect();
-    if let Some(job) = job {
+    if let Some(job) = journal_job {
         // It wakes several times for each sync, and must not wait each time until a busy thread's slice has ended.
         let spawn = || thread::spawn(job, plan.journal_ring(), affinity::shorten_slice, move || order_waker.wake());
         let link = affinity::away_from(&pinned, spawn);
@@ -185,7 +187,7 @@ impl<'a> Recovery<'a> {
     }
 
     /// Without its lineage, the server could take an old copy of its journal for the current one.
-    fn ensure_lineage(&mut self) -> Result<(), JournalError> {
+    fn read_lineage(&mut self) -> Result<(), JournalError> {
         self.lineage
             .ensure_read()
             .map_err(|cause| JournalError::UnreadLineage { path: self.lineage.path().into(), cause })
@@ -213,7 +215,7 @@ impl<'a> Recovery<'a> {
         stats: &mut StatsFile,
         rng: &mut fastrand::Rng,
     ) -> Result<(Started, Option<Job<Dir>>), JournalError> {
-        let lineage_read = self.ensure_lineage();
+        let lineage_read = self.read_lineage();
         let known = self.known(settings);
         let progress = Progress::default();
         // An unread lineage counts as a journal that cannot be opened. `journal::start` decides whether a problem ends
@@ -295,18 +297,21 @@ impl<'a> Recovery<'a> {
 
     /// Like `load`, as far as that goes without writing or replaying.
     fn dry_run(&mut self, settings: &Settings, warnings: &mut Vec<String>) -> Result<(), JournalError> {
-        self.ensure_lineage()?;
+        self.read_lineage()?;
         let known = self.known(settings);
         let (dir, is_in_use) = Dir::open_read_only(&self.dir)?;
         access(space::nearest(&self.dir), AccessFlags::W_OK)
             .map_err(|cause| JournalError::io(&self.dir, "write", cause.into()))?;
         // A running server has checked its journal, and changes it while it is read.
         let found = if is_in_use {
+            // The checkpoint is a placeholder. `space` asks only whether there is one, as the sign that the journal
+            // holds an order.
             Found { allocated_bytes: dir.bytes(), checkpoint: Some(Default::default()), ..Found::default() }
         } else {
             self.inspect(dir, &known, warnings)?
         };
         if !known.is_on {
+            // A journal that is switched off needs no disk space.
             return Ok(());
         }
         let needed = self.space(&found, settings, &mut |_, text| warnings.push(text)).missing(found.allocated_bytes);

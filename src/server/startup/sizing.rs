@@ -276,12 +276,17 @@ impl<'a> Plan<'a> {
             jump_ns: faults.jump,
         };
         let drift_ppm = u32::try_from(configured.drift_ppm).unwrap_or(u32::MAX);
+        // Clocks are compared often enough that two oscillators drift apart by at most 12.5 us in between. At 50 ppm
+        // each, that is every 125 ms.
+        let interval_max = Span::new(AGING / u64::from(drift_ppm));
+        // An idle peer may send only heartbeats, and the loss of a few must not make it count as down.
+        let silence_min = Span::new(7 * self.config.settings().broadcast.beat.get());
         let settings = ordain_clock::Settings {
             me: self.id,
             servers,
             drift_ppm,
-            interval: configured.interval.min(Span::new(AGING / u64::from(drift_ppm))),
-            silence: SILENCE.max(Span::new(7 * self.config.settings().broadcast.beat.get())),
+            interval: configured.interval.min(interval_max),
+            silence: SILENCE.max(silence_min),
             limit: configured.trust_limit,
             plant: ordain_clock::mutations::Mutation::NONE,
         };
@@ -295,6 +300,7 @@ impl<'a> Plan<'a> {
             (schema::Hardware::Auto, Some(number)) => DeviceClock::open(number).map_err(|_| Device::Closed),
         };
         let wall = (faults.wall_offset, faults.wall_set_at.map(|after| now.plus(after)));
+        // Only for tests is cluster time published at every change.
         let shown = faults.enabled.then_some(probe);
         Ok(time::TimekeeperSetup { settings, hook, stamps: Stamps::new(wall, device), socket, shown })
     }

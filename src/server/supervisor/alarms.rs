@@ -95,8 +95,10 @@ pub(crate) struct Alarms {
     disk: Lasting,
     limits: [Lasting; LIMITS.len()],
     backlogs: Lasting,
-    /// The archive is filling up, and it has stopped.
-    archive: [Lasting; 2],
+    /// The archive has any warning, such as that it is filling up.
+    archive_warning: Lasting,
+    /// The archive has stopped.
+    archive_trouble: Lasting,
     /// What was last logged of all archives together.
     stall: Option<Stall>,
     hole: Option<Hole>,
@@ -204,10 +206,12 @@ impl Alarms {
         let warning = archive.warning();
         // Trouble has an alarm of its own, so that it is logged even if the archive was already warned of as filling
         // up.
-        for (lasting, is_on) in self.archive.iter_mut().zip([warning.is_some(), archive.is_trouble()]) {
+        let alarms = [(&mut self.archive_warning, warning.is_some()), (&mut self.archive_trouble, archive.is_trouble())];
+        for (lasting, is_on) in alarms {
             match (lasting.update(Some(is_on), now, WARNING_GRACE), &warning) {
                 (Change::Begun, Some(text)) => {
-                    // Both conditions have the same text, so one poll logs it only once.
+                    // Both alarms have the same text, so one poll logs it only once. If that skips the alarm for
+                    // trouble, the next poll updates it.
                     stats.warn("archive", &format!("the archive of server {} {text}", self.id));
                     return;
                 }

@@ -29,7 +29,8 @@ struct Sample {
     is_stopping: bool,
     /// Why the others cannot count on this server.
     obstacle: Option<&'static str>,
-    is_safe: bool,
+    /// A rolling update may go on to the next server.
+    allows_rollout: bool,
 }
 
 /// What both probes are answered from.
@@ -70,7 +71,7 @@ impl History {
             return Readiness::NotReady(obstacle);
         }
 
-        if sample.is_safe {
+        if sample.allows_rollout {
             let safe_since = *self.safe_since.get_or_insert(now);
             self.was_safe |= now.since(safe_since) >= SETTLED;
         } else {
@@ -107,14 +108,15 @@ impl Probes {
             (order.unready.get() == 1, "it has not saved its instance, or knows no time yet"),
             (order.journal_no_vote.get() & (1 << self.id.index()) != 0, "its disk has cost it its vote"),
         ];
-        // Safe means that another server may be stopped. Where that never holds, readiness must not wait for it.
+        // A rolling update waits until it is safe to stop another server. Where that is never safe, it must not wait.
         let is_never_safe = self.servers == 1 || order.insurance.get() == InForce::Off as u64;
         Sample {
             turns: order.turns.get(),
             is_stopping: order.state.get() == State::Draining.number(),
             obstacle: obstacles.into_iter().find_map(|(applies, why)| applies.then_some(why)),
-            // Archives that are too small or off are fixed by a rolling update, so they must not hold one up.
-            is_safe: is_never_safe || order.all_caught_up.get() == 1,
+            // Unlike the gauge `safe_to_stop`, `all_caught_up` ignores archives that are too small or off. Those are
+            // fixed by a rolling update, so they must not hold one up.
+            allows_rollout: is_never_safe || order.all_caught_up.get() == 1,
         }
     }
 
@@ -146,7 +148,7 @@ mod tests {
     fn ready_waits_for_the_whole_cluster_once_and_live_only_for_turns() {
         let mut history = History::default();
         let degraded = Sample::default();
-        let whole = Sample { is_safe: true, ..degraded };
+        let whole = Sample { allows_rollout: true, ..degraded };
         for (second, turns, sample, passes) in [
             (100, 0, degraded, [true, false]),
             (101, 1, whole, [true, false]),

@@ -42,7 +42,7 @@ use self::sealer::Sealer;
 use crate::host::addresses::NOWHERE;
 
 /// How long the [`ClockView`] stays valid after an update. An idle server sleeps as long.
-const SHOWN_FOR: Span = Span::millis(20);
+const VIEW_VALID_FOR: Span = Span::millis(20);
 /// A time that has always passed.
 const AT_ONCE: LocalTime = LocalTime::new(0);
 /// Longest body of the clock's messages.
@@ -68,12 +68,12 @@ pub struct TimekeeperSetup {
 /// A read-only copy of the clock's state, from which cluster time is computed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ClockView {
-    hook: Hook,
+    faults: Hook,
     line: Option<Line>,
     floor: Option<(Timestamp, Reading)>,
     /// The error bound at the last update, the time of that update, and the bound's growth rate in 1e-9.
     eps_ns: u32,
-    shown: Reading,
+    updated_at: Reading,
     aging_ppb: i64,
 }
 
@@ -107,7 +107,7 @@ impl ClockView {
         if self.eps_ns == UNTRUSTED {
             return UNTRUSTED;
         }
-        let more = aged(host.since(self.shown), self.aging_ppb);
+        let more = aged(host.since(self.updated_at), self.aging_ppb);
         u32::try_from(u64::from(self.eps_ns).saturating_add(more)).unwrap_or(UNTRUSTED).min(UNTRUSTED - 1)
     }
 
@@ -116,7 +116,7 @@ impl ClockView {
     #[inline]
     #[must_use]
     pub fn at(&self, host: Reading) -> Timestamp {
-        let here = self.hook.reading(host);
+        let here = self.faults.reading(host);
         match (self.line, self.floor) {
             (Some(line), _) => line.at(here),
             (None, Some((sent, at))) => sent.plus(here.since(at)),
@@ -152,7 +152,8 @@ fn aged(span: Span, ppb: i64) -> u64 {
 /// The clock of a running server.
 pub struct Timekeeper {
     clock: Clock,
-    hook: Hook,
+    /// Adds the faults of `clock.test`, if any, to a reading of the host's oscillator.
+    faults: Hook,
     stamps: Stamps,
     socket: Option<TxTimestampSocket>,
     shown: Option<Owner<metrics::ClockProbe>>,
@@ -162,25 +163,25 @@ pub struct Timekeeper {
     pub(super) sealer: Sealer,
     me: ServerId,
     /// The error bound that each peer last stated, and when that peer was heard.
-    stated: [(u32, LocalTime); SERVERS_MAX],
+    peer_error_bounds: [(u32, LocalTime); SERVERS_MAX],
     live_for: Span,
     view: ClockView,
     /// When the view expires, and when the clock's next turn is due.
-    shown_until: Reading,
+    view_valid_until: Reading,
     next_turn_at: LocalTime,
     /// Whether cluster time has ever been known.
     known: bool,
     /// Whether sent datagrams have got kernel timestamps.
-    sent_dated: bool,
+    has_tx_timestamps: bool,
     /// Whether received datagrams have carried kernel timestamps.
-    received_dated: bool,
+    has_rx_timestamps: bool,
     /// The simulator sets cluster time.
-    is_imposed: bool,
+    is_set_by_simulator: bool,
     /// False only if this server plays an older release.
     shares_wall: bool,
     boot: BootDoubt,
     /// The peers whose release reads a doubt in WALL.
-    read_doubt: ServerSet,
+    peers_reading_doubt: ServerSet,
 }
 
 impl Timekeeper {
@@ -190,7 +191,7 @@ impl Timekeeper {
         let TimekeeperSetup { settings, hook, stamps, socket, shown } = setup;
         Self {
             clock: Clock::new(settings),
-            hook,
+            faults: hook,
             stamps,
             socket,
             shown,
@@ -198,18 +199,18 @@ impl Timekeeper {
             sources: [None; SERVERS_MAX],
             sealer: Sealer::new(key),
             me: settings.me,
-            stated: [(UNTRUSTED, LocalTime::default()); SERVERS_MAX],
+            peer_error_bounds: [(UNTRUSTED, LocalTime::default()); SERVERS_MAX],
             live_for: Span::new(4 * settings.silence.get()),
-            view: ClockView { hook, eps_ns: UNTRUSTED, ..ClockView::default() },
-            shown_until: Reading::default(),
+            view: ClockView { faults: hook, eps_ns: UNTRUSTED, ..ClockView::default() },
+            view_valid_until: Reading::default(),
             next_turn_at: AT_ONCE,
             known: false,
-            sent_dated: false,
-            received_dated: false,
-            is_imposed: false,
+            has_tx_timestamps: false,
+            has_rx_timestamps: false,
+            is_set_by_simulator: false,
             shares_wall: true,
             boot: BootDoubt::default(),
-            read_doubt: ServerSet::EMPTY,
+            peers_reading_doubt: ServerSet::EMPTY,
         }
     }
 
@@ -262,12 +263,12 @@ impl Timekeeper {
 
     /// Shows this time from the reading `host` on, as exact, and synchronizes no more.
     pub(super) fn impose(&mut self, host: Reading, time: Timestamp) {
-        let line = Some(Line::through(self.hook.reading(host), time, 0));
+        let line = Some(Line::through(self.faults.reading(host), time, 0));
         self.view = ClockView { line, ..ClockView::default() };
         self.known = true;
-        self.is_imposed = true;
+        self.is_set_by_simulator = true;
         self.next_turn_at = LocalTime::NEVER;
-        self.shown_until = Reading::new(u64::MAX);
+        self.view_valid_until = Reading::new(u64::MAX);
     }
 
     /// The role of a trusted clock, and how often it has lost trust or taken another reference.
@@ -304,17 +305,18 @@ impl Timekeeper {
 
     /// Records a peer's datagram that is known not to be a replay.
     pub fn heard(&mut self, now: EngineNow, from: ServerId, inc: Incarnation, sent: Timestamp, eps_ns: u32) {
-        if let Some(stated) = self.stated.get_mut(from.index()) {
-            *stated = (eps_ns, now.local);
+        if let Some(bound) = self.peer_error_bounds.get_mut(from.index()) {
+            *bound = (eps_ns, now.local);
         }
         let trusted = eps_ns != UNTRUSTED;
-        let here = self.hook.reading(now.oscillator);
+        let here = self.faults.reading(now.oscillator);
         self.clock.heard(here, from, inc, trusted.then_some(sent));
         if !trusted {
             self.clock.heard_guess(here, sent);
         }
         // This datagram may give the first idea of cluster time, so the clock does not wait for its timer.
-        if !self.view.shows() {
+        let has_cluster_time = self.view.shows();
+        if !has_cluster_time {
             self.update_view(now.oscillator);
             self.next_turn_at = AT_ONCE;
         }
@@ -332,9 +334,9 @@ impl Timekeeper {
     #[cold]
     fn note_reads_doubt(&mut self, from: Sender) {
         if from.supports(Features::RELEASE_0_1_4) {
-            self.read_doubt.insert(from.server);
+            self.peers_reading_doubt.insert(from.server);
         } else {
-            self.read_doubt.remove(from.server);
+            self.peers_reading_doubt.remove(from.server);
         }
     }
 
@@ -344,20 +346,21 @@ impl Timekeeper {
     }
 
     fn read_clocks(&self, host: Reading) -> ClockNow {
-        ClockNow { here: self.hook.reading(host), wall: self.wall(host) }
+        ClockNow { here: self.faults.reading(host), wall: self.wall(host) }
     }
 
     /// Queues this host's wall clock for the peers, if that is due. Returns the peers that get it.
     pub(super) fn tell_wall<W>(&mut self, now: EngineNow, mine: Sender, out: &mut impl Outbox<W>) -> ServerSet {
-        if mine.instance == Instance::NONE || self.is_imposed {
+        if mine.instance == Instance::NONE || self.is_set_by_simulator {
             return ServerSet::EMPTY;
         }
         let Some((wall, listeners)) = self.clock.tell_wall(self.read_clocks(now.oscillator)) else {
             return ServerSet::EMPTY;
         };
         for server in listeners {
-            // An older release would drop a WALL with a doubt. It does not read the lack of one as trust either.
-            let trust = if self.read_doubt.contains(server) { self.boot.trust() } else { WallTrust::Trusted };
+            // An older release would drop a WALL that says `Doubted`. `Trusted` is encoded as 0, which to such a
+            // release is just an unused byte, and says nothing about trust.
+            let trust = if self.peers_reading_doubt.contains(server) { self.boot.trust() } else { WallTrust::Trusted };
             let mut bytes = [0; BODY_MAX];
             let mut body = BodyWriter::new(&mut bytes);
             wall.put_with(trust, &mut body).expect("a message of the clock is short");
@@ -386,17 +389,18 @@ impl Timekeeper {
         if let Some((wall, trust)) = Wall::of(body) {
             let tells_trust = from.supports(Features::RELEASE_0_1_4) && mine.supports(Features::RELEASE_0_1_4);
             let (_, received) = self.stamps.came(stamps);
-            self.clock.take_wall(from.server, wall, tells_trust.then_some(trust), self.hook.reading(received));
+            self.clock.take_wall(from.server, wall, tells_trust.then_some(trust), self.faults.reading(received));
             // The start of cluster time may have waited for this.
             self.next_turn_at = AT_ONCE;
             return true;
         }
         let Some(Ok(PeerMessage::Clock(message))) = messages(body).next() else { return false };
-        // Read the clock again: the reading from the start of the turn may precede the datagram's arrival.
-        self.received_dated |= stamps.kernel.is_some();
+        self.has_rx_timestamps |= stamps.kernel.is_some();
+        // `came` reads the host's oscillator again, since the reading from the start of the turn may precede the
+        // datagram's arrival. The clock gets both readings with the faults of `clock.test` added, if there are any.
         let (now, received) = self.stamps.came(stamps);
-        let here = self.hook.reading(now);
-        let received = self.hook.reading(received);
+        let here = self.faults.reading(now);
+        let received = self.faults.reading(received);
         match message {
             ClockMessage::Request(request) => self.answer(from, mine, marker, request, received),
             ClockMessage::Sync(sync) => self.clock.take(here, from.server, from.incarnation, &sync, received),
@@ -410,7 +414,7 @@ impl Timekeeper {
     /// Answers a peer's request for the time. If the kernel says when the answer left, a follow-up brings that more
     /// exact time.
     fn answer(&mut self, from: Sender, mine: Sender, marker: &mut Marker, request: DelayRequest, received: Reading) {
-        let here = self.hook.reading(clock::oscillator());
+        let here = self.faults.reading(clock::oscillator());
         let Some(sync) = self.clock.answer(here, from.server, from.incarnation, request, received) else { return };
         if let Some(left) = self.send(mine, marker, from.server, ClockMessage::Sync(sync)) {
             let follow = FollowUp { asker: sync.asker, asked: sync.asked, sent: left.max(sync.sent) };
@@ -418,7 +422,8 @@ impl Timekeeper {
         }
     }
 
-    /// Sends a message. Returns when it left according to the kernel; that time is never too late.
+    /// Sends a message. Returns a lower bound on the oscillator's reading when it left, from the kernel's timestamp.
+    /// `None` if it was not sent, or was sent without a usable timestamp.
     fn send(&mut self, mine: Sender, marker: &mut Marker, to: ServerId, message: ClockMessage) -> Option<Reading> {
         let address = self.peers.get(to.index()).copied().flatten().filter(|address| *address != NOWHERE)?;
         let mut datagram = [0; OVERHEAD + BODY_MAX];
@@ -428,29 +433,29 @@ impl Timekeeper {
         let len = body.len();
         let len = self.sealer.seal(&self.view, marker, &mut datagram, mine, Some(to), len);
         let Some(socket) = &mut self.socket else {
-            return simulated::send(address, &datagram[..len]).map(|sent_at| self.hook.reading(sent_at));
+            return simulated::send(address, &datagram[..len]).map(|sent_at| self.faults.reading(sent_at));
         };
         let stamp = send_stamped(socket, self.sources[to.index()], address, &datagram[..len])?;
         let sent_at = self.stamps.left(stamp)?;
-        self.sent_dated = true;
-        Some(self.hook.reading(sent_at))
+        self.has_tx_timestamps = true;
+        Some(self.faults.reading(sent_at))
     }
 
     /// When the clock's next turn is due, unless it needs one now.
     #[must_use]
     pub fn rests_until(&self, now: EngineNow) -> Option<LocalTime> {
-        (now.local < self.next_turn_at && now.oscillator < self.shown_until).then_some(self.next_turn_at)
+        (now.local < self.next_turn_at && now.oscillator < self.view_valid_until).then_some(self.next_turn_at)
     }
 
     /// Runs the clock's timers, after the protocol. Returns when the next turn is due.
     pub fn turn(&mut self, now: EngineNow, mine: Sender, marker: &mut Marker, is_member: bool) -> LocalTime {
         self.shares_wall = mine.supports(Features::RELEASE_0_1_3);
-        if mine.instance == Instance::NONE || self.is_imposed {
+        if mine.instance == Instance::NONE || self.is_set_by_simulator {
             return LocalTime::NEVER;
         }
         self.clock.set_member(mine.incarnation, is_member);
         self.poll_boot_doubt(now.oscillator);
-        let turn_began = self.hook.reading(now.oscillator);
+        let turn_began = self.faults.reading(now.oscillator);
         let are_requests_due = self.clock.turn(self.read_clocks(now.oscillator));
         if are_requests_due {
             self.send_delay_requests(mine, marker);
@@ -467,7 +472,7 @@ impl Timekeeper {
     /// Asks every peer for its time, and tells the clock when each request was sent, if the kernel says so.
     fn send_delay_requests(&mut self, mine: Sender, marker: &mut Marker) {
         for server in ServerSet::all(SERVERS_MAX).filter(|server| self.has_peer(server)) {
-            let request = self.clock.ask(self.hook.reading(clock::oscillator()), server);
+            let request = self.clock.ask(self.faults.reading(clock::oscillator()), server);
             if let Some(sent_at) = self.send(mine, marker, server, ClockMessage::Request(request)) {
                 self.clock.left(server, request, sent_at);
             }
@@ -476,20 +481,22 @@ impl Timekeeper {
 
     /// Copies the clock's time and error bound into `self.view`, from which datagrams get their timestamps.
     fn update_view(&mut self, now: Reading) {
-        if self.is_imposed {
+        if self.is_set_by_simulator {
             return;
         }
-        let here = self.hook.reading(now);
+        // The clock counts in readings that include a test's faults. The view's own age counts in those of the host.
+        let here = self.faults.reading(now);
         let trusted = self.clock.is_trusted();
         let eps = self.clock.eps(here).filter(|_| trusted);
-        let eps_at_expiry = self.clock.eps(here.plus(SHOWN_FOR));
-        self.view.shown = now;
+        let eps_at_expiry = self.clock.eps(here.plus(VIEW_VALID_FOR));
+        self.view.updated_at = now;
         // The bound keeps growing at its current rate, and at least as fast as oscillators drift apart.
         let growth = growth_ppb(eps.unwrap_or_default(), eps_at_expiry.unwrap_or_default());
         self.view.aging_ppb = growth.max(self.clock.aging_ppb());
-        self.shown_until = now.plus(SHOWN_FOR);
+        self.view_valid_until = now.plus(VIEW_VALID_FOR);
         self.known |= trusted || self.clock.rough().is_some();
         self.view.line = self.clock.line().filter(|_| trusted);
+        // Without a trusted line, the view counts on from a time that is certainly past, or else from a guess.
         self.view.floor = self.clock.rough();
         self.view.eps_ns = eps.map_or(UNTRUSTED, |eps| u32::try_from(eps.get()).unwrap_or(UNTRUSTED - 1));
         self.publish_probe(now, here);
@@ -506,7 +513,7 @@ impl Timekeeper {
         fence(Ordering::Release);
         to.host_ns.set(now.get());
         // This is the injected drift in 1e-9: what the faulty oscillator gains in one second of the host's.
-        let drift = self.hook.reading(now.plus(Span::secs(1))).less(here) - 1_000_000_000;
+        let drift = self.faults.reading(now.plus(Span::secs(1))).less(here) - 1_000_000_000;
         let line = self.clock.line();
         let cluster_time = self.clock.cluster(here);
         to.cluster_ns.set(cluster_time.map_or(0, Timestamp::get));
@@ -534,7 +541,7 @@ impl Timekeeper {
     /// the peer is silent.
     fn pair(&self, now: EngineNow, index: usize) -> Option<Span> {
         // The result is the sum of both error bounds, plus what the peer's may have grown since it was stated.
-        let (eps, at) = self.stated.get(index).copied()?;
+        let (eps, at) = self.peer_error_bounds.get(index).copied()?;
         let mine = self.view.eps_at(now.oscillator);
         let age = now.local.since(at);
         let is_known = mine != UNTRUSTED && eps != UNTRUSTED && age < self.live_for && at != LocalTime::default();
@@ -557,7 +564,7 @@ impl Timekeeper {
 
     /// Publishes the clock's state as metrics.
     pub fn publish(&self, now: EngineNow, metrics: &metrics::Order) {
-        let here = self.hook.reading(now.oscillator);
+        let here = self.faults.reading(now.oscillator);
         let standing = self.clock.standing(here);
         metrics.clock_reference.set(self.reference(standing.role));
         metrics.clock_distrust.set(standing.distrust.map_or(0, |why| why as u64));
@@ -570,7 +577,7 @@ impl Timekeeper {
         metrics.clock_majority_offset_ns.set(majority_offset.cast_unsigned());
         metrics.clock_cluster_ns.set(cluster_ns);
         metrics.clock_sync_wait.set(self.sync_wait() as u64);
-        metrics.clock_stamps.set(u64::from(self.received_dated) | (u64::from(self.sent_dated) << 1));
+        metrics.clock_stamps.set(u64::from(self.has_rx_timestamps) | (u64::from(self.has_tx_timestamps) << 1));
         let (device, refused) = self.stamps.device();
         metrics.clock_device.set(device as u64);
         metrics.clock_device_refused.set(refused);
@@ -614,11 +621,11 @@ fn send_stamped(
     sent_at
 }
 
-/// The rate, in ns a second, of an error bound that grows from `before` to `after` during `SHOWN_FOR`.
+/// The rate, in ns a second, of an error bound that grows from `before` to `after` during `VIEW_VALID_FOR`.
 #[inline(always)]
 fn growth_ppb(before: Span, after: Span) -> i64 {
     let growth_ns = after.get().saturating_sub(before.get());
-    let periods_per_second = 1_000_000_000 / SHOWN_FOR.get();
+    let periods_per_second = 1_000_000_000 / VIEW_VALID_FOR.get();
     i64::try_from(growth_ns.saturating_mul(periods_per_second)).unwrap_or(i64::MAX)
 }
 
@@ -630,7 +637,7 @@ mod tests {
     #[test]
     fn a_bound_grows_between_updates() {
         let shown = Reading::new(1 << 60);
-        let view = ClockView { eps_ns: 1_000, shown, aging_ppb: 100_000, ..ClockView::default() };
+        let view = ClockView { eps_ns: 1_000, updated_at: shown, aging_ppb: 100_000, ..ClockView::default() };
         assert_eq!(view.eps_at(shown), 1_000);
         assert_eq!(view.eps_at(shown.plus(Span::secs(1))), 101_000);
         assert_eq!(view.eps_at(shown.plus(Span::secs(1_000_000))), UNTRUSTED - 1, "trusted, and worth nothing");

@@ -70,10 +70,10 @@ pub struct Stamps {
     device: Option<DeviceClock>,
     device_clock: ForeignClock,
     status: Device,
-    /// The newest stamp of the device.
-    newest: Timestamp,
-    /// That stamp, if the datagram that is being handled has brought it.
-    just_aged: Option<Timestamp>,
+    /// The stamp that the device's next one must exceed to count as new.
+    last_device_stamp: Timestamp,
+    /// The device's stamp of the datagram that is being handled, if `age` has found it new.
+    found_new_by_age: Option<Timestamp>,
     refused: u64,
 }
 
@@ -93,8 +93,8 @@ impl Stamps {
             device,
             device_clock,
             status,
-            newest: Timestamp::default(),
-            just_aged: None,
+            last_device_stamp: Timestamp::default(),
+            found_new_by_age: None,
             refused: 0,
         };
         made.sample_wall();
@@ -106,7 +106,7 @@ impl Stamps {
         if self.wall.looked().is_none_or(|at| now.since(at) >= SAMPLE_EVERY) {
             self.sample_wall();
             // The device's clock is worth reading only once the device has stamped a datagram.
-            if self.newest.get() > 0 {
+            if self.last_device_stamp.get() > 0 {
                 self.sample_device();
             }
         }
@@ -155,8 +155,8 @@ impl Stamps {
     /// Roughly how long ago a datagram arrived. For measuring delays; no clock bound depends on it.
     #[must_use]
     pub fn age(&mut self, stamps: ReceiveStamps, now: Reading) -> Span {
-        self.just_aged = stamps.device.filter(|stamp| *stamp > self.newest);
-        self.newest = self.newest.max(stamps.device.unwrap_or_default());
+        self.found_new_by_age = stamps.device.filter(|stamp| *stamp > self.last_device_stamp);
+        self.last_device_stamp = self.last_device_stamp.max(stamps.device.unwrap_or_default());
         let dated = stamps.kernel.and_then(|stamp| self.wall.date(self.faulty(stamp, now)));
         dated.map_or(Span::default(), |(_, late)| now.since(late))
     }
@@ -179,20 +179,32 @@ impl Stamps {
         let stamp = stamp?;
         let kernel = kernel?;
         self.device.as_ref()?;
-        // A server asks for the age of every datagram first, so the newest stamp may be this one's own.
-        let is_new = stamp > self.newest || self.just_aged == Some(stamp);
-        self.just_aged = None;
-        let is_first = self.device_clock.looked().is_none();
-        self.newest = stamp;
+        let is_new = self.note_device_stamp(stamp);
+        let has_earlier_sample = self.device_clock.looked().is_some();
         self.sample_device();
-        // Dating a stamp takes a sample from before it. The lack of one does not count as a refusal.
-        if is_first {
+        // Converting a stamp takes samples of the device's clock from before and after it. The lack of an earlier one
+        // does not count as a refusal.
+        if !has_earlier_sample {
             return None;
         }
+        // A stamp that is not new may be left over from an earlier datagram, and would date this one too early.
         let late = self.device_clock.date(stamp).filter(|_| is_new).and_then(|device| agreed(kernel, device));
         self.status = if late.is_some() { Device::Used } else { Device::Refused };
         self.refused += u64::from(late.is_none());
         late
+    }
+
+    /// Records the device's stamp of the datagram that is being handled. Returns whether the stamp is new, which means
+    /// later than the one recorded for the datagrams before.
+    #[inline(always)]
+    fn note_device_stamp(&mut self, stamp: Timestamp) -> bool {
+        // A server calls `age` for every datagram first. If that has found this stamp new, it has already stored it in
+        // both fields, so the first comparison fails.
+        let is_new = stamp > self.last_device_stamp || self.found_new_by_age == Some(stamp);
+        self.found_new_by_age = None;
+        // An older stamp is stored too, so that stamps count as new again after the device's clock was set back.
+        self.last_device_stamp = stamp;
+        is_new
     }
 
     /// When a datagram just sent left, according to the kernel. The result is never too late.

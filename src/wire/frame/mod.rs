@@ -65,6 +65,8 @@ pub use tail::{RUN_MAX, Tail, TailEntry, has_runs, head_of};
 pub const FRAME: u8 = 2;
 /// Bytes before the first entry: where a cursor over a frame starts.
 pub const FRAME_HEAD_LEN: usize = 24;
+/// Flag of an entry: it is a transaction.
+const TRANSACTION: u8 = 0;
 /// Flag of an entry: it ends its session.
 const SESSION_END: u8 = 1;
 /// Flag of an entry: it puts new limits in force.
@@ -162,7 +164,7 @@ pub enum Purpose {
 impl Purpose {
     pub(super) const fn flag(self) -> u8 {
         match self {
-            Self::Order => 0,
+            Self::Order => TRANSACTION,
             Self::End => SESSION_END,
             Self::Limits => LIMITS,
             Self::Forget => FORGET,
@@ -314,10 +316,14 @@ fn read_entry<'a>(r: &mut Reader<'a>, base: u64) -> Result<(u32, EntryView<'a>),
 #[inline(always)]
 fn check_flags_and_count(r: &Reader<'_>, head: &[u8; ENTRY_HEAD_LEN]) -> Result<(), WireError> {
     let [count, flags, reserved @ ..] = part::<4>(head, COUNT_AT);
-    let flag = flags & !Since::FLAG;
-    let is_transaction = flag & !DATA == 0;
-    // Only transactions and commands may have data.
-    let is_known = is_transaction || flag & !DATA == COMMAND || matches!(flag, SESSION_END | LIMITS | FORGET | REQUIRE);
+    // The byte `flags` is a number for the entry's kind, plus one bit for `since` and one for data.
+    let kind_and_data = flags & !Since::FLAG;
+    let kind = kind_and_data & !DATA;
+    let is_transaction = kind == TRANSACTION;
+    // Only transactions and commands may have data, so the other kinds match only without that bit.
+    let is_known =
+        is_transaction || kind == COMMAND || matches!(kind_and_data, SESSION_END | LIMITS | FORGET | REQUIRE);
+    // In an entry with `since`, that field begins in the two reserved bytes.
     let has_since = flags & Since::FLAG != 0;
     if !is_known || (!has_since && reserved != [0; 2]) {
         return Err(r.not_zero("reserved"));
@@ -329,18 +335,24 @@ fn check_flags_and_count(r: &Reader<'_>, head: &[u8; ENTRY_HEAD_LEN]) -> Result<
     Ok(())
 }
 
-/// Checks that an entry's fields say what its flag says, because [`EntryView::purpose`] looks only at those.
+/// Checks that an entry's fields imply the kind that its flags state, because `EntryView::purpose` looks only at the
+/// fields. `kind_and_data` is the number of that kind, plus the bit `DATA` if the entry has data.
+///
+/// Like unknown flags, an entry that this build cannot interpret is reported as a use of reserved bits.
 #[inline(always)]
-fn check_purpose(r: &Reader<'_>, entry: &EntryView<'_>, flag: u8) -> Result<(), WireError> {
-    // Only transactions and the ends of sessions have a request number. Theirs are the two flags below `LIMITS`.
-    let is_numberless = flag & !DATA >= LIMITS;
-    if (entry.request.get() == 0) != is_numberless {
-        return Err(r.out_of_range("request", entry.request.get(), u64::from(!is_numberless), usize::MAX));
+fn check_purpose(r: &Reader<'_>, entry: &EntryView<'_>, kind_and_data: u8) -> Result<(), WireError> {
+    let stated_kind = kind_and_data & !DATA;
+    let belongs_to_session = matches!(stated_kind, TRANSACTION | SESSION_END);
+    let has_request_number = entry.request.get() != 0;
+    if has_request_number != belongs_to_session {
+        return Err(r.out_of_range("request", entry.request.get(), u64::from(belongs_to_session), usize::MAX));
     }
-    // A build must not follow the order past a feature that it lacks.
-    // And the session of an entry without a request number must stand for the purpose that its flag names.
-    let is_unknown = flag == REQUIRE && required_by(entry.session).is_some_and(|it| !Features::ALL.has(it));
-    if is_unknown || (is_numberless && flag & !DATA != entry.flag()) {
+    // A REQUIRE lists features in its session field. A build must not follow the order past a feature that it lacks.
+    if kind_and_data == REQUIRE && required_by(entry.session).is_some_and(|features| !Features::ALL.has(features)) {
+        return Err(r.not_zero("reserved"));
+    }
+    // An entry without a request number has no real session. That field encodes its kind, which `flag` decodes.
+    if !belongs_to_session && stated_kind != entry.flag() {
         return Err(r.not_zero("reserved"));
     }
     Ok(())
@@ -404,7 +416,10 @@ impl<'a> FrameView<'a> {
     #[inline(always)]
     fn read(payload: &'a [u8], duplicates: Duplicates) -> Result<Self, WireError> {
         let mut r = Reader::new(FRAME, payload);
+        // Errors name the fields as the layout does: "k" is the writer, "g" the epoch that opened its stream, and "s"
+        // the frame's number.
         let server: ServerId = r.field("k")?;
+        // The top bit of this byte, `MARK`, is no part of the quota. It says that the frame is in the format with runs.
         let quota: u8 = r.field("quota")?;
         if IdShare::from_byte(quota & !MARK).is_none() {
             return Err(r.out_of_range("quota", quota, 0, 99));
@@ -435,7 +450,7 @@ impl<'a> FrameView<'a> {
             let mut tail_entries = 0;
             if may_have_runs {
                 r.within("ts", delta.into(), 0, RUNS_SPAN_MAX as usize)?;
-                if !Tail::new(r.rest(), 1).is_empty() {
+                if tail::is_at_start_of(r.rest()) {
                     let (entries, len) = tail::read(r.rest(), run, entry.numbers_left(), index)?;
                     tail_entries = entries;
                     r.slice(len)?;

@@ -154,12 +154,13 @@ impl<'a> Tail<'a> {
         let mut offset = head_len;
         self.bytes = &self.bytes[..end - head_len];
         run[head_len..end].copy_from_slice(self.bytes);
-        // Let each copy lead back to its head.
+        // Fill in the two fields by which a reader finds an entry's head: bytes 0 and 1 are the distance from the head,
+        // and byte 3 is the place in the run, with the bit `MARK` that tells a tail's entry from a head.
         while self.next().is_some() {
-            let Some([low, high, _, index, ..]) = run.get_mut(offset..) else { break };
+            let Some([distance_low, distance_high, _, place, ..]) = run.get_mut(offset..) else { break };
             count += 1;
-            [*low, *high] = (offset as u16).to_le_bytes();
-            *index = MARK | count;
+            [*distance_low, *distance_high] = (offset as u16).to_le_bytes();
+            *place = MARK | count;
             // The unread bytes reach up to `end`, so this is where the next entry begins.
             offset = end.wrapping_sub(self.bytes.len());
         }
@@ -186,8 +187,20 @@ impl<'a> Iterator for Tail<'a> {
     }
 }
 
-/// Validates a tail of up to `most` entries, with which `bytes` begin. Its head begins `run`, and is entry `index` of
-/// its frame. Returns the number of its entries, and its length in bytes.
+/// Whether `bytes` begin with an entry of a tail.
+#[inline(always)]
+pub(super) const fn is_at_start_of(bytes: &[u8]) -> bool {
+    !Tail::new(bytes, 1).is_empty()
+}
+
+/// Checks that a field has exactly the expected value.
+#[inline(always)]
+fn check_equal(r: &Reader<'_>, field: &'static str, value: u64, expected: usize) -> Result<(), WireError> {
+    r.within(field, value, expected as u64, expected)
+}
+
+/// Validates a tail of up to `most` entries. `bytes` is the frame from the tail on, and `run` is the frame from the
+/// tail's head on. That head is entry `index` of the frame. Returns the tail's number of entries and length in bytes.
 #[inline(never)]
 pub(super) fn read(bytes: &[u8], run: &[u8], most: u64, index: u16) -> Result<(u8, usize), WireError> {
     let r = Reader::new(FRAME, bytes);
@@ -195,13 +208,15 @@ pub(super) fn read(bytes: &[u8], run: &[u8], most: u64, index: u16) -> Result<(u
     let data_max = if head_has_data { DATA_MAX } else { 0 };
     let mut tail = Tail::new(bytes, RUN_MAX - 1);
     let mut count = 0_u8;
+    // `next` skips two fields, so they are read first: bytes 0 and 1 are the entry's distance from the head, and byte 3
+    // is its place in the run plus the bit `MARK`.
     while let rest @ &[low, high, _, index_in_run, ..] = tail.rest() {
         let Some(entry) = tail.next() else { break };
         count = count.wrapping_add(1);
         // Both slices end with the frame, so this is the true distance from the head. The entry must state exactly it.
         let back = run.len().wrapping_sub(rest.len());
-        r.within("bytes from the head", u16::from_le_bytes([low, high]).into(), back as u64, back)?;
-        r.within("place in the run", (index_in_run & !MARK).into(), count.into(), count.into())?;
+        check_equal(&r, "bytes from the head", u16::from_le_bytes([low, high]).into(), back)?;
+        check_equal(&r, "place in the run", (index_in_run & !MARK).into(), count.into())?;
         r.within("data", entry.data.len() as u64, 0, data_max)?;
         if entry.participants.check().is_err() {
             let index = index.saturating_add(count.into());

@@ -47,7 +47,9 @@ impl Tally {
     /// Gives the row to `write`, and begins the next. `due` counts all measured requests so far.
     pub(super) fn end_row(&mut self, due: u64, write: impl FnOnce(&Histogram<u64>, Losses)) {
         let ended = self.ended_before + self.answered.len() + self.losses.total();
-        // If the load is killed while the servers hang, this is all that its log tells of the requests in flight.
+        // `waiting` is a lower bound on the requests that have waited through the whole row, so only those count that
+        // were due before it began. If the load is killed while the servers hang, this is all that its log tells of the
+        // requests in flight.
         self.losses.waiting = self.due_before.saturating_sub(ended);
         write(&self.answered, self.losses);
         self.answered.reset();

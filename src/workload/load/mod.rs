@@ -152,7 +152,7 @@ pub struct Generator {
     spins: bool,
     last_refusals: Vec<LastRefusal>,
     /// Whether the reports of [`Generator::run`] have a breakdown.
-    breaks_down: bool,
+    reports_breakdown: bool,
     participants: Participants,
     /// The participants of the next transaction. They are kept until it is submitted, so that a seed gives the same
     /// transactions however often the client is full.
@@ -271,7 +271,7 @@ impl Generator {
             backend,
             last_refusals,
             spins: false,
-            breaks_down: false,
+            reports_breakdown: false,
             participants,
             ids,
             data: Data::default(),
@@ -334,7 +334,7 @@ impl Generator {
     /// Has the servers time some requests from now on, for [`Report::breakdown`].
     #[doc(hidden)]
     pub const fn break_down(&mut self) {
-        self.breaks_down = true;
+        self.reports_breakdown = true;
     }
 
     /// Sends this many bytes of data with each transaction from now on, at most [`DATA_MAX`].
@@ -486,8 +486,9 @@ impl Generator {
         self.files.open(start.plus(phase.warmup))?;
         let mut recorder = PhaseRecorder::new(phase, start, std::mem::take(&mut self.files), self.data.clone());
         let seed = self.plan.seed.wrapping_add(self.phases);
-        if self.breaks_down {
+        if self.reports_breakdown {
             let ending = if self.tracker.is_some() { Ending::Completion } else { Ending::Answer };
+            // The seed is inverted so that the sampler does not draw the same numbers as the schedule.
             recorder.sampler = Sampler::new(phase.rate, ending, !seed);
         }
         // Two cursors go through the same schedule. The requests between them are due, but not yet submitted.
@@ -498,8 +499,10 @@ impl Generator {
         let mut next_turn = start;
         let before = self.baseline();
         loop {
+            // The cap is taken before receiving, so that a turn may replace all requests that end in it, and start one
+            // batch more.
             let in_flight_max = self.machine.in_flight() + SUBMIT_BATCH;
-            let now = self.receive_for(&mut recorder);
+            let now = self.receive_and_record(&mut recorder);
             let end = recorder.end_at(stop() || self.has_failed(), now);
             while due.next() <= now && due.next() < end {
                 recorder.due(due.next());
@@ -516,6 +519,7 @@ impl Generator {
                 next_turn = now.plus(pace);
             }
             self.send(now);
+            // Write the log's completed rows, and note which servers the client avoids.
             recorder.rows(now);
             recorder.servers(&self.machine, self.plan.cluster.servers.len(), now);
             if now >= next_progress {
@@ -559,7 +563,7 @@ impl Generator {
         let mut next_start = start;
         let before = self.baseline();
         loop {
-            let now = self.receive_for(&mut recorder);
+            let now = self.receive_and_record(&mut recorder);
             let end = recorder.end_at(self.has_failed(), now);
             while (next_start..end).contains(&now) && self.in_flight() < window {
                 let Ok(head) = self.submit(now, now, &mut recorder) else { break };
@@ -632,7 +636,11 @@ impl Generator {
         }
     }
 
-    fn receive_for(&mut self, recorder: &mut PhaseRecorder) -> LocalTime {
+    /// Handles received datagrams and timers, tells `recorder` of the results, and returns the current time.
+    ///
+    /// Without a tracker, a request ends with the server's answer. There is a tracker if the workload goes on after
+    /// that, until a transaction is read or a call has its result. So a `caller` exists only with a tracker.
+    fn receive_and_record(&mut self, recorder: &mut PhaseRecorder) -> LocalTime {
         let Some(mut tracker) = self.tracker.take() else {
             return self.receive(
                 #[inline(always)]

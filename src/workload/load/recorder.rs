@@ -225,9 +225,11 @@ impl PhaseRecorder {
         }
     }
 
-    /// Traces a request that has its place. It counts when it has `completed`, `failed` or `timed_out`.
+    /// Traces a request that has its place in the order, but does not count it as ended. For that, the caller later
+    /// passes the result to one of the methods `completed`, `failed` and `timed_out`.
     pub(super) fn placed(&mut self, now: LocalTime, done: &Completion<'_>) -> Answered {
         if let End::Ordered(view) = done.end {
+            // Record the order number, to notice if two requests get the same one.
             self.recorder.number(view.head().order);
         }
         self.trace(now, done);

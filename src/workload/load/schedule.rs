@@ -79,11 +79,14 @@ impl Schedule {
         self.next_ns += match self.arrival {
             Arrival::Uniform => self.gap_ns,
             Arrival::Poisson => {
-                // This is -ln of a uniform number: ln 2 for each leading zero, and the rest from the table.
+                // An exponential gap is -ln of a uniform number. Such a number is an x from 1/2 to 1, halved for each
+                // leading zero, and the table holds -ln(x) for 256 even steps of x. Any random bits can pick x, so the
+                // low byte does.
                 let bits = self.random.u64(..);
                 (f64::from(bits.leading_zeros()) * LN_2 + LOGARITHMS[usize::from(bits as u8)]) * self.gap_ns
             }
         };
+        // On x86-64, a float is converted to `i64` in fewer instructions than to `u64`.
         self.next = self.start.plus(Span::new(self.next_ns as i64 as u64));
     }
 }

@@ -34,21 +34,30 @@ struct Part {
     seq: u64,
 }
 
-/// The last number of each sequence that a file may still be: of a participant, or of the whole order (`None`).
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sequence {
+    WholeOrder,
+    Participant(u32),
+}
+
+/// A file does not say which sequence its reader followed, so each record narrows the candidates down.
 #[derive(Default)]
-struct Sequences(Vec<(Option<u32>, u64)>);
+struct Sequences {
+    /// Each sequence that the file may still be, with its last number so far.
+    candidates: Vec<(Sequence, u64)>,
+}
 
 impl Sequences {
-    /// Whether the record is the first, or continues one of the sequences. Those that it continues are kept. If there
-    /// are none, its own sequences take their place.
+    /// Whether the record is the first, or continues one of the candidates. Only those that it continues are kept. If
+    /// there are none, the record's own sequences become the candidates.
     fn continue_with(&mut self, record: &Record) -> bool {
-        let parts = record.parts.iter().map(|part| (Some(part.id), part.seq));
-        let all: Vec<_> = parts.chain([(None, record.order)]).collect();
+        let parts = record.parts.iter().map(|part| (Sequence::Participant(part.id), part.seq));
+        let all: Vec<_> = parts.chain([(Sequence::WholeOrder, record.order)]).collect();
         let follows =
-            |(participant, number): &(Option<u32>, u64)| self.0.contains(&(*participant, number.wrapping_sub(1)));
+            |(sequence, number): &(Sequence, u64)| self.candidates.contains(&(*sequence, number.wrapping_sub(1)));
         let continued: Vec<_> = all.iter().copied().filter(follows).collect();
-        let continues = self.0.is_empty() || !continued.is_empty();
-        self.0 = if continued.is_empty() { all } else { continued };
+        let continues = self.candidates.is_empty() || !continued.is_empty();
+        self.candidates = if continued.is_empty() { all } else { continued };
         continues
     }
 }

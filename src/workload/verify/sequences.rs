@@ -218,9 +218,16 @@ fn number_of(lines: &Lines<'_>, index: &Index, own: ParticipantRows<'_>, seq: u6
 }
 
 /// Checks that a history is as long as was asked for, or ends where retention does.
-fn check_length(checker: &mut Checker<'_>, index: &Index, own: ParticipantRows<'_>, at: LineIndex, part: Part, h: u8) {
+fn check_length(
+    checker: &mut Checker<'_>,
+    index: &Index,
+    own: ParticipantRows<'_>,
+    at: LineIndex,
+    part: Part,
+    asked_depth: u8,
+) {
     let depth = u64::from(part.depth);
-    let wanted = u64::from(h).min(part.seq.get().saturating_sub(1));
+    let wanted = u64::from(asked_depth).min(part.seq.get().saturating_sub(1));
     if depth == wanted {
         return;
     }
@@ -230,12 +237,14 @@ fn check_length(checker: &mut Checker<'_>, index: &Index, own: ParticipantRows<'
         let hint = if depth < wanted { "; if the rest had left retention, say so with --retained" } else { "" };
         let id = part.id;
         let seq = part.seq;
-        format!("participant {id} at {seq}: {depth} entries of history, not min({h}, {seq} - 1){hint}")
+        format!("participant {id} at {seq}: {depth} entries of history, not min({asked_depth}, {seq} - 1){hint}")
     };
     let omits_retained = next.is_some_and(|next| next >= index.retained_from);
+    // `retained_from` is 0 unless `--retained` was given.
+    let is_all_retained = index.retained_from == 0;
     if depth > wanted || omits_retained {
         checker.violation(Kind::HistoryLength, &[at], what);
-    } else if next.is_none() && index.retained_from == 0 {
+    } else if next.is_none() && is_all_retained {
         // The omitted transaction may be another client's, and then of any age.
         checker.violation_if_alone(Kind::HistoryLength, &[at], what);
     }

@@ -104,11 +104,13 @@ impl Backfill {
         if self.task.is_some_and(|task| !task.holds_for(status) || !task.is_backlog_unchanged(ledger)) {
             self.task = None;
         }
-        if status.health != Health::Working || self.batch.is_none() {
+        let is_batch_in_flight = self.batch.is_none();
+        if status.health != Health::Working || is_batch_in_flight {
             return;
         }
         // A fetch comes first, since it fills the hole with a few large files.
-        if self.task.is_none() && status.wanted.is_none() {
+        let is_fetching = status.wanted.is_some();
+        if self.task.is_none() && !is_fetching {
             self.task = stranded.map(|backlog| Task {
                 backlog,
                 feed_id: status.feed_id,
@@ -117,7 +119,8 @@ impl Backfill {
                 next_seq: Some(backlog.seq),
             });
         }
-        // Until the archive has seen as many entries as the task, it might delete what it gets.
+        // The archive may delete old files that no cursor needs. While its view of the ledger is older than the task,
+        // it may not know this backlog's cursors, and could delete the backfilled transactions again.
         if let Some(task) = &mut self.task
             && status.seen >= task.entries_at_start
             && let Some(number) = task.next_seq

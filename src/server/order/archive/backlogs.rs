@@ -21,20 +21,33 @@ use crate::order::Order;
 const FULL_EVERY: Span = Span::millis(250);
 
 impl Order {
+    /// Orders the commands that make room in the backlogs. There are two ways: the ledger drops cursors (R-DROP), or it
+    /// frees the transactions that a majority has archived (R-ARCHIVED).
+    ///
+    /// A command takes effect only when it is delivered, so no step here sees the result of the one before.
     pub(super) fn relieve_backlogs(&mut self, now: Now) {
+        // `free_archived` sets this again if a backlog still waits for this server's archive to sync.
         self.archive.is_sync_awaited = false;
         if !self.may_number() || self.replica.ledger().backlogs().len() == 0 || self.replica.is_catching_up() {
             return;
         }
-        // If it is declined, the next poll asks again.
+        // Both ways need the archive's format in force. An error only means "not yet", and the next poll tries again.
         _ = self.prepare_for_cursors(now);
-        self.replica.tick(now);
-        self.replica.vouch_for_voters(now, |service| self.out.relays.has_steady_responder(service, now.local));
-        self.note_full_archives(now);
-        // R-HELD: the entries from before a change of members must drain first.
+        self.report_for_dropping_cursors(now);
+        // R-HELD: after a change of members, the commands that relied on the former members' archives must be delivered
+        // before more is freed.
         if self.archive.peers.is_settled() {
             self.free_archived(now);
         }
+    }
+
+    /// R-DROP: orders the facts by which the ledger decides which cursors to drop.
+    fn report_for_dropping_cursors(&mut self, now: Now) {
+        // The ledger's timeouts advance only with entries, so an idle order gets an empty entry from time to time.
+        self.replica.tick(now);
+        // A service whose votes have filled their backlog is reported alive if one of its replicas listens here.
+        self.replica.vouch_for_voters(now, |service| self.out.relays.has_steady_responder(service, now.local));
+        self.note_full_archives(now);
     }
 
     /// R-DROP: lets the ledger drop cursors while a majority of the archives stores nothing.
@@ -72,11 +85,15 @@ impl Order {
                 // There are no more backlogs.
                 None => break,
             };
+            // An archive counts if it has this backlog from its first transaction on, and has seen the entry that last
+            // changed the backlog's cursors.
             let reliance =
                 Reliance { first: backlog.first, backlog: Some(backfill::code(backlog.of)), seen: backlog.changed_at };
             if let Some(last) = archive.peers.synced(reliance, archives_needed) {
-                let is_in_flight = replica.note_archived(now, backlog.of, last);
-                if is_in_flight {
+                // This orders the command that frees the backlog up to `last`. There is none if that would free too
+                // little, or if no entry can be appended now. A sync of this archive may then help, as below.
+                let is_being_freed = replica.note_archived(now, backlog.of, last);
+                if is_being_freed {
                     continue;
                 }
             } else if backlog.first < own.from && to_backfill.is_none() {
@@ -98,30 +115,47 @@ impl Order {
         archive.backfill.poll(to_backfill, own, replica.ledger(), &mut feed.link);
     }
 
-    /// Puts in force what cursors need. A change that came first would follow the old rules.
+    /// Orders the two things that must be in force before a cursor is added, one after the other:
+    /// 1. the archive's format, if the cluster is to use it;
+    /// 2. the ledger's record of whether a majority of the servers has archives.
+    ///
+    /// The ledger would judge a cursor that came earlier without knowing whether there are archives.
     ///
     /// # Errors
     /// [`Declined::NotNow`] until that is done. With a member of an older release, nothing is to be done.
     pub(in crate::order) fn prepare_for_cursors(&mut self, now: Now) -> Result<(), Declined> {
+        if self.replica.ledger().has_archive_format() {
+            return self.update_is_archiving(now);
+        }
+        let has_own_archive = self.out.feed.is_some();
+        let is_format_wanted =
+            has_own_archive || self.knows_of_peer_archive() || self.replica.is_founded_with_archive_format();
+        if !is_format_wanted {
+            return Ok(());
+        }
+        match self.replica.require_archive_format(now) {
+            Err(Declined::NotNow) => Err(Declined::NotNow),
+            // Waiting helps with no other refusal.
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// For a server without an archive: whether some peer has one.
+    fn knows_of_peer_archive(&mut self) -> bool {
+        let is_reported = self.archive.peers.is_any_on();
+        if Fix::HeedWordForCursors.is_undone() {
+            return is_reported;
+        }
+        // A peer advertises its archive by a flag in its datagrams, before its first report comes. `update_access`
+        // turns that flag into `NotHere`, which means that archived transactions can be read at another server.
+        is_reported || self.readers.cache().access() == Access::NotHere
+    }
+
+    /// Orders a command that corrects the ledger's `is_archiving`, if the reports of a majority contradict it. Fails
+    /// with `NotNow` for as long as they do.
+    fn update_is_archiving(&mut self, now: Now) -> Result<(), Declined> {
         let replica = &mut self.replica;
         let peers = &self.archive.peers;
-        // A peer's envelopes tell of its archive before any report does.
-        let mut has_peer_archive = peers.is_any_on() || self.readers.cache().access() == Access::NotHere;
-        if Fix::HeedWordForCursors.is_undone() {
-            has_peer_archive = peers.is_any_on();
-        }
-        let is_wanted = self.out.feed.is_some() || has_peer_archive || replica.is_founded_with_archive_format();
-        if !replica.ledger().has_archive_format() {
-            if !is_wanted {
-                return Ok(());
-            }
-            return match replica.require_archive_format(now) {
-                Err(Declined::NotNow) => Err(Declined::NotNow),
-                // Waiting helps with no other refusal.
-                Ok(()) | Err(_) => Ok(()),
-            };
-        }
-        // The ledger must first agree with a majority of the servers on whether there are archives.
         let is_archiving = replica.ledger().is_archiving();
         let news = if is_archiving && peers.is_majority(|report| report.health == Health::Off) {
             Health::Off

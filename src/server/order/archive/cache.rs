@@ -164,8 +164,8 @@ impl Cache {
         Ok(ledger.read(lookup, most, each))
     }
 
-    /// Reads the whole order from `number` on, for a peer's archive. What the page skips is only lacking here, not
-    /// gone.
+    /// Reads the whole order from `number` on, for a peer's archive. To a peer, the page's `gone_below` says only that
+    /// this server lacks the skipped numbers: another archive may have them.
     pub(super) fn read_for_peer(
         &mut self,
         ledger: &Ledger,
@@ -174,13 +174,14 @@ impl Cache {
         each: &mut dyn FnMut(&[u8]) -> bool,
     ) -> Result<Page, Unread> {
         let position = Position { participant: None, number: number.max(1) };
-        let retained = position.first_for(Asker::Peer, ledger);
-        if retained == position.number {
+        // This is the first number from `position` on that the ledger has, so it is never below `position`.
+        let first_in_ledger = position.first_for(Asker::Peer, ledger);
+        if first_in_ledger == position.number {
             return Ok(ledger.read(position.lookup(), most, each));
         }
         let page = self.read_archived(ledger, position, Asker::Peer, most, each)?;
         // If the archive has nothing for it, an empty page sends the peer on to where the ledger begins.
-        Ok(page.unwrap_or(Page { more: true, gone_below: true, from: retained, next: retained }))
+        Ok(page.unwrap_or(Page { more: true, gone_below: true, from: first_in_ledger, next: first_in_ledger }))
     }
 
     /// Answers a client's lookup from the archive. `None` if the ledger must answer instead.
@@ -218,9 +219,15 @@ impl Cache {
         let Position { participant, number: asked } = position;
         match self.access {
             Access::Here => {}
-            // What a cursor needs comes back when the archives are turned on again.
-            Access::AllOff if !ledger.is_needed(participant, position.first_in(ledger) - 1) => return Ok(None),
-            Access::AllOff | Access::NotHere | Access::Unheard => return Err(self.refuse_read()),
+            Access::AllOff => {
+                // With all archives off, what precedes the ledger counts as gone, unless a cursor needs some of it.
+                // That comes back when the archives are turned on again, so the reader must not skip it.
+                let last_before_ledger = position.first_in(ledger) - 1;
+                let is_needed = ledger.is_needed(participant, last_before_ledger);
+                return if is_needed { Err(self.refuse_read()) } else { Ok(None) };
+            }
+            // A peer has an archive, or has yet to say whether it has one.
+            Access::NotHere | Access::Unheard => return Err(self.refuse_read()),
         }
         let index = match self.slots.iter().position(|slot| slot.has(position)) {
             Some(index) => index,
@@ -228,6 +235,7 @@ impl Cache {
         };
         let mut from = asked;
         if !self.slots[index].has(position) {
+            // The archive was read, and lacks the number that was asked for.
             let lack = self.note_lack(ledger, position, index);
             match judge_miss(lack) {
                 Miss::AskElsewhere => return Err(self.refuse_read()),
@@ -244,6 +252,7 @@ impl Cache {
         // Most readers stop at a hole, so nothing is read ahead for a page that has skipped numbers.
         let mut should_read_ahead = from == asked;
         if Fix::SkipReadAheadAtHole.is_undone() {
+            // Only tests get here, to put a fixed bug back in.
             should_read_ahead = true;
         }
         if should_read_ahead {
@@ -252,8 +261,10 @@ impl Cache {
         Ok(Some(Page { more: next < end, gone_below: from > asked, from, next }))
     }
 
-    /// Gathers what is known of a number that the read in slot `index` has not found. A "gone" that the peers have not
-    /// confirmed counts as unknown, and may be noted as a suspicion for a repeat of the read.
+    /// Gathers what is known of a number that the read in slot `index` has not found.
+    ///
+    /// A finding of "gone" is only a suspicion, and counts as unknown, until the peers' archives have seen all entries
+    /// that were delivered here when it arose. Before that, a peer may yet archive the transaction.
     fn note_lack(&mut self, ledger: &Ledger, position: Position, index: usize) -> Lack {
         let Position { participant, number: asked } = position;
         let slot = &self.slots[index];
@@ -273,6 +284,7 @@ impl Cache {
                 delivered: ledger.delivered(),
                 at: self.now,
             };
+            // `confirm` also remembers an unconfirmed suspicion, so that a repeat of the read can find it confirmed.
             match self.suspicions.confirm(suspicion, asked, ask.asker, found.peers_seen) {
                 Some(gone_before) => resumes = resumes.min(gone_before),
                 None => presence = Presence::Unknown,
@@ -300,9 +312,15 @@ impl Cache {
         let index = self.find_or_queue_read(Ask { after, ..Ask::new(Lookup::Tx(tx), Asker::Reader, 0) })?;
         let chunk = self.slots[index].loaded().expect("it has answered");
         let Found { presence, through, peers_seen, .. } = chunk.found;
-        // A "gone" needs the peers' confirmation for the number at which the search has stopped. A last place could be
-        // at any number, so 0 is asked for, which every suspicion of this id covers.
-        let (sought, asked) = if after.is_some() { (Sought::AnyId, through.get() + 1) } else { (Sought::Id(tx), 0) };
+        // A finding of "gone" is only a suspicion until the peers confirm it. A suspicion covers all order numbers
+        // below its `before`, and `asked` is the number that it must cover.
+        let (sought, asked) = if after.is_some() {
+            // The search has stopped at a missing number. Whether that number is gone does not depend on the id.
+            (Sought::AnyId, through.get() + 1)
+        } else {
+            // The last place could be at any number, so any suspicion about this id will do. They all cover 0.
+            (Sought::Id(tx), 0)
+        };
         let suspicion =
             Suspicion { sought, before: chunk.retained_from.get(), delivered: ledger.delivered(), at: self.now };
         match presence {
@@ -364,36 +382,46 @@ impl Cache {
     }
 
     /// Whether a read may begin that no peer waits for.
-    fn has_turn(&self, ask: Ask) -> bool {
+    fn may_read_now(&self, ask: Ask) -> bool {
         // Readers that keep asking for unknown numbers must not crowd out the fetches that would settle those.
         if self.now < self.kept_for_peer_until {
             return false;
         }
-        // Late retries and other reads each have a share. In a common queue, those that ask first would take every turn.
-        let is_retry = |read: &Ask| read.after.is_some();
-        let reads = self.slots.iter().filter_map(Slot::in_flight);
-        let mut ahead = reads.clone().filter(|read| is_retry(read) == is_retry(&ask)).count();
-        if Fix::ReserveRetryReads.is_undone() {
-            ahead = reads.count();
-        }
-        // The thread reads one at a time. A longer queue would only evict the chunks that are still being served.
-        let mut share = if is_retry(&ask) { self.slots.len().div_ceil(4) } else { self.slots.len().div_ceil(2) };
-        if Fix::LimitReads.is_undone() {
-            share = self.slots.len();
-        }
-        if Fix::LimitRetryReads.is_undone() {
-            share = self.slots.len().div_ceil(2);
-        }
-        ahead < share
+        self.competing_reads(ask) < self.reads_max(ask)
     }
 
-    /// Queues a read in the slot that is cheapest to reuse. Without a turn or a slot, the read is dropped.
+    /// How many reads in flight count against the same limit as `ask`. Late retries and other reads are counted apart,
+    /// because the kind that asks first would use up a common limit.
+    fn competing_reads(&self, ask: Ask) -> usize {
+        let reads = self.slots.iter().filter_map(Slot::in_flight);
+        if Fix::ReserveRetryReads.is_undone() {
+            return reads.count();
+        }
+        let is_retry = |read: &Ask| read.after.is_some();
+        reads.filter(|read| is_retry(read) == is_retry(&ask)).count()
+    }
+
+    /// How many reads of the kind of `ask` may be in flight. The archive's thread reads one at a time, so a longer
+    /// queue would only evict the chunks that are still being served.
+    fn reads_max(&self, ask: Ask) -> usize {
+        if Fix::LimitRetryReads.is_undone() {
+            return self.slots.len().div_ceil(2);
+        }
+        if Fix::LimitReads.is_undone() {
+            return self.slots.len();
+        }
+        let is_retry = ask.after.is_some();
+        if is_retry { self.slots.len().div_ceil(4) } else { self.slots.len().div_ceil(2) }
+    }
+
+    /// Queues a read in the slot that is cheapest to reuse. A read that may not begin now, or finds no slot, is
+    /// dropped.
     fn queue_read(&mut self, ask: Ask, purpose: Purpose) {
         let is_awaited_by_peer = ask.asker == Asker::Peer && purpose == Purpose::Awaited;
-        let has_turn = is_awaited_by_peer || self.has_turn(ask);
+        let may_read_now = is_awaited_by_peer || self.may_read_now(ask);
         let reusable = self.slots.iter_mut().filter_map(|slot| Some((slot.cost_of_reuse(purpose, self.now)?, slot)));
-        let cheapest = if has_turn { reusable.min_by_key(|(cost, _)| *cost) } else { None };
-        // If a peer finds no slot, other reads pause for a while, so that its retry finds one.
+        let cheapest = if may_read_now { reusable.min_by_key(|(cost, _)| *cost) } else { None };
+        // If a peer finds no slot, `may_read_now` refuses other reads for a while, so that the peer's retry finds one.
         if is_awaited_by_peer {
             self.kept_for_peer_until =
                 if cheapest.is_some() { LocalTime::default() } else { self.now.plus(KEPT_FOR_PEER) };

@@ -13,8 +13,8 @@ use ordain_types::{LocalTime, OrderNo, Span};
 use super::buffers::Buffers;
 
 /// How many transactions it takes after a run of entries, and once more in a turn.
-const AFTER_RUN: u64 = 128;
-const IN_TURN: u64 = 1_024;
+const MAX_PER_RUN: u64 = 128;
+const MAX_PER_TURN: u64 = 1_024;
 /// A batch that is not full is passed on after this time.
 const GATHER: Span = Span::millis(10);
 /// No ledger reaches this number.
@@ -82,7 +82,7 @@ impl Feed {
         if self.next == PAUSED {
             self.next = ledger.retained_from().get().max(1);
         }
-        self.take(ledger, IN_TURN);
+        self.take(ledger, MAX_PER_TURN);
     }
 
     fn restart(&mut self, id: u64, next: u64, stage: Stage) {
@@ -132,7 +132,7 @@ impl Feed {
     #[inline]
     pub(crate) fn on_run(&mut self, ledger: &Ledger) {
         if self.next <= ledger.last_order().get() {
-            self.take(ledger, AFTER_RUN);
+            self.take(ledger, MAX_PER_RUN);
         }
     }
 
@@ -157,17 +157,18 @@ impl Feed {
 
     /// Takes new transactions, and passes on a batch that has waited for `GATHER`. Returns when it is due again.
     pub(super) fn poll(&mut self, ledger: &Ledger, now: LocalTime) -> LocalTime {
+        // The thread would drop batches until `exchange` has sent it the first view of this ledger.
         if !self.is_announced() {
             return LocalTime::NEVER;
         }
         self.pass_roster(ledger);
-        self.take(ledger, IN_TURN);
+        self.take(ledger, MAX_PER_TURN);
         // While the thread is busy, the few batches must not be used up half empty.
         let is_thread_loading = self.id == 0;
         let is_thread_busy = is_thread_loading || 2 * self.free.len() <= self.free.capacity();
         if is_thread_busy {
             self.flush_at = None;
-        } else if self.free.last().is_some_and(|batch| !batch.is_empty()) {
+        } else if self.current_batch().is_some_and(|batch| !batch.is_empty()) {
             let flush_at = *self.flush_at.get_or_insert(now.plus(GATHER));
             if now >= flush_at {
                 self.flush();
@@ -175,6 +176,12 @@ impl Feed {
         }
         let can_go_on = self.next <= ledger.last_order().get() && !self.free.is_empty();
         if can_go_on { LocalTime::default() } else { self.flush_at.unwrap_or(LocalTime::NEVER) }
+    }
+
+    /// The batch that is being filled; `None` if no batch is free.
+    #[inline(always)]
+    fn current_batch(&self) -> Option<&Batch> {
+        self.free.last()
     }
 
     /// Sends the list of cursors to the archive's thread, if it has changed.
@@ -205,8 +212,8 @@ impl Feed {
         }
     }
 
-    /// Sends a view to the thread. The first view goes before all batches, since the thread would drop them without it.
-    /// A later one follows the batch that was being filled.
+    /// Sends `exchange`, which holds a view of the ledger, to the archive's thread. The first view goes before all
+    /// batches, since the thread would drop them without it. A later one follows the batch that was being filled.
     pub(super) fn exchange(&mut self, exchange: Box<Exchange>, ledger: &Ledger) {
         if self.is_announced() {
             self.flush();
@@ -215,6 +222,8 @@ impl Feed {
         }
         self.stage = Stage::Announced;
         self.link.send(Job::Exchange(exchange));
+        // Now follows all that has waited for the first view: the list of cursors, the batches that are already filled,
+        // and the transactions that are in no batch yet.
         self.pass_roster(ledger);
         for batch in self.withheld.drain(..) {
             self.link.send(Job::Append(batch));

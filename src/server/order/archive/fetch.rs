@@ -84,6 +84,7 @@ impl Fetcher {
         }
         let mut is_next = reply.from == self.position(progress);
         if Fix::CheckFetchPosition.is_undone() {
+            // Only tests get here, to put a fixed bug back in.
             is_next = true;
         }
         let answers_latest = requests_ago == 0;

@@ -188,7 +188,7 @@ impl Archive {
 
     /// Has the thread check the next sequence. One with a gap keeps its turn, so that the alarm stays on.
     #[inline(always)]
-    fn pass_turn_if_whole(&mut self) {
+    fn check_next_sequence_if_whole(&mut self) {
         if self.status.keeping == Keeping::Whole {
             self.sequence_turn = self.sequence_turn.wrapping_add(1);
         }
@@ -292,16 +292,20 @@ impl Order {
     /// because it passes their reads on.
     #[inline]
     pub(super) fn poll_archive(&mut self, now: Now, oscillator: Reading) -> LocalTime {
+        // This server has just become a member. Its readers must learn at once where archived transactions are, even if
+        // no poll is due.
         if !self.archive.peers.has_joined() && self.replica.is_member() {
-            self.note_access(now.local);
+            self.update_access(now.local);
         }
         let archive = &mut self.archive;
         let is_on = self.out.feed.is_some();
-        // A server without an archive follows the order too, since its senders must wait for those of its peers.
+        // The queue of late retries exists if any server's archive is on. A server without an archive then follows the
+        // order too, since its senders must wait for the archives of its peers.
         let is_any_on = self.out.late.is_some();
         if is_any_on && (archive.polled_entries != self.replica.ledger().delivered() || self.out.has_late_retries()) {
             archive.poll_soon(Span::default());
         }
+        // Any turn from `due.from` on does the work. `due.wake` is the latest time for it, which needs a timer.
         if now.local < archive.due.from && !(is_on && self.readers.cache().has_queued_reads()) {
             return archive.due.wake;
         }
@@ -309,17 +313,18 @@ impl Order {
     }
 
     /// Does one round of all work for the archives, and returns when the next is due. Only a member answers late
-    /// retries, talks to peers, and sends views.
+    /// retries, talks to peers, and exchanges view and status with the archive's thread.
     #[inline(never)]
     fn poll_archive_now(&mut self, now: Now, oscillator: Reading) -> LocalTime {
         let stamped = self.replica.counters().stamped;
         let queued = self.out.waiting.len();
+        // First forget what was known of a replaced ledger, then update the reports. All later steps act on those.
         self.note_ledger();
         self.archive.polled_at = now.local;
         self.archive.polled_entries = self.replica.ledger().delivered();
-        let own = self.note_reports(now.local);
+        let own_report = self.note_reports(now.local);
         self.pace_senders(now.local);
-        self.note_access(now.local);
+        self.update_access(now.local);
 
         let slack = self.replica.timer_slack(now.local);
         let mut due = Due::with_slack(now.local.plus(REPORT_EVERY), slack);
@@ -328,7 +333,7 @@ impl Order {
             self.relieve_backlogs(now);
             self.serve_fetches(now.local);
             due = due.and(Due::at(self.poll_fetcher(now.local)));
-            due = due.and(self.tell_peers(own, slack));
+            due = due.and(self.tell_peers(own_report, slack));
             due = due.and(self.poll_thread(now, oscillator, slack));
             if self.has_archive_started() {
                 self.replica.set_archive_starting(false);
@@ -353,17 +358,23 @@ impl Order {
         // The archive's thread begins only once its server is a member, so the time must not run before.
         let pace = if self.replica.is_member() {
             let joined_after = *archive.joined_after.get_or_insert(ledger.last_order());
+            // An archive's lag is how many quarters of the ledger's retention its unsynced transactions fill.
             Pace::of(&archive.peers, joined_after, |synced| ledger.quarters_after(synced))
         } else {
             archive.joined_after = None;
             Pace::Stopped
         };
         archive.stall.note(pace, now);
+        // Senders wait for a limited time while no archive keeps up. They also wait while a majority of the archives
+        // works, but no majority keeps up.
         self.replica.wait_for_archives(archive.stall.holds_senders() || is_majority_slow(&archive.peers));
     }
 
-    /// Starts or pauses a feed that the thread does not know of yet. An heir delivers before it is a member, and the
-    /// feed must not miss that.
+    /// Starts or pauses a feed that the archive's thread does not know of yet. An heir, which is a process restarted
+    /// from its journal, delivers before it is a member, and the feed must not miss that.
+    ///
+    /// A process that the configuration names, but that still lacks some of the frames that a member must hold, is
+    /// between the two cases. Its feed stays as it is.
     fn feed_before_membership(&mut self) {
         let Some(feed) = self.out.feed.as_mut().filter(|feed| !feed.is_announced()) else { return };
         if self.replica.is_member_or_heir() {
@@ -376,15 +387,18 @@ impl Order {
 
     /// Tells readers and late retries where archived transactions can be read.
     #[inline(never)]
-    fn note_access(&mut self, now: LocalTime) {
-        let word = self.word_of_peers();
+    fn update_access(&mut self, now: LocalTime) {
+        let advertised_by_peers = self.word_of_peers();
         let peers = &mut self.archive.peers;
         if !peers.has_joined() && self.replica.is_member() {
             peers.note_joined(now);
         }
-        let access = peers.access(self.replica.ledger().is_archiving(), word);
+        let access = peers.access(self.replica.ledger().is_archiving(), advertised_by_peers);
         self.readers.cache().note(access, &self.replica);
-        if self.out.feed.is_none() {
+        let has_own_archive = self.out.feed.is_some();
+        if !has_own_archive {
+            // Here `late` only marks that late retries are left to the peers' archives. No retry waits in it, so
+            // replacing it loses nothing.
             self.out.late = access.may_any_be_on().then(LateRetries::without_archive);
         }
     }
@@ -426,7 +440,8 @@ impl Order {
         self.archive.fetcher.due()
     }
 
-    /// Passes on what is new, and exchanges view and status. Returns when that is due next.
+    /// Passes new transactions to the archive's thread. If it is time, also sends it the `Exchange`: the one buffer
+    /// that carries a view of the ledger there, and the thread's status back. Returns when to call this again.
     fn poll_thread(&mut self, now: Now, oscillator: Reading, slack: Span) -> Due {
         let Some(feed) = &mut self.out.feed else { return Due::at(LocalTime::NEVER) };
         let archive = &mut self.archive;
@@ -445,9 +460,11 @@ impl Order {
         if syncs {
             archive.sync_at = now.local.plus(SYNC_EVERY);
         }
-        archive.pass_turn_if_whole();
+        archive.check_next_sequence_if_whole();
+        // The thread deletes files only once the ledger has come past all that this server delivered before its
+        // restart. An older ledger may lack cursors that need those files.
         archive.is_ledger_current = archive.stays_current() || self.replica.is_past_predecessor();
-        let (need, freed_seq) = need_of(ledger, archive.sequence_turn).unzip();
+        let to_check = sequence_to_check(ledger, archive.sequence_turn);
         let in_memory_from = archive.in_memory_from(ledger);
         exchange.view = View {
             instance: self.replica.instance(),
@@ -459,8 +476,8 @@ impl Order {
             // The ledger's oldest and newest transactions, with which files are compared.
             anchors: [ledger.retained_from(), ledger.last_order()].map(|order| mark_of(ledger, order)),
             in_memory_from,
-            need,
-            freed_seq: freed_seq.unwrap_or(0),
+            need: to_check.map(|sequence| sequence.need),
+            freed_seq: to_check.map_or(0, |sequence| sequence.freed_seq),
             keep_from: ledger.keep_from(),
             is_current: archive.is_ledger_current,
             now: now.local,
@@ -488,16 +505,29 @@ fn mark_of(ledger: &Ledger, order: OrderNo) -> Option<Mark> {
     Mark::of(ledger.record(order)?.encode(&mut [0; TRANSACTION_MAX]))
 }
 
-/// What cursors need of the archives, with the sequence whose turn it is, and the last number that has left its backlog.
-fn need_of(ledger: &Ledger, turn: usize) -> Option<(ArchiveNeed, u64)> {
-    let need = ledger.archive_need()?;
+/// A sequence of which cursors need transactions that its backlog has freed.
+#[derive(Clone, Copy)]
+struct SequenceToCheck {
+    /// The numbers that cursors need and only archives have.
+    need: ArchiveNeed,
+    /// The last number that the backlog has freed. The ledger may still retain it.
+    freed_seq: u64,
+}
+
+/// Picks the sequence that the archive's thread checks for gaps next. The thread checks one at a time, and a rising
+/// `turn` rotates through them. `None` if no cursor relies on the archives.
+///
+/// Say the slowest cursor needs 5 next, the backlog has freed up to 20, and the ledger retains all from 16 on. Then the
+/// archive must have `5..=15`. If the ledger still retains 5, the range is `5..=4`, which is meant to be empty.
+fn sequence_to_check(ledger: &Ledger, turn: usize) -> Option<SequenceToCheck> {
+    let need_of_all = ledger.archive_need()?;
     let index = turn.checked_rem(ledger.sequences_in_archives().count())?;
     let (participant, numbers) = ledger.sequences_in_archives().nth(index)?;
     let (first_seq, freed_seq) = numbers.into_inner();
-    // What has left its backlog may still be retained, and is then not needed yet.
-    let in_ledger = Position { participant, number: first_seq }.first_in(ledger);
-    let last_seq = freed_seq.min(in_ledger.saturating_sub(1));
-    Some((ArchiveNeed { participant, first_seq, last_seq, ..need }, freed_seq))
+    let first_in_ledger = Position { participant, number: first_seq }.first_in(ledger);
+    let last_seq = freed_seq.min(first_in_ledger.saturating_sub(1));
+    let need = ArchiveNeed { participant, first_seq, last_seq, ..need_of_all };
+    Some(SequenceToCheck { need, freed_seq })
 }
 
 #[cfg(test)]

@@ -56,10 +56,12 @@ impl Order {
         }
     }
 
+    /// How much this server's archive has of the transactions that cursors need.
     fn archive_keeping(&self, now: LocalTime) -> Keeping {
         match self.archive_thread(now) {
             Thread::Absent => Keeping::Off,
-            // It may be on a new host. The next server must not be stopped before that shows.
+            // The server may be on a new host, with an empty archive. `Fetching` keeps a rolling restart from stopping
+            // the next server before the thread has found out.
             Thread::Starting => Keeping::Fetching,
             Thread::Stalled => Keeping::Unknown,
             Thread::Running if self.archive.is_checking(self.replica.ledger().sequences_in_archives()) => {
@@ -84,11 +86,13 @@ impl Order {
         if let Some(configuration) = self.replica.configuration() {
             archive.peers.note_writers(configuration.writers());
         }
+        // R-HELD: a change of members is settled here once all commands are delivered by which this server, or a former
+        // member, has freed backlogs.
         if !archive.peers.is_settled() && self.replica.is_member() && self.replica.has_delivered_freeing() {
             archive.peers.note_settled(self.replica.ledger().delivered());
         }
-        // Sequences that were found whole do not count while the archive may not know all that was freed before a
-        // change of members.
+        // `whole_sequences` counts the sequences found without a gap, and the archive is whole once that is all of
+        // them. The count begins again while the archive may not know all that was freed before a change of members.
         if archive.whole_sequences > 0 && !archive.peers.is_informed(archive.status.seen) {
             archive.whole_sequences = 0;
         }
@@ -98,19 +102,29 @@ impl Order {
         own
     }
 
-    /// What the envelopes of all peers say of archives.
+    /// Whether any peer has an archive, as far as the peers' ordinary datagrams show. That is known before their
+    /// archives report. The answer that speaks most for an archive wins: `Archive`, `Awaited`, `Unsaid`, `NoArchive`.
     pub(super) fn word_of_peers(&self) -> Word {
+        self.out.others.into_iter().map(|peer| self.word_of(peer)).max().unwrap_or(Word::NoArchive)
+    }
+
+    /// Whether `peer` advertises an archive. If it has said neither yes nor no, the result says what to wait for.
+    #[inline(always)]
+    fn word_of(&self, peer: ServerId) -> Word {
         let replica = &self.replica;
-        let word_of = |peer| match replica.knows_archive(peer) {
+        match replica.knows_archive(peer) {
             Some(true) => Word::Archive,
             Some(false) => Word::NoArchive,
-            // Nothing was archived before a founder was there.
+            // This process has run since the instance began. So no archive has transactions from before its start, and
+            // the peer's answer is not worth waiting for.
             None if replica.is_founded_with_archive_format() => Word::NoArchive,
+            // The peer's release supports archives, but does not advertise them. Only a report can tell.
             None if replica.speaks_of_archives(peer) => Word::Unsaid,
+            // The peer was not heard yet, but takes part in the order, so it should be heard soon.
             None if replica.configuration().is_some_and(|held| held.writers().contains(peer)) => Word::Awaited,
+            // The peer is taken to be down. The others advertise its archive, if they have a report of it.
             None => Word::NoArchive,
-        };
-        self.out.others.into_iter().map(word_of).max().unwrap_or(Word::NoArchive)
+        }
     }
 
     /// Builds this server's report and holding from the thread's last status.
@@ -139,14 +153,16 @@ impl Order {
         Heard::new(report, Some(holding), self.archive.incarnation, now)
     }
 
-    /// Reports to the peers, and returns when that is due next. A server without an archive does so only while somebody
-    /// cares.
+    /// Sends the peers `own`: this archive's report of the numbers that it has, and its holding, which says whether
+    /// those are all that cursors need. Returns when that is due next.
     pub(super) fn tell_peers(&mut self, own: Heard, slack: Span) -> Due {
         // The report was made in this poll.
         let now = own.at;
         let archive = &mut self.archive;
         let ledger = self.replica.ledger();
-        if !archive.peers.is_any_on() && !ledger.is_archiving() && ledger.left_to_archives().is_none() {
+        let are_archives_in_use =
+            archive.peers.is_any_on() || ledger.is_archiving() || ledger.left_to_archives().is_some();
+        if !are_archives_in_use {
             return Due::at(LocalTime::NEVER);
         }
         if let Some(told) = archive.told {

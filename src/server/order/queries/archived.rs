@@ -48,9 +48,16 @@ pub(super) struct Dropped;
 pub(super) struct Parked {
     waiting: VecDeque<Request>,
     /// So many of the first are tried again.
-    due: usize,
-    /// Since when the one that is being served has waited, and how far it has come.
-    since: Option<LocalTime>,
+    retries_left: usize,
+    /// The progress of the request that is being served. `pop` sets it, and `push` stores it with the request.
+    current: Progress,
+}
+
+/// How far a request has come in its earlier tries.
+#[derive(Debug, Default)]
+struct Progress {
+    /// `None` for a request that has not waited yet.
+    waiting_since: Option<LocalTime>,
     landmark: LandmarkRead,
 }
 
@@ -63,30 +70,28 @@ impl Parked {
 
     #[inline]
     pub(super) const fn has_due(&self) -> bool {
-        self.due > 0
+        self.retries_left > 0
     }
 
     /// Takes the next request that is to be tried again, and keeps its progress in case `push` gets it back. If none is
     /// due, that progress is cleared, since the caller then serves a new request.
     pub(super) fn pop(&mut self) -> Option<(usize, QuerySlot)> {
-        self.since = None;
-        self.landmark = LandmarkRead::Due;
-        self.due = self.due.checked_sub(1)?;
+        self.current = Progress::default();
+        self.retries_left = self.retries_left.checked_sub(1)?;
         let Request { link, slot, since, landmark } = self.waiting.pop_front()?;
-        self.since = Some(since);
-        self.landmark = landmark;
+        self.current = Progress { waiting_since: Some(since), landmark };
         Some((link, slot))
     }
 
-    /// Lets the request that is being served wait, or wait again.
+    /// Lets the request that is being served wait, or wait again. Its progress so far is in `self.current`.
     pub(super) fn push(&mut self, link: usize, slot: &QuerySlot, now: LocalTime) -> Result<(), Dropped> {
-        // `due` counts from the front, so nothing is taken from there while some are tried again.
-        while self.due == 0 && self.waiting.front().is_some_and(|oldest| now.since(oldest.since) >= WAIT_MAX) {
+        // `retries_left` counts from the front, so nothing is taken from there while some are tried again.
+        while self.retries_left == 0 && self.waiting.front().is_some_and(|oldest| now.since(oldest.since) >= WAIT_MAX) {
             self.waiting.pop_front();
         }
         let of_principal = self.waiting.iter().filter(|other| other.slot.reply.principal == slot.reply.principal);
         // A request that has waited before is limited by its time, and a new one by its principal's quota.
-        let may_wait = match self.since {
+        let may_wait = match self.current.waiting_since {
             Some(since) => now.since(since) < WAIT_MAX,
             None => of_principal.count() < PARKED_MAX / 4,
         };
@@ -96,8 +101,8 @@ impl Parked {
         self.waiting.push_back(Request {
             link,
             slot: *slot,
-            since: self.since.unwrap_or(now),
-            landmark: self.landmark,
+            since: self.current.waiting_since.unwrap_or(now),
+            landmark: self.current.landmark,
         });
         Ok(())
     }
@@ -115,7 +120,7 @@ pub(super) struct Archived {
 }
 
 /// What `see` makes of the first transaction of a lookup; `None` if that is gone.
-fn first<T>(
+fn inspect_first<T>(
     cache: &mut Cache,
     source: Source<'_>,
     lookup: Lookup,
@@ -161,7 +166,7 @@ fn read_landmark(
     }
     let last_seen = if let Lookup::Order(_) = lookup { seen.landmark.order.get() } else { seen.seq.get() };
     let landmark_of = |view: &TransactionView<'_>| Landmark::of(view.order, view.ts, view.tx);
-    let landmark = match first(cache, source, lookup.at(last_seen), landmark_of) {
+    let landmark = match inspect_first(cache, source, lookup.at(last_seen), landmark_of) {
         // The reader already has this transaction, so its absence here is no reason to refuse the later ones.
         Err(Unread::Elsewhere) => None,
         Err(Unread::Pending) => return Err(Unread::Pending),
@@ -178,7 +183,7 @@ impl Readers {
 
     /// Chunks have come, so all that wait try again.
     pub(in crate::order) fn on_chunks(&mut self) {
-        self.parked.due = self.parked.waiting.len();
+        self.parked.retries_left = self.parked.waiting.len();
         if self.pager.has_blocked {
             self.pager.has_blocked = false;
             self.table.update_all(Subscriber::on_chunk);
@@ -194,16 +199,18 @@ impl Readers {
         lookup: Option<Lookup>,
     ) -> Result<Archived, Unread> {
         let mut found = Archived::default();
+        // A request without a lookup reads no transactions, but may change a cursor.
         let Some(lookup) = lookup else { return self.consult_for_change(source, slot) };
         if self.is_cancel_or_renewal(link, slot) {
             // The subscription was checked when it began.
             return Ok(found);
         }
         let cache = &mut self.pager.cache;
-        if !cache.is_concerned(source.ledger, lookup) {
+        let needs_archive = cache.is_concerned(source.ledger, lookup);
+        if !needs_archive {
             return Ok(found);
         }
-        found.landmark = read_landmark(cache, source, slot, lookup, &mut self.parked.landmark)?;
+        found.landmark = read_landmark(cache, source, slot, lookup, &mut self.parked.current.landmark)?;
         if let Some(Reading::Subscribe(_) | Reading::Follow(_)) = slot.reading {
             // An empty first page would tell the subscriber that it is served well, and end its search for a gap.
             await_read(cache, source, lookup)?;
@@ -211,8 +218,9 @@ impl Readers {
             let may_read = |transaction: &TransactionView<'_>| {
                 transaction.parts().any(|(id, _)| self.rules.allowed.names(slot.reply.principal, id))
             };
-            // For a lookup by transaction id, the ledger had no participants to judge the reader's right by.
-            found.is_forbidden = first(cache, source, lookup, may_read)? == Some(false);
+            // Every query has its first transaction loaded here. The check of the right matters for a lookup by id,
+            // where the ledger had no participants to judge by. `None` means that the transaction is gone.
+            found.is_forbidden = inspect_first(cache, source, lookup, may_read)? == Some(false);
         }
         Ok(found)
     }
@@ -243,7 +251,7 @@ impl Readers {
             _ => return Ok(Archived::default()),
         };
         let lookup = Position { participant: cursor.participant(), number: seq.get().saturating_add(1) }.lookup();
-        match first(&mut self.pager.cache, source, lookup, |transaction| (transaction.order, transaction.ts)) {
+        match inspect_first(&mut self.pager.cache, source, lookup, |transaction| (transaction.order, transaction.ts)) {
             // An acknowledgement does without. Its cursor then holds the archives a little longer.
             Err(Unread::Elsewhere) if known.is_some() => Ok(Archived::default()),
             next => Ok(Archived { next: next?, ..Archived::default() }),

@@ -68,7 +68,8 @@ pub(super) fn misfit(
     Some(Misfit { seen, fit, cut })
 }
 
-/// An empty page, by which this looks like a server that lags. `None` if the request is not for transactions.
+/// An empty page for a reader that is ahead of this server. The server probably just lags, so the page says that, and
+/// casts no doubt on the reader's history. `None` if the request is not for transactions.
 fn lagging_page(
     source: Source<'_>,
     slot: &QuerySlot,
@@ -80,8 +81,10 @@ fn lagging_page(
         Reading::Read(read) => (read.query.id, Cursor::new(seen.seq.get().saturating_add(1), 0), 0),
         _ => return None,
     };
-    // `end` is the number that is given next. The cap makes the page say that the reader's last one is not here yet.
+    // `end` is the number that the sequence gives next. If the reader has seen 7, an `end` of at most 7 says that this
+    // server has at most 6, and so is behind the reader.
     let end = end_of(source.ledger, lookup?).min(seen.seq.get());
+    // `updated!` sets the named fields, and leaves the others at their defaults.
     Some(updated!(Transactions::default(), id, from, next = from, end, spent))
 }
 
@@ -104,7 +107,8 @@ impl Readers {
         misfit: Misfit,
     ) {
         let Misfit { seen, fit, cut } = misfit;
-        if cut.is_none() {
+        let is_of_this_instance = cut.is_none();
+        if is_of_this_instance {
             // The reader has seen something in this very instance that is not here, which the replica must learn.
             self.misfits.push((seen.landmark, fit));
             // This server may just lag, which says nothing against the reader's history.
@@ -116,7 +120,8 @@ impl Readers {
             }
         }
         // A reader follows only an instance whose ancestry names its own. If the reader's is no ancestor, such as
-        // another restore's, it is added for this reply as a branch that ends at the cut.
+        // another restore's, it is added for this reply as a branch that ends at the cut. That is safe, because such a
+        // reader has a cut only if its last transaction was found in this ledger: both orders agree up to there.
         let own_ancestry = source.ledger.ancestry();
         let foreign_cut = cut.filter(|cut| !own_ancestry.has(cut.parent));
         let reply_ancestry = foreign_cut.map_or(*own_ancestry, |cut| own_ancestry.with_branch(cut.parent, cut.order));

@@ -287,7 +287,10 @@ impl Readers {
             self.table.update_all(Subscriber::notify);
         }
         self.pager.cache.now = now;
-        let pages = self.table.note_deliveries(source.ledger).max(PAGES_A_TURN);
+        // Subscribers must keep up with the order, so their budget grows beyond the usual one if the newly delivered
+        // transactions may take more pages. Each call of `push` gets the whole budget.
+        let pages_for_deliveries = self.table.note_deliveries(source.ledger);
+        let pages = pages_for_deliveries.max(PAGES_A_TURN);
         let had_queued_reads = self.pager.cache.has_queued_reads();
         // At a busy disk, whoever asks first gets the next read, so subscribers and requests take turns at going first.
         let (sent_first, _) = if self.subscribers_ask_first { self.push(source, now, pages) } else { (0, now) };

@@ -171,12 +171,15 @@ impl Pager {
     ) -> Result<Filled, Unread> {
         let page_max = self.page_max(&to);
         let mut writer = RecordsWriter::message(&mut self.bytes[..page_max], query.id);
-        let filled = if self.cache.is_concerned(source.ledger, query.lookup) {
+        let needs_archive = self.cache.is_concerned(source.ledger, query.lookup);
+        let filled = if needs_archive {
             // The part at which the page became full, if it did.
             let mut full_at_part = None;
             let mut first_part = part;
             let page = self.cache.read(source.ledger, query.lookup, query.limit.into(), |bytes| {
                 let Ok(Some((transaction, _))) = TransactionView::split(bytes) else {
+                    // Skipping a transaction that cannot be parsed would leave a gap. So the page ends before it, as if
+                    // it were full.
                     full_at_part = Some(0);
                     return false;
                 };
@@ -190,6 +193,7 @@ impl Pager {
             }
             let count = writer.count();
             let len = writer.finish(&page);
+            // `looked` measures the cost of a search in the ledger, and is not counted for the archive.
             Filled { count, len, page, part: full_at_part.unwrap_or(0), looked: 0 }
         } else {
             source.ledger.page(query.lookup, part, query.limit, writer)

@@ -55,7 +55,7 @@ enum Kind {
     Transactions {
         spent: u64,
         /// How many of the [`TAIL_PROBES`] are not due any more.
-        probes: usize,
+        probes_done: usize,
     },
 }
 
@@ -74,13 +74,13 @@ pub(super) struct Subscriber {
     kind: Kind,
     /// Where the next page begins.
     next: Cursor,
-    /// Where the credit ends.
-    until: u64,
+    /// Where the credit ends: a record's number for a FOLLOW, and a total of bytes for a SUBSCRIBE.
+    credit_limit: u64,
     /// It is sent a page even if nothing is new.
     awaits_reply: bool,
     /// When the last page was sent, and from when on a partial one may be.
     sent: LocalTime,
-    paced: LocalTime,
+    partial_page_at: LocalTime,
     /// From this many waiting records on, the next page counts as full.
     gather_records: u64,
     blocked_until: LocalTime,
@@ -99,10 +99,10 @@ impl Subscriber {
             expires: now.plus(SILENCE_MAX),
             kind,
             next: Cursor::default(),
-            until: 0,
+            credit_limit: 0,
             awaits_reply: true,
             sent: LocalTime::default(),
-            paced: LocalTime::default(),
+            partial_page_at: LocalTime::default(),
             gather_records: 0,
             blocked_until: LocalTime::default(),
             awaits_chunk: false,
@@ -115,7 +115,7 @@ impl Subscriber {
         if let Some(known) = known {
             self.next = self.next.max(known.next);
             self.sent = known.sent;
-            self.paced = known.paced;
+            self.partial_page_at = known.partial_page_at;
         }
         self
     }
@@ -133,13 +133,16 @@ impl Subscriber {
         let continued = known.filter(|known| known.id == follow.id);
         let page_end =
             continued.and_then(|known| if let Kind::Records { page_end } = known.kind { page_end } else { None });
-        // A FOLLOW that begins where the last page ended shows that pages reach this address. That holds from then on.
-        if known.is_some_and(Self::has_slot) || page_end == Some(from) {
+        // Only a subscriber with a proved address has a slot. The proof is of the address, so it outlasts a restart of
+        // the subscription under another id.
+        let was_proved = known.is_some_and(Self::has_slot);
+        // A FOLLOW that begins where the last page ended shows that pages reach this address.
+        if was_proved || page_end == Some(from) {
             reply.trust = Trust::Proved;
         }
         let new =
             Self::new(source, link, reply, follow.id, Lookup::Order(follow.from), Kind::Records { page_end }, now);
-        Self { until: from.saturating_add(follow.credit.into()), ..new }.resume(continued, Cursor::new(from, 0))
+        Self { credit_limit: from.saturating_add(follow.credit.into()), ..new }.resume(continued, Cursor::new(from, 0))
     }
 
     /// The subscription after a SUBSCRIBE, which starts, renews or restarts it.
@@ -154,12 +157,12 @@ impl Subscriber {
         // Only the sequence is compared, so the position is set to 0.
         let lookup = message.lookup().at(0);
         let continued = known.filter(|known| known.id == message.id && known.lookup == lookup);
-        // A new subscription has had no page that could be lost, so no tail probes are due.
+        // A new subscription has had no page that could be lost, so all its tail probes count as done.
         let kind = continued
-            .map_or(Kind::Transactions { spent: message.spent, probes: TAIL_PROBES.len() }, |known| known.kind);
-        // A renewal that was overtaken must not take credit back.
-        let until = message.spent.saturating_add(message.credit.into()).max(continued.map_or(0, |known| known.until));
-        Self { until, ..Self::new(source, link, reply, message.id, lookup, kind, now) }.resume(continued, message.from)
+            .map_or(Kind::Transactions { spent: message.spent, probes_done: TAIL_PROBES.len() }, |known| known.kind);
+        // The limit is a total of bytes. A renewal that was overtaken must not take credit back.
+        let credit_limit = message.spent.saturating_add(message.credit.into()).max(continued.map_or(0, |known| known.credit_limit));
+        Self { credit_limit, ..Self::new(source, link, reply, message.id, lookup, kind, now) }.resume(continued, message.from)
     }
 
     pub(super) fn key(&self) -> Key {
@@ -199,8 +202,8 @@ impl Subscriber {
     /// How many records could be sent now, as far as the sequence and the credit go.
     fn waiting(&self) -> u64 {
         let end = match self.kind {
-            Kind::Records { .. } => self.end.min(self.until),
-            Kind::Transactions { spent, .. } if spent < self.until => self.end,
+            Kind::Records { .. } => self.end.min(self.credit_limit),
+            Kind::Transactions { spent, .. } if spent < self.credit_limit => self.end,
             Kind::Transactions { .. } => 0,
         };
         end.saturating_sub(self.next.number)
@@ -214,11 +217,11 @@ impl Subscriber {
             // Until its address is proved, a subscriber gets only one page for each request.
             _ if !self.has_slot() => LocalTime::NEVER,
             // Nothing can be sent. A few empty pages follow, which show the subscriber if the last one was lost.
-            (0, Kind::Transactions { probes, .. }) if probes < TAIL_PROBES.len() => self.sent.plus(TAIL_PROBES[probes]),
+            (0, Kind::Transactions { probes_done, .. }) if probes_done < TAIL_PROBES.len() => self.sent.plus(TAIL_PROBES[probes_done]),
             (0, _) => LocalTime::NEVER,
             // A full page goes at once, and a partial one waits for more records.
             (waiting, _) if waiting >= self.gather_records => self.sent,
-            _ => self.sent.max(self.paced),
+            _ => self.sent.max(self.partial_page_at),
         };
         page.max(self.blocked_until).min(self.expires)
     }
@@ -236,7 +239,7 @@ impl Subscriber {
                 let new_end = self.send_records(pager, source, now);
                 Kind::Records { page_end: new_end.or(page_end) }
             }
-            Kind::Transactions { spent, probes } => self.send_transactions(pager, source, spent, probes, now),
+            Kind::Transactions { spent, probes_done } => self.send_transactions(pager, source, spent, probes_done, now),
         };
         if self.next.offset > 0 {
             // The rest of a record that was cut does not wait for more.
@@ -251,10 +254,12 @@ impl Subscriber {
     /// Sends the next page of a FOLLOW. Returns where the page ends, if it completes a record.
     fn send_records(&mut self, pager: &mut Pager, source: Source<'_>, now: LocalTime) -> Option<u64> {
         let from = self.next.number;
+        // The offset of a FOLLOW counts the parts of a record, so it always fits.
         let part = u8::try_from(self.next.offset).unwrap_or(0);
-        self.paced = now.plus(GATHER);
-        let limit = u16::try_from(self.until.saturating_sub(from)).unwrap_or(u16::MAX);
+        self.partial_page_at = now.plus(GATHER);
+        let limit = u16::try_from(self.credit_limit.saturating_sub(from)).unwrap_or(u16::MAX);
         if limit == 0 {
+            // The credit is used up, so the page only gives the position, and says whether the sequence has more.
             let position = Page { more: from < self.end, gone_below: false, from, next: from };
             pager.send_position(source, self.link, self.reply, self.id, &position);
             return None;
@@ -277,25 +282,27 @@ impl Subscriber {
 
     /// Decides when the page after `page` may follow. That one was asked for at `from`.
     fn set_pace(&mut self, from: Cursor, page: &Transactions<'_>, now: LocalTime) {
-        // More is waiting, so the next page counts as full and follows at once.
+        // More is waiting, so the next page follows at once: it need not gather any further records.
         if page.more {
             self.gather_records = 0;
             return;
         }
-        // A quiet time saves up for no more than one burst.
+        // This is a token bucket, kept as a time. Each partial page moves `partial_page_at` on by the pace. In a quiet
+        // period that time falls behind `now`, but it counts for no more than one burst.
         let earliest = LocalTime::new(now.get().saturating_sub((BURST - 1) * PACE.get()));
+        // A page of one transaction suggests a caller that waits for each result, so a long pause would gather nothing.
         let pace = if page.next.number > from.number + 1 { PACE } else { PACE_OF_ONE };
-        self.paced = self.paced.clamp(earliest, now).plus(pace);
+        self.partial_page_at = self.partial_page_at.clamp(earliest, now).plus(pace);
     }
 
-    /// Sends the next page of a SUBSCRIBE, and returns the subscription's new `spent` and `probes`. If there is nothing
-    /// to send, the page is empty and only gives the position.
+    /// Sends the next page of a SUBSCRIBE. If there is nothing to send, the page is empty and only gives the position.
+    /// `spent` is the credit used so far, in bytes. Returns the subscription's new `spent` and `probes_done`.
     fn send_transactions(
         &mut self,
         pager: &mut Pager,
         source: Source<'_>,
         spent: u64,
-        mut probes: usize,
+        mut probes_done: usize,
         now: LocalTime,
     ) -> Kind {
         let Self { id, next: from, end, .. } = *self;
@@ -304,10 +311,11 @@ impl Subscriber {
             let read = Read::new(Query { id, limit: u16::MAX, lookup: self.lookup.at(from.number) }, from.offset);
             match pager.send_page(source, self.link, self.reply, &read, Some(spent)) {
                 Ok(page) => {
+                    // Most subscribers give up if a page skips transactions, so the archive is not read on unasked.
                     self.pause_if_after_hole(source, from, &page);
                     self.next = page.next;
                     self.set_pace(from, &page, now);
-                    return Kind::Transactions { spent: page.spent, probes: 0 };
+                    return Kind::Transactions { spent: page.spent, probes_done: 0 };
                 }
                 Err(Unread::Elsewhere) => {
                     // This makes the subscriber turn to another server.
@@ -320,29 +328,31 @@ impl Subscriber {
                     self.block(pager, Unread::Pending, now);
                     // No reply is owed, so nothing is sent until the archive has read the chunk.
                     if !self.awaits_reply {
-                        return Kind::Transactions { spent, probes };
+                        return Kind::Transactions { spent, probes_done };
                     }
                 }
             }
-        } else if TAIL_PROBES.get(probes).is_some_and(|pause| now >= self.sent.plus(*pause)) {
+        } else if TAIL_PROBES.get(probes_done).is_some_and(|pause| now >= self.sent.plus(*pause)) {
             // This empty page is a tail probe: it shows the subscriber if the last page with bytes was lost.
-            probes += 1;
+            probes_done += 1;
         }
         pager.send_empty_page(source, self.link, self.reply, updated!(empty_page, spent));
-        Kind::Transactions { spent, probes }
+        Kind::Transactions { spent, probes_done }
     }
 
     /// Ends the credit with `page`, if that has skipped a hole at `from` and what follows is past retention too.
     #[inline(always)]
     fn pause_if_after_hole(&mut self, source: Source<'_>, from: Cursor, page: &Transactions<'_>) {
+        // A read from number 1 skips only what precedes the oldest transaction, which is no hole.
         let mut is_after_hole = page.gone_below && from.number > 1;
         if Fix::PauseAfterHole.is_undone() {
+            // Only tests get here, to put a fixed bug back in.
             is_after_hole = false;
         }
         if is_after_hole && source.ledger.is_past_retention(self.lookup.at(page.next.number)) {
             // Most subscriptions end at a hole, so reading on would only take the disk from other readers.
             // One that goes on renews its credit.
-            self.until = page.spent;
+            self.credit_limit = page.spent;
         }
     }
 }

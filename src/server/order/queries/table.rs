@@ -71,6 +71,11 @@ impl Chains {
 struct Timers(Box<[(LocalTime, usize)]>);
 
 impl Timers {
+    /// No row is due. The nodes from `ROWS` on are the leaves, one for each row, and node 0 is unused.
+    fn new() -> Self {
+        Self(vec![(LocalTime::NEVER, 0); 2 * ROWS].into())
+    }
+
     fn set(&mut self, row: usize, due: LocalTime) {
         let mut node = ROWS + row;
         let mut earliest = (due, row);
@@ -97,7 +102,7 @@ pub(super) struct Table {
     seen: u64,
     secret: RandomState,
     /// An odd secret, because clients choose participant ids.
-    factor: u64,
+    hash_multiplier: u64,
 }
 
 impl Table {
@@ -112,11 +117,12 @@ impl Table {
             rows: Vec::with_capacity(ROWS),
             by_key: Chains::new(),
             by_sequence: Chains::new(),
-            timers: Timers(vec![(LocalTime::NEVER, 0); 2 * ROWS].into()),
+            timers: Timers::new(),
             slots_used: 0,
             of_principal: Tally::new(SUBSCRIBERS_MAX),
             seen: 0,
-            factor: ordain_os::simulated::seed().unwrap_or_else(|| secret.hash_one(0)) | 1,
+            // The multiplier must be odd, so that the multiplication loses no bit of a participant's id.
+            hash_multiplier: ordain_os::simulated::seed().unwrap_or_else(|| secret.hash_one(0)) | 1,
             secret,
         }
     }
@@ -243,7 +249,7 @@ impl Table {
 
     #[inline]
     fn bucket_of_participant(&self, id: NodeId) -> usize {
-        bucket(self.factor.wrapping_mul(id.get().into()))
+        bucket(self.hash_multiplier.wrapping_mul(id.get().into()))
     }
 
     /// Tells the subscribers of what was delivered since the last call. Returns how many pages that may take.

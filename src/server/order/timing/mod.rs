@@ -202,8 +202,11 @@ impl Timings {
         self.advance(Milestone::Promised, server, promise, at);
 
         let (Some((row, own)), Some(acks)) = (open_stream(self.me), replica.acks()) else { return };
-        for (milestone, lengths) in [(Milestone::Held, acks.held_by(server)), (Milestone::Synced, acks.of(server))] {
-            if let Some(frame) = lengths.get(row).and_then(|length| own.store.held(*length)) {
+        // Both give the number of a last frame for each stream. A server acknowledges only what it has synced.
+        let held = acks.held_by(server);
+        let synced = acks.of(server);
+        for (milestone, last_frames) in [(Milestone::Held, held), (Milestone::Synced, synced)] {
+            if let Some(frame) = last_frames.get(row).and_then(|number| own.store.held(*number)) {
                 self.advance(milestone, server, frame.last_ts, at);
             }
         }

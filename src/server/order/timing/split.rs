@@ -75,9 +75,11 @@ impl Course<'_> {
         Progress { held: Span::default(), promised: Span::default(), round_trip: Span::default(), ..progress }
     }
 
-    /// The server whose sync completed the majority, or the last peer to promise if that came no earlier.
+    /// The server to which the entry's latency is attributed: the one whose sync completed the majority, or the last
+    /// peer to promise if that came no earlier. `held`, `synced` and `promised` are times since the frame was sent.
     fn awaited(&self) -> Awaited {
-        // Servers that are not known to have synced all have the same time. Of those, a holder is the likeliest.
+        // Servers that are not known to have synced all have the same `synced`. Among those, the one that held the
+        // entry first has most likely synced first.
         let rank = |server: ServerId| (self.of(server).synced, self.of(server).held, server.index());
         let earlier = |server: ServerId| self.all().filter(|other| rank(other) < rank(server)).len();
         let completes_majority = |server: &ServerId| earlier(*server) + 1 == majority_of(self.servers.len());
@@ -87,6 +89,7 @@ impl Course<'_> {
         let last_promiser = self.all().without(self.me).into_iter().max_by_key(|peer| self.of(*peer).promised);
         match last_promiser.map(|server| (server, self.of(server).promised)) {
             Some((server, promised)) if promised >= synced => Awaited { server, replied: promised, done: promised },
+            // Its first reply said either that it holds the entry, or already that it has synced it.
             _ => Awaited { server: decider, replied: held.min(synced), done: synced },
         }
     }

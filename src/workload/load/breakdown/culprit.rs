@@ -67,7 +67,7 @@ fn candidates(part: Part, servers: usize) -> Vec<Culprit> {
 
 /// Whether the samples can show that others do better. Servers compare their peers' disks, delays and links themselves.
 /// For the rest, a tenth of the requests must have gone elsewhere.
-fn has_control(culprit: Culprit, samples: &[Sample], part: Part) -> bool {
+fn has_control_group(culprit: Culprit, samples: &[Sample], part: Part) -> bool {
     let is_elsewhere = |sample: &&Sample| !culprit.servers().contains(origin(sample, part));
     match (part, culprit) {
         (Part::DiskSync | Part::SlowestPeer, Culprit::Server(_)) | (Part::NetworkBetweenServers, Culprit::Link(..)) => {
@@ -110,15 +110,15 @@ pub(super) fn find(samples: &[Sample], part: Part, time: Span, servers: usize) -
     if time < PART_MIN || servers == 1 {
         return None;
     }
-    // A delay that all servers share would put the requests of just one in the middle, or at the end. So this looks at
-    // all requests with a similar delay.
+    // `time` is the mean of a narrow group, such as the median or the slowest requests. Even if all servers share a
+    // delay, such a group may hold the requests of just one. So this looks at all requests with a similar delay.
     let delayed: Vec<&Sample> = samples.iter().filter(|sample| sample.of(part) >= time.get() / 2).collect();
     let episodes = episodes(&delayed);
     let is_guilty = |culprit: &Culprit| {
         let explained = |group: &[&Sample]| group.iter().filter(|sample| explains(*culprit, sample, part)).count();
         let explains_most = 4 * explained(&delayed) > 3 * delayed.len();
         let is_no_accident = time >= OUTAGE || chance(explained(&episodes), episodes.len(), servers) <= CHANCE_MAX;
-        explains_most && is_no_accident && has_control(*culprit, samples, part)
+        explains_most && is_no_accident && has_control_group(*culprit, samples, part)
     };
     candidates(part, servers).into_iter().find(is_guilty)
 }

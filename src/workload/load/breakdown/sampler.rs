@@ -128,11 +128,14 @@ impl Sampler {
     pub(crate) fn on_event(&mut self, now: LocalTime, stamp: Option<Timestamp>, event: Event<'_>) {
         let done = match event {
             Event::Done(done) => done,
+            // With this ending, a request's latency ends at its first answer, even a provisional one.
             Event::Provisional(done) if self.ending == Ending::Answer => done,
             _ => return,
         };
         if !matches!(done.measured, Measured::Unasked) {
-            self.on_end(now, stamp, &{ done });
+            // Lending `done` itself could make the compiler put it in memory for every event, and not only here.
+            let copy = done;
+            self.on_end(now, stamp, &copy);
         }
     }
 
