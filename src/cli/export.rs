@@ -67,11 +67,12 @@ fn lines_past_retention(ledger: &Ledger, json: bool) -> Result<BTreeMap<OrderNo,
     let retained_from = ledger.retained_from();
     let mut lines = BTreeMap::new();
     for backlog in ledger.backlogs() {
-        let sequence = match backlog.cursor.participant() {
-            Some(id) => Lookup::Participant(id, backlog.acked),
-            None => Lookup::Order(retained_from),
+        let next = backlog.acked.next();
+        let first_unacked = match backlog.cursor.participant() {
+            Some(id) => Lookup::Participant(id, next),
+            // A cursor of the whole order counts in order numbers.
+            None => Lookup::Order(OrderNo::new(next.get())),
         };
-        let first_unacked = sequence.at(backlog.acked.next().get());
         read_all(ledger, first_unacked, |transaction, _| {
             // Several backlogs may hold the same transaction.
             if transaction.order < retained_from && !lines.contains_key(&transaction.order) {

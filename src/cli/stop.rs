@@ -177,7 +177,7 @@ fn await_ends(
                 if has_ended { None } else { unfinished("is still writing its state") }
             }
             Outcome::StillThere => unfinished("is still draining"),
-            Outcome::Silent if !is_own => Some(passed_over(id, server, address)),
+            Outcome::Silent if !is_own => Some(why_not_asked_to_stop(id, server, address)),
             // No answer has come, but this host sees that the process has ended.
             Outcome::Silent if process.is_some_and(|process| process.life() != Life::Running) => None,
             Outcome::Silent => unfinished("no longer answers"),
@@ -304,7 +304,7 @@ fn is_own(server: &Report, own: Option<Instance>) -> bool {
 }
 
 /// Why a server gets no stop request.
-fn passed_over(id: u8, server: &Report, address: &SocketAddr) -> String {
+fn why_not_asked_to_stop(id: u8, server: &Report, address: &SocketAddr) -> String {
     if let Some(send) = server.refused_here {
         return format!("server {id} is not reached, because this host {send}");
     }
@@ -319,7 +319,7 @@ fn passed_over(id: u8, server: &Report, address: &SocketAddr) -> String {
 fn obstacle(seen: &[Report], own: Option<Instance>, addresses: &[SocketAddr]) -> Option<String> {
     let describe_all = || {
         let servers = (1..).zip(seen.iter().zip(addresses));
-        servers.map(|(id, (server, address))| passed_over(id, server, address)).collect::<Vec<_>>().join("; ")
+        servers.map(|(id, (server, address))| why_not_asked_to_stop(id, server, address)).collect::<Vec<_>>().join("; ")
     };
     for (id, (server, address)) in (1..).zip(seen.iter().zip(addresses)) {
         let absence = Absence::of(server);
@@ -329,7 +329,9 @@ fn obstacle(seen: &[Report], own: Option<Instance>, addresses: &[SocketAddr]) ->
         // A server that a peer hears, but that does not answer here, runs and would miss the stop request.
         if let Some(by) = heard_by(server, seen) {
             if server.refused_here.is_some() {
-                return Some(passed_over(id, server, address));
+                // This host has refused to send the question. That known cause is reported in place of the advice
+                // below.
+                return Some(why_not_asked_to_stop(id, server, address));
             }
             let said = if absence == Absence::Foreign { absence.words() } else { "says nothing" };
             return Some(format!(
@@ -337,6 +339,7 @@ fn obstacle(seen: &[Report], own: Option<Instance>, addresses: &[SocketAddr]) ->
             ));
         }
     }
+    // Some server names an instance (`stranger` has it if it counts as foreign), but the cluster's own is unknown.
     if own.is_none() && seen.iter().any(|server| server.stranger.is_some() || server.instance.is_some()) {
         return Some(format!(
             "no majority names one instance; say which is the cluster's with --instance: {}",

@@ -72,6 +72,8 @@ impl Channel {
 
     /// Writes a datagram that every path carries, without a session's extensions. `write` also gets the length of a
     /// full body. Returns the datagram's length; 0 if nothing was written.
+    ///
+    /// `offered` has the extensions that the server supports, which select the cipher.
     pub(crate) fn seal_short(
         &mut self,
         datagram: &mut [u8],
@@ -88,6 +90,8 @@ impl Channel {
         if len == 0 {
             return 0;
         }
+        // The head describes this client. It proves its address if the server sends a CHALLENGE, supports the
+        // extensions of a client without a session, and gives its datagrams no serial numbers.
         let head = ClientHead { reply_max, proves: true, offer: Extras::of_reader(), serial: 0 };
         self.seal(server, offered, datagram, envelope, head, len)
     }

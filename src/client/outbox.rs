@@ -81,18 +81,22 @@ impl Outbox {
         offered.is_after_8ceff1d() && now >= self.narrow_until
     }
 
-    /// Writes one datagram, and returns its length. It drops the messages that the server could not read.
+    /// Moves queued messages for the server of `path` into one datagram, and returns its length. It drops the messages
+    /// that the server's release could not read.
     pub(crate) fn fill(&mut self, now: LocalTime, path: &Path, channel: &mut Channel, datagram: &mut [u8]) -> usize {
         let is_bulk = self.is_bulk(now, path.offered);
-        let is_extended = path.offered.is_after_8ceff1d();
-        // After a repeat no extension is used, so that a server of any release can open the datagram.
-        let offered = if now < self.narrow_until { Extras::default() } else { path.offered };
+        // Servers up to the release `8ceff1d` do not know the extended verbs of RELAY, such as `Watch`.
+        let reads_extended_verbs = path.offered.is_after_8ceff1d();
+        // If a message has lately had to be sent again, the server may have been unable to open the datagram. So for a
+        // while datagrams are sealed in the way that every release can open. This does not affect the verbs inside.
+        let has_lately_resent = now < self.narrow_until;
+        let seal_with = if has_lately_resent { Extras::default() } else { path.offered };
         let reply_max = if is_bulk { path.payload_max.clamp(PAYLOAD_MIN, PAYLOAD_MAX) } else { PAYLOAD_MIN };
         let reply_max = u16::try_from(reply_max).unwrap_or(0);
         let queue = &mut self.messages[path.server.index()];
-        let len = channel.seal_short(datagram, path.server, offered, &path.envelope, reply_max, |body, full| {
+        let len = channel.seal_short(datagram, path.server, seal_with, &path.envelope, reply_max, |body, full| {
             while let Some(message) = queue.front() {
-                let is_readable = is_extended || !message.verb.is_extended();
+                let is_readable = reads_extended_verbs || !message.verb.is_extended();
                 if is_readable {
                     let written = message.relay(&self.bytes).put(body);
                     if written.is_err() {

@@ -59,8 +59,7 @@ impl<F: Files> Store<F> {
             from: OrderNo::new(from),
             synced: OrderNo::new(synced),
             keeping,
-            // In these cases the survey is not enough, and `keeping` speaks only for the sequence in `view.need`.
-            is_of_one_sequence: survey.presence() == Presence::Gone || self.retained() != Retained::WillBeStored,
+            is_of_one_sequence: self.judges_only_one_sequence(&survey),
             needed_from: OrderNo::new(needed_from),
             is_short: self.history.is_short,
             missing: span - held.count(),
@@ -73,6 +72,13 @@ impl<F: Files> Store<F> {
             counters: self.counters,
             wanted: history.fetch.as_ref().map(|fetch| fetch.wanted),
         }
+    }
+
+    /// Whether the verdict on how much this archive has of what cursors need holds only for the sequence in
+    /// `view.need`. Usually the survey of order numbers speaks for all sequences. But each must be looked up by itself
+    /// if some surveyed numbers are in no archive, or if this archive may not store what the ledger still retains.
+    fn judges_only_one_sequence(&self, survey: &Survey) -> bool {
+        survey.presence() == Presence::Gone || self.retained() != Retained::WillBeStored
     }
 
     /// The first and the last number that this archive may have or get. Peers take it to lack all outside them.
@@ -90,19 +96,22 @@ impl<F: Files> Store<F> {
         (OrderNo::new(from), OrderNo::new(through))
     }
 
-    /// The first number that cursors need. An older release's archive is whole only if it reaches back so far (R-HELD).
+    /// The first order number that cursors need, or `u64::MAX` if they need none. The server uses this number to judge
+    /// the archives of peers that are too old to judge themselves (R-HELD).
     fn needed_from(&mut self, survey: &Survey) -> u64 {
         let surveyed = survey.held.with(&survey.gone).with(&survey.unknown);
         let (Some(need), Some(first)) = (self.view.need, surveyed.first()) else { return u64::MAX };
+        // The survey may begin up to a file early. Only a search in that file gives the exact number.
         if !self.history.in_use.numbers().contains(first) {
             return first;
         }
+        // The result of the last search is cached for its timestamp.
         if let Some((since, order)) = self.history.first_needed
             && since == need.since
         {
             return order;
         }
-        // The survey may begin up to a file early. If that file cannot be read, all of it counts as needed.
+        // If the file cannot be read, all of it counts as needed.
         let Some(order) = self.attempt(|store| store.first_since(first, need.since)) else { return first };
         self.history.first_needed = Some((need.since, order));
         order
@@ -130,7 +139,8 @@ impl<F: Files> Store<F> {
         })
     }
 
-    /// The first and the last of the newest consecutive numbers that backlogs may rely on (R-ARCHIVED).
+    /// The first and the last of the newest consecutive numbers that backlogs may rely on (R-ARCHIVED). If there are
+    /// none, the first is greater than the last.
     fn newest_synced_range(&self) -> (u64, u64) {
         let history = &self.history;
         let mut synced = history.in_use.numbers().without(&self.never_synced());
@@ -141,7 +151,8 @@ impl<F: Files> Store<F> {
         let last_claimable = history.feed.through.min(self.view.last.get());
         match synced.within(self.readable_from()..=last_claimable).ranges().next_back() {
             Some(range) => range.into_inner(),
-            // There are none, so the range is empty, and begins after what has expired.
+            // Servers read the end of an empty range too, as the archive's progress. Expired numbers need no sync, so
+            // they count as progress, but only as far as the ledger has passed them on.
             None => (history.expired_through + 1, history.expired_through.min(last_claimable)),
         }
     }
@@ -181,10 +192,13 @@ impl<F: Files> Store<F> {
             return Ok(Keeping::Whole);
         };
         let presence = survey.presence();
+        // The survey ends at `need.last_seq`; the ledger still has what follows. An archive that is not storing will
+        // never get those later transactions, so they are looked up in its files too.
         let seqs_to_check = held::to_look_up(need, presence, self.retained());
         let mut relied_on = survey.held.clone();
-        // The lookup goes beyond the survey's end, so the answer rests on all later files too.
-        if seqs_to_check.last() > Some(need.last_seq) {
+        let checks_beyond_survey = seqs_to_check.last().is_some_and(|seq| seq > need.last_seq);
+        if checks_beyond_survey {
+            // The order numbers of those transactions are unknown, so the answer rests on all later files.
             relied_on.insert(need.last.get() + 1..=u64::MAX);
         }
         self.sync_relied_on(&relied_on)?;
@@ -201,8 +215,10 @@ impl<F: Files> Store<F> {
         Ok(keeping)
     }
 
-    /// Syncs the head if it has some of these numbers only in the page cache. A disk that lags can be that far behind.
+    /// Syncs the open file if it has some of the numbers in `relied_on` only in the page cache, where a power cut would
+    /// lose them. Cursors need old numbers, but a slow disk may not have synced even those.
     fn sync_relied_on(&mut self, relied_on: &Numbers) -> Result<(), Trouble> {
+        // Only a mutation test skips the sync.
         if Fix::SyncBeforeWhole.is_undone() {
             return Ok(());
         }

@@ -21,22 +21,38 @@ const ROOM_WAIT_AT_START: Span = Span::secs(3);
 const ROOM_WAIT: Span = Span::millis(1_500);
 
 impl<F: Files> Store<F> {
-    /// Updates the limit, and returns how many bytes the disk lacks for so many more files.
+    /// Returns how many bytes must be freed on the disk before `files` more files fit; 0 if they fit already.
+    /// It also adapts the archive's size limit to the disk, and may block for a moment if the disk is full.
     pub(super) fn measure_disk(&mut self, files: u64) -> Result<u64, Trouble> {
-        // A disk that is full only for a moment should cost neither old files nor new transactions, which wait in memory.
-        // An open head has room of its own, and goes on.
-        if self.head().is_none() {
-            let is_starting = self.history.feed.through == 0;
-            self.files.wait_for_room(if is_starting { ROOM_WAIT_AT_START } else { ROOM_WAIT });
-        }
+        self.wait_if_disk_is_full();
+        // The archive must leave a reserve on the disk. `free` is negative if less than that reserve is left.
         let free = self.files.free()?;
+        self.update_limit(free);
+        let wanted = files * self.file_size();
+        // This is `wanted - free`, and at least 0. With 64 wanted and -10 free, 74 are lacking.
+        Ok(wanted.saturating_add_signed(free.saturating_neg()))
+    }
+
+    /// Gives other programs a moment to free a full disk, so that a brief shortage costs no old files. New transactions
+    /// wait in memory meanwhile.
+    fn wait_if_disk_is_full(&mut self) {
+        // The head, the open file for new transactions, has reserved its space. Waiting would only delay its writes.
+        if self.head().is_some() {
+            return;
+        }
+        let is_starting = self.history.feed.through == 0;
+        self.files.wait_for_room(if is_starting { ROOM_WAIT_AT_START } else { ROOM_WAIT });
+    }
+
+    /// Sets the archive's size limit to its present size plus the disk's `free` bytes, and at most to `archive.size`.
+    fn update_limit(&mut self, free: i64) {
         let limit = self.limits.size.min(self.bytes().saturating_add_signed(free.max(0)));
-        // If a deletion has freed nothing, smaller files would seem to fit, and each would allow the next deletion.
+        // After files were deleted for a full disk, the limit must not fall until a new file is stored. The deletion
+        // may have freed nothing, as under a snapshot. A file's size is a fraction of the limit, so a lower limit would
+        // let a smaller file fit, and storing that file would allow the next useless deletion.
         if limit > self.limit_bytes || !self.has_deleted_for_disk {
             self.limit_bytes = limit;
         }
-        // This is the wanted bytes less the free ones, and at least 0. A negative `free` adds to the lack.
-        Ok((files * self.file_size()).saturating_add_signed(free.saturating_neg()))
     }
 
     /// The size of all files, once those that are open and so many more are full.
@@ -55,10 +71,12 @@ impl<F: Files> Store<F> {
     /// Whether a source may begin a file with this number. It makes room if need be.
     pub(super) fn finds_room(&mut self, source: Source, first: u64) -> Result<bool, Trouble> {
         match source {
-            // The spare itself can be deleted afterwards.
+            // This copies from a file that is not in use, whose deletion gives the room back afterwards.
             Source::Spare => Ok(true),
             Source::Feed | Source::Backlog => self.make_room(first),
+            // A peer's transactions may still arrive after the disk has failed, or the fetch was given up.
             Source::Peer if self.has_failed() || self.history.fetch.is_none() => Ok(false),
+            // Only a fetch may exceed the size limit, to copy what cursors need and too few other archives have.
             Source::Peer => Ok(self.make_room(first)? || self.may_overdraw(first)?),
         }
     }
@@ -145,11 +163,13 @@ impl<F: Files> Store<F> {
         let deletions = deletion::decide(goal, &self.view, &self.history);
         for deletion in &deletions {
             let name = deletion.name();
-            let is_spare = self.history.spares.get(&name).is_some_and(|spare| spare.standing != Standing::Scrap);
+            // Putting a deletion off marks the file as unreadable, to be judged again later. Scrap, which the archive
+            // has itself written and given up, must stay scrap. So its error counts as one of the disk.
+            let may_put_off = self.history.spares.get(&name).is_some_and(|spare| spare.standing != Standing::Scrap);
             match self.files.remove(deletion) {
                 // Only this entry is at fault, so the archive goes on.
                 Err(cause)
-                    if is_spare && matches!(cause.kind(), ErrorKind::IsADirectory | ErrorKind::PermissionDenied) =>
+                    if may_put_off && matches!(cause.kind(), ErrorKind::IsADirectory | ErrorKind::PermissionDenied) =>
                 {
                     self.put_off(name, Failed::Removal, &cause);
                 }

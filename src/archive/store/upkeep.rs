@@ -55,8 +55,11 @@ impl<F: Files> Store<F> {
             self.restart_feed();
         }
         if is_first_view {
+            // The ledger sends batches without a feed id until it has the first status. They count under the id in that
+            // status. If the listing has failed above, no feed has begun, and those batches are ignored.
             self.history.feed.first_id = self.feed_id;
         }
+        // A ledger that retains no transaction sends no batch, so the feed's position is advanced here.
         self.pass_empty_ledger();
         self.attempt(Self::poll_fetch);
         self.status()

@@ -90,20 +90,25 @@ impl<F: Files> Store<F> {
         Name { first, last: 0, ts: Timestamp::default(), instance: self.view.instance, salt, kind: Kind::Open }
     }
 
-    /// Creates a source's next file, which will begin with `first`. The feed's file also reserves its disk space, and
-    /// may get the list of cursors.
+    /// Creates a source's next file, which will begin with the transaction `first`. The file's header has an `Origin`,
+    /// which names earlier transactions, to show which history the file continues.
+    ///
+    /// A file of the feed, which brings the ledger's transactions, also reserves its disk space, and may get the list
+    /// of cursors.
     fn open_file(&mut self, source: Source, first: Mark) -> Result<(), Trouble> {
         assert!(self.output(source).file.is_none(), "a source has one open file");
         let before = self.output(source).origin.before.filter(|before| before.order + 1 == first.order);
         if source == Source::Feed {
             self.prepare_feed_origin(before, first)?;
         }
-        // The feed goes back to fill a hole, and a file says nothing of what follows it.
+        // `starts` has the first transaction after each recent start of the server. A file that fills an old hole may
+        // lie before some of them. Those are left out, since an origin describes only the file's past.
         let starts = self.output(source).origin.starts.iter().copied().filter(|start| start.order <= first.order);
         let origin = Origin { before, starts: starts.collect() };
         let name = self.new_name(first.order);
         let mut writer = Writer::create(&mut self.files, name, &origin)?;
-        // A spare is saved in one piece. If only its beginning were, a failed disk could not lend the rest.
+        // A spare, a file that is not in use, is copied into a single file of any size. If the disk fails, readers can
+        // use a spare in place, but only if its beginning is not copied yet. So a partial copy would hide the rest.
         let size_max = if source == Source::Spare { u64::MAX } else { self.file_size() };
         if source == Source::Feed {
             // Only this source cannot wait: if others fill the disk for a moment, its transactions leave memory.
@@ -118,15 +123,21 @@ impl<F: Files> Store<F> {
         Ok(())
     }
 
-    /// Prepares the hints and the starts for a file of the feed. `before` directly precedes its `first`, if known.
+    /// Prepares a new file for the ledger's transactions, which begins with `first`. `before` is the transaction
+    /// directly before `first`, or `None` after a gap.
+    ///
+    /// Each file's header, its origin, lists in `starts` the first transaction after each recent start of the server. A
+    /// rollback always comes with a start, so this list tells the files of two histories apart.
     fn prepare_feed_origin(&mut self, before: Option<Mark>, first: Mark) -> Result<(), Trouble> {
         if before.is_none() {
-            // A sequence may have begun again while nothing was stored.
+            // The hints cache the order numbers of participants' sequence numbers. A sequence may have begun again
+            // during the gap, which would make them wrong.
             self.history.hints.clear();
         }
-        // This is the first head since the load. It takes over the starts of the file that it continues, and adds its
-        // own.
-        if self.output(Source::Feed).origin.starts.is_empty() {
+        // The list in memory is empty when the ledger has just been loaded, and is filled only here.
+        let is_first_file_since_start = self.output(Source::Feed).origin.starts.is_empty();
+        if is_first_file_since_start {
+            // Take the earlier starts from the preceding file, and add the present start.
             let mut origin = self.origin_of_file_with(before)?;
             origin.note_start(first);
             self.output(Source::Feed).origin = origin;
@@ -190,6 +201,7 @@ impl<F: Files> Store<F> {
     /// Takes into use a file that a source other than the feed has written. The file stays a spare if it cannot be
     /// judged now, or if another source has brought some of its numbers meanwhile.
     fn admit_closed(&mut self, source: Source, name: Name, size: u64, file: FileInUse) -> Result<(), Trouble> {
+        // List the file as a spare (known, but not in use) first, so that it stays one if `judge_fetched` fails.
         self.history.spares.put(Spare::new(name, size, Standing::Unjudged));
         if source == Source::Peer {
             if let Fit::Forked(fork) = self.judge_fetched(name)? {

@@ -55,13 +55,15 @@ pub(crate) fn doubts(config: &Config) -> Vec<String> {
     // Without a list of principals, no name can be checked.
     let is_unknown =
         |name: &&str| !known.is_empty() && !known.split_whitespace().chain([LOCAL]).any(|listed| listed == *name);
-    // A list that is left out is a doubt only if `act` or `admin`, the last two rows, restricts somebody. A file that
-    // sets neither may be of a release without them, and a list that only adds to `inherit` restricts nobody.
-    let is_closed =
-        rows[Right::Act as usize..].iter().any(|row| row.origin != Origin::Default && !inherits(&row.value));
+    // A list that begins with `inherit` only adds rights.
+    let restricts_somebody = |row: &Row| row.origin != Origin::Default && !inherits(&row.value);
+    // The rows are in the order write, read, act, admin.
+    let act_and_admin = &rows[Right::Act as usize..];
+    // A file that restricts neither may be of a release without these rights, so it is not expected to set all lists.
+    let expects_all_lists = act_and_admin.iter().any(restricts_somebody);
     let mut doubts = Vec::new();
     for Row { key, value, origin, .. } in &rows {
-        if is_closed && *origin == Origin::Default {
+        if expects_all_lists && *origin == Origin::Default {
             doubts.push(format!("{key} is not set, so it is `{value}`; set it to that, or to those who need it"));
         }
         let unknown = acl::entries(value).filter_map(acl::name_in).filter(is_unknown);
@@ -181,12 +183,12 @@ impl Edit {
     }
 
     /// Gives `name` one right over `ids`, in the text `after`. `row` is that right's list as the file has it.
-    /// Without `ids`, nothing changes.
+    /// `ids` is `None` if the flag was not given, and nothing changes then. The word `none` takes the right away.
     fn set_right(&mut self, path: &Path, right: Right, row: &Row, name: &str, ids: Option<&str>) -> Result<(), Error> {
         let key = row.key;
         let list = row.value.as_str();
         let new_entry = ids.filter(|ids| *ids != "none").map(|ids| format!("{name}={ids}"));
-        // The right to give outcomes is never inherited, so it always needs an entry.
+        // An inherited `act` allows only acknowledging. To give outcomes too, the principal needs an entry of its own.
         let grants_act = right == Right::Act && new_entry.is_some();
         if list == "all" || (list == INHERIT && !grants_act) {
             // Changing such a list would take rights from others, so it must already cover what is wanted.

@@ -188,6 +188,7 @@ fn connect(args: &Args, plan: Plan, connector: &Connector, files: Files, stop: &
     if args.spin {
         generator.spin();
     }
+    // Have the servers time some requests, for the report's breakdown of the latency.
     generator.break_down();
     generator.follow(connector.names());
     match (given, generator.machine().instance()) {

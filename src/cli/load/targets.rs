@@ -97,13 +97,17 @@ impl Targets {
 
     /// Each target that a run or a whole search missed, with what was measured.
     pub(super) fn missed(&self, result: &LoadResult) -> Vec<String> {
-        let Some(duration) = self.duration else { return self.unconfirmed(result).into_iter().collect() };
+        let Some(duration) = self.duration else {
+            // Only a search for the highest rate has no duration. It misses its targets if it has confirmed no rate.
+            return self.unconfirmed(result).into_iter().collect();
+        };
         let report = &result.report;
         // Without `--target-ordered`, one unanswered request misses the p99 target, and so does ordering nothing.
-        let implies_share = self.p99.is_some() && self.ordered.is_none();
+        let has_only_p99_target = self.p99.is_some() && self.ordered.is_none();
         let has_too_few = report.ordered == 0 || report.unanswered > 0;
+        let slack_s = 0.0;
         let p99_miss =
-            if implies_share && has_too_few { Some(shortfall(report)) } else { self.latency(report, duration, 0.0) };
+            if has_only_p99_target && has_too_few { Some(shortfall(report)) } else { self.latency(report, duration, slack_s) };
         let mut missed = Vec::new();
         if let Some(why) = p99_miss {
             missed.push(format!("--target-p99 was missed: {why}"));

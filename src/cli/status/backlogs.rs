@@ -89,15 +89,17 @@ pub(crate) fn table(lags: &[Lag]) -> String {
     table_with_labels(lags, |cursor| cursor.name().to_owned())
 }
 
-/// The same without the cursors that accompany a replica's own. A replica's line says whether it has stopped.
+/// A table with a line for each cursor, except a replica's companions: the cursor that keeps its votes, and the one
+/// that marks it as stopped. The replica's own line says whether it has stopped.
 pub(crate) fn table_of_replicas(lags: &[Lag]) -> String {
     let listed: BTreeSet<_> = lags.iter().map(|lag| lag.cursor).collect();
     // A companion whose replica is not listed keeps its line, or it would hold a backlog unseen.
     let companions: BTreeSet<_> = listed.iter().flat_map(|replica| votes::companions(*replica)).collect();
     let replicas: Vec<_> = lags.iter().filter(|lag| !companions.contains(&lag.cursor)).copied().collect();
     let table = table_with_labels(&replicas, |cursor| {
-        let report = votes::stopped_cursor(cursor);
-        let has_stopped = companions.contains(&report) && listed.contains(&report);
+        // A replica reports its stop by creating this cursor. It is a companion only if `cursor` can be a replica's.
+        let stop_marker = votes::stopped_cursor(cursor);
+        let has_stopped = companions.contains(&stop_marker) && listed.contains(&stop_marker);
         if has_stopped { format!("{} (stopped)", cursor.name()) } else { cursor.name().to_owned() }
     });
     let left_out = listed.intersection(&companions).filter(|cursor| votes::is_vote_cursor(**cursor));

@@ -174,11 +174,12 @@ impl Source {
         }
         let Self::Cluster(config, _) = self else { return None };
         let may_run = |server: &Report| {
-            server.told_by.is_some()
-                || server.denied.is_some()
-                || matches!(server.not_told, Some("older_version" | "stranger" | "starting"))
+            let has_status = server.told_by.is_some();
+            // `not_told` says why a server gave no status. `stranger` means that one of another instance has answered.
+            has_status || server.denied.is_some() || matches!(server.not_told, Some("older_version" | "stranger" | "starting"))
         };
-        if !seen.unread.is_empty() || seen.servers.iter().any(may_run) {
+        let has_unreadable_file = !seen.unread.is_empty();
+        if has_unreadable_file || seen.servers.iter().any(may_run) {
             return None;
         }
         if seen.servers.iter().any(|server| server.not_told == Some("no_key")) {
@@ -298,8 +299,10 @@ fn file_range(config: &Config) -> String {
 /// The report of a server whose stats file does not show it live, from its `answer` and what was `found` in the file. A
 /// file that cannot be read is added to `unread`, unless it is only missing or denied, or the server has replied.
 fn combine(answer: Report, found: Result<Report, ReadError>, file: &Path, unread: &mut Vec<Error>) -> Report {
-    // A server that replies is running, so its file is held up by the disk, or is of an earlier incarnation.
-    if answer.running.is_some() || answer.not_told == Some("older_version") {
+    // Without a status, `running` is `None`, and `not_told` has the reason.
+    let has_replied = answer.running.is_some() || answer.not_told == Some("older_version");
+    if has_replied {
+        // The server is running, so its file is held up by the disk, or is of an earlier incarnation.
         return answer;
     }
     // A server holds its port from the start, and publishes its stats file only once its journal is ready.
@@ -307,6 +310,7 @@ fn combine(answer: Report, found: Result<Report, ReadError>, file: &Path, unread
     if has_ended && answer.not_told == Some("no_answer") && draft_path(file).exists() {
         return Report { not_told: Some("starting"), ..answer };
     }
+    // `denied` is the path of a file that this user may not read: the key for asking, or else the stats file.
     match found {
         Ok(report) => {
             // A denied key hides nothing if the file shows that the server has ended or is paused.
@@ -315,8 +319,8 @@ fn combine(answer: Report, found: Result<Report, ReadError>, file: &Path, unread
         }
         Err(ReadError::Io { cause, .. }) if cause.kind() == io::ErrorKind::PermissionDenied => {
             // A closed port shows that the server is down, so the denied file is not needed for that.
-            let denied = (answer.not_told != Some("port_closed")).then(|| file.display().to_string());
-            Report { denied: answer.denied.clone().or(denied), ..answer }
+            let denied_stats_file = (answer.not_told != Some("port_closed")).then(|| file.display().to_string());
+            Report { denied: answer.denied.clone().or(denied_stats_file), ..answer }
         }
         Err(ReadError::Io { cause, .. }) if [NotFound, NotADirectory].contains(&cause.kind()) => answer,
         Err(error) => {

@@ -19,7 +19,7 @@ fn table(lines: &[String], width: usize) -> Vec<String> {
     let column_ends = remove_padding(&mut rows, width);
     // Lines without a gap in common are no table.
     let Some((&label_end, other_ends)) = column_ends.split_first() else { return lines.to_vec() };
-    // Columns go only as far as shorter labels cannot make up for them.
+    // Columns are dropped only if shortening the labels is not enough. `most` is the widest table for which it is.
     let most = width + label_end.saturating_sub(LABEL_MIN);
     if widest(&rows) > most
         && let Some(end) = other_ends.iter().rfind(|end| **end <= most)
@@ -47,7 +47,8 @@ fn remove_padding(rows: &mut [Vec<char>], width: usize) -> Vec<usize> {
             for row in rows.iter_mut().filter(|row| at < row.len()) {
                 row.remove(at);
             }
-            // The space that stays is still a gap.
+            // Of the two spaces, one stays, now at `at`. It must still count as a gap, so the flag of `at + 1` goes.
+            // That index exists: rows have no trailing spaces, so the widest row has text after every gap.
             gaps.remove(at + 1);
         }
     }

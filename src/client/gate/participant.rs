@@ -395,16 +395,16 @@ impl Participant {
         None
     }
 
-    /// The nearest certain places on either side. Order numbers rise across all certain places, so checking these two
-    /// finds every contradiction.
+    /// The nearest places before and after `seq` that are released or not provisional. Order numbers rise across all
+    /// such places, so checking these two finds every contradiction.
     fn neighbours(&self, seq: ParticipantSeq) -> [Option<Place>; 2] {
         let place = |seq| self.slot(seq).map(|slot| slot.place);
-        let before = ParticipantSeq::new(seq.get() - 1);
-        let after = seq.next();
+        let previous = ParticipantSeq::new(seq.get() - 1);
+        let next = seq.next();
         // `known` covers only places after `released`. The remembered ones up to there have no gaps, so need no search.
-        let past = before.min(self.released);
-        let before = self.known.last(self.released.next(), before).unwrap_or(past);
-        let after = if after <= self.released { Some(after) } else { self.known.first(after, self.highest) };
+        let nearest_released = previous.min(self.released);
+        let before = self.known.last(self.released.next(), previous).unwrap_or(nearest_released);
+        let after = if next <= self.released { Some(next) } else { self.known.first(next, self.highest) };
         [place(before), after.and_then(place)]
     }
 

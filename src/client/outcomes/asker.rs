@@ -202,7 +202,10 @@ impl Questions {
         open.send(from, self.tags.translate(from, id), &mut Vec::new(), outbox);
     }
 
-    /// Asks for the result of a transaction that this client has just sent. Only one with data names its sender.
+    /// Opens a question for the result of a transaction that this client has just sent, and returns its id.
+    ///
+    /// If the client watches the participant, the result is pushed to it unasked. The question is then sent only if the
+    /// result is late.
     pub(crate) fn ask_for_call(
         &mut self,
         now: LocalTime,
@@ -216,11 +219,12 @@ impl Questions {
         let order = ticket.order();
         let id = self.ask(ticket, participant, 0, deadline)?;
         if !self.takes_unasked() {
-            // After a restore, the results that came unasked may be of the old history.
+            // The client has seen a restore. Pushed results may be of the old history, so it takes none any more.
             self.early.clear();
             return Ok(id);
         }
         let server = ServerId::from_index(self.preferred).unwrap_or_default();
+        // A result is pushed to the transaction's sender, and only a transaction with data names its sender.
         let is_watched = if has_data { self.watches.on_call(now, participant, server, outbox) } else { false };
         let Some(open) = self.open.get_mut(&id) else { return Ok(id) };
         // The result may have come before the answer that gave the transaction its place.
@@ -230,6 +234,7 @@ impl Questions {
         {
             open.pieces = pieces;
         }
+        // `take` gives the result only if all its pieces have come.
         if let Some(result) = open.pieces.take() {
             self.end(id, result);
             return Ok(id);
@@ -397,11 +402,13 @@ impl Questions {
                 // Later questions begin at the server that this one would have asked next. With timeouts shorter than
                 // a pause, none would otherwise ever leave a dead server.
                 self.preferred = open.server;
-                // It is off its queue already, so `close` need not search the new questions for it.
+                // `expire` searches all of `self.new` for a question whose `asked` is unset. This question is off its
+                // queue already, so setting the field saves that search.
                 open.asked.get_or_insert(now);
                 self.expire(id);
                 continue;
             }
+            // The id on the wire depends on the server's instance, so that no reply from before a restore matches.
             open.send(to, self.tags.translate(to, id), &mut participant_bytes, outbox);
             let waited = open.note_sent(now, &mut self.watches, outbox);
             if waited >= WARN_AFTER && now >= self.warn_at {

@@ -209,7 +209,8 @@ fn drive(shared: &Mutex<Shared>, socket: &OwnedFd, woken: &UnixStream) -> io::Re
         let mut shared = lock(shared);
         shared.outcomes.poll(Span::default())?;
         let tasks = shared.ready_tasks();
-        // These tasks may ask again. If the thread is back before that must be repeated, they need not wake it.
+        // The woken tasks may send new questions, whose first retry is due after `PAUSE_MIN` at the earliest. The
+        // thread sleeps no longer than that, so the tasks need not wake it to set those timers.
         let soon = if tasks.is_empty() { LocalTime::NEVER } else { clock::monotonic().plus(PAUSE_MIN) };
         let until = shared.outcomes.due().min(soon);
         shared.sleeps_until = until;

@@ -88,10 +88,12 @@ impl Sides {
 
     /// Passes a RELAY to the asker, or to the responder if it is about that one's participant.
     fn on_relay(&mut self, now: LocalTime, server: ServerId, instance: Instance, message: &Relay<'_>) {
+        // A server that sends a RELAY can read one too, so it no longer counts as too old.
         self.older.remove(server);
         let responder = self.responder.as_mut().filter(|responder| responder.id == message.subject.participant);
         match (message.verb, responder) {
-            // With a question's id, the same verb is `EXPIRED`, which the next arm handles.
+            // `Verb::Watched` and `EXPIRED` are the same value on the wire, so that older servers pass both on. With
+            // the id 0 it confirms a watch. With a question's id it says that the outcome has expired.
             (Verb::Watched, _) if message.asker.id == 0 => self.questions.watches.on_watched(message.subject),
             (Verb::Outcome | Verb::Piece | Verb::Forbidden | Verb::Lost | Verb::Unattended | EXPIRED, _) => {
                 self.questions.ask_again_if_outdated(server, message, &mut self.outbox);

@@ -35,10 +35,13 @@ impl Tags {
         }
     }
 
-    /// Derives a server's tag from the instance that it runs; the first instance has the tag 0. If the tag changes, the
-    /// one before is kept too.
+    /// Derives a server's tag from the instance that it runs. Question ids are XORed with the tag, so that a reply from
+    /// before a restore matches no question. The first instance has the tag 0. If the tag changes, the previous tag is
+    /// kept too.
     pub(super) fn note(&mut self, server: ServerId, instance: Instance) {
+        // This sets `self.first`, if no instance was known yet.
         self.begin_in(instance);
+        // Only a mutation test leaves all tags at 0.
         if Fix::TagQuestions.is_undone() {
             return;
         }

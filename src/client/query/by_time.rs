@@ -48,7 +48,8 @@ impl Reader {
             }
         }
         match gone_before {
-            // The transaction after the bookmark is gone, and may have been at `time` or later.
+            // The transaction after the bookmark is gone, and may have been at `time` or later. The guard fails if
+            // `early` has jumped past `late`: a query for a number that is gone returns the next retained record.
             Some(from) if early.position().seq.get() < late => Err(QueryError::Gone { from }),
             _ => Ok(early),
         }

@@ -120,6 +120,7 @@ impl Reader {
     /// The reader has no position, so it follows only a successor that has lost nothing.
     pub(super) fn on_other_instance(&mut self) -> Result<Received, QueryError> {
         let majority = self.poll_votes(self.server_timeout())?.majority();
+        // During that poll, `on_vote` has stored in `self.other` what the servers say of the other instance.
         let OtherInstance { instance, is_lossless } = self.other;
         if majority == Some(instance) && instance != self.instance {
             if !is_lossless {
@@ -127,7 +128,8 @@ impl Reader {
             }
             self.instance = instance;
         }
-        // The reader makes up this refusal itself, so that `with_failover` tries again.
+        // The query is still unanswered, whether or not the instance was adopted. So the reader makes up a refusal on
+        // which `with_failover` tries again.
         let request = RequestNo::default();
         let reason = Refusal::NotMember;
         Ok(Received::Refused(Refused { request, retry_after_us: 0, reason, is_final: false, detail: 0 }))

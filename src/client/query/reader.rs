@@ -513,13 +513,15 @@ impl Reader {
         } else if instance != Instance::NONE && instance != self.instance {
             return self.on_other_instance();
         }
+        // An older server knows only QUERY, which returns records without data. A newer one also knows READ, which
+        // includes the data. `ask_for` chooses between them by this flag, also when a query is retried.
         self.is_older = !Extras::of(&self.buffer[..len]).reads_data();
         let mut heard = Received::Nothing;
         for (_, message) in messages {
             match message {
-                // This server may have data: the query is repeated as a READ.
+                // Data is wanted, but a newer server got a QUERY. Its reply is ignored, and the retry will be a READ.
                 ToClient::Records(_) if self.with_data.is_some() && !self.is_older => {}
-                // The READ is repeated as a QUERY.
+                // An older server got a READ. Its refusal is ignored, and the retry will be a QUERY.
                 ToClient::Refused(refused) if self.with_data.is_some() && self.is_older && is_unreadable(&refused) => {}
                 ToClient::Transactions(page) if page.id == self.id => {
                     match self.with_data.as_mut().map_or(Step::Ignore, |with_data| with_data.on_page(&page)) {

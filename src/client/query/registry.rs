@@ -248,6 +248,7 @@ fn judge_reply(id: CursorId, change: Change, reply: &Backlogs, may_lag: bool) ->
 fn explain_no_memory(change: Change, reply: &Backlogs) -> RegistryError {
     let state = reply.states.first();
     let lifts_quota = matches!(change, Change::Add { quota: NO_QUOTA, .. } | Change::AddCursor { quota: NO_QUOTA, .. });
+    // A state shows that the backlog exists, and so has its memory already. A new backlog needs the default quota.
     let has_memory = state.is_some() || reply.head.default_quota <= reply.head.free_quota;
     if lifts_quota && has_memory {
         return RegistryError::NoArchive;
@@ -329,7 +330,8 @@ impl Registry {
         self.add_cursor(id.into(), CursorOptions { quota, ..CursorOptions::default() })
     }
 
-    /// Adds a cursor, or changes its quota or rule. The servers then keep all after [`BacklogState::acked`] for it.
+    /// Adds a cursor, or changes its quota or its `drop_after` rule. The servers then keep all after
+    /// [`BacklogState::acked`] for it.
     ///
     /// It needs no [`Registry::add`]: that makes one more cursor, without a name, which must be acknowledged too.
     ///
@@ -343,6 +345,7 @@ impl Registry {
         // On the wire, 0 stands for no quota given, and `drop_after` is sent plus one, which must not overflow.
         let quota = bytes.map_or(0, |bytes| bytes.max(1));
         let drop_after = drop_after.map(|span| span.min(Span::new(u64::MAX - 1)));
+        // `seen` is how many entries the server had delivered when it showed the state on which the change is based.
         let add = |seen| {
             if id.is_named() {
                 Change::AddCursor { quota, seen, after, drop_after }
@@ -350,7 +353,9 @@ impl Registry {
                 Change::Add { quota, seen }
             }
         };
-        let shown = self.show(id, "this adds one without a name, which must be acknowledged too")?;
+        // `show` fetches the cursor's state. It warns only if `id` has no name, and the participant's cursors all do.
+        let advice_if_unnamed = "this adds one without a name, which must be acknowledged too";
+        let shown = self.show(id, advice_if_unnamed)?;
         let is_granted = |state: &BacklogState| {
             bytes.is_none_or(|bytes| has_quota(state, bytes))
                 && drop_after.is_none_or(|span| span == state.drop_after.unwrap_or_default())

@@ -104,11 +104,14 @@ impl Subscriber<'_> {
         let is_empty = new.is_empty();
         self.append(new, records);
         let reader = &self.reader;
-        if !page.more && !reader.is_older {
+        let server_has_subscriptions = !reader.is_older;
+        if !page.more && server_has_subscriptions {
             let position = Position::new(reader.instance, ParticipantSeq::new(self.next.get() - 1));
+            // A reader that must stay with one server passes that restriction on.
             let only = reader.is_fixed.then(|| reader.server());
             // Without a second socket, pages still bring every record.
             let feed = Subscription::open_with(&reader.connector, None, position, only, self.may_skip);
+            // The landmark names the last record returned, so that the servers notice if a rollback has lost it.
             self.feed = feed.ok().map(|feed| feed.knowing(CursorId::unnamed(None), self.landmark));
         }
         if is_empty && self.feed.is_none() {
@@ -128,6 +131,8 @@ impl Subscriber<'_> {
         let page = reader.page(Lookup::Order(self.next), 1, &mut Vec::new());
         reader.timeout = timeout;
         page?;
-        if reader.is_older { Ok(()) } else { Err(QueryError::Overloaded(reader.server())) }
+        // The page is not needed. The query was sent to update `is_older`, which each reply sets from its envelope.
+        let server_lacks_subscriptions = reader.is_older;
+        if server_lacks_subscriptions { Ok(()) } else { Err(QueryError::Overloaded(reader.server())) }
     }
 }

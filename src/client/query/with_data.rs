@@ -73,6 +73,8 @@ impl WithData {
         let number = page.from.number;
         let offset = usize::from(page.from.offset);
         if offset > 0 && self.is_of_other_transaction(page) {
+            // In a lookup by id, a new transaction may have reused the id between two pieces. The read then starts
+            // over. Such a lookup has no position, so it is repeated as it is.
             self.begun.remove(&number);
             return Step::Continue(self.read(Query { id: page.id, limit: 1, lookup: self.lookup }));
         }
@@ -106,12 +108,14 @@ impl WithData {
     /// Makes records of the whole transactions in `bytes`, which end with those of `page`, and keeps their data.
     #[inline(always)]
     fn convert_to_records(&mut self, page: &Transactions<'_>, bytes: &[u8], gone_below: bool) -> Step {
-        // A record is at most one byte longer than its transaction.
+        // Each record is at most one byte longer than its transaction, so twice the bytes have room for all records.
         let mut records = vec![0; RECORDS_HEAD_LEN + 2 * bytes.len()];
         let mut writer = RecordsWriter::new(&mut records, page.id);
         let mut whole_len = 0;
         for (view, end) in split(bytes) {
             let written = writer.push(&view, 0);
+            // With that much room, a push fails only if the count of records overflows. `whole_len` then falls short,
+            // which the check below notices.
             if written.is_ok() {
                 whole_len = end;
             }

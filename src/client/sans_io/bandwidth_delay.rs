@@ -51,15 +51,18 @@ impl BandwidthDelay {
 
     /// Updates the estimate once a round trip. `usual` is the server's response time.
     pub(super) fn update(&mut self, now: LocalTime, usual: Option<Span>) {
-        let Some(trip) = self.round_trip else { return };
+        let Some(measured) = self.round_trip else { return };
         // A near server gets no estimate, so that queueing on a local network is not mistaken for distance.
-        if trip <= NEAR || now.since(self.since) < trip {
+        if measured <= NEAR || now.since(self.since) < measured {
             return;
         }
-        let trip = trip.min(usual.unwrap_or(trip));
+        // The measurement is too long if the first OPEN was lost. No response is faster than a round trip, so the
+        // response time corrects it, and may show that the server is near after all.
+        let trip = measured.min(usual.unwrap_or(measured));
         let answers_per_trip = u64::from(self.answers) * trip.get() / now.since(self.since).get();
         // A quarter more lets the rate grow.
         let requests = answers_per_trip * 5 / 4;
+        // An estimate that overflows is implausible, and adds nothing to the credit.
         self.requests = if trip > NEAR { u32::try_from(requests).unwrap_or(0) } else { 0 };
         self.round_trip = Some(trip);
         self.answers = 0;

@@ -79,11 +79,13 @@ impl Credits {
     pub(super) fn on_credit(&mut self, now: LocalTime, notice: Notice) {
         self.ends_sessions = notice.ends_sessions;
         match notice.grant {
-            // 0 states no credit. For a server that supports END, the last credit then holds until it is `CREDIT_TTL`
-            // old. For an older server, the limit is lifted at once.
+            // A grant of 0 means that the datagram does not specify a credit. For a server that supports END, the last
+            // credit then holds until it is `CREDIT_TTL` old. For an older server, flow control ends at once.
             0 if notice.ends_sessions && now.since(self.updated) < CREDIT_TTL => return,
             0 => self.credit = None,
+            // Unlike `None`, this leaves flow control on, so the limit that a refusal sets still applies.
             Notice::FREELY => self.credit = Some(NO_LIMIT),
+            // The grant counts only requests that the server holds. Those that are on the network come on top.
             credit => self.credit = Some(u32::from(credit).saturating_add(self.bdp.requests())),
         }
         self.updated = now;

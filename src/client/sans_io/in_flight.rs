@@ -303,7 +303,8 @@ impl InFlight {
         match self.attempts {
             0 => 0,
             1 if !self.is_urgent => 1,
-            // Only data or a large answer can make a single request too long. `answer_bytes` is 0 for a small answer.
+            // A request with no data and a small answer (`answer_bytes` is 0) is never too long alone, so it gets one
+            // more try after one step. Several can be too long together, so its third retry takes both steps.
             2 if !self.is_urgent && self.data_len == 0 && self.answer_bytes == 0 => 1,
             _ => 2,
         }
@@ -317,8 +318,10 @@ impl InFlight {
     /// The send time of the attempt that this server is answering, or of an earlier one; `None` if unknown.
     pub(super) fn asked_at(&self, server: ServerId) -> Option<LocalTime> {
         if server == self.asked && !self.retried.contains(server) {
+            // This server has got only the latest attempt, whose time is `resent`.
             Some(self.resent)
         } else if server == self.first {
+            // This server has got the very first attempt, whose time is `sent`, and perhaps later ones.
             Some(self.sent)
         } else {
             None

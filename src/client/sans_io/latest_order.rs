@@ -74,10 +74,12 @@ impl LatestOrder {
         }
     }
 
-    /// Looks at an answer for which no server has checked the landmark. Returns a landmark that it proves lost.
+    /// Looks for a rollback in an answer whose request did not name the client's landmark, the newest transaction that
+    /// the client knows. Returns a landmark that the answer proves lost.
     pub(super) fn on_unchecked_answer(&mut self, order: OrderNo, ts: Timestamp) -> Option<Landmark> {
         let is_long_before = |known: Landmark| known.is_before(Timestamp::new(ts.get().saturating_sub(FRESH.get())));
-        // A rollback stops all servers, so one may hide in the pause between the landmark and this answer.
+        // A rollback stops all servers for a while. So a long pause between the landmark and this answer may have been
+        // a rollback. `unchecked` keeps the landmark from before the pause, until a server has checked it.
         if self.landmark != Landmark::NONE && is_long_before(self.landmark) {
             self.unchecked = Some(self.landmark);
         }
@@ -91,14 +93,18 @@ impl LatestOrder {
     }
 
     /// A server has confirmed that its history has this client's landmark. `newest` is how far that server has come.
+    ///
+    /// The landmark identifies a transaction, so servers can check it. `last` is a bare order number, which they cannot
+    /// check, and which may be higher.
     pub(super) fn confirm(&mut self, newest: Landmark) {
         if self.is_doubted {
             self.is_doubted = false;
-            // Only the landmark is confirmed, so a higher number that came without one is dropped.
+            // A rollback may still have lost the numbers above the landmark.
             self.last = self.landmark.order;
         }
+        // Advance both the landmark and `last`, which must never be below it. The OPENED in the same reply also has the
+        // server's number, but is ignored if another server's came first.
         self.on_answer(newest);
-        // Take the server's number here, since the OPENED that follows is ignored if another server's came first.
         self.last = self.last.max(newest.order);
     }
 

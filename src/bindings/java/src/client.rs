@@ -50,7 +50,8 @@ impl Driver {
         })
     }
 
-    /// Writes a token, or an empty text if none came within `wait`. A `wait` of zero is the last attempt.
+    /// Writes a token if one is ready. Otherwise it waits at most `wait` for a datagram, handles that, and writes an
+    /// empty text, on which Java calls again. A `wait` of zero is the last attempt, which fails without a token.
     pub(crate) fn retry_token(&mut self, wait: Span, out: &mut Output) -> Result<()> {
         let token = retry_token(&mut self.client, wait == Span::default())?;
         if token.is_none() {

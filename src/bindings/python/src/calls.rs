@@ -26,13 +26,16 @@ fn log_warnings(py: Python<'_>) -> PyResult<()> {
     Ok(())
 }
 
-/// Runs signal handlers during a wait. What one raises ends the wait, and replaces its error.
+/// Runs Python's signal handlers during a wait. If a handler raises an exception, this fails, to end the wait. The
+/// program then gets that exception in place of the wait's error.
 pub(crate) fn check_signals() -> Result<()> {
     let handle = || Python::try_attach(|py| py.check_signals().and_then(|()| log_warnings(py)).err()).flatten();
-    // What ends this wait must not end those of a handler.
-    let raised = interruptible(|| false, handle);
+    // A handler may itself call the client and wait. That inner wait must not use the outer wait's check for signals.
+    let never_interrupted = || false;
+    let raised = interruptible(never_interrupted, handle);
     let Some(raised) = raised else { return Ok(()) };
-    // `blocking` raises it once the wait has ended.
+    // `blocking` raises the exception once the wait has ended. `ManuallyDrop` spares the thread-local a destructor,
+    // with which it would be gone when C's `exit` runs Python's exit handlers.
     let earlier = RAISED.replace(Some(ManuallyDrop::new(raised)));
     drop(earlier.map(ManuallyDrop::into_inner));
     Err(Error::new(Code::Interrupted, "a signal ended the wait"))

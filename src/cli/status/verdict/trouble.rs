@@ -54,9 +54,10 @@ fn second_processes(servers: &[Report]) -> BTreeSet<String> {
 fn disks(servers: &[Report]) -> Option<String> {
     let stall_ms = Duration::from_nanos(DISK_STALL.get()).as_secs_f64() * 1e3;
     let stalled = servers.iter().filter(|server| server.unwritten_ms.is_some_and(|ms| ms >= stall_ms));
-    // `bad_disks` names the servers that have lost their vote.
+    // A server that has already lost its vote is left out, since `journal::bad_disks` reports it separately.
     let stalled: Vec<&Report> = stalled.filter(|server| lost_vote(server).is_none()).collect();
-    let need = if stalled.iter().any(|server| is_on(server)) {
+    let has_journal = stalled.iter().any(|server| is_on(server));
+    let need = if has_journal {
         "a journal on it will cost its server the vote"
     } else {
         "the order does not need it"
@@ -183,8 +184,9 @@ fn of_weak(id: u64, server: &Report, all: &[Report]) -> Option<String> {
     } else {
         return None;
     };
-    let is_spare_vote_given_up = others().any(|other| other.safe_to_stop == Some(false));
-    if !is_spare_vote_given_up {
+    // The lag matters only if the cluster has no vote to spare, so that another server's stop would hold up the order.
+    let needs_all_others = others().any(|other| other.safe_to_stop == Some(false));
+    if !needs_all_others {
         return None;
     }
     Some(format!(

@@ -3,7 +3,7 @@
 //! **Runs.** Requests that were sent together are mostly answered together, and lie side by side in the lists. For such
 //! a *run*, lists, credit, session and server health are updated once. Anything unusual ends the run.
 
-use ordain_types::{LocalTime, OrderNo, ServerId, SessionId};
+use ordain_types::{LocalTime, OrderNo, ServerId, SessionId, Timestamp};
 use ordain_wire::DropReason;
 use ordain_wire::answer::AnswerView;
 use ordain_wire::answer_run::AnswerRun;
@@ -30,6 +30,15 @@ struct Run {
     server: ServerId,
     sent: LocalTime,
     answer_bytes: u16,
+}
+
+/// What becomes of an answer, given that a rollback or a restore may have given its order number out twice.
+enum Judgement {
+    Accept,
+    /// The number may be one that the program knows for another transaction.
+    Doubtful,
+    /// The answer contradicts a place that the program knows, which proves a rollback.
+    RolledBack,
 }
 
 /// The answers that follow one in its datagram: further messages, or the rest of its own.
@@ -196,14 +205,15 @@ impl Machine {
             return self.drop(DropReason::Malformed);
         }
         if !head.provisional {
-            // `takes_answer` may also note a rollback, or give the request a later landmark for its retry.
-            if has_token && !self.takes_answer(slot, head.order, head.ts) {
-                // The request stays in flight, and the servers will refuse its retry unless its place is safe.
-                return;
-            }
-            // The answer contradicts a place that the program knows. `refuses_answer` records that as a refusal.
-            if has_token && self.refuses_answer(slot, head.order, head.ts) {
-                return self.finish(slot, End::Unanswered, OrderNo::default(), sink);
+            // A request with a retry token of its own may be from before a rollback or a restore.
+            if has_token {
+                match self.judge_answer(slot, head.order, head.ts) {
+                    Judgement::Accept => {}
+                    // The request stays in flight, and the servers will refuse its retry unless its place is safe.
+                    Judgement::Doubtful => return,
+                    // The request ends without a place. Its last refusal tells the program of the rollback.
+                    Judgement::RolledBack => return self.finish(slot, End::Unanswered, OrderNo::default(), sink),
+                }
             }
             self.latest.on_order(now, sent, head.order);
             self.latest.on_answer(Landmark::of(head.order, head.ts, tx));
@@ -223,6 +233,18 @@ impl Machine {
             return self.on_whole_answer(now, server, slot, view, sink);
         }
         self.on_part(now, server, slot, &{ *view }, sink);
+    }
+
+    /// Checks the answer to a request with a retry token against the places that the client knows. The checks also
+    /// record what they find: a rollback, the token for the request's retry, or the refusal with which it ends.
+    #[inline(always)]
+    fn judge_answer(&mut self, slot: u32, order: OrderNo, ts: Timestamp) -> Judgement {
+        let is_number_safe = self.takes_answer(slot, order, ts);
+        if !is_number_safe {
+            return Judgement::Doubtful;
+        }
+        let timestamp_proves_rollback = self.refuses_answer(slot, order, ts);
+        if timestamp_proves_rollback { Judgement::RolledBack } else { Judgement::Accept }
     }
 
     /// Handles a part of an answer that is too long for one message.
@@ -262,6 +284,7 @@ impl Machine {
         sink: &mut impl FnMut(Event<'_>),
     ) {
         if view.head().provisional {
+            // This rare path borrows a copy, so that the compiler may keep the view itself in registers.
             self.on_provisional(now, server, slot, &{ *view }, sink);
         } else {
             self.finish(slot, End::Ordered(*view), view.head().order, sink);

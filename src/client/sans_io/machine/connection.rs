@@ -20,10 +20,16 @@ enum IdChange {
 }
 
 impl IdChange {
+    /// Tells why a server has `announced` a connection id other than the `old` one. The reason decides whether the
+    /// requests that were sent to that server before may have been read, and so may have a place.
     const fn between(old: &ServerConnection, announced: &Connection) -> Self {
-        // An id of 0 means that the server has named none yet. `answers` is the number of the packet that it answers.
-        if old.id == 0 {
-            if announced.answers == 1 { Self::NothingRead } else { Self::First }
+        let is_first_id = old.id == 0;
+        if is_first_id {
+            // A server that announces ids drops all requests that come without one. If it replies to this client's
+            // packet 1, it was there from the beginning, so no request was read. If it replies to a later packet, a
+            // process of an older release, which needs no id, may have read the earlier packets.
+            let answered_packet = announced.answers;
+            if answered_packet == 1 { Self::NothingRead } else { Self::First }
         } else if announced.process == old.process {
             Self::ClientMoved
         } else {
@@ -37,14 +43,14 @@ impl Machine {
     #[cold]
     pub(super) fn on_connection(&mut self, now: LocalTime, server: ServerId, announced: Connection) {
         let old = self.connections[server.index()];
-        // `answers`, `highest`, `sent` and `sent_before` are all packet numbers.
-        if announced.answers <= old.sent_before || announced.answers > old.sent {
-            // It answers no packet that was sent under the current id.
+        let answered_packet = announced.answers;
+        // The packets under the current id have the numbers after `sent_before`, up to `sent`.
+        if answered_packet <= old.sent_before || answered_packet > old.sent {
             self.counters.late += 1;
             return;
         }
         self.on_handshake(now, server.index());
-        // An earlier client at this address may have used higher numbers.
+        // An earlier client at this address may have used higher packet numbers.
         let sent = old.sent.max(announced.highest);
         let sent_before = if announced.id == old.id { old.sent_before } else { sent };
         self.connections[server.index()] =

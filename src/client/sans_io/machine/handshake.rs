@@ -22,6 +22,9 @@ use crate::sans_io::backoff::{LEVELS, backoff};
 use crate::sans_io::latest_order::LatestOrder;
 use crate::sans_io::sessions::State;
 
+/// Stands for the send time of an OPEN whose retry is queued, and not sent yet.
+const RETRY_QUEUED: LocalTime = LocalTime::NEVER;
+
 impl Machine {
     /// Starts to open as many sessions as the requests need.
     #[inline(always)]
@@ -95,8 +98,7 @@ impl Machine {
             self.opening.pop_front();
             let row = self.sessions.get_mut(session);
             row.opens_at = next(row.opens_at, self.config.servers);
-            // `NEVER` marks a retry that is queued, and not sent yet.
-            row.state = State::Opening(LocalTime::NEVER);
+            row.state = State::Opening(RETRY_QUEUED);
             self.queue_open(session);
             self.prune_opening();
             has_retried = true;
@@ -120,6 +122,7 @@ impl Machine {
         }
     }
 
+    /// Writes the OPENs that are queued for a server, as far as they fit.
     fn put_opens(&mut self, now: LocalTime, server_index: usize, body: &mut BodyWriter<'_>) {
         while let Some(session) = self.opens[server_index].front().copied() {
             let row = self.sessions.get_mut(session);
@@ -128,9 +131,10 @@ impl Machine {
                 if (Open { nonce: row.nonce, name: &self.config.name }).put(body).is_err() {
                     return;
                 }
+                // Time this OPEN, to measure the round trip for the bandwidth-delay product.
                 self.credits[server_index].bdp.opens(now, row.nonce);
                 // If the OPEN goes to several servers, the first send starts the timeout.
-                if matches!(row.state, State::Wanted | State::Opening(LocalTime::NEVER)) {
+                if matches!(row.state, State::Wanted | State::Opening(RETRY_QUEUED)) {
                     row.state = State::Opening(now);
                     self.opening.push_back((session, now));
                 }

@@ -46,18 +46,19 @@ impl Machine {
         let History { asked, newest, fit } = history.head;
         // The OPEN has asked about the client's current landmark, or about an earlier one that is still unchecked.
         let is_current = asked == self.latest.landmark;
-        let is_earlier = self.latest.unchecked == Some(asked) && fit != Fit::Ahead;
-        if is_earlier {
-            // The question is settled. A server that has not come so far (`Ahead`) leaves it open.
+        // `Ahead` means that the landmark is ahead of the server, which therefore cannot judge it.
+        let settles_earlier = self.latest.unchecked == Some(asked) && fit != Fit::Ahead;
+        if settles_earlier {
             self.latest.unchecked = None;
         }
-        if (is_current || is_earlier) && fit == Fit::Lost {
+        if (is_current || settles_earlier) && fit == Fit::Lost {
             self.on_rollback(asked);
         }
         // The server's newest landmark is safe to take if that server has the client's, or the client has none to lose.
         if (is_current && fit == Fit::Held) || self.latest.landmark == Landmark::NONE {
             self.latest.confirm(newest);
         } else {
+            // The current landmark is unconfirmed, even if an earlier one is held. So the next requests name it.
             self.latest.is_doubted = true;
         }
     }
@@ -66,17 +67,23 @@ impl Machine {
     #[cold]
     pub(super) fn on_rollback(&mut self, lost: Landmark) {
         self.latest.landmark = lost;
-        self.pin_tokens();
+        self.tie_requests_to_old_history();
         self.note_loss();
     }
 
-    /// Prepares to go on with a successor of the client's instance. It has the sessions, so requests stay in flight.
+    /// Prepares to go on with a successor: an instance that was restored from the client's. The successor has the
+    /// sessions, so requests stay in flight. Notes a loss if the restore may have dropped a place that the program
+    /// knows.
     pub(super) fn on_successor(&mut self, ancestry: &Ancestry) {
-        self.pin_tokens();
-        let known = self.latest.last;
-        // A client that was only told its instance does not know which places the program has from it.
-        let is_lost = |cut: Cut| cut.order < known || !self.latest.has_opened;
-        if ancestry.first_loss(self.instance, known).is_some_and(is_lost) {
+        self.tie_requests_to_old_history();
+        let highest_seen = self.latest.last;
+        // A cut is the last number that a restore has kept. This is the first cut that may have lost any transaction,
+        // though perhaps none that the program knows of.
+        let Some(cut) = ancestry.first_loss(self.instance, highest_seen) else { return };
+        let has_lost_seen_number = cut.order < highest_seen;
+        // A client that has never opened a session got its instance from the program. The program may remember numbers
+        // from an earlier run, so any loss may concern it.
+        if has_lost_seen_number || !self.latest.has_opened {
             self.note_loss();
         }
     }
@@ -88,24 +95,31 @@ impl Machine {
         self.latest.forget();
     }
 
-    /// Ties the requests that were sent to the history that ends here, and drops what they have of its answers.
-    fn pin_tokens(&mut self) {
+    /// Called when the client learns of a rollback or a restore, before it forgets the old history.
+    ///
+    /// A request that was sent may have got a place that is now lost. So it gets a retry token that names the old
+    /// history. With that token, the servers refuse a retry that could order the transaction a second time.
+    fn tie_requests_to_old_history(&mut self) {
         for slot in self.pool.slots() {
             let flight = self.pool.get_mut(slot);
             if flight.queue == Queue::Nowhere {
                 continue;
             }
+            // `since` is an order number from before the request's first attempt. An unsent request usually has none.
             let since = match flight.since {
                 Some(since) => since,
+                // This client's transactions refer to others by number, so even an unsent one needs the old history.
                 None if self.ties_unsent => self.latest.last,
-                // It cannot have a place yet, so it may begin anew in the next history.
+                // The request cannot have a place yet, so it may be ordered in the new history.
                 None => continue,
             };
+            // Parts of an answer from the old history must not be joined with parts from the new one.
             if let Some(assembly) = flight.assembly.take() {
                 self.answers.release(assembly);
             }
-            if let Some(early) = &mut flight.early {
-                early.renumber();
+            // Likewise, forget which servers have agreed on a provisional answer.
+            if let Some(provisional) = &mut flight.early {
+                provisional.renumber();
             }
             if !flight.has_token {
                 self.pool.set_token(slot, self.token_since(since));
@@ -113,18 +127,26 @@ impl Machine {
         }
     }
 
-    /// The landmark for a request's next attempt.
+    /// Brings a request's retry token up to date, and returns the landmark for its next attempt: the transaction that
+    /// the servers must find in their history.
     #[inline(never)]
     pub(super) fn landmark_for(&mut self, slot: u32) -> Landmark {
-        // `before_loss` is the client's last token from before a loss that the program has not accepted yet.
+        self.replace_token_after_loss(slot);
+        let Some(token) = self.pool.token(slot) else { return self.latest.landmark };
+        // If a restore may have lost the transaction, the attempt asks only for a place from before that cut.
+        self.cut_for(token).map_or(token.landmark, |cut| Landmark::only_through(cut.order))
+    }
+
+    /// After a rollback or a restore has lost places, no new transaction may be ordered until the program has called
+    /// `accept_loss`. Until then a request gets the client's last token from before the loss, for which the servers
+    /// refuse a new place. The request keeps its own token if that restricts it at least as much.
+    #[inline(always)]
+    fn replace_token_after_loss(&mut self, slot: u32) {
         if let Some(before_loss) = self.before_loss
             && self.overrides_token(before_loss, slot)
         {
             self.pool.set_token(slot, before_loss);
         }
-        let Some(token) = self.pool.token(slot) else { return self.latest.landmark };
-        // If a restore may have lost the transaction, the attempt asks only for a place from before that cut.
-        self.cut_for(token).map_or(token.landmark, |cut| Landmark::only_through(cut.order))
     }
 
     /// Whether the client's token from before a loss replaces a request's own. The earlier cut counts, as in
@@ -143,44 +165,74 @@ impl Machine {
         self.ancestry.first_loss(token.instance(), token.order())
     }
 
-    /// Whether to take the answer to a request that has named its token's landmark in place of the client's. If not,
-    /// its number may be one that the program knows for another transaction, and its retry is refused.
+    /// Whether the number `order` is safe to report, in the answer to a request with a retry token of its own.
+    ///
+    /// The server has checked its history only against that token, which may be older than what the client knows. So an
+    /// unnoticed rollback may have given the request a number that the program knows for another transaction. If that
+    /// is possible, this returns false, and the request's retry settles the question.
     #[inline(never)]
     pub(super) fn takes_answer(&mut self, slot: u32, order: OrderNo, ts: Timestamp) -> bool {
         if let Some(lost) = self.latest.on_unchecked_answer(order, ts) {
             self.on_rollback(lost);
         }
-        let Some(before_loss) = self.before_loss else {
-            self.raise_landmark(slot, order);
-            return !self.pool.get(slot).has_new_landmark;
-        };
-        // After a loss, only a place from before a cut is safe. Even a rollback of the successor leaves those.
+        if let Some(before_loss) = self.before_loss {
+            return self.has_survived_loss(before_loss, slot, order);
+        }
+        if let Some(token) = self.token_to_check_number(slot, order) {
+            // The retry carries this token, so the servers will refuse it if there was a rollback.
+            self.pool.set_token(slot, token);
+            self.pool.get_mut(slot).has_new_landmark = true;
+            return false;
+        }
+        // An earlier copy of this answer may have set the flag above. No answer counts until the retry has been sent.
+        !self.pool.get(slot).has_new_landmark
+    }
+
+    /// Whether the number `order`, which the request in `slot` has got, means the same as before a loss of places. That
+    /// is certain only up to a cut, the last number that a restore has kept. `before_loss` is the client's last token
+    /// from before the loss.
+    #[inline(always)]
+    fn has_survived_loss(&self, before_loss: RetryToken, slot: u32, order: OrderNo) -> bool {
+        // If the loss was a restore, its cut counts. A rollback has no cut. But the request may date from before an
+        // earlier restore, and no rollback of the restored instance goes back beyond that restore's cut.
         let cut = self.cut_for(before_loss).or(self.cut_of_request(slot));
         cut.is_some_and(|cut| order <= cut.order)
     }
 
-    /// Has the request's next attempt name the client's landmark, if the program may know this number for another
-    /// transaction. The timestamp does not show that: a rollback can drop an entry, and give its number to the next.
-    fn raise_landmark(&mut self, slot: u32, order: OrderNo) {
+    /// The token with which a request must be retried before the number `order` in its answer can be trusted; `None` if
+    /// no retry is needed. A token has a landmark: a transaction that the servers must find in their history.
+    ///
+    /// Suppose that the client knows the numbers up to 24, and then hears nothing for a while. A request with the
+    /// landmark 9 now gets the number 12. A rollback during the silence may have given 12 out again, and the timestamp
+    /// need not show that. A retry with the landmark 24 finds out.
+    #[inline(always)]
+    fn token_to_check_number(&self, slot: u32, order: OrderNo) -> Option<RetryToken> {
+        // Only a mutation test skips the check.
         if Fix::CheckKnownNumbers.is_undone() {
-            return;
+            return None;
         }
-        let Some(doubted) = self.latest.doubted() else { return };
-        let Some(token) = self.pool.token(slot) else { return };
-        // The server has checked the token's own landmark, or its cut, and so all numbers up to there.
+        // This is the client's landmark from before a silence (24 above), unless a server has confirmed it since.
+        let unconfirmed = self.latest.doubted()?;
+        let token = self.pool.token(slot)?;
+        // The server has checked all numbers up to the token's landmark. If the token is from before a restore that may
+        // have lost places, the attempt has asked only for a place that the restore has kept, so any number is checked.
         let is_checked = order <= token.landmark.order || self.cut_for(token).is_some();
-        if !is_checked && order <= doubted.order {
-            self.pool.set_token(slot, token.knowing(doubted));
-            self.pool.get_mut(slot).has_new_landmark = true;
+        if is_checked || order > unconfirmed.order {
+            return None;
         }
+        Some(token.knowing(unconfirmed))
     }
 
-    /// Returns true, and records a refusal, if an answer has a later timestamp than a known place but no higher number.
-    /// The ancestor was then rolled back before its restore, which only this client can tell.
+    /// Turns an answer into a refusal if it proves a rollback, and returns whether it has done so.
+    ///
+    /// `before_loss` names the newest place that the client knew before a restore. Numbers rise with timestamps, so an
+    /// answer with a later timestamp but no higher number is of another history. The old instance was then rolled back
+    /// before it was restored, which the servers cannot tell.
     #[inline(never)]
     pub(super) fn refuses_answer(&mut self, slot: u32, order: OrderNo, ts: Timestamp) -> bool {
         let contradicts = |known: &RetryToken| order <= known.landmark.order && known.landmark.is_before(ts);
         let Some(known) = self.before_loss.filter(contradicts) else { return false };
+        // Record the refusal that a server sends for a rollback. `loss_of` reads it, and the lost place from the token.
         let refusal = Refusal::WindowExceeded;
         let detail = Refused::ROLLED_BACK;
         self.pool.set_token(slot, known);

@@ -69,7 +69,13 @@ fn moved_rows(slice: usize) -> String {
 }
 
 impl Keys {
-    /// The caller has locked the bookmark, and commits. `None` if the index must stay.
+    /// Loads the state of the search for ids by their keys (hashes). The caller has locked the bookmark, and commits.
+    ///
+    /// The table `ordain_keys` replaces an index on `ordain_ids`, and is filled lazily. New keys *wait* in memory, and
+    /// are *moved* to the table one *slice*, a range of hashes, at a time. For each slice, `ordain_key_slices` has the
+    /// order number `through` which its keys have moved.
+    ///
+    /// Returns `None` if an older release's index exists and cannot be dropped now. The caller then uses that index.
     pub(super) fn open(host: &mut dyn Host) -> Sql<Option<Self>> {
         let has_index = host.value(&format!("SELECT 1 FROM sqlite_master WHERE name = '{ID_INDEX}'"))?.is_some();
         if has_index && !can_drop(host)? {
@@ -81,9 +87,11 @@ impl Keys {
         )?;
         host.run(CREATE_SLICES)?;
         let newest = host.number("SELECT coalesce(max(order_no), 0) FROM ordain_ids")?;
+        // An index shows that an older release has run, which does not keep the two tables up to date.
         if has_index || !are_slices_sound(host, newest)? {
-            fill_tables(host, newest)?;
+            refill_tables_and_drop_index(host, newest)?;
         }
+        // The keys that had not moved yet were only in the last process's memory, so they are read again.
         let waiting = read_entries(
             host,
             &format!(
@@ -93,7 +101,7 @@ impl Keys {
         )?;
         // Keys are spread evenly, so one slice is enough to estimate how many have moved.
         let moved_in_slice: usize = host.number(&format!("SELECT count(*) FROM {}", moved_rows(0)))?;
-        // The round goes on with the slice that moved longest ago.
+        // Slices move in turn, so the next is the one that moved longest ago.
         let next_slice: usize = host.number("SELECT slice FROM ordain_key_slices ORDER BY through, slice LIMIT 1")?;
         let mut keys = Self {
             slices: std::iter::repeat_with(Slice::default).take(SLICES).collect(),
@@ -194,7 +202,10 @@ impl Keys {
         Ok(())
     }
 
-    /// Queries for the ids with these keys, and for the first that another process has added.
+    /// Queries for the ids with these keys, and for the first ids that another process has added.
+    ///
+    /// Keys are indexed lazily: a key either has moved to the table `ordain_keys`, or still waits in memory with its
+    /// order number. So both places are searched.
     pub(super) fn queries(&self, keys: &[i64]) -> Vec<Statement> {
         let mut may_have_moved = Vec::new();
         let mut waiting_orders = Vec::new();
@@ -215,7 +226,8 @@ impl Keys {
         queries.extend(waiting_orders.chunks(KEYS_MAX).map(|orders| query_in(&by_order, orders)));
         // If another process has written to this store, its keys are in no filter here, so the queries above may miss
         // them. `Originals::find` must see such a row, to stop this replica before it votes on a call as a repeat of
-        // itself. That process has begun with the calls in hand and may have gone on for days, hence the limit.
+        // itself. That process may have added days of rows. But it has begun with the same calls that are looked up
+        // here, so one row for each key is enough.
         queries.push(Statement {
             text: format!("{by_order} > ? ORDER BY order_no LIMIT ?"),
             values: [self.newest, keys.len() as u64].map(Value::Number).into(),
@@ -242,7 +254,9 @@ fn are_slices_sound(host: &mut dyn Host, newest: u64) -> Sql<bool> {
     Ok(sound_slices == SLICES)
 }
 
-fn fill_tables(host: &mut dyn Host, newest: u64) -> Sql<()> {
+/// Copies all keys of `ordain_ids` to `ordain_keys`, which makes an older release's index on them needless. Records
+/// that each slice, a range of keys, is complete through `newest`, the order number of the newest id.
+fn refill_tables_and_drop_index(host: &mut dyn Host, newest: u64) -> Sql<()> {
     host.run("DELETE FROM ordain_keys")?;
     host.run("INSERT INTO ordain_keys SELECT id_hash, order_no FROM ordain_ids ORDER BY id_hash, order_no")?;
     host.run(&format!("DROP INDEX IF EXISTS {ID_INDEX}"))?;

@@ -38,7 +38,7 @@ pub(super) const CATALOG_CHANGES: &str = "(SELECT CASE WHEN current_setting('tra
      FROM unnest('{pg_attrdef,pg_attribute,pg_constraint,pg_enum,pg_namespace,pg_policy,pg_proc,pg_rewrite,\
        pg_trigger,pg_type}'::regclass[]) AS changed)";
 /// The functions that copy a column's type. A schema with an `ordain_progress` of its own belongs to another replica.
-const COPY_TYPES: &str = "pg_proc.oid >= 16384 AND prosrc ~* '%[[:space:]]*type' AND pronamespace NOT IN ( \
+const USES_COLUMN_TYPE: &str = "pg_proc.oid >= 16384 AND prosrc ~* '%[[:space:]]*type' AND pronamespace NOT IN ( \
      SELECT relnamespace FROM pg_class WHERE relname = 'ordain_progress' AND oid <> 'ordain_progress'::regclass)";
 const ANY_FUNCTION: &str = "SELECT 1 FROM pg_proc WHERE oid >= 16384 AND probin IS NULL LIMIT 1";
 const IS_OWNER: &str = "pg_has_role(proowner, 'USAGE')";
@@ -67,13 +67,13 @@ pub(super) struct Plans {
     has_prepared: bool,
     has_functions: bool,
     /// Whether some function copies a column's type.
-    has_copied_types: bool,
+    has_cached_column_types: bool,
     /// Whether the last run was only about rows, and so has left its plans.
-    are_left: bool,
+    has_last_run_left_plans: bool,
     /// Whether the running call has been undone for its stale plans. That is done once.
     are_renewed_for_call: bool,
     /// The columns whose types are copied by functions of other roles: name, type and function.
-    foreign_copies: Vec<[String; 3]>,
+    types_cached_by_other_roles: Vec<[String; 3]>,
 }
 
 impl Plans {
@@ -84,10 +84,10 @@ impl Plans {
             catalog_changes: String::new(),
             has_prepared,
             has_functions: false,
-            has_copied_types: false,
-            are_left: false,
+            has_cached_column_types: false,
+            has_last_run_left_plans: false,
             are_renewed_for_call: false,
-            foreign_copies: Vec::new(),
+            types_cached_by_other_roles: Vec::new(),
         }
     }
 
@@ -134,18 +134,21 @@ impl Plans {
         effects: Effects,
         raised: Option<&Exception>,
     ) -> Sql<Run> {
-        let has_inherited_plans = self.are_left;
+        let has_inherited_plans = self.has_last_run_left_plans;
         // A run that only reads and writes rows leaves its plans for the next run.
-        self.are_left = effects == Effects::Rows;
+        self.has_last_run_left_plans = effects == Effects::Rows;
         let were_renewed = std::mem::take(&mut self.are_renewed_for_call);
 
         // An inherited plan has its constants, such as dates, as they were read under the earlier settings.
         let may_have_changed_settings = effects == Effects::Any;
+        // `keep_constants` only asks whether there are any stored functions or prepared statements with such plans.
         let may_have_misread = has_inherited_plans && may_have_changed_settings && self.keep_constants();
         if so_far == Run::Again || may_have_misread {
+            // This return forgets `were_renewed`, but cannot recur for ever. The next run has what the caller found
+            // lacking, and a run that may have changed settings leaves no plans to inherit.
             return Ok(Run::Again);
         }
-        // A call gets new plans only once, or a migration, which outdates them in each run, would run for ever.
+        // Plans are not renewed twice in a row, or a migration, which outdates them in each run, would run for ever.
         if !were_renewed && self.were_stale(host, effects, raised)? {
             self.state = State::Stale;
             self.are_renewed_for_call = true;
@@ -159,7 +162,7 @@ impl Plans {
         if let Some(raised) = raised {
             return Ok(raised.is_stale_plan());
         }
-        let keeps_types = self.has_copied_types || self.has_prepared;
+        let keeps_types = self.has_cached_column_types || self.has_prepared;
         // Plans are refreshed before each run, so only this run's own migration can have outdated them. A run that has
         // only changed rows is no migration.
         if effects == Effects::Rows || !keeps_types {
@@ -181,7 +184,8 @@ impl Plans {
         Ok(read(host, SCHEMA_HASH)? != self.schema_hash)
     }
 
-    /// Drops the plans unless they are fresh. No call has run since the savepoint.
+    /// Drops the plans unless they are fresh. Also has the functions that use `column%TYPE` compiled again, since they
+    /// cache the column's type. No call has run since the savepoint.
     pub(super) fn refresh(&mut self, host: &mut dyn Host) -> Sql<Schema> {
         let state = std::mem::replace(&mut self.state, State::Fresh);
         if state == State::Fresh {
@@ -195,16 +199,16 @@ impl Plans {
         }
         self.schema_hash = schema_hash;
         self.has_functions = host.value(ANY_FUNCTION)?.is_some();
-        self.check_foreign_copies(host)?;
+        self.check_functions_of_other_roles(host)?;
         // Only a new version of its row makes the server compile a function again. This command changes nothing else.
         let mut steps = host
             .query(&format!(
                 "SELECT format('ALTER ROUTINE %s SECURITY %s', oid::regprocedure, \
                    CASE WHEN prosecdef THEN 'DEFINER' ELSE 'INVOKER' END) \
-                 FROM pg_proc WHERE {COPY_TYPES} AND {IS_OWNER}"
+                 FROM pg_proc WHERE {USES_COLUMN_TYPE} AND {IS_OWNER}"
             ))?
             .concat();
-        self.has_copied_types = !steps.is_empty();
+        self.has_cached_column_types = !steps.is_empty();
         // The rollback undoes nothing. It makes any psycopg forget its statements, as the last step does for JDBC.
         steps.extend(["DISCARD PLANS", RELEASE, SAVEPOINT, ROLL_BACK, "DEALLOCATE ALL"].map(String::from));
         host.run(&steps.join("; "))?;
@@ -212,27 +216,29 @@ impl Plans {
         Ok(schema)
     }
 
-    /// Stops the replica if a function that it may not alter has a stale type. Only a new connection helps then.
-    fn check_foreign_copies(&mut self, host: &mut dyn Host) -> Sql<()> {
+    /// Finds each `table.column%TYPE` in the functions that other roles own, and stops the replica if such a column's
+    /// type has changed since the last check. The compiled function has cached the old type, and only its owner can
+    /// have it compiled again. So only a new connection helps.
+    fn check_functions_of_other_roles(&mut self, host: &mut dyn Host) -> Sql<()> {
         let copies = host.rows(&format!(
             "SELECT relnamespace::regnamespace || '.' || relname || '.' || attname AS copied, \
                format_type(atttypid, atttypmod), pg_proc.oid::regprocedure::text \
              FROM pg_proc, \
                regexp_matches(prosrc, '([[:alnum:]_]+)\"?[.]\"?([[:alnum:]_]+)\"?[[:space:]]*%', 'g') AS names, \
                pg_class JOIN pg_attribute ON attrelid = pg_class.oid \
-             WHERE {COPY_TYPES} AND NOT {IS_OWNER} \
+             WHERE {USES_COLUMN_TYPE} AND NOT {IS_OWNER} \
                AND relname IN (names[1], lower(names[1])) AND attname IN (names[2], lower(names[2]))"
         ))?;
         for [column, new_type, function] in &copies {
             let has_changed = |[earlier, old_type, _]: &[String; 3]| earlier == column && old_type != new_type;
-            if self.foreign_copies.iter().any(has_changed) {
+            if self.types_cached_by_other_roles.iter().any(has_changed) {
                 return Err(Exception::found(format_args!(
                     "function `{function}` keeps the old type of `{column}` on this connection; start the replica \
                      again. It need not stop for that if its role owns the function"
                 )));
             }
         }
-        self.foreign_copies = copies;
+        self.types_cached_by_other_roles = copies;
         Ok(())
     }
 }

@@ -18,7 +18,7 @@ use super::host::{Host, Row, Sql, Statement, columns};
 use super::plans::{CATALOG_CHANGES, Plans, SCHEMA_HASH, Schema};
 use super::sequences::{COUNT_UNLESS_CACHED, FORGET_NUMBERS, Sequences};
 use super::session::Session;
-use super::statements::{Effects, SET_COMMAND, hazards_of, reads_drawn_numbers, stateful_pattern};
+use super::statements::{Effects, SET_COMMAND, Statements, hazards_of, reads_drawn_numbers, stateful_pattern};
 use super::streak::Streak;
 use super::tables::OPEN;
 
@@ -113,14 +113,26 @@ pub(super) struct Postgres {
     /// The sequences that number another program's rows.
     shared_sequences: BTreeSet<String>,
     /// What the schema's own code may leave. Each batch asks anew, since another connection may have changed it.
-    schema: Effects,
+    schema_effects: Effects,
     /// Whether that code uses `currval` or `lastval`.
-    schema_reads_numbers: bool,
+    schema_reads_currval: bool,
     /// What the function's last run may have left, with the schema's code.
     effects: Effects,
     /// The query with which a batch begins.
-    survey: String,
+    survey_query: String,
     hazards_of_calls: BTreeSet<&'static str>,
+}
+
+/// The state of the database at the beginning of a batch.
+struct Survey {
+    /// Whether the locking `UPDATE` has found its row.
+    has_lock: bool,
+    /// What triggers and other parts of the schema may leave after a statement that itself changes only rows.
+    schema_effects: Effects,
+    /// The values of `COUNT_UNLESS_CACHED`, `SCHEMA_HASH` and `CATALOG_CHANGES`.
+    sequence_count: String,
+    schema_hash: String,
+    catalog_changes: String,
 }
 
 /// What a reset of the session has found.
@@ -141,15 +153,29 @@ impl Postgres {
             sequences: Sequences::default(),
             stored_sequences: String::new(),
             shared_sequences: BTreeSet::new(),
-            schema: Effects::Any,
-            schema_reads_numbers: false,
+            schema_effects: Effects::Any,
+            schema_reads_currval: false,
             effects: Effects::Any,
-            survey: format!(
+            survey_query: format!(
                 "SELECT {BOOKMARK} AS bookmark, ({}) AS stateful, {COUNT_UNLESS_CACHED} AS sequences, \
                  {SCHEMA_HASH} AS hash, {CATALOG_CHANGES} AS changes",
                 stateful_schema_query()
             ),
             hazards_of_calls: BTreeSet::new(),
+        })
+    }
+
+    /// Reads, in one round trip, what a batch must know before its first call.
+    fn survey(&self, host: &mut dyn Host) -> Sql<Survey> {
+        let [bookmark, stateful, sequence_count, schema_hash, catalog_changes] = one_row(host, &self.survey_query)?;
+        Ok(Survey {
+            // The locking `UPDATE` puts this prefix before the stored bookmark.
+            has_lock: bookmark.starts_with(OPEN),
+            // The column is empty unless something in the schema, such as a trigger, may change more than rows.
+            schema_effects: if stateful.is_empty() { Effects::Rows } else { Effects::Any },
+            sequence_count,
+            schema_hash,
+            catalog_changes,
         })
     }
 
@@ -193,13 +219,15 @@ impl Postgres {
         self.sequences.advance(&last_values.unwrap_or_default())
     }
 
-    fn keep_anything(&mut self, host: &mut dyn Host) -> Sql<()> {
-        // Deferred triggers come first: they may need the call's settings, and may draw numbers.
+    /// Keeps a call that may have changed more than rows. Checks its deferred constraints, releases its savepoint, and
+    /// resets the session: settings, cursors, and the values that it remembers of SQL sequences (`FORGET_NUMBERS`).
+    fn keep_with_unknown_effects(&mut self, host: &mut dyn Host) -> Sql<()> {
+        // Deferred triggers come first: they may need the call's settings, and may call `nextval`.
         let steps = [CHECK_CONSTRAINTS, &self.session.settings.restore(), CLOSE_CURSORS, RELEASE, FORGET_NUMBERS];
         let found = self.reset_session_after(host, &steps.join("; "))?;
         self.plans.on_kept(found.catalog_changes);
         // The call may have been a migration, so the schema's own code may now do anything.
-        self.schema = Effects::Any;
+        self.schema_effects = Effects::Any;
         // Its savepoint is released, so the call can no longer be undone alone, and an error here is fatal.
         self.sequences = Sequences::read_if(host, found.has_sequences).map_err(Exception::fatal)?;
         Ok(())
@@ -226,20 +254,37 @@ impl Postgres {
     fn learn_schema(&mut self, host: &mut dyn Host) -> Sql<()> {
         let schema_code = host.query(&format!("SELECT code FROM {SCHEMA_CODE} WHERE code IS NOT NULL"))?.concat();
         self.session.settings.read_extensions(host, &schema_code)?;
-        self.schema_reads_numbers = schema_code.iter().any(|code| reads_drawn_numbers(code));
+        self.schema_reads_currval = schema_code.iter().any(|code| reads_drawn_numbers(code));
         for code in &schema_code {
             self.session.learn(code);
         }
         Ok(())
     }
 
+    /// Notes what the statements of a run may have changed, what they need of the session, and their hazards.
+    #[inline(always)]
+    fn note_statements(&mut self, host: &mut dyn Host, statements: &Statements) -> Sql<()> {
+        let calls_extension = self.session.settings.may_call_extension(&statements.texts);
+        // The statements' text does not show what a trigger or an extension's function does besides changing rows.
+        let text_shows_all = self.schema_effects == Effects::Rows && !calls_extension;
+        self.effects = if text_shows_all { statements.effects() } else { Effects::Any };
+        if calls_extension {
+            self.session.settings.learn_loaded(host)?;
+        }
+        for text in &statements.texts {
+            self.session.learn(text);
+            self.hazards_of_calls.extend(hazards_of(text));
+        }
+        Ok(())
+    }
+
     /// Whether the run that has just ended could tell if earlier calls have drawn numbers since [`FORGET_NUMBERS`].
-    fn may_have_read_numbers(&self, statements: &[String]) -> bool {
+    fn may_have_read_currval(&self, statements: &[String]) -> bool {
         if self.sequences.is_empty() {
             return false;
         }
         self.effects == Effects::Any
-            || self.schema_reads_numbers
+            || self.schema_reads_currval
             || statements.iter().any(|text| reads_drawn_numbers(text))
     }
 }
@@ -280,19 +325,26 @@ impl Dialect for Postgres {
         Ok(hazards)
     }
 
+    /// Begins a batch's transaction. Runs `lock`, which locks out other replicas on this database, and sets the first
+    /// savepoint. Then catches up with what other connections have done to the schema and the SQL sequences.
     fn begin(&mut self, host: &mut dyn Host, lock: &Statement) -> Sql<()> {
         host.run(&format!("{}; {SAVEPOINT}", lock.inlined()))?;
-        let [bookmark, stateful, sequence_count, schema_hash, catalog_changes] = one_row(host, &self.survey)?;
-        require_lock(bookmark.starts_with(OPEN))?;
-        self.schema = if stateful.is_empty() { Effects::Rows } else { Effects::Any };
+        let Survey { has_lock, schema_effects, sequence_count, schema_hash, catalog_changes } = self.survey(host)?;
+        require_lock(has_lock)?;
+        self.schema_effects = schema_effects;
         self.plans.on_begin(&schema_hash, catalog_changes);
+
+        // SQL sequences must give the same values at all replicas, so set back what other connections have drawn.
         let before = std::mem::replace(&mut self.sequences, Sequences::read_if(host, sequence_count != "0")?);
         self.sequences.undo_others(host, &before, &mut self.shared_sequences)?;
-        // To set back a whole batch's numbers would give out again those that another program has drawn meanwhile.
+
+        // If calls share one savepoint, a failure undoes them all, and they must draw the same values when they run
+        // again. So each call needs its own savepoint if a sequence cannot be set back, or another program uses one.
         let can_run_again = self.sequences.can_rewind_all(&sequence_count) && self.shared_sequences.is_empty();
         self.savepoint = if can_run_again { Savepoint::Shareable } else { Savepoint::OfCall };
         if self.sequences.text() != self.stored_sequences {
-            // Another connection has made or moved a sequence. A crash amid the next call must come back to here.
+            // Another connection has made or moved a sequence. Recovery from a crash restores the stored positions, so
+            // the new ones are committed before any call runs. The transaction then begins again, with the lock.
             self.commit_sequences(host, lock)?;
         }
         Ok(())
@@ -319,28 +371,27 @@ impl Dialect for Postgres {
             self.learn_schema(host)?;
         }
         self.session.before_run(host, call)?;
-        host.allow_prepared(self.schema == Effects::Rows)
+        host.allow_prepared(self.schema_effects == Effects::Rows)
     }
 
+    /// Decides whether the run of the user's function counts. It is undone and repeated if its result may depend on
+    /// this connection's past, which differs between replicas:
+    ///
+    /// - It is the first to use `random()` or some custom setting (`has_learned`). Only the next run has a seed, or the
+    ///   setting's initial value on record.
+    /// - It may have read, by `currval` or `lastval`, a sequence value that an earlier call has drawn.
+    /// - It may have used outdated query plans.
     fn after_run(&mut self, host: &mut dyn Host, raised: Option<&Exception>) -> Sql<Run> {
         let statements = host.statements()?;
-        let calls_extension = self.session.settings.may_call_extension(&statements.texts);
-        self.effects =
-            if self.schema == Effects::Rows && !calls_extension { statements.effects() } else { Effects::Any };
-        if calls_extension {
-            self.session.settings.learn_loaded(host)?;
-        }
-        for text in &statements.texts {
-            self.session.learn(text);
-            self.hazards_of_calls.extend(hazards_of(text));
-        }
-        let may_have_read_numbers = self.may_have_read_numbers(&statements.texts);
-        // If the function has caught an error of the database, the release of its savepoint fails the call.
-        if self.effects == Effects::Any || may_have_read_numbers || !statements.is_transaction_sound {
+        self.note_statements(host, &statements)?;
+        let may_have_read_currval = self.may_have_read_currval(&statements.texts);
+        // The streak counts the calls in a row that needed no savepoint of their own. These cases may need one. For
+        // example, if the function has caught an error of the database, the release of its savepoint fails the call.
+        if self.effects == Effects::Any || may_have_read_currval || !statements.is_transaction_sound {
             self.streak.end();
         }
-        // Calls that share a savepoint have no `FORGET_NUMBERS` between them, so this run may have seen their numbers.
-        let may_have_read_others = may_have_read_numbers && self.savepoint == Savepoint::Shared;
+        // `currval` is not cleared between calls that share a savepoint.
+        let may_have_read_others = may_have_read_currval && self.savepoint == Savepoint::Shared;
         let so_far = if self.session.has_learned() || may_have_read_others { Run::Again } else { Run::Counts };
         self.plans.after_run(host, so_far, self.effects, raised)
     }
@@ -352,16 +403,22 @@ impl Dialect for Postgres {
         Ok(())
     }
 
+    /// Accepts the changes of a call that has succeeded. The result is about the transaction, not the savepoint: with
+    /// `Kept::Shared` the next call may run in the same transaction, and with `Kept::Last` a commit must come first.
     fn keep(&mut self, host: &mut dyn Host) -> Sql<Kept> {
         if self.effects == Effects::Any {
-            self.keep_anything(host)?;
+            // The call may have left state that only a commit ends, such as a `SET LOCAL`.
+            self.keep_with_unknown_effects(host)?;
             self.savepoint = Savepoint::OfCall;
             return Ok(Kept::Last);
         }
-        // During a streak nothing is sent. Once a call has set its own savepoint, the rest of the batch does so too.
-        if self.streak.is_long() && self.savepoint != Savepoint::OfCall {
+        // A new savepoint after each call costs a round trip. After a long streak of successful calls it is skipped, at
+        // the risk that a failure undoes the whole batch. A batch that has a savepoint for each call stays that way.
+        let skips_savepoint = self.streak.is_long() && self.savepoint != Savepoint::OfCall;
+        if skips_savepoint {
             self.savepoint = Savepoint::Shared;
         } else {
+            // This releases the savepoint, and sets a new one for the next call.
             self.keep_rows(host)?;
             self.savepoint = Savepoint::OfCall;
         }

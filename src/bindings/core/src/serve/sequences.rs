@@ -143,20 +143,26 @@ impl Sequences {
         Ok(())
     }
 
-    /// Sets back what other connections have drawn or set since `before`, which is stored. A migration stays in force.
+    /// Sets back the SQL sequences that other connections have moved, so that calls draw the same values at all
+    /// replicas. `self` has the present positions, and `before` those of this replica's last commit.
+    ///
+    /// `shared` names the sequences with which another program has numbered rows. They are never set back, since they
+    /// would then give out those rows' values again. Each such sequence that is found here is added to `shared`.
     pub(super) fn undo_others(&mut self, host: &mut dyn Host, before: &Self, shared: &mut BTreeSet<String>) -> Sql<()> {
         for (key, sequence) in &mut self.0 {
-            // A sequence that is new, or has a new file, comes from a migration.
+            // A sequence that is new, or has a new file, comes from a migration, which stays in force.
             let Some(before) = before.0.get(key).filter(|before| before.file == sequence.file) else { continue };
             if before.position == sequence.position || shared.contains(&sequence.name) {
                 continue;
             }
-            // In this order, a transaction that commits meanwhile is found by one of the two.
+            // Another connection's open transaction may have rows that do not show yet. It is looked for before the
+            // committed rows, so that a transaction which commits between the two checks is not missed.
             if sequence.is_in_use(host)? || sequence.has_rows_after(host, before.position)? {
                 sequence.add_to(shared);
                 continue;
             }
             sequence.set(host, before.position)?;
+            // `setval` may also set this connection's `currval`, which the next call must not see.
             host.run(FORGET_NUMBERS)?;
             warnings::push(&format!(
                 "another connection has moved sequence `{}`, so it is set back; change it only through calls",

@@ -50,7 +50,9 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Notes what the program has set up. No transaction of the program may be open.
+    /// Notes what the program has set up, and builds the SQL that returns the connection to this state after a call.
+    /// `reset` has fixed statements. `leftovers` is a query whose rows are further statements, which drop what the call
+    /// has created. No transaction of the program may be open.
     pub(super) fn read(host: &mut dyn Host) -> Sql<Self> {
         let mut reset = vec!["UNLISTEN *".to_owned(), unlock_others(&host.query(LOCKS)?.concat())];
         let mut prepared = Vec::new();
@@ -59,7 +61,7 @@ impl Session {
             quoted_names.push(quoted_name);
             prepared.push(Prepared { command: preparation(&source, &name).to_owned(), name });
         }
-        let mut leftovers = vec![format!(
+        let mut cleanup_queries = vec![format!(
             "SELECT format('DEALLOCATE %I', name) FROM pg_prepared_statements \
              WHERE from_sql AND name <> ALL (ARRAY[{}]::text[])",
             quoted_names.join(", ")
@@ -69,18 +71,20 @@ impl Session {
         if temporary.is_empty() {
             reset.push("DISCARD TEMP".to_owned());
         } else {
-            leftovers.push(temporary_leftovers(&temporary, &host.query(EMPTY_TEMPORARY_TABLES)?.concat()));
+            cleanup_queries.push(temporary_leftovers(&temporary, &host.query(EMPTY_TEMPORARY_TABLES)?.concat()));
         }
+        // Each temporary sequence yields a query. That query returns a `setval` statement with the present position.
         for query in host.query(TEMPORARY_SEQUENCES)?.concat() {
             reset.extend(host.value(&query)?);
         }
         let mut session = Self {
             settings: Settings::read(host)?,
             reset: reset.join("; "),
-            leftovers: leftovers.join(" UNION ALL "),
+            leftovers: cleanup_queries.join(" UNION ALL "),
             prepared: Vec::new(),
             seeding: Seeding::Off,
         };
+        // Calls may execute these statements, so note which settings they change, and whether they use `random()`.
         for Prepared { command, .. } in &prepared {
             session.learn(command);
         }

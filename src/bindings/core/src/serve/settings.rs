@@ -28,8 +28,8 @@ const EXTENSIONS: &str = "SELECT lower(proname) FROM pg_proc WHERE oid >= 16384 
      AND provolatile = 'v' AND prorettype <> 'internal'::regtype AND left(proname, 3) <> 'pg_'";
 
 pub(super) struct Settings {
-    /// Each sets one back.
-    expressions: Vec<String>,
+    /// SQL expressions, each of which sets one setting back to its initial value.
+    reset_expressions: Vec<String>,
     /// A query that sets back the server's own.
     restore_built_in: String,
     /// The names of [`EXTENSIONS`].
@@ -50,7 +50,7 @@ impl Settings {
              FROM unnest({built_in}) AS first (name, value, is_programs) WHERE current_setting(name) <> value"
         );
         Ok(Self {
-            expressions: host.query(VITAL)?.concat(),
+            reset_expressions: host.query(VITAL)?.concat(),
             restore_built_in,
             extensions: BTreeSet::new(),
             schema_calls_extension: false,
@@ -105,13 +105,17 @@ impl Settings {
         !self.unread.is_empty()
     }
 
+    /// Captures the initial value of each custom setting, such as `app.user`, whose name has newly been found in SQL
+    /// code. `unread` has those names. This runs before a call, when no call's change to them is in force.
+    ///
+    /// For each setting it adds an expression that sets the value back. `restore` has them run after a call.
     pub(super) fn read_unread(&mut self, host: &mut dyn Host) -> Sql<()> {
         for name in std::mem::take(&mut self.unread) {
-            let first = host.value(&format!("SELECT quote_nullable(current_setting('{name}', true))"))?;
+            let initial_value = host.value(&format!("SELECT quote_nullable(current_setting('{name}', true))"))?;
             // A setting that does not exist must not be made: it would change from NULL to ''.
-            self.expressions.push(format!(
+            self.reset_expressions.push(format!(
                 "CASE WHEN current_setting('{name}', true) IS NOT NULL THEN set_config('{name}', {}, false) END",
-                first.unwrap_or_default()
+                initial_value.unwrap_or_default()
             ));
         }
         Ok(())
@@ -119,7 +123,7 @@ impl Settings {
 
     /// Queries that bring back the settings with which `serve` has begun.
     pub(super) fn restore(&self) -> String {
-        format!("SELECT {}; {}", self.expressions.join(", "), self.restore_built_in)
+        format!("SELECT {}; {}", self.reset_expressions.join(", "), self.restore_built_in)
     }
 
     pub(super) fn hazard(&self) -> Option<String> {

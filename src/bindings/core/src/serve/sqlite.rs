@@ -45,8 +45,8 @@ pub(super) struct Sqlite {
     /// Rows whose keys were broken before the replica started. They fail no commit.
     broken_before: BTreeSet<Row>,
     streak: Streak,
-    /// Whether the running call has one.
-    has_savepoint: bool,
+    /// Whether the running call has a savepoint to itself.
+    has_own_savepoint: bool,
     /// The calls without one share a savepoint, only so that its loss shows if the function has committed.
     has_shared_savepoint: bool,
     are_counters_reset: bool,
@@ -57,6 +57,16 @@ impl Sqlite {
         let changed = host.execute(RESET_COUNTERS)?;
         self.are_counters_reset = changed == 1;
         if self.are_counters_reset { Ok(()) } else { Err(rolled_back()) }
+    }
+
+    /// Releases the savepoint that calls share, if there is one. That fails if the user's function has committed.
+    #[inline(always)]
+    fn release_shared_savepoint(&mut self, host: &mut dyn Host) -> Sql<()> {
+        if self.has_shared_savepoint {
+            self.has_shared_savepoint = false;
+            host.run(RELEASE).map_err(|error| misuse(error).fatal())?;
+        }
+        Ok(())
     }
 
     fn defers_keys(&mut self, host: &mut dyn Host) -> Sql<bool> {
@@ -160,16 +170,17 @@ impl Dialect for Sqlite {
     }
 
     fn savepoint(&mut self, host: &mut dyn Host) -> Sql<()> {
-        // `keep` may have reset them after the last call. The call that runs next changes them again.
+        // Each call must find the same `last_insert_rowid()` and `changes()`. `keep` may have reset these counters
+        // already. The call that runs next changes them again.
         if !self.are_counters_reset {
             self.reset_counters(host)?;
         }
         self.are_counters_reset = false;
         // Savepoints are costly, so after a long streak without failures, calls get none of their own. They share one,
-        // whose loss shows if a function has committed.
-        self.has_savepoint = !self.streak.is_long();
-        if self.has_savepoint {
-            self.end_calls(host)?;
+        // only to detect a forbidden commit by the user's function: its release would then fail.
+        self.has_own_savepoint = !self.streak.is_long();
+        if self.has_own_savepoint {
+            self.release_shared_savepoint(host)?;
             host.run(SAVEPOINT)?;
         } else if !self.has_shared_savepoint {
             host.run(SAVEPOINT)?;
@@ -202,11 +213,7 @@ impl Dialect for Sqlite {
     }
 
     fn end_calls(&mut self, host: &mut dyn Host) -> Sql<()> {
-        if self.has_shared_savepoint {
-            self.has_shared_savepoint = false;
-            host.run(RELEASE).map_err(|error| misuse(error).fatal())?;
-        }
-        Ok(())
+        self.release_shared_savepoint(host)
     }
 
     fn keep(&mut self, host: &mut dyn Host) -> Sql<Kept> {
@@ -214,19 +221,21 @@ impl Dialect for Sqlite {
             // SQLite checks deferred foreign keys only at a commit.
             return Ok(Kept::IfItCommits);
         }
-        if self.has_savepoint {
+        if self.has_own_savepoint {
             host.run(RELEASE)?;
         } else {
-            // Like the release, this notices a rollback whose error the function has caught.
+            // The function may have caught an error that has rolled back the transaction. The reset, which the next
+            // call needs anyway, fails in that case, as a release would.
             self.reset_counters(host)?;
         }
+        // After enough successful calls in a row, calls get no savepoint of their own.
         self.streak.extend();
         Ok(Kept::Shared)
     }
 
     fn undo(&mut self, host: &mut dyn Host) -> Sql<Undo> {
         self.streak.end();
-        if !self.has_savepoint {
+        if !self.has_own_savepoint {
             // Without a savepoint of its own, the call can be undone only with its whole batch.
             self.streak.note_lost_batch();
             return Ok(Undo::NeedsRollback);

@@ -19,7 +19,7 @@ enum State {
     /// It has locked the bookmark, and takes further calls.
     Open,
     /// It must be committed, with these statements, before another call runs. If none does, the batch's commit will do.
-    Full(Vec<Statement>),
+    MustCommit(Vec<Statement>),
 }
 
 pub(super) struct SqlStore<'h> {
@@ -90,8 +90,9 @@ impl<'h> SqlStore<'h> {
         if let Err(exception) = &mut applied
             && exception.says_sqlite_is_full()
         {
-            // That error may have taken earlier calls with it, and one of them may have used the last id.
-            self.roll_back().map_err(Failure::Store)?;
+            // SQLite may have undone the transaction's earlier calls, one of which may have used the last id. If there
+            // are any, `?` returns here, and they are replayed and committed before this call runs again.
+            self.roll_back_for_replay().map_err(Failure::Store)?;
             self.savepoint().map_err(Failure::Store)?;
             if has_run_out_of_ids(self.host).map_err(Exception::fatal)? {
                 // Unlike a full disk, this hits every replica alike. Its causes would mark it as this replica's own.
@@ -166,10 +167,24 @@ impl<'h> SqlStore<'h> {
         match before {
             State::Open => return Ok(()),
             State::Closed | State::Reading => self.dialect.begin(self.host, &self.tables.lock())?,
-            State::Full(writes) => self.dialect.commit_and_begin(self.host, writes, &self.tables.lock())?,
+            State::MustCommit(writes) => self.dialect.commit_and_begin(self.host, writes, &self.tables.lock())?,
         }
         self.last_kept = None;
         Ok(())
+    }
+
+    /// Lets no further call run in this transaction. The next call's `begin`, or the batch's end, commits it with the
+    /// bookmark and the records of `so_far`.
+    #[inline(always)]
+    fn commit_before_next_call(&mut self, so_far: &Commit<'_>) {
+        self.state = State::MustCommit(self.tables.writes(so_far));
+        self.tables.note_written(so_far);
+    }
+
+    /// Whether SQLite itself may have rolled back the transaction, as `ON CONFLICT ROLLBACK` does. Either the user's
+    /// function has raised an error of SQLite, or the schema has such a clause, whose error it may have caught.
+    fn may_conflict_have_rolled_back(&mut self) -> Sql<bool> {
+        Ok(self.has_sqlite_error || self.dialect.schema_rolls_back(self.host)?)
     }
 
     /// Fails the call if its transaction was rolled back under it.
@@ -180,8 +195,11 @@ impl<'h> SqlStore<'h> {
         Err(rolled_back())
     }
 
-    /// Undoes a call with its whole transaction. The calls that were kept in it run again.
-    fn roll_back(&mut self) -> Result<(), StoreError> {
+    /// Undoes the running call by rolling back its whole transaction.
+    ///
+    /// If earlier calls are undone with it, this returns `BatchLost`, which makes the replica replay them. The replay
+    /// commits after the last of them (`commit_after`), so that the failing call cannot undo them again.
+    fn roll_back_for_replay(&mut self) -> Result<(), StoreError> {
         self.dialect.abandon(self.host).map_err(|error| self.explain(&error))?;
         self.state = State::Reading;
         // The rollback restores the bookmark that was last written, unless the function has committed.
@@ -220,16 +238,17 @@ impl Store for SqlStore<'_> {
         Ok(self.require_open()?)
     }
 
+    /// Accepts the changes of the call that has just succeeded, and decides when they are committed. `so_far` has the
+    /// bookmark and the records up to this call.
     fn keep_call(&mut self, so_far: &Commit<'_>) -> Result<(), Failure> {
         let order = so_far.records.last().map(|(_, record)| record.order());
         match self.dialect.keep(self.host)? {
-            // The transaction stays open for the next call. But the call that follows `commit_after` has rolled it back
-            // once, and would lose this call again, so then this one is committed first.
-            Kept::Shared if order != self.commit_after => self.last_kept = order,
-            Kept::Shared | Kept::Last => {
-                self.state = State::Full(self.tables.writes(so_far));
-                self.tables.note_written(so_far);
-            }
+            // This is a replay, and last time the next call rolled back the transaction. A commit protects this call.
+            Kept::Shared if order == self.commit_after => self.commit_before_next_call(so_far),
+            // The next call may run in the same transaction.
+            Kept::Shared => self.last_kept = order,
+            // This call may have left state in the transaction, which the next call must not see.
+            Kept::Last => self.commit_before_next_call(so_far),
             // Only a commit checks this call's constraints, so it comes now, while the call can still fail.
             Kept::IfItCommits => {
                 self.require_open()?;
@@ -244,10 +263,11 @@ impl Store for SqlStore<'_> {
     fn undo(&mut self) -> Result<(), StoreError> {
         match self.dialect.undo(self.host) {
             Ok(Undo::Done) => Ok(()),
-            Ok(Undo::NeedsRollback) => self.roll_back(),
+            Ok(Undo::NeedsRollback) => self.roll_back_for_replay(),
+            // A fault of this replica alone, such as a full disk, stops it.
             Err(error) if error.is_local() => Err(error.into()),
             // The savepoint is gone. SQLite's `ON CONFLICT ROLLBACK` does that for a caller's mistake.
-            Err(_) if self.has_sqlite_error || self.dialect.schema_rolls_back(self.host)? => self.roll_back(),
+            Err(_) if self.may_conflict_have_rolled_back()? => self.roll_back_for_replay(),
             Err(error) => Err(self.explain(&error).into()),
         }
     }
@@ -260,7 +280,7 @@ impl Store for SqlStore<'_> {
     fn commit(&mut self, commit: &Commit<'_>) -> Result<(), StoreError> {
         let mut writes = Vec::new();
         match &mut self.state {
-            State::Full(earlier) => writes.append(earlier),
+            State::MustCommit(earlier) => writes.append(earlier),
             _ => self.begin()?,
         }
         if let Some(time) = commit.expire_before {

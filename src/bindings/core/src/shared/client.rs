@@ -47,7 +47,7 @@ struct Queue<U> {
     in_flight: usize,
     finished: Vec<Finished<U>>,
     /// A request was refused for backpressure, whose end is to end the next poll.
-    was_held_back: bool,
+    wake_on_room: bool,
 }
 
 /// A request in flight.
@@ -118,7 +118,7 @@ impl<U> State<U> {
     }
 
     fn queue(&mut self, channel: Channel) -> &mut Queue<U> {
-        self.queues.entry(channel).or_insert(Queue { in_flight: 0, finished: Vec::new(), was_held_back: false })
+        self.queues.entry(channel).or_insert(Queue { in_flight: 0, finished: Vec::new(), wake_on_room: false })
     }
 
     fn has_polled_requests(&self) -> bool {
@@ -150,7 +150,7 @@ impl<U> State<U> {
         self.submitted += 1;
         let queue = self.queue(channel);
         queue.in_flight += 1;
-        queue.was_held_back = false;
+        queue.wake_on_room = false;
         Ok(true)
     }
 
@@ -270,7 +270,7 @@ impl<U: Send + 'static> SharedClient<U> {
         })
     }
 
-    fn has_line(&self) -> bool {
+    fn has_blocked_submitters(&self) -> bool {
         // Relaxed: only a count, which publishes nothing.
         self.waiting.load(Ordering::Relaxed) > 0
     }
@@ -278,11 +278,12 @@ impl<U: Send + 'static> SharedClient<U> {
     /// Queues a request, and takes `user`. False if there is no room.
     pub fn try_submit(&self, request: &Request<'_>, channel: Channel, user: &mut Option<U>) -> Result<bool> {
         self.shared.with(|state| {
-            let has_line = self.has_line();
-            let is_taken = if has_line { false } else { state.submit(request, channel, user)? };
+            let has_blocked_submitters = self.has_blocked_submitters();
+            // No request overtakes the threads that wait for room in `submit`.
+            let is_taken = if has_blocked_submitters { false } else { state.submit(request, channel, user)? };
             // The next poll ends when there is room again. If only the channel is full, its own results end the poll.
             if !is_taken && matches!(channel, Channel::Polled(_)) {
-                state.queue(channel).was_held_back = has_line || state.is_held_back();
+                state.queue(channel).wake_on_room = has_blocked_submitters || state.is_held_back();
             }
             Ok(is_taken)
         })
@@ -330,15 +331,15 @@ impl<U: Send + 'static> SharedClient<U> {
     /// Waits at most `wait` for finished requests of a channel, or for the end of backpressure.
     pub fn poll(&self, channel: Channel, wait: Span, check: Check) -> Result<Vec<Finished<U>>> {
         self.shared.wait(Turn::Any, clock::monotonic().plus(wait), check, |state, is_late| {
-            let has_room = !self.has_line() && !state.is_held_back();
+            let has_room = !self.has_blocked_submitters() && !state.is_held_back();
             let is_closing = state.is_closing;
             let queue = state.queue(channel);
             if is_closing && queue.in_flight == 0 && queue.finished.is_empty() {
                 return Err(Error::closed());
             }
-            let takes_more = has_room && queue.was_held_back;
+            let takes_more = has_room && queue.wake_on_room;
             if takes_more {
-                queue.was_held_back = false;
+                queue.wake_on_room = false;
             }
             if is_late || takes_more || !queue.finished.is_empty() {
                 return Ok(Some(std::mem::take(&mut queue.finished)));

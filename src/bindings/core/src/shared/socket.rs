@@ -159,6 +159,7 @@ impl<T: Driven> Shared<T> {
                 state.pass_on_polling();
                 drop(state);
                 waited = check_signals();
+                // This fails only in a forked child. There every call fails, so a ticket left in line blocks nobody.
                 state = self.lock()?;
                 check_at = clock::monotonic().plus(CHECK_EVERY);
             } else {
@@ -172,6 +173,7 @@ impl<T: Driven> Shared<T> {
             state.line.retain(|other| *other != ticket);
             inner.wake_all(&mut state);
         }
+        // Wake a sleeping caller to poll the socket, and start the background thread if work is left.
         state.pass_on_polling();
         self.hand_over(&mut state);
         result
