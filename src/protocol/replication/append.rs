@@ -66,7 +66,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// R-ACCEPT: stores a frame if and only if its stream accepts frames here and it is the next one. Early frames
-    /// wait. Returns `None` if the stream accepts no frames here.
+    /// wait. Returns `None` if the stream accepts no frames here. Only mutation tests ever set a `RemovedRule`.
     pub(crate) fn on_frame(
         &mut self,
         now: Now,
@@ -102,9 +102,11 @@ impl<W: Copy> Replica<W> {
             return None;
         }
         let arrival = self.delays.arrival(now, from, stamps, frame, stream);
-        // R-QUIET: a server that relayed this frame also waits for its acknowledgement, as does the author of a later
-        // entry.
-        let concerns_all = from != id.server || frame.first_ts() <= self.streams.max_ts();
+        // R-QUIET: usually only the author waits for the acknowledgement. But a server that relayed the frame waits
+        // too, and so does the author of any entry held here that comes after the frame's first in the order.
+        let precedes_known_entry = || frame.first_ts() <= self.streams.max_ts();
+        let concerns_all = from != id.server || precedes_known_entry();
+        // `omega` is how long a missing frame may still be in flight, before it is pulled.
         let acceptance = self.streams.accept(row, frame, arrival, self.settings.delays.omega);
         let stream = &mut self.streams[row];
         match acceptance {

@@ -75,7 +75,7 @@ pub(crate) struct DelayedAcks {
     refuses_until: LocalTime,
     /// When the delay was last turned off, and when the timeouts of the entries from before that start.
     ended: LocalTime,
-    waits_from: LocalTime,
+    timeout_origin: LocalTime,
     /// A peer has sent an ASK, or an entry was late here, since the last poll.
     must_backdate: bool,
     period: Period,
@@ -99,7 +99,7 @@ impl DelayedAcks {
 
     /// The earliest start of any timeout for a header.
     pub(crate) fn waits_from(&self) -> LocalTime {
-        self.waits_from
+        self.timeout_origin
     }
 
     /// Whether peers may have withheld their acknowledgements of a frame that was accepted at this time.
@@ -110,7 +110,7 @@ impl DelayedAcks {
 
     /// How long a frame whose acknowledgements may have been withheld has waited, excluding that deliberate delay.
     pub(crate) fn waited(&self, now: LocalTime) -> Span {
-        if self.is_on { Span::default() } else { now.since(self.waits_from) }
+        if self.is_on { Span::default() } else { now.since(self.timeout_origin) }
     }
 
     pub(crate) fn audience(&self) -> Audience {
@@ -212,22 +212,25 @@ impl DelayedAcks {
         self.must_backdate
     }
 
-    /// Turns the delay on or off, and backdates the timeouts by `waited`. Returns true if timers must be computed anew.
-    pub(crate) fn poll(&mut self, now: LocalTime, peers: ServerSet, is_allowed: bool, waited: Option<Span>) -> bool {
+    /// Turns the delay on or off. Returns true if timers must be computed anew.
+    ///
+    /// If an entry is late, `backdate` is how long its author has waited for it. The timeouts then start at least that
+    /// long ago, so that a dead server is suspected as early as without delayed acknowledgements.
+    pub(crate) fn poll(&mut self, now: LocalTime, peers: ServerSet, is_allowed: bool, backdate: Option<Span>) -> bool {
         let was_on = self.is_on;
-        let waited_from = self.waits_from;
+        let origin_before = self.timeout_origin;
         self.consents = is_allowed && self.is_willing(now);
         self.is_on = is_allowed && self.all_consent(now, peers);
         if was_on && !self.is_on {
             // Headers were withheld on purpose until now, so that time counts against no peer.
             self.ended = now;
-            self.waits_from = now;
+            self.timeout_origin = now;
         }
-        if let Some(waited) = waited {
+        if let Some(backdate) = backdate {
             self.must_backdate = false;
-            self.waits_from = self.waits_from.min(LocalTime::new(now.get().saturating_sub(waited.get())));
+            self.timeout_origin = self.timeout_origin.min(LocalTime::new(now.get().saturating_sub(backdate.get())));
         }
-        self.is_on != was_on || self.waits_from != waited_from
+        self.is_on != was_on || self.timeout_origin != origin_before
     }
 }
 

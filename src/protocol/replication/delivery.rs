@@ -46,7 +46,25 @@ struct Origin {
     stream: StreamId,
     format: Format,
     /// Their requests are in flight at this server, which must answer them.
-    is_own: bool,
+    must_answer: bool,
+}
+
+/// The entries of a frame that may be delivered: the one at `first_offset`, and those after it up to `through_ts`.
+#[derive(Clone, Copy)]
+struct Deliverable<'a> {
+    frame: &'a [u8],
+    first_offset: usize,
+    through_ts: Timestamp,
+}
+
+/// How far delivery has come in a frame.
+struct FrameProgress {
+    outcome: FrameDelivery,
+    /// How many entries were delivered, and how many of those were in the tails of runs.
+    entry_count: u32,
+    entries_in_tails: usize,
+    /// Where in the frame the first undelivered entry begins.
+    next_offset: usize,
 }
 
 /// The length that `bytes` of entries would have if those in tails were written in full. Flow control counts that.
@@ -106,16 +124,20 @@ impl<W: Copy> Replica<W> {
         Delivery::Waiting
     }
 
-    /// Delivers the entries up to `last` again, which a predecessor has delivered and journaled.
+    /// Replays a journal: delivers again the entries up to and including `last`, which an earlier process of this
+    /// server had delivered. Entries are ordered by timestamp, and then by server.
     pub(crate) fn deliver_through(&mut self, now: Now, last: (Timestamp, ServerId), out: &mut impl Outbox<W>) {
-        // Entries with the last timestamp are ordered by their servers, so they are checked one by one.
         let (last_ts, _) = last;
         let before_last = Timestamp::new(last_ts.get().saturating_sub(1));
         while let Some((row, ts)) = self.streams.smallest()
             && (ts, self.streams[row].id.server) <= last
         {
-            let end = self.merge().last_deliverable(row, before_last);
-            if self.deliver_frame(now, row, end, &mut 0, out) == FrameDelivery::Interrupted {
+            // `deliver_frame` delivers the stream's first entry whatever the bound, which limits only the entries after
+            // it. So each entry at `last_ts` takes a pass of its own, and the loop's condition checks its server.
+            let through_ts = self.merge().last_deliverable(row, before_last);
+            // A replay has no turns to keep short, so the count is not carried over.
+            let mut entries_in_turn = 0;
+            if self.deliver_frame(now, row, through_ts, &mut entries_in_turn, out) == FrameDelivery::Interrupted {
                 return;
             }
         }
@@ -139,7 +161,7 @@ impl<W: Copy> Replica<W> {
         };
         let id = stream.id;
         let first_ts = stream.head().unwrap_or_default();
-        // The ring lends its bytes, so that the replica can change while they are read. Every exit gives them back.
+        // The bytes are moved out of the ring, so that `self` can change while they are read. Both exits put them back.
         let ring_bytes = self.streams[row].store.lend();
         let frame = ring_bytes.get(held.range()).unwrap_or_default();
         if first_offset == FRAME_HEAD_LEN {
@@ -147,43 +169,80 @@ impl<W: Copy> Replica<W> {
             self.prefetch_for_frame(row, frame, &ring_bytes);
         }
         let format = Format::of(frame);
-        let mut entries_in_tails = 0;
         let timing = self.timing(now, held.came(), id.server == self.settings.me);
+        // Not every entry of this server has a waiting client: it may be from before a restart or a snapshot.
+        let must_answer = self.streams.is_awaited(id, first_ts);
+        if must_answer {
+            self.report_if_stamped_ahead(now, first_ts, timing.held, out);
+        }
+        let origin = Origin { stream: id, format, must_answer };
+
+        // `note_delivered` asserts that the order rises, so it runs before any client is answered. Timestamps rise
+        // within a frame, so only the first and the last entry are noted.
+        let position_before = self.streams.last_delivered();
+        self.streams.note_delivered((first_ts, id.server));
+        let deliverable = Deliverable { frame, first_offset, through_ts };
+        let Some(progress) = self.deliver_entries(now, origin, deliverable, entries_in_turn, out) else {
+            // The first entry lacks memory, so it was not delivered after all.
+            self.streams[row].store.take_back(ring_bytes);
+            self.streams.undo_delivered(position_before);
+            return FrameDelivery::Interrupted;
+        };
+        self.streams[row].store.take_back(ring_bytes);
+
+        let FrameProgress { outcome, entry_count, entries_in_tails, next_offset } = progress;
+        if entry_count > 1 {
+            // The ledger's time is the timestamp of the entry that was delivered last.
+            self.streams.note_delivered((self.ledger.time(), id.server));
+        }
+        if !must_answer {
+            // Flow control has counted the requests in flight here since their admission. It learns of others only now.
+            self.flow.merged(entry_count, len_without_runs(next_offset - first_offset, entries_in_tails));
+        }
+        self.count_completions(now, first_ts, entry_count, &timing);
+        self.streams[row].advance(next_offset);
+        outcome
+    }
+
+    /// Delivers entries run by run, until all are delivered, the turn's time is up, or memory is short. Adds their
+    /// count to `entries_in_turn`. Returns `None` if there is no memory even for the first entry.
+    #[inline(always)]
+    fn deliver_entries(
+        &mut self,
+        now: Now,
+        origin: Origin,
+        deliverable: Deliverable<'_>,
+        entries_in_turn: &mut u32,
+        out: &mut impl Outbox<W>,
+    ) -> Option<FrameProgress> {
+        let Deliverable { frame, first_offset, through_ts } = deliverable;
+        let id = origin.stream;
         let mut entries = Entries::from(frame, first_offset);
+        let mut entries_in_tails = 0;
         // `entries_in_turn` keeps its old value until after the loop, so the difference is what this call delivers.
         let mut turn_total = *entries_in_turn;
-        let is_own = self.streams.is_awaited(id, first_ts);
-        if is_own {
-            self.report_lead(now, first_ts, timing.held, out);
-        }
-        let origin = Origin { stream: id, format, is_own };
-        let position_before = self.streams.last_delivered();
-        // This asserts the order. Timestamps rise within a frame, so the first and the last entry stand for all.
-        self.streams.note_delivered((first_ts, id.server));
-
         let outcome = loop {
             let entry_offset = entries.offset();
-            let since = entries.since();
+            let retry_token = entries.since();
             let Some((entry, data)) = entries.next_with_data() else { panic!("stream {id} lost an undelivered entry") };
             if self.may_allocate_for(&entry, data) && !self.request_memory_for(now, &entry, data, out) {
                 let is_first_entry = turn_total == *entries_in_turn;
                 if is_first_entry {
-                    // Nothing was delivered after all, so the note above is undone, and there is nothing to count.
-                    self.streams[row].store.take_back(ring_bytes);
-                    self.streams.undo_delivered(position_before);
-                    return FrameDelivery::Interrupted;
+                    return None;
                 }
                 // Step back, so that the stream goes on with this entry.
                 entries = Entries::from(frame, entry_offset);
                 break FrameDelivery::Interrupted;
             }
-            // R-ONCE: `since` names an order number from before the entry's first attempt, if the entry has one.
-            self.ledger.expect(since);
-            if entries.is_in_tail() {
-                // The entry heads a run. As much of its tail as the limits allow is delivered with it.
+            // R-ONCE: the ledger needs the entry's retry token, if it has one, before the entry itself.
+            self.ledger.expect(retry_token);
+            // `entries` has moved past `entry`, so this asks whether the following entry continues its run.
+            let has_tail = entries.is_in_tail();
+            if has_tail {
+                // As much of the tail as the limits allow is delivered together with the entry.
                 let mut tail = entries.tail();
                 tail.limit(out.tail_max(turn_total));
-                self.limit_tail(&entry, &mut tail, through_ts, is_own);
+                self.limit_tail(&entry, &mut tail, through_ts, origin.must_answer);
                 let tail_len = self.deliver_run(origin, &entry, data, Some(&mut tail), out);
                 entries.catch_up(&tail);
                 turn_total += tail_len;
@@ -199,21 +258,9 @@ impl<W: Copy> Replica<W> {
                 break FrameDelivery::Interrupted;
             }
         };
-
-        let entries_of_frame = turn_total - *entries_in_turn;
+        let entry_count = turn_total - *entries_in_turn;
         *entries_in_turn = turn_total;
-        let next_offset = entries.offset();
-        self.streams[row].store.take_back(ring_bytes);
-        if entries_of_frame > 1 {
-            // The ledger's time is the timestamp of the entry that was delivered last.
-            self.streams.note_delivered((self.ledger.time(), id.server));
-        }
-        if !is_own {
-            self.flow.merged(entries_of_frame, len_without_runs(next_offset - first_offset, entries_in_tails));
-        }
-        self.count_completions(now, first_ts, entries_of_frame, &timing);
-        self.streams[row].advance(next_offset);
-        outcome
+        Some(FrameProgress { outcome, entry_count, entries_in_tails, next_offset: entries.offset() })
     }
 
     /// Prefetches what the delivery of `frame`, the head frame of `row`, and of the next ones will read.
@@ -231,7 +278,7 @@ impl<W: Copy> Replica<W> {
 
     /// Own timestamps that run ahead of the clock do not show an entry's age, so `out` is told their lead.
     #[inline(always)]
-    fn report_lead(&self, now: Now, first_ts: Timestamp, held_for: Span, out: &mut impl Outbox<W>) {
+    fn report_if_stamped_ahead(&self, now: Now, first_ts: Timestamp, held_for: Span, out: &mut impl Outbox<W>) {
         if first_ts > now.clock || self.is_paced() {
             core::hint::cold_path();
             out.stamped_ahead(first_ts.plus(held_for).since(now.clock));
@@ -247,15 +294,17 @@ impl<W: Copy> Replica<W> {
 
     /// R-RUN: splits a run after the timestamp `end`, and wherever its entries need care one by one.
     #[inline(always)]
-    fn limit_tail(&self, head: &EntryView<'_>, tail: &mut Tail<'_>, end: Timestamp, is_own: bool) {
+    fn limit_tail(&self, head: &EntryView<'_>, tail: &mut Tail<'_>, end: Timestamp, must_answer: bool) {
         if !self.settings.mutation().is(RemovedRule::DeliverWholeRuns) {
+            // A run's timestamps are consecutive, so their difference is a count: from 100 to 103, the tail has 3.
             tail.limit(usize::try_from(end.since(head.ts).get()).unwrap_or(usize::MAX));
         }
         if self.deadline_mode.has_predictions() {
             // R-CONFIRM compares each entry with its prediction.
             tail.limit(0);
         }
-        if is_own {
+        if must_answer {
+            // This only prefetches the requests that the run is about to answer.
             self.in_flight.warm_oldest();
             // Answers are read from the records after the run, so the run must not push its own out of the ledger.
             self.ledger.limit_to_retention(head, tail);
@@ -294,14 +343,14 @@ impl<W: Copy> Replica<W> {
             out.delivered(OrderNo::new(previous_order + 1), &self.ledger);
         }
         out.delivered_run(&self.ledger);
-        if origin.is_own {
+        if origin.must_answer {
             self.finish_own_run(head.request.get(), order_before, tail_len, last_verdict, prediction, out);
         }
         tail_len
     }
 
-    /// Answers a run of this server's requests. The ledger ends a run at an entry that gets no new number, so all but
-    /// the last have the numbers that follow `order_before`.
+    /// Answers a run of `tail_len + 1` requests of this server. The ledger ends a run at an entry that gets no new
+    /// number, so the first `tail_len` have the numbers that follow `order_before`, and the last has `last_verdict`.
     #[inline(always)]
     fn finish_own_run(
         &mut self,
@@ -320,8 +369,10 @@ impl<W: Copy> Replica<W> {
         while finished_count < tail_len {
             let request = first_request + u64::from(finished_count);
             let verdict = DetailedOutcome::Numbered(OrderNo::new(order_before.get() + 1 + u64::from(finished_count)));
+            // If the last request has a new number too, it may be answered together with the others.
             let is_last_numbered = matches!(last_verdict, Some(DetailedOutcome::Numbered(_)));
             let numbered_left = tail_len + u32::from(is_last_numbered) - finished_count;
+            // Tails are delivered only while there are no predictions, so there is none to confirm.
             finished_count += self.finish_own(request, Some(verdict), numbered_left, Prediction::Unconfirmed, out);
         }
         // The last request remains, unless it was answered with those before it.

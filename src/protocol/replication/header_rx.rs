@@ -37,6 +37,7 @@ impl<W: Copy> Replica<W> {
         let echoed = header.echo.as_slice().get(self.settings.me.index()).copied().unwrap_or_default();
         let credible_echo = credible_echo(echoed, self.state.heartbeat.last_sent());
         if !self.is_named(from) || (header.from, header.inc) != (from.server, from.incarnation) {
+            // The sender may be an heir: a restarted process that votes in the name of the member that it replaces.
             self.state.heirs.on_header(now.local, from, credible_echo);
             return false;
         }
@@ -65,7 +66,7 @@ impl<W: Copy> Replica<W> {
         if self.state.failure_detector.suspects().contains(from.server) {
             peer.returned_at = now.local;
         }
-        pull_anew_after_silence(&mut self.streams, &self.settings, now.local, silence);
+        reset_pull_backoff_after_silence(&mut self.streams, &self.settings, now.local, silence);
         if credible_echo > peer.echoed {
             peer.echoed = credible_echo;
             peer.echoed_at = Some(now.local);
@@ -73,6 +74,7 @@ impl<W: Copy> Replica<W> {
         if header.flags.draining {
             self.drain.on_stop_announced(from, self.state.heartbeat.last_sent());
         }
+        // The loss probe gets the echoes unfiltered. A false echo can end it early, which affects only retransmissions.
         self.state.retransmit.on_echoes(from.server, echoed, header.echo.as_slice());
 
         let sent_at = local_send_time(now, stamps, one_way_ns);
@@ -188,7 +190,7 @@ fn credible_echo(echoed: Timestamp, last_sent: Timestamp) -> Timestamp {
 /// Resets the NACK backoff if a peer returns from a long silence. Otherwise failed requests must keep backing off and
 /// move on to other peers.
 #[inline(always)]
-fn pull_anew_after_silence(streams: &mut Streams, settings: &Settings, now: LocalTime, silence: Span) {
+fn reset_pull_backoff_after_silence(streams: &mut Streams, settings: &Settings, now: LocalTime, silence: Span) {
     if silence >= Span::new(settings.beat.get() * IDLE_BEATS * 2) {
         for stream in streams.live_mut() {
             stream.pull_anew(now);

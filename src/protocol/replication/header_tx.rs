@@ -32,17 +32,35 @@ enum Burst {
     Sent,
 }
 
+/// What the datagrams of one burst of frames share.
+struct BurstLayout {
+    /// The row of this server's stream, and the first and the last frame of the burst.
+    row: usize,
+    first: FrameNo,
+    last: FrameNo,
+    /// The message type of the headers: HDR or HELD.
+    header_kind: u8,
+    /// The length of a full body, and how much of that a header leaves for frames.
+    full_len: usize,
+    room: usize,
+    /// All datagrams but the last are padded to `full_len`, because datagrams of equal length can leave in one batch.
+    pads: bool,
+}
+
+impl BurstLayout {
+    /// Whether a frame of so many bytes takes more than five sixths of the room, such as over 1,000 of 1,200 bytes.
+    #[inline(always)]
+    fn is_nearly_filled_by(&self, frame_bytes: usize) -> bool {
+        frame_bytes > self.room / 6 * 5
+    }
+}
+
 impl<W: Copy> Replica<W> {
-    /// Broadcasts unsent own frames together with a header. Without frames, sends a header *now* if acknowledgements or
-    /// flags changed since the last broadcast, or if an accepted undelivered timestamp exceeds the last broadcast
-    /// promise; otherwise at the next beat. So an acknowledgement is never itself acknowledged. Under load
-    /// (`more_input`), a due header waits up to `ack_delay` for a frame to travel with. Returns when to call again.
+    /// Broadcasts the unsent own frames together with a header, or else a header alone if that is due. `more_input`
+    /// says that input is waiting to be read. Returns when to call again.
     ///
-    /// An idle server woken by a peer's header sends its heartbeat in the same turn if more than half its beat has passed.
-    /// This aligns the heartbeats of an idle cluster, so one wake-up serves several of them. A server's heartbeats are
-    /// still between half a beat and a whole beat apart.
-    ///
-    /// While acknowledgements are delayed, a header that is due goes only to the author that waits for it (R-QUIET).
+    /// An idle server that a peer's header wakes sends its heartbeat early, if more than half its beat has passed. This
+    /// aligns the heartbeats of an idle cluster, so one wake-up serves several of them.
     pub(crate) fn poll_broadcast(&mut self, now: Now, more_input: bool, out: &mut impl Outbox<W>) -> LocalTime {
         let beat = self.heartbeat_interval(now);
         let (beat_at, is_beat_due) = self.state.heartbeat.poll(now.local, beat);
@@ -52,7 +70,7 @@ impl<W: Copy> Replica<W> {
             return LocalTime::NEVER;
         }
         if !self.is_member_or_heir() {
-            // A learner's headers would not count.
+            // Only the headers of voters count: members, and restarted processes that vote in a member's name.
             return LocalTime::NEVER;
         }
         if self.streams.own().is_some_and(|own| own.len() > self.state.heartbeat.sent_through()) {
@@ -61,15 +79,34 @@ impl<W: Copy> Replica<W> {
                 Burst::OutboxFull => now.local,
             };
         }
+        self.poll_header_alone(now, more_input, beat, beat_at, is_beat_due, out)
+    }
+
+    /// Sends a header without frames if it has news, or if the heartbeat is due. Heartbeats are `beat` apart, and the
+    /// next must leave by `beat_at`. Returns when to call again.
+    ///
+    /// There is news if acknowledgements or flags have changed, or if an accepted undelivered timestamp exceeds the
+    /// last broadcast promise. So an acknowledgement is never itself acknowledged.
+    #[inline(always)]
+    fn poll_header_alone(
+        &mut self,
+        now: Now,
+        more_input: bool,
+        beat: Span,
+        beat_at: LocalTime,
+        is_beat_due: bool,
+        out: &mut impl Outbox<W>,
+    ) -> LocalTime {
         let advertised = self.advertised();
         let audience = self.header_audience(advertised);
-        let is_outdated = audience != Audience::Nobody && self.state.heartbeat.is_outdated(advertised, &self.streams);
-        if is_outdated {
+        let has_news = audience != Audience::Nobody && self.state.heartbeat.is_outdated(advertised, &self.streams);
+        if has_news {
             let send_by = self.state.heartbeat.waiting_since(now.local).plus(self.settings.ack_delay).min(beat_at);
             if more_input && now.local < send_by {
                 // The input may yield a frame for the header to travel with.
                 return send_by;
             }
+            // R-QUIET: until the heartbeat, only the server that wrote the new frames needs their acknowledgement.
             if let Audience::Author(author) = audience
                 && now.local < beat_at
             {
@@ -127,12 +164,11 @@ impl<W: Copy> Replica<W> {
 
     /// Broadcasts the unsent own frames, as many per datagram as fit beside the header.
     ///
-    /// Each datagram's header covers the stream only up to that datagram's last frame, and promises that frame's time
-    /// stamp. Only the last datagram carries the full promise. So a receiver does not learn of frames that come later
-    /// in the same burst. Builds with runs take a frame for that promise, so only the ends of a burst need a header.
+    /// Only the last datagram carries the full promise. Each earlier header covers the stream only up to its own
+    /// datagram's last frame, so that a receiver does not take the rest of the burst for missing.
     fn broadcast_frames(&mut self, now: Now, out: &mut impl Outbox<W>) -> Burst {
         let mut header = self.header(now);
-        let kind = self.mark_if_unsynced(now, &mut header, To::Others, Occasion::News);
+        let header_kind = self.mark_if_unsynced(now, &mut header, To::Others, Occasion::News);
         let Some(row) = self.streams.own_row() else { return Burst::Sent };
         let last = self.streams[row].len();
         let full_promise = header.own;
@@ -141,39 +177,56 @@ impl<W: Copy> Replica<W> {
         let room = full_len - header.len() - HEAD_LEN;
         let burst_start = self.state.heartbeat.sent_through().next();
         let pads = burst_start < last && self.negotiation().all_support(Features::PAD, now);
+        let layout = BurstLayout { row, first: burst_start, last, header_kind, full_len, room, pads };
         while self.state.heartbeat.sent_through() < last {
             if out.room(To::Others) == 0 {
                 return Burst::OutboxFull;
             }
             let first = self.state.heartbeat.sent_through().next();
             let through = last_that_fits(&self.streams[row], first, room);
+            // Neither return is ever taken: the header has an own part whenever this server has a stream, and the
+            // frames that are no longer held were skipped above.
             let Some(OwnPart { opened, .. }) = full_promise else { return Burst::Sent };
             let Some(held) = self.streams[row].store.held(through) else { return Burst::Sent };
             let promise = held.last_ts;
             header.own = if through == last { full_promise } else { Some(OwnPart { opened, last: through, promise }) };
-            // A frame of one long entry may exceed a datagram, and is then fragmented.
-            let first_frame_bytes = self.streams[row].store.bytes(first).map_or(0, <[u8]>::len);
-            let body_max = self.settings.body_max.max(header.len() + first_frame_bytes + 2 * HEAD_LEN);
-            self.send_within(body_max, To::Others, out, |body, replica| {
-                // Only a nearly full datagram does without its header. A shorter one would not be padded, and would
-                // leave in a batch of its own.
-                let is_inside_burst = burst_start < first && through < last;
-                let is_nearly_full = || first_frame_bytes > room / 6 * 5;
-                let omits_header = is_inside_burst && replica.has_runs() && is_nearly_full();
-                if !omits_header {
-                    header.put_as(kind, body).expect("a header must fit a datagram");
-                }
-                replica.put_chosen_frames(body, row, first, through);
-                if through < last && pads {
-                    pad(body, full_len);
-                }
-            });
+            self.broadcast_datagram(&layout, &header, first, through, out);
             self.counters.frames_sent += through.get() - self.state.heartbeat.sent_through().get();
             self.counters.frame_datagrams += 1;
             self.state.heartbeat.note_frames(through);
         }
         self.note_broadcast(now, &header);
         Burst::Sent
+    }
+
+    /// Broadcasts one datagram of a burst, with the frames `first..=through`.
+    #[inline(always)]
+    fn broadcast_datagram(
+        &mut self,
+        burst: &BurstLayout,
+        header: &Header,
+        first: FrameNo,
+        through: FrameNo,
+        out: &mut impl Outbox<W>,
+    ) {
+        // A frame of one long entry may exceed a datagram, and is then fragmented. So the body must hold at least two
+        // messages, the header and the first frame, each with a prefix of `HEAD_LEN` bytes.
+        let first_frame_bytes = self.streams[burst.row].store.bytes(first).map_or(0, <[u8]>::len);
+        let body_max = self.settings.body_max.max(header.len() + first_frame_bytes + 2 * HEAD_LEN);
+        self.send_within(body_max, To::Others, out, |body, replica| {
+            // Inside a burst, a header promises only the timestamp of the datagram's last entry. Peers that support
+            // runs infer that promise from the frame, so they need no header. A short datagram keeps its header all the
+            // same: it could otherwise be too short to be padded, and would leave in a batch of its own.
+            let is_inside_burst = burst.first < first && through < burst.last;
+            let omits_header = is_inside_burst && replica.has_runs() && burst.is_nearly_filled_by(first_frame_bytes);
+            if !omits_header {
+                header.put_as(burst.header_kind, body).expect("a header must fit a datagram");
+            }
+            replica.put_chosen_frames(body, burst.row, first, through);
+            if through < burst.last && burst.pads {
+                pad(body, burst.full_len);
+            }
+        });
     }
 
     /// Counts the discarded own frames as sent. After a jump, peers may have pulled frames that were then delivered and
@@ -202,8 +255,8 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// Turns a header into HELD if frames wait for the journal and no acknowledgement is owed. Returns the message
-    /// type.
+    /// Chooses a header's message type, and returns it. An ordinary header acknowledges the synced frames, as a vote.
+    /// HELD instead reports all frames received, synced or not. It is no vote, and only prevents retransmissions.
     #[inline]
     fn mark_if_unsynced(&self, now: Now, header: &mut Header, to: To, occasion: Occasion) -> u8 {
         if !self.journal.is_on() || !self.is_member() || self.is_fenced() {
@@ -211,8 +264,9 @@ impl<W: Copy> Replica<W> {
         }
         let held = self.streams.lens();
         let is_owed = occasion == Occasion::Repeat || self.state.heartbeat.owes_acks(to);
-        // It stays a vote if all is synced, if it has acknowledgements that are owed, or if a peer may not read HELD.
-        if header.acks == held || (is_owed && !header.acks.is_empty()) || !self.negotiation().may_send_held(now) {
+        let has_vote_to_send = || is_owed && !header.acks.is_empty();
+        // The header stays ordinary if all frames are synced, if a peer needs its vote, or if a peer may not know HELD.
+        if header.acks == held || has_vote_to_send() || !self.negotiation().may_send_held(now) {
             return Header::KIND;
         }
         header.acks = held;
@@ -277,15 +331,17 @@ impl<W: Copy> Replica<W> {
     #[inline(always)]
     fn own_acks(&self) -> Few<FrameNo, SERVERS_MAX> {
         if !self.is_fenced() && !self.journal.is_on() {
+            // Neither an epoch change nor a disk delays the vote, so all frames that are held are acknowledged.
             return self.streams.lens();
         }
         let Some(acks) = &self.state.acks else { return Few::new() };
-        if self.journal.is_on() && !acks.voters().contains(self.settings.me) {
+        let is_configuration_synced = || acks.voters().contains(self.settings.me);
+        if self.journal.is_on() && !is_configuration_synced() {
             // R-SYNC: even lengths of zero would say that the configuration is synced.
             return Few::new();
         }
-        // These are synced, and from before any fence. They are repeated after it, because peers may have missed them,
-        // and the entries that they decided are still delivered.
+        // The recorded lengths cover only synced frames, and stop growing when an epoch change fences this server. They
+        // are repeated even then: peers may have missed them, and the entries that they decided are still delivered.
         Few::from_slice(acks.of(self.settings.me)).unwrap_or_default()
     }
 

@@ -69,8 +69,10 @@ pub(crate) struct HalfSpeed {
 }
 
 impl HalfSpeed {
-    /// Begins, continues or ends the pacing. `reached` is the value of the hybrid logical clock.
+    /// Begins, continues or ends pacing: timestamps that are far ahead of `clock` advance from `origin` at half the
+    /// speed of the `local` clock, so that `clock` catches up. `reached` is the value of the hybrid logical clock.
     pub(crate) fn update(&mut self, reached: Timestamp, clock: Timestamp, local: LocalTime) {
+        // This is the paced time, or `clock` if that is later.
         let paced = self.at_least(clock, local);
         if paced == clock {
             // Pacing is off, or the clock has caught up with it. Only a large lead begins it anew.

@@ -32,6 +32,8 @@ use crate::replica::Replica;
 /// The retry delays given to a client when there is no room for a frame, and when this server cannot order at all.
 const NO_ROOM: Span = Span::millis(5);
 const UNAVAILABLE: Span = Span::millis(50);
+/// The retry delay of a refusal that is not final, and asks for no wait.
+const NO_DELAY: Span = Span::new(0);
 /// The request number of an entry that ends a session.
 const END: RequestNo = RequestNo::new(u64::MAX);
 
@@ -134,7 +136,7 @@ impl<W: Copy> Replica<W> {
             let is_late =
                 || has_forgotten_ids_after(&self.ledger, since_order) && self.ledger.by_tx(request.tx).is_none();
             if self.settings.supports(Features::ONCE) && is_late() {
-                self.refuse(key, waiter, Refusal::WindowExceeded, Some(Span::default()), out);
+                self.refuse(key, waiter, Refusal::WindowExceeded, Some(NO_DELAY), out);
                 return;
             }
         }
@@ -148,7 +150,9 @@ impl<W: Copy> Replica<W> {
         // What was just stamped may be a control entry that the head has caused, and not the head itself.
         let Some(newest) = self.in_flight.newest().filter(|newest| newest.key == head) else { return 0 };
         let share = newest.share;
-        // A request that may be a late retry, or may have an outcome already, needs the checks of a head.
+        // The tail skips two checks that its head has passed. The check for a late retry can be left to delivery only
+        // if the ledger checks retries. The look-up of an earlier outcome is needless only if the session has had no
+        // request delivered from the head's number on, which covers the higher numbers of the tail.
         if !self.ledger.checks_retries() || !self.ledger.is_new(head.principal, head.session, head.request) {
             return 0;
         }
@@ -165,7 +169,8 @@ impl<W: Copy> Replica<W> {
         count
     }
 
-    /// R-LANDMARK: whether a request may go on to [`Self::submit`]. If not, it was refused, or its retry will tell.
+    /// R-LANDMARK: whether a request may go on to `submit`. If not, the request was either refused, or dropped because
+    /// the ledger must first deliver a barrier. Its client then sends it again.
     #[inline(never)]
     pub fn check_landmark(
         &mut self,
@@ -176,14 +181,15 @@ impl<W: Copy> Replica<W> {
         out: &mut impl Outbox<W>,
     ) -> bool {
         if !self.is_staying() || self.is_catching_up() || new.request.instance != self.instance() {
-            // This ledger is no judge of that landmark.
+            // A server that is no member, is stopping, lags, or has another instance cannot judge the landmark. The
+            // request is left to the checks of `submit`.
             return true;
         }
         match self.judge_landmark(now, new, landmark) {
             LandmarkCheck::Fits => true,
             LandmarkCheck::AwaitsBarrier => false,
             LandmarkCheck::Refused(why) => {
-                self.refuse(new.request.key(), waiter, why, Some(Span::default()), out);
+                self.refuse(new.request.key(), waiter, why, Some(NO_DELAY), out);
                 false
             }
         }
@@ -192,11 +198,13 @@ impl<W: Copy> Replica<W> {
     /// Compares a landmark with the ledger, and orders a barrier if only that can tell.
     #[inline]
     fn judge_landmark(&mut self, now: Now, new: &Submission<'_>, landmark: Landmark) -> LandmarkCheck {
-        // A landmark of this form names only a cut: the request was first sent before a restore.
-        if landmark == Landmark::only_through(landmark.order) {
+        // A request that was first sent before a restore has a special landmark, which names only the restore's cut.
+        let names_only_cut = landmark == Landmark::only_through(landmark.order);
+        if names_only_cut {
             return judge_retry_across_cut(&self.ledger, new, landmark.order);
         }
         let fit = self.ledger.fit(landmark);
+        // This also appends the barrier, if one is needed.
         let awaits_barrier = self.note_fit(now, landmark, fit);
         if fit == Fit::Lost {
             LandmarkCheck::Refused(Why::RolledBack)
@@ -218,7 +226,7 @@ impl<W: Copy> Replica<W> {
         let why = why_forbidden(&self.ledger, &self.streams, &self.settings, new);
         // Another server may have other rules, and may have admitted an earlier attempt.
         let is_final = why == Cause::Forbidden.into() && self.quorum.peers().is_empty();
-        let retry_after = if is_final { None } else { Some(Span::default()) };
+        let retry_after = if is_final { None } else { Some(NO_DELAY) };
         self.refuse(key, waiter, why, retry_after, out);
         true
     }
@@ -228,7 +236,7 @@ impl<W: Copy> Replica<W> {
     #[inline(never)]
     fn prepare_for_data(&mut self, now: Now, key: RequestKey, data: &[u8]) -> Result<(), Deferral> {
         if data.len() > DATA_MAX {
-            return Err(Deferral::new(Cause::DataTooLong, Span::default()));
+            return Err(Deferral::new(Cause::DataTooLong, NO_DELAY));
         }
         // A retry of a request in flight is not stamped again, and its first copy has passed these checks.
         if self.ledger.data_limits().is_some() || self.in_flight.contains(&key) {
@@ -239,7 +247,7 @@ impl<W: Copy> Replica<W> {
         }
         let has_begun = match self.supports_data(now) {
             Ok(()) => self.begin_data(now),
-            Err(Declined::Unsupported) => return Err(Deferral::new(Cause::DataUnsupported, Span::default())),
+            Err(Declined::Unsupported) => return Err(Deferral::new(Cause::DataUnsupported, NO_DELAY)),
             Err(_) => false,
         };
         if has_begun { Ok(()) } else { Err(Deferral::new(Refusal::Overloaded, NO_ROOM)) }
@@ -318,7 +326,7 @@ impl<W: Copy> Replica<W> {
                 waiting.depth = request.depth;
                 self.flow.recharge(&mut waiting.share, new.cost());
             }
-            // Nothing is told yet. This marks a retry, which may get only a certain answer and no provisional one.
+            // `Certainty` means that the client awaits a certain answer: a retry must not get a provisional one.
             waiting.told = AnswerState::Certainty;
             self.counters.retries_joined += 1;
             if !has_quorum {
@@ -335,11 +343,11 @@ impl<W: Copy> Replica<W> {
         if key.request.is_in_order()
             && let Err(cause) = self.require_turn(now, key)
         {
-            self.refuse(key, waiter, cause, Some(Span::default()), out);
+            self.refuse(key, waiter, cause, Some(NO_DELAY), out);
             return;
         }
         if self.streams.has_backlog() || self.in_flight.is_full() || self.commands.waits_for_archives {
-            // Older requests have priority and are still waiting for room.
+            // Older requests are still waiting for room and have priority, or too few archives keep up with the order.
             self.refuse(key, waiter, Refusal::Overloaded, Some(NO_ROOM), out);
             return;
         }
@@ -430,9 +438,11 @@ impl<W: Copy> Replica<W> {
             is_retry: false,
         };
         let share = self.flow.enter_always(now.local, principal);
-        // No client waits for a control entry, but every own entry needs its place in the in-flight table.
+        // Every own entry needs its place in the in-flight table. No client waits for this one, so there is no digest
+        // to compare with a retry (`body`), no history to send (`depth`), and no provisional answer to give (`told`).
         let waiting = Waiting { key, tx, body: 0, depth: 0, told: AnswerState::Certainty, waiter: None, share };
-        self.put_in_flight(now, request, self.ledger.last_order(), data, waiting)
+        let retry_token = self.ledger.last_order();
+        self.put_in_flight(now, request, retry_token, data, waiting)
     }
 
     /// Refuses a request with `not_member`.
@@ -501,20 +511,32 @@ fn judge_retry_across_cut(ledger: &Ledger, new: &Submission<'_>, cut: OrderNo) -
     }
 }
 
-/// R-RIGHTS: `forbidden` says that no attempt at this server has a place, so it is given only where that is sure.
+/// R-RIGHTS: chooses the refusal for a request whose sender lacks a right.
+///
+/// A client takes `forbidden` to mean that no attempt of its transaction is ordered through this server. But an earlier
+/// attempt may have been admitted while the sender had the right. Unless that can be ruled out, another refusal is
+/// borrowed that makes no such claim.
 fn why_forbidden(ledger: &Ledger, streams: &Streams, settings: &Settings, new: &Submission<'_>) -> Why {
     let Request { tx, participants, .. } = new.request;
-    let mut may_be_admitted = streams.may_hold_unawaited();
-    if settings.mutation().is(RemovedRule::ForbidAdmitted) {
-        may_be_admitted = false;
-    }
-    if has_forgotten_ids_after(ledger, new.since) || ledger.may_have(tx, participants, new.data) {
-        // The id may have a place. The sender may not own that id, so it is not told the place either.
+    let may_be_in_log = may_hold_untracked_attempt(streams, settings);
+    let may_be_ordered = has_forgotten_ids_after(ledger, new.since) || ledger.may_have(tx, participants, new.data);
+    if may_be_ordered {
+        // On `window_exceeded`, a client gives up and reports the outcome as unknown. It is not told the order number,
+        // because the transaction id may be another principal's.
         Why::Plain(Refusal::WindowExceeded)
-    } else if may_be_admitted {
-        // It may have been admitted under other rules, before a restart or a snapshot (S150, S246).
+    } else if may_be_in_log {
+        // On `not_member`, a client tries again. The doubt ends once the entries in the log are delivered.
         Why::Plain(Refusal::NotMember)
     } else {
         Why::Cause(Cause::Forbidden)
     }
+}
+
+/// Whether the log may hold an undelivered request that this server admitted before a restart or a snapshot. The
+/// in-flight table does not show such a request. The simulator's scenarios S150 and S246 test this.
+fn may_hold_untracked_attempt(streams: &Streams, settings: &Settings) -> bool {
+    if settings.mutation().is(RemovedRule::ForbidAdmitted) {
+        return false;
+    }
+    streams.may_hold_unawaited()
 }

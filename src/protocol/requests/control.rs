@@ -26,6 +26,7 @@ pub(crate) fn deliver<W>(
         }
         Purpose::Forget => counters.ids_forgotten += forget_idle(ledger, entry, out),
         Purpose::Limits => put_in_force(ledger, entry, out),
+        // A command has no session. That field encodes its kind, and for this kind the features to put in force.
         Purpose::Command if let Some(features) = required_by(entry.session) => ledger.require(entry.ts, features),
         Purpose::Command => {
             let before = ledger.data_limits();

@@ -44,19 +44,19 @@ impl DeadlineMode {
     }
 
     /// R-CONFIRM: compares a delivered entry with the oldest prediction, and drops the predictions that it settles or
-    /// outdates. A control entry has no verdict.
+    /// outdates. A control entry has no outcome.
     #[inline(always)]
     pub(crate) fn settle(
         &mut self,
         entry: &EntryView<'_>,
         server: ServerId,
-        verdict: Option<DetailedOutcome>,
+        outcome: Option<DetailedOutcome>,
         streams: &mut Streams,
         counters: &mut Counters,
     ) -> Prediction {
         let Some(overlay) = self.overlay.as_deref_mut() else { return Prediction::Unconfirmed };
-        let position = (entry.ts, server);
-        let outcome = verdict.map(Outcome::from);
+        let place = (entry.ts, server);
+        let outcome = outcome.map(Outcome::from);
         // The overlay may have continued a sequence that is now forgotten.
         let forgets = entry.purpose() == Purpose::Forget;
         let Some(first) = overlay.first().copied() else {
@@ -66,17 +66,18 @@ impl DeadlineMode {
             return Prediction::Unconfirmed;
         };
         assert!(
-            position <= first.place,
-            "{position:?} is delivered, and {:?} before it was not, though decided",
+            place <= first.place,
+            "{place:?} is delivered, and {:?} before it was not, though decided",
             first.place
         );
-        if first.place == position && Some(first.outcome) == outcome {
+        if first.place == place && Some(first.outcome) == outcome {
             overlay.settle();
+            // The prediction was right, but needs a confirmation only if a client was told it as a provisional answer.
             return if first.told { Prediction::Confirmed } else { Prediction::Unconfirmed };
         }
-        // Either this entry has another outcome, or it is a smaller one that arrived late. If such a one uses no
-        // number, the provisional answers remain correct.
-        let is_wrong = first.place == position || matches!(outcome, Some(Outcome::Numbered(_)));
+        // Either the predicted entry has another outcome, or an entry that precedes it has arrived late. A late entry
+        // that uses no order number leaves the provisional answers correct.
+        let is_wrong = first.place == place || matches!(outcome, Some(Outcome::Numbered(_)));
         counters.misorders += u64::from(is_wrong);
         if is_wrong || forgets {
             self.discard(streams);

@@ -334,14 +334,15 @@ impl<W: Copy> InFlight<W> {
     #[expect(clippy::cast_possible_truncation, reason = "a table holds at most 2^24 requests")]
     pub(crate) fn push_tail(&mut self, mut tail: Tail<'_>, mut digests: Digests<'_>) {
         let slot = self.after_head(self.len - 1);
+        // A ticket is a request's serial number in this queue. The hash index refers to requests by their tickets.
         let next_ticket = self.oldest_ticket.wrapping_add(self.len as u32);
         let Row { waiting: head, since } = self.rows[slot].expect("the head is in flight");
         let mut end = RunEnd { key: head.key, slot, bucket: self.bucket(&head.key), next_ticket };
-        // `tail.most()` counts the entries that are not yet taken from the tail.
+        // `tail.most()` is the number of entries that remain in the tail, so it falls by one with each `next()`.
         self.slots[slot].followers = tail.most() as u32;
         self.len += tail.most();
         while let Some(entry) = tail.next() {
-            let older_ticket = self.index_next_request(&mut end);
+            let older_ticket = self.advance_and_index(&mut end);
             let body = digests.take(entry.participants, entry.data);
             self.slots[end.slot] = Slot { tx: entry.tx, body, older_ticket, followers: tail.most() as u32 };
         }
@@ -354,7 +355,7 @@ impl<W: Copy> InFlight<W> {
     /// Moves `end` to the next request of its run, and makes that the newest of its bucket. Returns the ticket that was
     /// the newest before.
     #[inline(always)]
-    fn index_next_request(&mut self, end: &mut RunEnd) -> u32 {
+    fn advance_and_index(&mut self, end: &mut RunEnd) -> u32 {
         end.slot = if end.slot.wrapping_add(1) < self.slots.len() { end.slot.wrapping_add(1) } else { 0 };
         end.bucket = self.next_bucket(&mut end.key, end.bucket);
         let older_ticket = core::mem::replace(&mut self.index[end.bucket], end.next_ticket);

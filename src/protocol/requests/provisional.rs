@@ -37,12 +37,21 @@ impl<W: Copy> Replica<W> {
         if self.bound().is_none() {
             return InForce::Off;
         }
-        let is_measured = self.settings.insurance == Insurance::Measured;
-        match self.deadline_mode.overlay {
-            None => InForce::Quorum,
-            Some(_) if !self.delays.trusts_clock(now) || self.is_paced() => InForce::DeadlineWithoutClock,
-            Some(_) if is_measured && self.delays.is_at_ceiling() => InForce::DeadlineWithoutBound,
-            Some(_) => InForce::Deadline,
+        let allows_provisional_answers = self.deadline_mode.overlay.is_some();
+        if !allows_provisional_answers {
+            return InForce::Quorum;
+        }
+        // A deadline counts from an entry's timestamp. Paced timestamps run ahead of the clock, so they show no age.
+        let knows_entry_ages = self.delays.trusts_clock(now) && !self.is_paced();
+        if !knows_entry_ages {
+            return InForce::DeadlineWithoutClock;
+        }
+        // A failure timeout that follows the measured delays no longer bounds them once it has hit its ceiling.
+        let is_timeout_measured = self.settings.insurance == Insurance::Measured;
+        if is_timeout_measured && self.delays.is_at_ceiling() {
+            InForce::DeadlineWithoutBound
+        } else {
+            InForce::Deadline
         }
     }
 
@@ -100,6 +109,7 @@ impl<W: Copy> Replica<W> {
         row: usize,
         server: ServerId,
     ) -> Option<(RequestKey, Outcome)> {
+        // The stream's first entry that is neither delivered nor predicted is called "unforeseen".
         let (frame, offset) = self.streams[row].unforeseen();
         // An undecided entry could still be cut off, and its answer would then never be confirmed or corrected.
         if !self.merge().is_decided(row, frame) {
@@ -117,8 +127,10 @@ impl<W: Copy> Replica<W> {
         if Since::at(bytes, offset).is_some_and(|since| !overlay.will_retain_since(&self.ledger, since)) {
             return None;
         }
+        // The overlay makes the prediction, and keeps it on top of the ledger.
         let outcome = overlay.foresee(&self.ledger, &entry, id_share, server)?;
         let key = RequestKey { principal: entry.principal, session: entry.session, request: entry.request };
+        // The stream only marks the entry as predicted.
         self.streams[row].foresee(next);
         Some((key, outcome))
     }

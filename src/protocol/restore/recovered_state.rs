@@ -257,13 +257,15 @@ impl RecoveredState {
         self.reports.iter().filter(move |report| Some(report.installed.epoch) == epoch)
     }
 
-    /// The members of the latest epoch whose journals are here. One of them must hold that epoch's bases.
+    /// The members of the latest epoch whose journals are here, and count as their votes.
     #[must_use]
     pub fn voters(&self) -> ServerSet {
         if self.delivered.is_none() {
             // The ledger is from a backup or an archive, so it is not known where the streams go on.
             return ServerSet::EMPTY;
         }
+        // A journal has a `voter` only if it is whole, and holds the frames that its epoch began with (the bases). At
+        // least one such journal must be of the latest epoch.
         let Some(latest) = self.latest().find(|report| report.voter.is_some()) else { return ServerSet::EMPTY };
         // A journal of an earlier epoch counts too, unless its member has been replaced since.
         let voter = |report: &Report| {
@@ -332,10 +334,14 @@ impl RecoveredState {
         let mut ledger = core::mem::replace(&mut self.ledger, Ledger::seeded(LEAST, 0));
         for (position, (frame, offset)) in self.undelivered() {
             let Some((entry, data)) = Entries::from(frame, offset).next_with_data() else { continue };
-            ledger.expect(Since::at(frame, offset));
+            // R-ONCE: the ledger needs the entry's retry token, if it has one, before the entry itself.
+            let retry_token = Since::at(frame, offset);
+            ledger.expect(retry_token);
             // An entry without participants is a control entry, and no transaction.
             if entry.participants.is_empty() {
-                control::deliver::<()>(&mut ledger, &mut barriers, &mut counters, &entry, data, &mut Silent(|_| true));
+                // This outbox sends nothing, and grants every request for memory.
+                let mut outbox = Silent(|_bytes: usize| true);
+                control::deliver::<()>(&mut ledger, &mut barriers, &mut counters, &entry, data, &mut outbox);
             } else {
                 ledger.deliver_run(&entry, data, None, Format::of(frame));
             }

@@ -96,7 +96,7 @@ pub(crate) struct SlowServers {
     /// The servers that the log has reported as set aside.
     logged: ServerSet,
     /// Since the last round began: the longest that an entry took, and whether a peer has asked for a round.
-    longest: Span,
+    slowest_delivery: Span,
     is_asked: bool,
     /// The answers given by the end of the last turn.
     answered: u64,
@@ -117,7 +117,7 @@ impl SlowServers {
             joint_verdict: None,
             peers_aside: ServerSet::EMPTY,
             logged: ServerSet::EMPTY,
-            longest: Span::default(),
+            slowest_delivery: Span::default(),
             is_asked: false,
             answered: 0,
             due: LocalTime::default(),
@@ -169,10 +169,13 @@ impl SlowServers {
     pub(crate) fn given_up_for(&self, server: ServerId, view: &View<'_>) -> Option<GivenUp> {
         let is_overwhelmed = self.detector.is_overwhelmed(server);
         if view.failure_detector.silent().contains(server) {
+            // A silent peer counts as failed, and not as slow.
             None
         } else if view.writers.contains(server) {
+            // Every entry needs the promise of this peer's stream, so the order slows down to its pace.
             is_overwhelmed.then_some(GivenUp::Speed)
         } else {
+            // The order goes on without this peer. It falls behind, so its vote cannot at once replace a lost one.
             let lags = (view.set_aside & view.failure_detector.lagging()).contains(server);
             (is_overwhelmed || lags).then_some(GivenUp::SpareVote)
         }
@@ -208,7 +211,7 @@ impl SlowServers {
     /// Records how long a delivered entry took.
     #[inline]
     pub(crate) fn on_delivered(&mut self, took: Span) {
-        self.longest = self.longest.max(took);
+        self.slowest_delivery = self.slowest_delivery.max(took);
     }
 
     /// Records that a turn spent `busy` on `count` entries, and that `answered` requests are answered so far.
@@ -240,15 +243,17 @@ impl SlowServers {
         self.detector.on_pong(now, from, pong);
     }
 
-    /// Steps aside if enough peers find this server slow, and steps back if not. `is_possible`: this server is a member
-    /// of a cluster that closes streams, and in which all support R-ASIDE.
+    /// Combines the peers' verdicts into `joint_verdict`. While that is set, this server counts as slow and gives up
+    /// its stream. `is_possible`: it is a member of a cluster that closes streams, and in which all support R-ASIDE.
     #[inline]
     pub(crate) fn tally(&mut self, is_possible: bool, mutation: Mutation) {
         self.is_enabled = is_possible && self.detector.policy.margin.is_some();
         // The verdict that completes a majority stands for all.
         let of_majority = self.verdicts.iter().flatten().nth(self.quorum.majority() - 1).copied();
+        // With a broken link, a majority of verdicts may never arrive. So it is enough if all reachable peers agree.
         let mut verdict = of_majority.or_else(|| self.verdict_of_all_linked());
         if mutation.is(RemovedRule::AwaitUnheardVerdicts) {
+            // This test mutation insists on a majority.
             verdict = of_majority;
         }
         self.joint_verdict = if self.is_enabled { verdict } else { None };
@@ -274,13 +279,18 @@ impl SlowServers {
     /// What the peers' headers show of them. `target` is the queueing delay that flow control aims for.
     pub(crate) fn observe(&self, now: Now, target: Span, view: &View<'_>) -> Observed {
         let lag = |peer: ServerId| u64::from(view.peers[peer.index()].status.lag) * UNIT;
+        // Silence counts only up to `now.heard`, since datagrams that came later may still be unread.
         let silence = |peer: ServerId| now.heard.since(view.failure_detector.last_heard_by(&view.peers[peer.index()]));
         let Policy { interval, rounds, .. } = self.detector.policy;
-        // Less than half of the rounds of a verdict, but more than an idle peer is silent.
-        let recent = Span::new((interval.get() * u64::from(rounds) * 2 / 5).max(4 * view.settings.beat.get()));
+        let verdict_duration_ns = interval.get() * u64::from(rounds);
+        // A silent peer must drop out of touch well before its missed rounds of PINGs add up to the verdict "slow". But
+        // four heartbeats are always allowed, so that an idle peer stays in touch.
+        let recent = Span::new((verdict_duration_ns * 2 / 5).max(4 * view.settings.beat.get()));
         let peers = self.quorum.peers();
         Observed {
+            // A round of PINGs waits for the replies of these peers.
             in_touch: peers.filter(|peer| silence(peer) < recent),
+            // The verdicts of these peers on this server are awaited, even during a short outage.
             linked: peers.filter(|peer| silence(peer) < UNLINKED_AFTER.max(recent)),
             queued: peers.filter(|peer| lag(peer) >= target.get() / 2),
             far_behind: (peers & view.set_aside).filter(|peer| lag(peer) > LAG_ALLOWED.get()),
@@ -302,23 +312,27 @@ impl SlowServers {
     pub(crate) fn poll(&mut self, now: Now, observed: Observed) -> Option<Ping> {
         self.linked = observed.linked;
         self.detector.update_load(now.local);
+        // Rounds are judged at `now.heard`, up to which all input is read, so that an unread reply is not called late.
         self.due = self.detector.judge(now.heard, observed);
         // A peer is in doubt while there is any evidence that it is late or overwhelmed.
         let doubts = self.detector.doubts(observed.in_touch);
-        let are_entries_slow = self.detector.policy.margin.is_none_or(|margin| self.longest > margin);
+        let are_entries_slow = self.detector.policy.margin.is_none_or(|margin| self.slowest_delivery > margin);
         let has_queues = !(observed.queued & observed.in_touch).is_empty();
         // Rounds cost datagrams, so they run only while something hints at a slow server, or a peer asks for one.
         let needs_rounds = doubts || are_entries_slow || has_queues || self.is_asked || self.steps_aside();
         self.is_idle = !self.is_enabled || !needs_rounds;
         if self.is_idle {
+            // No round begins. The need for one is checked again after an interval.
             self.due = now.local.plus(self.detector.policy.interval);
             return None;
         }
-        if self.due > now.heard {
+        let may_begin_round = self.due <= now.heard;
+        if !may_begin_round {
             return None;
         }
+        // The PINGs leave at the present time, `now.local`. The next poll is due when their round can be judged.
         self.due = self.detector.begin(now.local, observed.in_touch);
-        self.longest = Span::default();
+        self.slowest_delivery = Span::default();
         self.is_asked = false;
         Some(Ping { sent: now.local.get(), verdict: None, doubts: doubts.into() })
     }

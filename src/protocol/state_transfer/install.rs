@@ -132,6 +132,7 @@ impl<W: Copy> Replica<W> {
         let configuration = preamble.configuration.ok_or(Contradiction)?;
         let moment = preamble.moment.ok_or(Contradiction)?;
         let streams = &preamble.streams;
+        // The snapshot's ledger is kept if it has delivered more than this server's, or if this server has none.
         let is_further = keep == Keep::SnapshotLedger;
         let own_epoch = self.configuration().map(|installed| installed.epoch);
         if !self.streams.fits_snapshot(own_epoch, &configuration, streams.as_slice(), is_further) {
@@ -142,15 +143,17 @@ impl<W: Copy> Replica<W> {
         // R-CHECKPOINT: the journal's records do not lead to the new state.
         self.journal.on_gap();
         self.streams.merge_snapshot(now.local, own_epoch, configuration.epoch, &moment, streams.as_slice(), is_further);
+        // Later timestamps must be above all that the source has seen. Only a mutation test skips this.
         if !self.settings.mutation().is(RemovedRule::SnapshotWithoutClock) {
             self.hlc.raise(moment.hlc);
         }
         if own_epoch.is_none_or(|own_epoch| configuration.epoch > own_epoch) {
             self.install(now, configuration, out).expect("the streams of a snapshot's configuration are held");
         } else if self.settings.mutation().is(RemovedRule::SnapshotWithoutFence) {
+            // Only a mutation test gets here: it forgets the ballot that this server has promised.
             self.state.change = Default::default();
         }
-        // The entries that follow the snapshot are old, which says nothing about load.
+        // The entries that follow the snapshot are old. Flow control must not take their age for a sign of overload.
         self.flow.excuse(now.local);
         Ok(())
     }

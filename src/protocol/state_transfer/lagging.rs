@@ -95,7 +95,9 @@ impl Lagging {
     }
 
     /// R-ROOM: doubles each ring in which a frame from `peer` has found no room, if there is memory. Returns how many.
-    /// The peer has delivered no more than this server, so its ring is larger, and none grows beyond twice its size.
+    ///
+    /// The caller must have found that `peer` has delivered no more than this server. The peer then holds the same
+    /// undelivered frames and one more, so its ring is larger. Thus no ring grows beyond twice the size of the peer's.
     pub(super) fn match_rings_of(
         &mut self,
         peer: ServerId,

@@ -129,6 +129,12 @@ impl Transfer {
             && self.incarnation.is_none_or(|known| known == sender.incarnation)
     }
 
+    /// Whether the receiving server has a ledger already, and only catches up.
+    #[inline(always)]
+    fn receiver_has_state(&self) -> bool {
+        self.lag.is_some()
+    }
+
     /// Whether the source has sent the snapshot's first datagram.
     fn has_begun(&self) -> bool {
         self.id != 0
@@ -244,7 +250,7 @@ impl SnapshotReceiver {
     /// load. Nothing is requested before, since the source's snapshot would grow old.
     pub(crate) fn poll_spare<W>(&mut self, now: LocalTime, out: &mut impl Outbox<W>) -> bool {
         // A stateless process loads into its own ledger.
-        let Some(transfer) = self.transfer.as_mut().filter(|transfer| transfer.lag.is_some()) else { return true };
+        let Some(transfer) = self.transfer.as_mut().filter(|transfer| transfer.receiver_has_state()) else { return true };
         if transfer.memory_lacking > 0 && now < transfer.request_at {
             return false;
         }
@@ -309,14 +315,16 @@ impl SnapshotReceiver {
             *self.ranges.round_trip() = RttEstimator::new(initial_rto.max(RETRY_MIN));
         }
         let heard_at = *transfer.heard_at.get_or_insert(now.local);
-        // The order may be waiting for a server with state (`lag` is set). Before the first row, a change of source
-        // loses nothing, so such a server does not wait for `SILENCE`.
-        let least = if transfer.lag.is_some() && !transfer.has_begun() { Span::default() } else { SILENCE };
+        // The order may be waiting for a server with state. Before the first row, a change of source loses nothing, so
+        // such a server does not wait for `SILENCE`.
+        let least = if transfer.receiver_has_state() && !transfer.has_begun() { Span::default() } else { SILENCE };
         let timeout = least.max(Span::new(self.ranges.round_trip().timeout(0).get() * SILENT_TIMEOUTS));
+        // `now.heard` is the local time up to which all input is read. A reply that is still unread is no silence.
         now.heard >= heard_at.plus(timeout)
     }
 
-    /// The first request, which echoes the source's `nonce`, or a later one to an older source, if that is due.
+    /// The SNAP_REQ that is due, if any. The first echoes the source's `nonce`. Later ones give more credit to a source
+    /// of an older release, which knows no ranges.
     pub(crate) fn poll_credit(&mut self, now: LocalTime, nonce: u64) -> Option<SnapRequest> {
         let transfer = self.transfer.as_mut()?;
         if transfer.uses_ranges || now < transfer.request_at {
@@ -325,7 +333,8 @@ impl SnapshotReceiver {
         transfer.request_at = now.plus(self.ranges.round_trip().timeout(transfer.tries).clamp(RETRY_MIN, RETRY_MAX));
         transfer.tries += 1;
         if transfer.credit > HALF_CREDIT {
-            // This request follows a timeout, so the bytes that have not arrived count as lost.
+            // Arriving rows make a request due only once the credit has fallen to half. So this request follows a
+            // timeout, and the bytes that have not arrived count as lost.
             transfer.credit = 0;
         }
         transfer.credit += CREDIT as usize;
@@ -389,10 +398,10 @@ impl SnapshotReceiver {
             return Arrival::Ignored;
         }
         if is_first {
-            // Only a server that has state has a `lag`.
-            if transfer.lag.is_some() {
+            // A server with state keeps its ledger meanwhile, and loads the snapshot into a spare ledger.
+            if transfer.receiver_has_state() {
                 if !self.spare.is_ready() {
-                    // Nothing is requested without a spare, so this answers the request of an earlier transfer.
+                    // Nothing is requested before the spare ledger is ready, so this answers an earlier transfer.
                     return Arrival::Ignored;
                 }
                 self.spare.begin();

@@ -314,8 +314,10 @@ impl PathMtu {
         sizes
     }
 
-    /// Narrows the search when a round's short probe is answered. Probes still unanswered count as lost.
-    /// Returns whether the search has ended with a new size.
+    /// Narrows the search at the end of a round. Returns whether the search has ended with a new size.
+    ///
+    /// A round ends with the reply to its last probe, which is short enough for any path. Probes still unanswered then
+    /// count as lost. A "raise" is the periodic search that tests whether a narrow path has grown.
     fn step_search(&mut self, search: Search, now: LocalTime) -> bool {
         self.is_in_flight = false;
         self.due = now;
@@ -334,7 +336,7 @@ impl PathMtu {
             self.phase = Phase::Search(Search { below: search.below, is_retry: true, is_raise });
             return false;
         }
-        // That size was lost twice, so it is too large. For a raise, this shows that the path has not grown.
+        // The retry has lost that size again, so it is too large. For a raise, this shows that the path has not grown.
         let is_known_to_the_byte = smallest_lost_size - 1 == self.mtu;
         if is_raise || is_known_to_the_byte {
             return self.end_search(now);

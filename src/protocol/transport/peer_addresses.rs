@@ -17,7 +17,7 @@ struct Known<A> {
     /// The source of its last accepted datagram.
     last_source: Option<A>,
     /// When its current process was last heard.
-    heard: LocalTime,
+    member_heard: LocalTime,
     /// When any datagram last came from its address.
     address_heard: LocalTime,
     /// The incarnation and send time of the last datagram accepted from it.
@@ -30,7 +30,7 @@ impl<A: Copy + Eq> Known<A> {
         Self {
             address,
             last_source: None,
-            heard: LocalTime::default(),
+            member_heard: LocalTime::default(),
             address_heard: LocalTime::default(),
             last_incarnation: Incarnation::default(),
             last_sent: Timestamp::default(),
@@ -46,8 +46,8 @@ impl<A: Copy + Eq> Known<A> {
 
     #[inline(always)]
     fn is_silent(&self, now: LocalTime) -> bool {
-        let was_never_heard = self.heard == LocalTime::default();
-        was_never_heard || now.since(self.heard) >= SILENT
+        let was_never_heard = self.member_heard == LocalTime::default();
+        was_never_heard || now.since(self.member_heard) >= SILENT
     }
 
     /// Whether the last accepted datagram is of this process too, and was sent at that time or later.
@@ -94,12 +94,12 @@ impl<A: Copy + Eq> Addresses<A> {
             known.address_heard = now;
         }
         let is_silent = known.is_silent(now);
-        let is_old = known.is_old_datagram(process, sent);
-        // While the member is heard, only its newest datagram moves it, so a replay from elsewhere cannot. Once it is
-        // silent, a successor may speak from a new address.
+        let may_be_replay = known.is_old_datagram(process, sent);
+        // While the member is heard, only its newest datagram changes the address. Once it is silent, a datagram of any
+        // process of that server does, since a successor may have a new address. A possible replay never does.
         if is_newest {
-            known.heard = now;
-        } else if !is_silent || is_old {
+            known.member_heard = now;
+        } else if !is_silent || may_be_replay {
             return None;
         }
         known.last_incarnation = process;

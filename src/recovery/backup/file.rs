@@ -178,7 +178,8 @@ pub(crate) fn copy_into(from: &Path, dir: &Path, name: &str) -> io::Result<()> {
     let mut copy = create_draft(&path)?;
     let draft = TempPath::try_from_path(path)?;
     io::copy(&mut source, &mut copy)?;
-    hand_over(&draft, 0o600, 0);
+    let mode_for_group = 0o000;
+    hand_over(&draft, 0o600, mode_for_group);
     copy.sync_all()?;
     Ok(draft.persist(dir.join(name))?)
 }

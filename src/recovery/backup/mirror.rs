@@ -323,22 +323,25 @@ impl Mirror<'_> {
     fn refuse_fork(&self, flaw: &Flaw, source: &Listing, held: &Listing) -> Result<(), Error> {
         let Flaw::Forked { instance, fork, files } = flaw else { return Ok(()) };
         let to = self.to.display();
-        let why = if files.iter().any(|name| !source.contains_key(name)) {
-            format!("{flaw}. Move those files")
+        let destination = "to another place, or copy into a new directory";
+        // `files` are the branch with the earlier times, and `fork.ours` is where the other branch differs from it.
+        let is_older_branch_in_copy = files.iter().any(|name| !source.contains_key(name));
+        let why = if is_older_branch_in_copy {
+            format!("{flaw}. Move those files {destination}")
         } else {
-            // The source has the earlier times, which need not make it the branch that was lost.
-            let differs = |name: &Name| {
-                name.instance == *instance && name.most() >= fork.ours.order && !source.contains_key(name)
+            // The older branch is the source's, yet it need not be the branch that was lost. So the operator chooses.
+            let is_of_other_branch = |name: &Name| {
+                let may_reach_fork = name.instance == *instance && name.most() >= fork.ours.order;
+                may_reach_fork && !source.contains_key(name)
             };
-            match list_of(held.keys().copied().filter(differs)).as_str() {
-                "" => format!("{flaw}. Move the files of the history that you do not want"),
+            match list_of(held.keys().copied().filter(is_of_other_branch)).as_str() {
+                "" => format!("{flaw}. Move the files of the history that you do not want {destination}"),
                 own => format!(
-                    "instance {instance} was rolled back: {fork}. The latter is the source's. If that is the one that you want, move {own}"
+                    "instance {instance} was rolled back: {fork}. The latter is the source's. If that is the one that you want, move {own} {destination}"
                 ),
             }
         };
-        let rest = "to another place, or copy into a new directory; then take a new backup";
-        Err(refused(format!("{to} would hold two histories, since {why} {rest}")))
+        Err(refused(format!("{to} would hold two histories, since {why}; then take a new backup")))
     }
 
     /// Checks files of the copy at random. A damaged one is set aside, so that it is copied again, or else missed.

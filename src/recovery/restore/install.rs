@@ -96,6 +96,7 @@ impl<'a> Install<'a> {
         let founders: ServerSet =
             servers.iter().filter(|(_, step)| *step == Step::First).map(|(server, _)| server.id).collect();
         let gives_first_state = !founders.is_empty();
+        // `unconfirmed` lists a server's instances other than those given: here, all that the successor replaces.
         let gives_up_something =
             servers.iter().any(|(server, _)| !server.unconfirmed(&[self.header.instance]).is_empty());
         // Otherwise no state is replaced, so nothing can be lost.
@@ -106,6 +107,7 @@ impl<'a> Install<'a> {
         let mut first_state = None;
         if gives_first_state {
             let inherited = self.inherited(&file_state)?;
+            // The restore has made the successor already. This only rebuilds it from its file.
             let successor = Successor::again(file_state).expect("it has the servers of a configuration");
             first_state = Some(FirstState { successor, servers: founders, inherited });
         }
@@ -123,7 +125,8 @@ impl<'a> Install<'a> {
         for Stopped { id, holding, .. } in &stopped {
             targets.push(Target { id: *id, holding, receipt: self.receipts(*id).find() });
         }
-        // A file that has never left this host can have been installed only here.
+        // An old file gives no first state, since it may have been installed elsewhere meanwhile. The file that an
+        // unfinished restore keeps in a state directory has never left this host, so its age does not matter.
         let age = if self.is_unfinished() { None } else { Some(clock::realtime().since(self.header.written)) };
         let Self { file, header, confirmed, .. } = *self;
         let places = &self.site.places();
@@ -187,18 +190,22 @@ impl<'a> Install<'a> {
     /// Locks the servers that are meant. On one host these include the parent's that the successor does without.
     pub(super) fn lock(&self) -> Result<Vec<Stopped<'a>>, Error> {
         let site = self.site;
-        let all = ServerSet::all(site.servers());
-        let retired = (site.local_ids() - all).filter(|id| self.id.is_none_or(|given| given == id.id()));
+        let successor_ids = ServerSet::all(site.servers());
+        let retired = site.local_ids() - successor_ids;
+        let selected_retired = retired.filter(|id| self.id.is_none_or(|given| given == id.id()));
         let ids = match self.id {
-            None if site.is_one_host() => all | retired,
-            Some(_) if !retired.is_empty() => retired,
+            None if site.is_one_host() => successor_ids | selected_retired,
+            // `--id` names a retired server, which the configuration no longer lists.
+            Some(_) if !selected_retired.is_empty() => selected_retired,
             _ => ServerSet::of(site.config.whoami(self.id)?),
         };
         let stopped = side_by_side(ids.into_iter().collect(), |id| Stopped::lock(&site.config, id, site.notices));
         let mut stopped = stopped.into_iter().collect::<Result<Vec<_>, _>>()?;
-        // A retired server that belongs to no instance has nothing to give up.
-        stopped.retain(|server| all.contains(server.id) || self.id.is_some() || !server.holding.instances().is_empty());
-        for server in stopped.iter().filter(|server| all.contains(server.id)) {
+        if self.id.is_none() {
+            // A retired server that belongs to no instance has nothing to give up, and the operator has not named it.
+            stopped.retain(|server| successor_ids.contains(server.id) || !server.holding.instances().is_empty());
+        }
+        for server in stopped.iter().filter(|server| successor_ids.contains(server.id)) {
             self.check_journal_dir(server)?;
         }
         self.check_given_up_instances(&stopped)?;

@@ -137,11 +137,13 @@ impl Restore<'_> {
         }
         for (instance, path) in begun {
             let is_source = self.sources.iter().any(|source| is_same_path(source, &path));
-            if is_source || self.request.confirmed.contains(&instance) {
+            // With `--yes INSTANCE`, the operator confirms that this successor has ended.
+            let is_given_up = self.request.confirmed.contains(&instance);
+            if is_source || is_given_up {
                 continue;
             }
             let found = look_at(&path).map_err(|cause| Error::io(path.display(), cause))?;
-            // An empty one only keeps its server from starting.
+            // An empty file holds no successor. It is a placeholder that keeps a half-installed server from starting.
             if found.is_some_and(|found| found.len() > 0) {
                 return Ok(Some(path));
             }
@@ -149,20 +151,21 @@ impl Restore<'_> {
         Ok(None)
     }
 
-    /// An interrupted restore is finished only if this command asks for no more than that gives.
+    /// Reads the successor's file that an interrupted restore has left at `path`. Fails unless this command repeats
+    /// that restore, with the same parent, options and number of servers, and a cut that fits.
     fn plan_to_finish(&self, path: PathBuf) -> Result<SuccessorFile, Error> {
         let (header, state) = file::read(&path)?;
         let cut = state.ledger().ancestry().parent().unwrap_or_default();
         let instance = header.instance;
+        // Only a restore without `--out` installs servers itself, and so leaves such a file.
         let is_same_request = self.request.confirmed.contains(&header.parent)
             && self.out.is_none()
             && self.request.is_lossless == cut.is_lossless;
-        // Sources that reach further ask for more. Those that end earlier count only with --to, since the interrupted
-        // install may have moved the newest away.
-        let has_other_cut =
-            |last_order| last_order > cut.order || (self.request.to.is_some() && last_order != cut.order);
+        // Without --to, the sources may end before the cut: the interrupted install may have moved the newest away.
+        let fits_cut =
+            |last_order: OrderNo| if self.request.to.is_some() { last_order == cut.order } else { last_order <= cut.order };
         let has_same_server_count = state.servers() == self.site.servers();
-        if is_same_request && has_same_server_count && !self.reach_in(header.parent)?.is_some_and(has_other_cut) {
+        if is_same_request && has_same_server_count && self.cut_from_sources(header.parent)?.is_none_or(fits_cut) {
             return Ok(SuccessorFile { path, header, state });
         }
         let finish = if has_same_server_count {
@@ -175,7 +178,7 @@ impl Restore<'_> {
     }
 
     /// The cut that this command would give in an instance, if any: an install may have moved the sources away.
-    fn reach_in(&self, instance: Instance) -> Result<Option<OrderNo>, Error> {
+    fn cut_from_sources(&self, instance: Instance) -> Result<Option<OrderNo>, Error> {
         match read::parent(self.sources, self.request, self.site, Some(instance)) {
             Ok((parent, _)) => Ok(Some(parent.sources.recovered.ledger().last_order())),
             Err(error) if error.is_disk_failure() => Err(error),
@@ -243,17 +246,19 @@ impl Restore<'_> {
     }
 }
 
-/// Fails if `out` is a successor's file already. Advising another name would lead a repeat to a second successor.
-/// There is no `restore` if the configuration cannot be read.
+/// Fails if `out` is a successor's file already. There is no `restore` if the configuration cannot be read.
+///
+/// The error suggests another file name only if the file is out of date. Otherwise an operator who merely repeats the
+/// command would follow that advice, and create a second successor of the same parent.
 pub fn check_is_no_successor(out: &Path, restore: Option<&Restore<'_>>) -> Result<(), Error> {
-    let Some((header, own)) = file::successor_in(out)? else { return Ok(()) };
-    let reach = match restore {
-        Some(restore) => restore.reach_in(header.parent)?,
+    let Some((header, file_state)) = file::successor_in(out)? else { return Ok(()) };
+    let last_in_sources = match restore {
+        Some(restore) => restore.cut_from_sources(header.parent)?,
         None => None,
     };
-    let cut = own.ledger().last_order();
+    let cut = file_state.ledger().last_order();
     let out = out.display();
-    Err(misused(match reach {
+    Err(misused(match last_in_sources {
         Some(last) if last > cut => format!(
             "{out} exists, and is OUT OF DATE: it ends at number {cut}, and the sources reach {last}. If a server has \
              installed it, go on with that restore. If not, never install it: delete it, or give --out another name"
@@ -261,7 +266,7 @@ pub fn check_is_no_successor(out: &Path, restore: Option<&Restore<'_>>) -> Resul
         _ => format!(
             "{out} exists, and is whole: by it, {}. If you are repeating that restore, it is done: go on with `ordain \
              install-successor`. If you want another one, delete the file and its copies first",
-            begun(header.instance, own.ledger().ancestry().parent().unwrap_or_default())
+            begun(header.instance, file_state.ledger().ancestry().parent().unwrap_or_default())
         ),
     }))
 }

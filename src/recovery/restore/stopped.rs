@@ -157,12 +157,15 @@ impl<'a> Stopped<'a> {
         // A successor's own file may still be needed for the other servers of this host.
         let state_dir = &self.holding.state_dir;
         for (instance, path) in unfinished(state_dir).map_err(|cause| Error::file("state_dir", state_dir, cause))? {
-            // The files of other successors are given up, and an empty one has only kept this server from starting.
-            if instance != next.instance || path.metadata().is_ok_and(|metadata| metadata.len() == 0) {
+            // `replace` has created an empty file, to keep this server from starting until now.
+            let is_placeholder = || path.metadata().is_ok_and(|metadata| metadata.len() == 0);
+            let is_given_up = instance != next.instance;
+            if is_given_up || is_placeholder() {
                 fs::remove_file(&path).map_err(|cause| Error::file("state_dir", &path, cause))?;
             }
         }
         let marker = Marker::new(self.config, self.id, &self.config.keyring()?);
+        // This writes the marker file, by which a later start notices that the state directory's disk is missing.
         marker.leave();
         Ok(marker)
     }

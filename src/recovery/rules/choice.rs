@@ -214,7 +214,8 @@ fn describe(clusters: &[Vec<Backup>]) -> String {
     parts.join(", ")
 }
 
-/// The last backup in the newest one's history that does not lie after the point; or else the first, which gives the error.
+/// The last backup in the history of `newest` that does not lie after `to`. If all lie after it, this returns the
+/// earliest, which the replay later rejects with an error that says where that backup ends.
 fn base_for<F: Files>(
     to: Point,
     mut backups: Vec<Backup>,

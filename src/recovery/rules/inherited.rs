@@ -60,6 +60,7 @@ impl<F: Files> InheritedArchives<F> {
         }
         // Two branches that part after the cut both agree with the ledger.
         let rival = rival.filter(|rival| rival.fork.ours.order.min(rival.fork.theirs.order) <= cut);
+        // Pieces beyond the cut are not inherited. The furthest is noted, to tell the operator what the restore loses.
         let furthest =
             pieces.iter().filter(|piece| piece.last.order > cut).max_by_key(|piece| piece.last.order).cloned();
         pieces.retain(|piece| piece.first.order <= cut);
@@ -73,20 +74,31 @@ impl<F: Files> InheritedArchives<F> {
             furthest,
             rival,
         };
-
-        let Some(first_needed) = inherited.first_needed(ledger) else {
-            // Cursors need nothing of the archives, so what was saved from the ledger for them is dropped.
-            inherited.archives.unarchived = Loose::default();
-            return Ok(inherited);
-        };
-        inherited.verify_from(first_needed)?;
-        inherited.trim_unarchived(ledger);
-        inherited.needed = inherited.held().within(first_needed..=cut).with(&inherited.archives.unarchived.numbers());
-        // A hole need not matter: it may have had only other participants' transactions.
-        if !inherited.survey(ledger).unknown.is_empty() {
-            inherited.lacking = inherited.find_lacking(ledger, first_needed)?;
-        }
+        inherited.find_needed(ledger)?;
         Ok(inherited)
+    }
+
+    /// Sets `needed` and `lacking`: what the ledger's cursors have yet to read from archives, and what no source has.
+    ///
+    /// Besides the files, there is `archives.unarchived`: transactions that no file had, and that were copied out of
+    /// the ledger before a replay could evict them. Only those that a cursor still needs are kept.
+    fn find_needed(&mut self, ledger: &Ledger) -> Result<(), Error> {
+        let Some(first_needed) = self.first_needed(ledger) else {
+            // No cursor reads from an archive.
+            self.archives.unarchived = Loose::default();
+            return Ok(());
+        };
+        // Damaged pieces are dropped first, so that the steps below rely only on what can be read.
+        self.verify_from(first_needed)?;
+        self.trim_unarchived(ledger);
+        let needed_in_files = self.held().within(first_needed..=self.cut);
+        self.needed = needed_in_files.with(&self.archives.unarchived.numbers());
+        // A hole need not matter: it may have had only other participants' transactions. Reading the files shows that.
+        let files_have_holes = !self.survey(ledger).unknown.is_empty();
+        if files_have_holes {
+            self.lacking = self.find_lacking(ledger, first_needed)?;
+        }
+        Ok(())
     }
 
     /// One extent for each run of numbers in each piece. Every run gets the time of its piece's end as its last.
@@ -126,9 +138,10 @@ impl<F: Files> InheritedArchives<F> {
         Ok(())
     }
 
-    /// Keeps of the unarchived transactions those that have left a backlog, and that no other archive has brought.
+    /// Keeps only those unarchived transactions that a cursor still needs from an archive, and that no file holds.
     fn trim_unarchived(&mut self, ledger: &Ledger) {
         let held = self.held();
+        // The key is a participant, or `None` for the cursors that follow the whole order.
         let needed: BTreeMap<_, _> = ledger.sequences_in_archives().collect();
         let is_needed = |sequence, number| needed.get(&sequence).is_some_and(|numbers| numbers.contains(&number));
         self.archives.unarchived.retain(|transaction| {

@@ -66,6 +66,21 @@ pub struct Target<'a, S> {
     pub receipt: Receipt,
 }
 
+impl<S> Target<'_, S> {
+    /// The error of a file that cannot be read, and that could show an earlier install on this server.
+    fn unreadable_evidence(&self) -> Option<String> {
+        let failure = match &self.receipt {
+            Receipt::Unknown(failure) => failure,
+            Receipt::None | Receipt::In(_) => self.holding.failed_read.as_ref()?,
+        };
+        // Only a mutation test undoes this safeguard.
+        if Fix::DoubtUnreadFiles.is_undone() {
+            return None;
+        }
+        Some(failure.clone())
+    }
+}
+
 /// All that an install knows.
 pub struct Evidence<'a, S> {
     pub file: &'a Path,
@@ -142,8 +157,10 @@ impl<S: Storage> Evidence<'_, S> {
         self.answer_of(id).is_some_and(|server| server.has_state) || self.holdings.iter().any(is_here)
     }
 
-    /// The step of a server, without fetching from others. The first state is a vote, so this objects if the server may
-    /// have had it before, or if a file that could show that cannot be read.
+    /// The step of a server, without fetching from others.
+    ///
+    /// The successor's first state makes a server a voter. A server that got it twice would have forgotten its votes in
+    /// between, and could vote against them. So this objects unless an earlier install can be ruled out.
     fn step_alone(&self, target: &Target<'_, S>) -> Result<Step, Objection> {
         if !self.all().contains(target.id) {
             return Ok(Step::Retire);
@@ -151,24 +168,21 @@ impl<S: Storage> Evidence<'_, S> {
         if target.holding.has_vote_in(self.header.instance) {
             return Ok(Step::Keep);
         }
-        if let Some(sign) = self.sign_of_vote(target) {
+        if let Some(sign) = self.sign_of_earlier_install(target) {
             return Err(Objection::MayHaveVoted(sign));
         }
-        let unread = match &target.receipt {
-            Receipt::Unknown(failure) => Some(failure),
-            Receipt::None | Receipt::In(_) => target.holding.failed_read.as_ref(),
-        };
-        match unread {
-            Some(_) if Fix::DoubtUnreadFiles.is_undone() => Ok(Step::First),
-            Some(failure) => Err(Objection::Unknown(failure.clone())),
-            None => Ok(Step::First),
+        if let Some(failure) = target.unreadable_evidence() {
+            return Err(Objection::Unknown(failure));
         }
+        Ok(Step::First)
     }
 
-    /// What shows that a server may have had the first state before, in words.
-    fn sign_of_vote(&self, target: &Target<'_, S>) -> Option<String> {
+    /// What shows, in words, that a server may have installed this successor before. It may have voted since, and a
+    /// second first state would let it vote again as if it had not.
+    fn sign_of_earlier_install(&self, target: &Target<'_, S>) -> Option<String> {
         let id = target.id;
         let Header { instance, written, .. } = *self.header;
+        // Each sign comes with the name of its safeguard, by which a mutation test can switch it off.
         let mut signs = Vec::new();
         if let Some(there) = self.moved_from(id) {
             let sign = format!(

@@ -29,7 +29,8 @@ pub(crate) struct LeftBehind {
 }
 
 impl LeftBehind {
-    /// Compares all journals of this host with the ledger that a successor begins with.
+    /// Compares all journals of this host with the ledger that a successor begins with. Collects the instances of other
+    /// restores, and one journal that goes beyond the cut: the parent's if there is one, or else another restore's.
     pub(crate) fn of<S: Storage>(
         holdings: Vec<Holding<S>>,
         successor: &Header,
@@ -48,7 +49,8 @@ impl LeftBehind {
                 }
                 continue;
             }
-            // The successor continues its own lineage. An old journal that lies aside was given up before.
+            // The successor continues its own lineage, so nothing of that is lost. An old journal that an earlier
+            // command has moved aside is a loss that the operator has accepted already.
             let is_own_lineage = instance == successor.instance || ledger.ancestry().has(instance);
             if is_own_lineage || (held.location == Location::Aside && !is_later) {
                 continue;
@@ -56,7 +58,7 @@ impl LeftBehind {
             let other = match replay(held) {
                 Ok(Some(other)) => other,
                 Ok(None) => continue,
-                // It is given up all the same, since the operator names its instance.
+                // A warning is enough: the install replaces this instance only if the operator names it with `--yes`.
                 Err(problem) => {
                     notices.warn(format_args!("{problem}. It holds instance {instance}, which may have ordered more"));
                     continue;

@@ -3,9 +3,9 @@
 use ordain_archive::chain::Piece;
 use ordain_archive::offline::Lineage;
 use ordain_archive::{Dir, Files};
-use ordain_types::Timestamp;
+use ordain_types::{Instance, OrderNo, Timestamp};
 
-use super::choice::Choice;
+use super::choice::{Backup, Choice};
 use super::replay::{Stop, continue_to};
 use super::request::Request;
 use super::sources::Sources;
@@ -21,7 +21,20 @@ pub struct Parent<F = Dir> {
     pub(super) first_lost_at: Option<Timestamp>,
 }
 
+/// The newest backup, if the restore starts from an older one because of `--to`. It shows which way the history has
+/// gone, but counts only if its history includes the restore's start: all of `instance` up to `start_order`.
+fn later_backup(choice: &Choice, instance: Instance, start_order: OrderNo) -> Option<&Backup> {
+    if choice.newest.path == choice.base.path {
+        return None;
+    }
+    let last_shared = choice.newest.lineage.shared_with(instance)?;
+    (last_shared >= start_order.get()).then_some(&choice.newest)
+}
+
 impl<F: Files> Parent<F> {
+    /// Brings the ledger of `sources` to the cut, the last transaction that the successor takes over. Unless the
+    /// restore is lossless, the archives' later transactions are replayed for that.
+    ///
     /// `archives` are those that the operator has given. There is a `choice` if a source is a directory of backups.
     pub fn at_cut(
         sources: Sources,
@@ -31,7 +44,7 @@ impl<F: Files> Parent<F> {
         notices: Notices,
     ) -> Result<Self, Error> {
         let mut parent = Self { sources, archives, first_lost_at: None };
-        // Only journals can show that nothing is lost, so archives then move no cut.
+        // Only journals can show that nothing is lost, so a lossless restore ends where they end.
         if !request.is_lossless {
             parent.continue_with_archives(request, choice, notices)?;
         }
@@ -45,17 +58,14 @@ impl<F: Files> Parent<F> {
         choice: Option<&Choice>,
         notices: Notices,
     ) -> Result<(), Error> {
+        let start_time = self.time_of_sources();
         let recovered = &mut self.sources.recovered;
         let start_order = recovered.ledger().last_order();
-        // Cluster time may have run ahead of the clock that has dated a backup.
-        let start_time =
-            self.sources.headers.iter().map(|header| header.written).fold(recovered.ledger().time(), Ord::min);
         let mut lineage = lineage_of(recovered);
-        // A later backup shows which way the history has gone from here.
-        let later = choice.filter(|choice| choice.newest.path != choice.base.path).map(|choice| &choice.newest);
-        // The later backup counts only if its history includes all that this ledger has.
-        let later = later.filter(|later| later.lineage.shared_with(lineage.instance) >= Some(start_order.get()));
+        let later = choice.and_then(|choice| later_backup(choice, lineage.instance, start_order));
         if let Some(later) = later {
+            // The archives may hold several branches. Anchors are transactions that the replayed branch must agree
+            // with, so those of both ends select the branch that leads from this ledger to the later backup.
             lineage = Lineage { anchors: [&later.lineage.anchors[..], &lineage.anchors].concat(), ..later.lineage };
             let path = later.path.display();
             notices.note(format_args!("--to is taken in the history of {path}, of instance {}", lineage.instance));
@@ -68,10 +78,19 @@ impl<F: Files> Parent<F> {
             self.sources.newest = "the archive".into();
         }
         if let Some(later) = later {
+            // The later backup may be of a descendant of the ledger's instance. The restore continues that descendant,
+            // so the state takes over its instance, its number of servers and its ancestry.
             recovered.pass_to(lineage.instance, later.header.servers.len(), &lineage.ancestry);
             self.sources.headers.push(later.header.clone());
         }
         self.check_newer_instances(request, choice, start_time, notices)
+    }
+
+    /// The time after which a successor of the sources may have begun. That is the ledger's time, or the date of a
+    /// backup if that is earlier, since cluster time may have run ahead of the clock that dated the backup.
+    fn time_of_sources(&self) -> Timestamp {
+        let ledger_time = self.sources.recovered.ledger().time();
+        self.sources.headers.iter().map(|header| header.written).fold(ledger_time, Ord::min)
     }
 
     /// Fails if the archives have newer files of an instance outside this lineage, or warns if the operator has chosen
@@ -113,13 +132,15 @@ impl<F: Files> Parent<F> {
     }
 
     /// The archived pieces of instances outside `lineage` that end later than the ledger, sorted by instance. For a
-    /// possible successor, it is enough to end after `start_time`.
+    /// possible successor, it is enough to end after `start_time`, the time of the sources before archives were
+    /// replayed.
     fn newer_pieces_outside(&mut self, lineage: &Lineage, start_time: Timestamp) -> Result<Vec<Piece>, Error> {
         let ledger = self.sources.recovered.ledger();
         // These instances provably share a transaction with ours, so each may be a successor.
         let kin = self.archives.read(|copies| copies.kin_of(vec![lineage.instance]))?;
         let is_newer = |piece: &&Piece| {
-            // A successor may have earlier times than what it has cut off, if a clock that ran ahead ordered that.
+            // The replay may have added transactions that a successor had cut off. If a fast clock stamped those, the
+            // ledger's time is now later than the successor's files, and would hide them.
             let since = if kin.contains(&piece.name.instance) { start_time } else { ledger.time() };
             lineage.shared_with(piece.name.instance).is_none() && piece.last.ts > since
         };

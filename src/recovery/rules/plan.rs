@@ -230,7 +230,8 @@ fn check_lost_branch<F: Files>(
     notices: Notices,
 ) -> Result<(), Error> {
     let Some(dispute) = inherited.dispute() else { return Ok(()) };
-    if is_lossless || inherited.overlooked_rival().is_some() {
+    let is_archive_given = || inherited.overlooked_rival().is_none();
+    if is_lossless || !is_archive_given() {
         let fix = "Restore from that archive and a backup of its history; or to give it up, move those files away";
         return Err(refused(format!("{dispute}. {fix}")));
     }

@@ -164,8 +164,10 @@ fn replay<F: Files>(
     let first_order = recovered.ledger().last_order().get() + 1;
     let rosters = later_rosters(archives, history, recovered)?;
     let in_files = numbers_in(&history.pieces);
-    if in_files.contains(first_order) {
-        // Acknowledgements are not replayed, so backlogs overflow, and leave their older part to the archive.
+    let can_replay_anything = in_files.contains(first_order);
+    if can_replay_anything {
+        // A replay adds transactions but no acknowledgements, so backlogs may overflow and drop their oldest
+        // transactions. Those that no file has would then be lost.
         archives.unarchived = unarchived(recovered.ledger(), &in_files);
     }
     let mut stop = Stop::End;
@@ -271,12 +273,14 @@ fn later_rosters<F: Files>(
     Ok(rosters)
 }
 
-/// The last number that is known to exist although it could not be read: by the name of a damaged file, or by a later backup.
+/// The highest number after `cut` that is known to exist although the replay has not reached it. The name of any file
+/// of this history can show such a number, and so can the lineage's anchors, which include those of a later backup.
 fn promised_after<F: Files>(cut: u64, archives: &Archives<F>, lineage: &Lineage, history: &History) -> Option<u64> {
     let files =
         archives.files().iter().filter(|file| file.name.kind != Kind::Lost && !history.abandoned.contains(&file.name));
     let in_names = files.filter_map(|file| {
-        // The name of an open file has no last number.
+        // The name of an open file has 0 as its last number. If such a file is damaged, its first number is taken to
+        // have existed. For a closed file, both arms give the same.
         let last = if file.needs_repair() { file.name.last.max(file.name.first) } else { file.name.last };
         Some(last.min(lineage.shared_with(file.name.instance)?))
     });

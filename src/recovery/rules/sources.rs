@@ -204,8 +204,12 @@ impl Newest {
         let Some(contents) = other.held.journal.found().checkpoint else { return Ok(()) };
         let best = self.furthest.as_ref().map(|best| &best.recovered);
         // A journal that holds nothing later than the best ledger's time is not worth a replay.
-        if best.is_some_and(|best| !contents.goes_beyond(best.ledger().time(), best.ledger().time())) {
-            return Ok(());
+        if let Some(best) = best {
+            // `goes_beyond` has one bound for delivered entries and one for undelivered ones. Here both count alike.
+            let best_time = best.ledger().time();
+            if !contents.goes_beyond(best_time, best_time) {
+                return Ok(());
+            }
         }
         let path = other.path.clone();
         let meant = best.map_or(named, RecoveredState::instance);
@@ -251,25 +255,28 @@ impl<S: Storage> Journals<S> {
     /// another. Any instance but `only` is passed over.
     #[must_use]
     pub fn of(holdings: Vec<(PathBuf, Holding<S>)>, on_host: &[LineageFile], only: Option<Instance>) -> Self {
-        let mut lineages = on_host.to_vec();
-        lineages.extend(holdings.iter().map(|(_, holding)| holding.lineage.clone()));
+        // Any lineage file can show that a journal is old. The source's and the host's also matter if unreadable.
+        let mut all_lineages = on_host.to_vec();
+        all_lineages.extend(holdings.iter().map(|(_, holding)| holding.lineage.clone()));
         let mut journals = Self { own: Vec::new(), others: Vec::new() };
         for (path, holding) in holdings {
             let voted = holding.lineage.lineage().map(|lineage| lineage.vote.instance);
-            let own = holding.own();
-            let named = only.or(voted).unwrap_or(holding.named);
+            let own_index = holding.own();
+            // A server's other journals may be of any instance, so each goes with the instance that is expected:
+            // `only`, or the one in which the server last voted, or else the one that its instance file names.
+            let expected_instance = only.or(voted).unwrap_or(holding.named);
             for (index, held) in holding.journals.into_iter().enumerate() {
                 if only.is_some_and(|only| held.instance() != Some(only)) {
                     continue;
                 }
-                let age = Age::of(&held, &holding.lineage, on_host, &lineages);
+                let age = Age::of(&held, &holding.lineage, on_host, &all_lineages);
                 // The first journal is where the server looks, so it goes by the path of the whole source.
                 let path = if index == 0 { path.clone() } else { held.journal.path() };
                 let candidate = Candidate { path, held, age };
-                if index == own {
+                if index == own_index {
                     journals.own.push(candidate);
                 } else {
-                    journals.others.push((candidate, named));
+                    journals.others.push((candidate, expected_instance));
                 }
             }
         }

@@ -50,10 +50,12 @@ impl Voters {
         let mut taken = Vec::new();
         for list in lists {
             for (principal, ids) in list.ranges.as_deref().unwrap_or_default() {
+                // The reserved ids are the highest of all, so a range reaches into them only if its end does.
                 let Some(service) = votes::service_of(NodeId::new(*ids.end())) else { continue };
-                // A right for all reserved ids, or for a service and its votes, is no sign of another use.
-                let has_all = ids.contains(&votes::FIRST_SEQUENCE.get()) && ids.contains(&u32::MAX);
-                if !has_all && !list.names(*principal, service) {
+                let has_all_reserved = ids.contains(&votes::FIRST_SEQUENCE.get()) && ids.contains(&u32::MAX);
+                // A principal that is listed for a service is expected to be listed for its vote sequence too.
+                let is_meant_for_votes = has_all_reserved || list.names(*principal, service);
+                if !is_meant_for_votes {
                     taken.push(ids.clone());
                 }
             }

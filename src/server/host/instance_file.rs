@@ -189,7 +189,7 @@ pub struct InstanceFile {
     id: ServerId,
     cluster: KeyId,
     /// During a key change the file may name the cluster by its second key.
-    second: Option<KeyId>,
+    alternate_key_id: Option<KeyId>,
     /// Locked as long as it is open.
     lock: Option<File>,
 }
@@ -204,8 +204,8 @@ impl InstanceFile {
     }
 
     fn unlocked(dir: &Path, id: ServerId, keyring: &Keyring) -> Self {
-        let second = keyring.id(KeySlot::Old).or(keyring.id(KeySlot::Next));
-        Self { dir: dir.to_owned(), id, cluster: KeyId::of(keyring.current()), second, lock: None }
+        let alternate_key_id = keyring.id(KeySlot::Old).or(keyring.id(KeySlot::Next));
+        Self { dir: dir.to_owned(), id, cluster: KeyId::of(keyring.current()), alternate_key_id, lock: None }
     }
 
     /// What a start would read, if it may use the directory. Takes no lock, and creates nothing.
@@ -236,33 +236,36 @@ impl InstanceFile {
         &self.dir
     }
 
-    /// Names the cluster by these keys from now on, also in the file, which holds `saved`. An error changes nothing.
+    /// Switches to new keys. The file identifies its cluster by the id of the current key, so if that key changes, the
+    /// file is written anew with the contents `saved`. After an error, the old keys still apply.
     pub(crate) fn follow_keys(&mut self, keyring: &Keyring, saved: &Remembered) -> Result<(), InstanceFileError> {
-        // This reads the file, so it must come before the change of the name. Its error counts only if the file is then
-        // written.
-        let made_way = self.make_way(saved);
-        let before = self.cluster;
+        // The file on disk has the old key id, so it must be checked before `self.cluster` changes. A damaged file is
+        // moved aside in any case, but a failed check matters only if the file is to be overwritten.
+        let may_overwrite = self.check_owner_or_move_damaged(saved);
+        let old_key_id = self.cluster;
         self.cluster = KeyId::of(keyring.current());
-        // A file without an instance permits a bootstrap, so none is created here.
-        if before != self.cluster && (saved.instance != Instance::NONE || self.path().exists()) {
-            let written = made_way.and_then(|()| self.write(saved));
+        let has_key_changed = old_key_id != self.cluster;
+        // A file without an instance permits a bootstrap, so such a file is only rewritten here, and never created.
+        if has_key_changed && (saved.instance != Instance::NONE || self.path().exists()) {
+            let written = may_overwrite.and_then(|()| self.write(saved));
             if let Err(error) = written {
-                self.cluster = before;
+                self.cluster = old_key_id;
                 return Err(error);
             }
         }
-        self.second = keyring.id(KeySlot::Old).or(keyring.id(KeySlot::Next));
+        // During a key change, a file with the id of the keyring's other key also counts as this cluster's.
+        self.alternate_key_id = keyring.id(KeySlot::Old).or(keyring.id(KeySlot::Next));
         Ok(())
     }
 
     /// Writes the file of a running server, over whose directory a disk may have been mounted since the start.
     pub(crate) fn update(&self, own: &Remembered) -> Result<(), InstanceFileError> {
-        self.make_way(own)?;
+        self.check_owner_or_move_damaged(own)?;
         self.write(own)
     }
 
     /// Fails if the file is another's, or names another instance. Moves a damaged one aside.
-    fn make_way(&self, own: &Remembered) -> Result<(), InstanceFileError> {
+    fn check_owner_or_move_damaged(&self, own: &Remembered) -> Result<(), InstanceFileError> {
         match self.read() {
             Ok(found) if [Instance::NONE, own.instance].contains(&found.instance) => Ok(()),
             Ok(found) => Err(InstanceFileError::OtherInstance { path: self.path(), found: found.instance }),
@@ -299,7 +302,7 @@ impl InstanceFile {
         if cluster != self.cluster && (cluster == keyless || self.cluster == keyless) {
             return Err(InstanceFileError::OtherAuth { path, had_key: cluster != keyless });
         }
-        if cluster != self.cluster && Some(cluster) != self.second {
+        if cluster != self.cluster && Some(cluster) != self.alternate_key_id {
             return Err(InstanceFileError::OtherCluster(path));
         }
         if server != self.id.id() {

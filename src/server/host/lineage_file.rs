@@ -180,6 +180,7 @@ impl Contents {
         match regular::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text)) {
             Ok(_) => Ok(Self::parse(&text)),
             Err(cause) => match cause.raw_os_error() {
+                // An error without an errno says that this is no regular file, or that its text is not UTF-8.
                 None | Some(libc::ENOENT | libc::ENOTDIR | libc::ELOOP) => Ok(None),
                 // The whole directory is hidden from this user.
                 Some(libc::EACCES) if !path.exists() => Ok(None),

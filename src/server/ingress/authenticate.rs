@@ -136,6 +136,7 @@ impl Ingress {
                 self.metrics.client_duplicates.add(1);
                 Action::Drop
             }
+            // The datagram is of no current connection, or too old for its window, so it may or may not be a duplicate.
             Seen::Unknown => self.on_unconnected(caller, reply, body),
         }
     }

@@ -101,6 +101,12 @@ const SAFE_PAYLOAD: u16 = 1_232;
 const NARROW_FOR: Span = Span::secs(6);
 /// How long a stop word (the token that stops this server) is valid.
 const STOP_WORD_TTL: Span = Span::secs(10);
+/// The stop word of a reply that confirms the stop.
+const STOP_CONFIRMED: u64 = 0;
+/// The grant of a reply that says nothing about its client's credit.
+const NO_GRANT: u16 = 0;
+/// The count and the bytes of the requests that follow a lone request in its slot.
+const NO_TAIL: (usize, usize) = (0, 0);
 /// Maximum number of status queries ([`ordain_wire::status`]) answered in one turn.
 pub const LOOKS_MAX: usize = 8;
 /// Maximum number of datagrams that a worker reads between two turns, including some that arrive coalesced.
@@ -247,7 +253,7 @@ pub struct Ingress {
     secret: u64,
     about: About,
     /// A client that reports that longer datagrams do not reach it, and when it first reported that.
-    narrow: Option<(SocketAddr, LocalTime)>,
+    narrow_path_client: Option<(SocketAddr, LocalTime)>,
     looks: Vec<(Reply, Look)>,
     /// Buffers for one status reply and for its metrics.
     status_reply: Box<[u8]>,
@@ -291,7 +297,7 @@ impl Ingress {
             heavy_hitters: HeavyHitters::new(),
             secret: RandomState::new().hash_one(0),
             about: setup.about,
-            narrow: None,
+            narrow_path_client: None,
             looks: Vec::with_capacity(LOOKS_MAX),
             status_reply: vec![0; PAYLOAD_MAX].into(),
             status_metrics: vec![0; PAYLOAD_MAX].into(),
@@ -382,7 +388,21 @@ impl Ingress {
         }
     }
 
-    /// Passes a request to `order` with all of its data, and the `next` ones that continue it; or refuses it.
+    /// How many requests may follow one more request into the ring to `order`; `None` if not even that one fits.
+    ///
+    /// A heavy sender must leave a reserve to the others. In a ring of 1,024, each of its requests needs 128 free
+    /// slots: its own, and 127 that stay free. So with 130 free, the first request fits, and 2 may follow.
+    #[inline(always)]
+    fn room_for_tail(&mut self, is_heavy: bool) -> Option<usize> {
+        let must_stay_free =
+            if is_heavy { (self.requests.ring().capacity() / RESERVE_ONE_IN).saturating_sub(1) } else { 0 };
+        // `room` counts free slots only up to its argument, and no run has more than `RUN_MAX` requests.
+        let free = self.requests.room(must_stay_free + RUN_MAX);
+        free.checked_sub(must_stay_free + 1)
+    }
+
+    /// Passes a request with all of its data to `order`, or refuses it if the ring is full. Similar requests that
+    /// follow it in `next` go with it, as the tail of a run.
     #[inline(always)]
     fn on_request(
         &mut self,
@@ -393,13 +413,11 @@ impl Ingress {
         source: Source,
     ) {
         let timed = next.take_timed();
-        if !request.retry && (source.limit.is_some() || self.narrow.is_some()) {
+        // For the metrics, note when a client begins or ceases to state that its path carries only short datagrams.
+        if !request.retry && (source.limit.is_some() || self.narrow_path_client.is_some()) {
             self.note_size_limit(reply.address, source.limit);
         }
-        let reserved_slots =
-            if source.is_heavy { (self.requests.ring().capacity() / RESERVE_ONE_IN).saturating_sub(1) } else { 0 };
-        // The head takes one slot, and its tail may take those that are not reserved for other principals.
-        let Some(tail_max) = self.requests.room(reserved_slots + RUN_MAX).checked_sub(reserved_slots + 1) else {
+        let Some(tail_max) = self.room_for_tail(source.is_heavy) else {
             self.refuse(reply, request.request, Refusal::Overloaded, 0);
             return;
         };
@@ -412,7 +430,8 @@ impl Ingress {
                     slot.reply.room = SAFE_PAYLOAD;
                 }
                 if request.retry {
-                    // The server that ordered it may be dead, and its answer may need many datagrams.
+                    // A retry may be the first that this server hears of a client, and its answer may exceed what an
+                    // unvalidated address may be sent. So it may draw on a limited reserve that such addresses share.
                     slot.reply.trust = reply.trust.max(Trust::Reserve);
                 }
                 slot.want = Want::Place;
@@ -427,11 +446,12 @@ impl Ingress {
                 slot.instance = source.instance;
                 slot.set_payload(request.participants.bytes());
                 slot.set_run(data, |space| {
+                    // A request that asks for its timing goes alone: the slot keeps its times in the tail's space.
                     if next.is_at_request() && timed.is_none() {
                         // The call gets a copy, so that a lone request can stay in registers.
                         runs::take_tail(&{ *request }, data, next, tail_max, space)
                     } else {
-                        (0, 0)
+                        NO_TAIL
                     }
                 });
                 if let Some(timed) = timed {
@@ -476,12 +496,12 @@ impl Ingress {
     /// Records the size limit that a client states in a first attempt. In a retry, the limit may be only a precaution.
     /// One client is watched at a time, and its limit is published once it has stated one for `NARROW_FOR`.
     fn note_size_limit(&mut self, address: SocketAddr, limit: Option<u16>) {
-        match (limit, self.narrow) {
+        match (limit, self.narrow_path_client) {
             (Some(limit), Some((client, since))) if client == address && self.now.since(since) >= NARROW_FOR => {
                 self.metrics.narrow_client_bytes.set(limit.into());
             }
-            (Some(_), None) => self.narrow = Some((address, self.now)),
-            (None, Some((client, _))) if client == address => self.narrow = None,
+            (Some(_), None) => self.narrow_path_client = Some((address, self.now)),
+            (None, Some((client, _))) if client == address => self.narrow_path_client = None,
             _ => {}
         }
     }
@@ -598,7 +618,7 @@ impl Ingress {
             let mut body = BodyWriter::new(&mut bytes);
             let fits = put(&mut body);
             debug_assert!(fits.is_ok(), "the memory is of the size of the longer one");
-            packets.add(&reply, Instance::NONE, 0, body.bytes(), &mut send);
+            packets.add(&reply, Instance::NONE, NO_GRANT, body.bytes(), &mut send);
             packets.send_all(&mut send);
         };
         for (reply, challenge) in challenges.drain(..) {
@@ -613,8 +633,9 @@ impl Ingress {
     /// Sends this role's own replies, and then the answers and pages of `order`. Returns their number.
     fn send_replies(&mut self, io: &mut dyn Io) -> usize {
         let stop_reply = self.stop_sender.take().map(|reply| {
-            // The word 0 confirms that the server is stopping.
-            let word = if self.stop.is_with_all() { 0 } else { self.stop_word().max(1) };
+            // Until a STOP is accepted, the reply is a challenge: a nonzero word that the next STOP must repeat.
+            let is_cluster_stopping = self.stop.is_with_all();
+            let word = if is_cluster_stopping { STOP_CONFIRMED } else { self.stop_word().max(1) };
             (reply, StopWord { word })
         });
         let Self { packets, replies, pages, refusals, keys, metrics, now, about, looks, addresses, .. } = self;
@@ -638,7 +659,7 @@ impl Ingress {
         let mut reply_count = refusals.len() + looks.len();
         for (reply, look) in looks.drain(..) {
             let status = about.answer(&look, *now, &mut self.status_reply, &mut self.status_metrics);
-            packets.add(&reply, Instance::NONE, 0, status, &mut send);
+            packets.add(&reply, Instance::NONE, NO_GRANT, status, &mut send);
         }
         if let Some((reply, word)) = stop_reply {
             pack_own_reply(packets, &reply, |body| word.put(body), &mut send);
@@ -648,7 +669,7 @@ impl Ingress {
         }
         reply_count += pack_answers(packets, replies, metrics, *now, &mut send);
         reply_count += pages.pop_batch(TAKE_MAX, |slot| {
-            packets.add(&slot.reply, slot.instance, 0, slot.message(), &mut send);
+            packets.add(&slot.reply, slot.instance, NO_GRANT, slot.message(), &mut send);
         });
         metrics.told.add(reply_count as u64);
         packets.send_all(&mut send);
@@ -668,7 +689,7 @@ fn pack_own_reply(
     let mut body = BodyWriter::new(&mut bytes);
     let fits = put(&mut body);
     debug_assert!(fits.is_ok(), "a STOP_WORD or a REFUSED fits every slot");
-    packets.add(reply, Instance::NONE, 0, body.bytes(), send);
+    packets.add(reply, Instance::NONE, NO_GRANT, body.bytes(), send);
 }
 
 /// Packs the answers that `order` has queued, and records how long they have waited. Returns their number.

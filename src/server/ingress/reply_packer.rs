@@ -69,7 +69,7 @@ impl Packet {
     }
 
     /// Lowers the size limit to what the client's path carries. Every message fits the smallest possible limit.
-    fn narrow(&mut self, limit: u16) {
+    fn limit_to_path(&mut self, limit: u16) {
         // Zero means that the client has no limit.
         if limit == 0 {
             return;
@@ -82,7 +82,7 @@ impl Packet {
     }
 
     /// Pads a datagram to full length when another follows, so that both leave in one GSO batch.
-    fn fill_up(&mut self) {
+    fn pad_to_full_length(&mut self) {
         if self.extras.reads_pad() && !self.is_narrow {
             let mut body = BodyWriter::after(&mut self.bytes[ENVELOPE_LEN..], self.len);
             pad(&mut body, self.body_max);
@@ -273,10 +273,11 @@ impl Packets {
         let longest = self.body_max;
         let packet = self.packet_for(reply, instance, send);
         loop {
-            packet.narrow(reply.room);
-            // A page of records was already sized to fit when it was built.
-            let is_sized = packet.len == 0 && messages.first() != Some(&ANSWER);
-            let limit = if is_sized { longest - reply.extras.nonce_len() } else { packet.body_max };
+            packet.limit_to_path(reply.room);
+            // Only answers need to be split for the client's path. Any other reply is short, or is a page of records
+            // that was sized when it was built. So it may take the whole of an empty datagram.
+            let is_presized = packet.len == 0 && messages.first() != Some(&ANSWER);
+            let limit = if is_presized { longest - reply.extras.nonce_len() } else { packet.body_max };
             let len = packet.append(reply.session, messages, limit);
             if len > 0 {
                 packet.note_appended(reply.trust, grant);
@@ -287,7 +288,7 @@ impl Packets {
                 return;
             }
             messages = &messages[len..];
-            packet.fill_up();
+            packet.pad_to_full_length();
             send(packet);
             packet.begin(reply, instance, longest);
         }
@@ -305,7 +306,7 @@ impl Packets {
         let longest = self.body_max;
         let packet = self.packet_for(reply, instance, send);
         loop {
-            packet.narrow(reply.room);
+            packet.limit_to_path(reply.room);
             let appended = packet.append_run(reply.session, &mut run);
             if appended.is_ok() {
                 packet.note_appended(reply.trust, grant);
@@ -315,7 +316,7 @@ impl Packets {
                 debug_assert!(run.is_empty(), "an answer of a run fits an empty datagram");
                 return;
             }
-            packet.fill_up();
+            packet.pad_to_full_length();
             send(packet);
             packet.begin(reply, instance, longest);
         }

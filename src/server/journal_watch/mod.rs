@@ -88,8 +88,11 @@ impl JournalWatch {
         self.check_failure(stats);
         self.check_stall(order, stats, now);
         if !self.is_on {
+            // Without a journal, the whole state is saved at the stop, and no disk space is reserved for that.
             self.check_room(order, stats, now);
         }
+        // R-ONE-MORE: a bare majority of restarted servers waits for one more server, which would expose a journal that
+        // was restored from a backup.
         let waited = Span::new(order.one_more_wait_ns.get());
         let change = self.one_more.update(Some(waited > Span::default()), now, ONE_MORE_GRACE);
         if change == Change::Begun {

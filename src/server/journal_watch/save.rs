@@ -106,6 +106,8 @@ impl Keeper {
         let LastState { replica, link } = last;
         let closed = self.close_journal(link);
         let has_working_journal = self.is_on && self.thread.as_ref().is_some_and(|thread| thread.error().is_none());
+        // `mark` says where this server's vote is, for the file `lineage`, by which a start notices an outdated
+        // journal. If nothing new has reached the disk, the mark that was last sent to that file stays.
         let (on_disk, mark) = if has_working_journal {
             if let Err(why) = closed {
                 stats.warn("journal_not_closed", &format!("{why}. {TAIL_LOST}"));

@@ -36,18 +36,21 @@ pub(super) enum ReloadError {
 }
 
 /// Looks for a peer that has revoked or ended keys which `ring` still accepts. If there is one, returns what to log,
-/// and `ring` with what could be learnt from that peer. `names` are those whose revocation may be guessed.
+/// and `ring` with what could be learnt from that peer.
+///
+/// A peer sends only a digest of its keyring, which shows how many principals it has revoked, but not which. So this
+/// guesses among `names`, the principals known here, and checks the guesses against the digest.
 pub(super) fn catch_up(ring: &Keyring, names: &str, ask: &AskPeers) -> Option<(String, Keyring)> {
     let own = RingDigest::of(ring);
-    let (id, peer) = furthest_ahead(&own, ask([ring, ring]))?;
+    // `ask` makes two attempts, and takes the keyring that authenticates each. Here there is only one keyring to try.
+    let peer_digests = ask([ring, ring]);
+    let (id, peer) = furthest_ahead(&own, peer_digests)?;
     let mut known = ring.clone();
     if let Some(old) = key_ended_by(&peer, &own) {
         known.remove_key(old);
     }
-    // The peer's digest can refute a wrong guess only if it is at most `TERMS` revocations ahead.
-    let is_near = revocation_count(&peer, own.current.id) <= Some(own.current.revocations + TERMS as u64);
     let mut guessed = known.clone();
-    if is_near {
+    if !is_too_far_ahead(&peer, &own) {
         guess_revocations(&mut guessed, names, &peer);
     }
     // The guesses are used only if they add up to exactly the peer's revocations.
@@ -57,6 +60,13 @@ pub(super) fn catch_up(ring: &Keyring, names: &str, ask: &AskPeers) -> Option<(S
         ("revoked keys work here", known)
     };
     Some((format!("server {id} has revocations that this one lacks in its key file; {effect}"), ring))
+}
+
+/// Whether `peer` has so many more revocations than `own` that its digest would seem to confirm any guess. A digest
+/// holds `TERMS` terms of a polynomial, and so can refute a guess only across that many revocations.
+fn is_too_far_ahead(peer: &RingDigest, own: &RingDigest) -> bool {
+    let checkable_max = own.current.revocations + TERMS as u64;
+    revocation_count(peer, own.current.id).is_some_and(|count| count > checkable_max)
 }
 
 /// Of the peers that have more revocations than `own` or have ended its old key, the one with the most revocations.

@@ -92,12 +92,14 @@ enum Found {
     Good(Box<Keyring>),
     /// Why not, and the keys if they could be read.
     Bad(String, Option<Box<Keyring>>),
+    /// The peers have shown nothing that the key file lacks.
+    UpToDate,
     /// What a peer showed to be missing from the key file, and the keys with what could be learnt of it.
-    Behind(Option<(String, Box<Keyring>)>),
+    Behind(String, Box<Keyring>),
     /// The service manager handed the keys over at the start, and the server may not read the file itself.
-    Hidden,
+    RootOnly,
     /// What the refused file holds now. Nobody has asked to put it in force.
-    InFileNow(Option<Box<Keyring>>),
+    RefusedFileReread(Option<Box<Keyring>>),
 }
 
 enum Stage {
@@ -128,15 +130,15 @@ pub struct Reload {
     to_ingresses: Vec<Outlet<Option<Box<ClientKeys>>>>,
     hangups: Hangups,
     listener: Option<Listener>,
-    ask: Arc<AskPeers>,
+    ask_peers: Arc<AskPeers>,
     stage: Stage,
     /// The command that waits for the result.
-    asker: Option<UnixStream>,
+    command_socket: Option<UnixStream>,
     stuck: Vec<Receiver<Files>>,
     /// It stays until the file is fixed.
     refused: Option<Refused>,
     read_again: LocalTime,
-    is_hidden: bool,
+    is_file_root_only: bool,
 }
 
 impl Reload {
@@ -174,13 +176,13 @@ impl Reload {
             to_ingresses: Vec::new(),
             hangups: Hangups::default(),
             listener: None,
-            ask: Arc::new(|_| Vec::new()),
+            ask_peers: Arc::new(|_| Vec::new()),
             stage: Stage::Idle,
-            asker: None,
+            command_socket: None,
             stuck: Vec::new(),
             refused: None,
             read_again: LocalTime::default(),
-            is_hidden: false,
+            is_file_root_only: false,
         }
     }
 
@@ -205,7 +207,7 @@ impl Reload {
 
     /// Accepts `ordain key reload` from now on, and checks new keys against those of the peers.
     pub fn listen(&mut self, ask: Arc<AskPeers>) {
-        self.ask = ask;
+        self.ask_peers = ask;
         links::watch(self.path.iter().cloned().chain([self.rights.config.path().to_owned()]));
         self.listener = Listener::bind()
             .inspect_err(|cause| warn!("no socket for `ordain key reload`: {cause}; only SIGHUP reloads this server"))
@@ -282,44 +284,46 @@ impl Reload {
 
     /// Starts a read if a reload was asked for, or a refused file is due to be read again.
     fn begin(&mut self, now: LocalTime) {
-        self.asker = self.listener.as_ref().and_then(Listener::accept);
+        self.command_socket = self.listener.as_ref().and_then(Listener::accept);
         // A command counts as a SIGHUP, so that both ask for a reload in the same way.
-        if self.asker.is_some() {
+        if self.command_socket.is_some() {
             sighup::raise();
         }
-        let is_asked = self.hangups.take();
+        let is_reload = self.hangups.take();
         // Forget the threads that hung in a read and have come back since.
         self.stuck.retain(|thread| matches!(thread.try_recv(), Err(TryRecvError::Empty)));
-        let is_due = self.refused.is_some() && !self.is_hidden && self.stuck.is_empty() && now >= self.read_again;
-        if is_asked || is_due {
-            self.read_files(now, is_asked);
+        // A refused file is read again to notice that it was fixed, which is futile if only root may read it.
+        let is_due = self.refused.is_some() && !self.is_file_root_only && self.stuck.is_empty() && now >= self.read_again;
+        if is_reload || is_due {
+            self.read_files(now, is_reload);
         }
     }
 
-    /// Has a thread read the keys. If a reload `is_asked` for, the thread also judges them, and reads the rights.
-    fn read_files(&mut self, now: LocalTime, is_asked: bool) {
+    /// Has a thread read the keys. For a reload, the thread also judges them, and reads the rights.
+    fn read_files(&mut self, now: LocalTime, is_reload: bool) {
         self.read_again = now.plus(READ_AGAIN);
         let path = self.path.clone();
         let config = Arc::clone(&self.rights.config);
         let ended = self.revocations.ended();
         let ring = self.ring.clone();
-        let ask = Arc::clone(&self.ask);
-        let asker = self.asker.as_ref().map(UnixStream::try_clone);
-        self.read(now, move || {
-            let keys = match read_offer(path, asker) {
-                Err(Found::Hidden) => Found::Hidden,
+        let ask_peers = Arc::clone(&self.ask_peers);
+        let command_socket = self.command_socket.as_ref().map(UnixStream::try_clone);
+        self.run_in_background(now, move || {
+            let keys = match read_offer(path, command_socket) {
+                // This is reported even without a reload, so that the periodic reads of a refused file end.
+                Err(Found::RootOnly) => Found::RootOnly,
                 // Nobody has asked for a reload, so this read only shows whether the refused file was fixed.
-                offer if !is_asked => Found::InFileNow(offer.ok().map(|offer| Box::new(offer.keys))),
-                Ok(offer) => judge(offer, &ring, ended, &*ask),
+                offer if !is_reload => Found::RefusedFileReread(offer.ok().map(|offer| Box::new(offer.keys))),
+                Ok(offer) => judge(offer, &ring, ended, &*ask_peers),
                 Err(found) => found,
             };
-            let config = is_asked.then(|| rights::reload::read(&config));
+            let config = is_reload.then(|| rights::reload::read(&config));
             Files { keys, config }
         });
     }
 
     /// Runs `files` on a new thread, whose result `finish_reading` collects.
-    fn read(&mut self, now: LocalTime, files: impl FnOnce() -> Files + Send + 'static) {
+    fn run_in_background(&mut self, now: LocalTime, files: impl FnOnce() -> Files + Send + 'static) {
         let (found, thread) = channel();
         let supervisor = std::thread::current();
         let read = move || {
@@ -338,10 +342,10 @@ impl Reload {
     fn take(&mut self, found: Found, instance_file: &mut InstanceFile, saved: Remembered, stats: &mut StatsFile) {
         match found {
             Found::Good(ring) => self.put_in_force(ring, instance_file, saved, stats),
-            // The peers have shown nothing that the key file lacks.
-            Found::Behind(None) => {}
-            Found::Behind(Some((why, ring))) => {
-                // What was learnt comes into force, but the file counts as refused until it has that too.
+            Found::UpToDate => {}
+            Found::Behind(why, ring) => {
+                // What was learnt comes into force, but the file counts as refused until it has that too. The keys that
+                // were in force so far stand for the file's contents.
                 let in_file = Box::new(self.ring.clone());
                 let why = format!("{why}. Copy that server's key file here, and reload");
                 self.put_in_force(ring, instance_file, saved, stats);
@@ -350,17 +354,19 @@ impl Reload {
             }
             Found::NoKeys => self.answer(Ok("this cluster has no keys")),
             Found::Bad(why, ring) => self.refuse(&why, ring, stats),
-            Found::Hidden => {
-                if !self.is_hidden && self.refused.is_none() {
+            Found::RootOnly => {
+                if !self.is_file_root_only && self.refused.is_none() {
                     info!(
                         "SIGHUP alone reloads no keys, since only root may read them: use `systemctl reload` for that"
                     );
                 }
-                self.is_hidden = true;
+                self.is_file_root_only = true;
             }
-            Found::InFileNow(ring) => {
+            Found::RefusedFileReread(ring) => {
                 let follows =
                     ring.as_ref().is_some_and(|ring| RingDigest::of(&self.ring).leads_to(&RingDigest::of(ring)));
+                // Keys that follow those in force can be refused too, as when a peer lags. So the file must also differ
+                // from what was refused.
                 let has_changed = self.refused.as_ref().is_some_and(|refused| refused.keys != ring);
                 // The file was fixed: it now has the keys in force or their next step, and lacks no revocation.
                 if follows && has_changed {
@@ -392,21 +398,21 @@ impl Reload {
     }
 
     /// Hands new keys to every role.
-    fn hand_to_roles(&mut self, ring: Keyring) {
-        // The rings are empty: a reload ends only once every role has taken its keys.
+    fn hand_to_roles(&mut self, keyring: Keyring) {
+        // No push can fail: the queues are empty, since a reload ends only once every role has taken its keys.
         for outlet in &mut self.to_order {
-            drop(outlet.push(Some(PeerKeys::new(&ring))));
+            drop(outlet.push(Some(PeerKeys::new(&keyring))));
             outlet.flush();
         }
         for outlet in &mut self.to_ingresses {
-            drop(outlet.push(Some(Box::new(ClientKeys::new(&ring)))));
+            drop(outlet.push(Some(Box::new(ClientKeys::new(&keyring)))));
             outlet.flush();
         }
-        if ring.id(KeySlot::Old) != self.ring.id(KeySlot::Old) {
+        if keyring.id(KeySlot::Old) != self.ring.id(KeySlot::Old) {
             self.old_since = clock::monotonic();
         }
-        self.revocations.follow(&ring);
-        self.ring = ring;
+        self.revocations.follow(&keyring);
+        self.ring = keyring;
         self.refused = None;
         self.stage = Stage::Passing;
     }
@@ -439,19 +445,16 @@ impl Reload {
         self.refused = Some(Refused { why: text, keys: ring });
     }
 
+    /// Passes on the rights that were read, logs the result, and keeps it for the answer to the command.
     fn take_rights(&mut self, read: Result<Config, String>, stats: &mut StatsFile) {
         let result = match read {
             Ok(config) => Ok(self.rights.take(config)),
             Err(why) => Err(format!("rights were not reloaded, and those in force stay: {why}")),
         };
         match &result {
-            Ok(text) => {
-                // The text is empty if there is nothing to say. Otherwise it is written to follow the answer on the
-                // keys.
-                if let Some(change) = text.strip_prefix("; ") {
-                    info!("{change}");
-                }
-            }
+            Ok(remarks) if remarks.is_empty() => {}
+            // Each remark begins with "; ", to follow the answer on the keys. A line of the log must not begin so.
+            Ok(remarks) => info!("{}", remarks.trim_start_matches("; ")),
             Err(text) if result != self.rights_answer => stats.error("rights_reload", text),
             Err(_) => {}
         }
@@ -478,8 +481,8 @@ impl Reload {
         let rights = self.rights_answer.clone().unwrap_or_else(|why| format!("; {why}"));
         let unsaved = if is_saved { "" } else { "; its revocations are not on disk yet: check that of state_dir" };
         let text: String = format!("{keys_text}{rights}{unsaved}").chars().take(ANSWER_MAX).collect();
-        if let Some(asker) = self.asker.take() {
-            socket::answer(&asker, if keys.is_ok() && self.rights_answer.is_ok() { Ok(&text) } else { Err(&text) });
+        if let Some(stream) = self.command_socket.take() {
+            socket::answer(&stream, if keys.is_ok() && self.rights_answer.is_ok() { Ok(&text) } else { Err(&text) });
         }
     }
 
@@ -488,16 +491,20 @@ impl Reload {
     fn compare_if_new(&mut self, metrics: &RoleMetrics, now: LocalTime) {
         let order = &metrics.order;
         let is_idle = matches!(self.stage, Stage::Idle) && self.keys_answer.is_none();
-        // It has joined: it has received a snapshot, or its restored instance has got past the first epoch.
-        let has_peers = order.snapshots_taken.get() > 0 || (order.parent.get() != 0 && order.epoch.get() > 0);
-        if self.is_new && is_idle && has_peers {
+        let has_received_snapshot = order.snapshots_taken.get() > 0;
+        // The servers of a restored instance need no snapshot. They have met once they are past the first epoch.
+        let has_joined = has_received_snapshot || (order.parent.get() != 0 && order.epoch.get() > 0);
+        if self.is_new && is_idle && has_joined {
             self.is_new = false;
             let ring = self.ring.clone();
-            let ask = Arc::clone(&self.ask);
+            let ask_peers = Arc::clone(&self.ask_peers);
             let config = Arc::clone(&self.rights.config);
-            self.read(now, move || {
-                let behind = check::catch_up(&ring, &rights::known_names(&config), &*ask);
-                Files { keys: Found::Behind(behind.map(|(why, ring)| (why, Box::new(ring)))), config: None }
+            self.run_in_background(now, move || {
+                let keys = match check::catch_up(&ring, &rights::known_names(&config), &*ask_peers) {
+                    Some((why, learnt)) => Found::Behind(why, Box::new(learnt)),
+                    None => Found::UpToDate,
+                };
+                Files { keys, config: None }
             });
         }
     }
@@ -534,12 +541,12 @@ fn bad(cause: &impl ToString) -> Found {
     Found::Bad(cause.to_string(), None)
 }
 
-/// The keys that a command hands over through `asker`, or else those in the key file. A cluster without keys has no
+/// The keys that a command hands over through its socket, or else those in the key file. A cluster without keys has no
 /// `path`.
-fn read_offer(path: Option<PathBuf>, asker: Option<std::io::Result<UnixStream>>) -> Result<socket::Offer, Found> {
+fn read_offer(path: Option<PathBuf>, command_socket: Option<std::io::Result<UnixStream>>) -> Result<socket::Offer, Found> {
     let path = path.ok_or(Found::NoKeys)?;
-    match asker {
-        Some(asker) => asker.and_then(|asker| socket::handed(&asker, &path)).map_err(|cause| bad(&cause)),
+    match command_socket {
+        Some(cloned) => cloned.and_then(|stream| socket::handed(&stream, &path)).map_err(|cause| bad(&cause)),
         None => read_file(&path).map(|keys| socket::Offer { keys, is_forced: false }),
     }
 }
@@ -549,7 +556,7 @@ fn read_offer(path: Option<PathBuf>, asker: Option<std::io::Result<UnixStream>>)
 fn read_file(path: &Path) -> Result<Keyring, Found> {
     match regular::open(path) {
         Err(cause) if cause.kind() == ErrorKind::PermissionDenied => match std::env::var_os("CREDENTIALS_DIRECTORY") {
-            Some(_) => Err(Found::Hidden),
+            Some(_) => Err(Found::RootOnly),
             None => {
                 Err(bad(&format!("{cause}; give it to this server's user, or run `ordain key reload` as its owner")))
             }
@@ -582,7 +589,7 @@ mod tests {
         let lock = Arc::new(RwLock::new(()));
         let waits = Arc::clone(&lock);
         let shut = lock.write().unwrap();
-        reload.ask = Arc::new(move |_| waits.read().map(|_| Vec::new()).unwrap());
+        reload.ask_peers = Arc::new(move |_| waits.read().map(|_| Vec::new()).unwrap());
         let mut now = LocalTime::default();
         let mut poll = |reload: &mut Reload| {
             now = now.plus(TIMEOUT);

@@ -26,7 +26,8 @@ impl Ports {
 
     /// Reserves a block whose ports are all free.
     pub fn reserve() -> io::Result<Self> {
-        // A process does not soon repeat a block, since its threads may move to networks where a guard is not seen.
+        // A block is reserved by a bound socket, which a thread in another network namespace does not see. So this
+        // counter also keeps the threads of one process from trying the same block soon again.
         static TRIED: AtomicU32 = AtomicU32::new(0);
         for _ in 0..BLOCKS {
             // Relaxed: the counter guards no other data; its partners are the other calls of this function.

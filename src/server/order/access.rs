@@ -9,7 +9,7 @@ use crate::rights::votes::Objection;
 use crate::rights::{Right, Rights};
 
 /// How many requests were stamped, without those stamped again. It grows by at most one with each that is admitted.
-fn admitted(replica: &Replica<Waiter>) -> u64 {
+fn admitted_count(replica: &Replica<Waiter>) -> u64 {
     replica.counters().stamped.saturating_sub(replica.counters().restamped)
 }
 
@@ -19,7 +19,7 @@ impl Order {
         if !self.out.guard.is_changing() {
             return;
         }
-        let Some(old_rights) = self.out.guard.change(now, admitted(&self.replica)) else { return };
+        let Some(old_rights) = self.out.guard.change(now, admitted_count(&self.replica)) else { return };
         self.out.forget_late_retries();
         self.give_readers_their_rights();
         // The supervisor frees them once this thread lets go. If the readers still shared their list then, this thread
@@ -44,6 +44,9 @@ pub(super) enum Access {
 }
 
 /// Judges a request that `write.allowed` does not permit, or that names an id which is reserved for votes.
+///
+/// A client takes the refusal `forbidden` to mean that no attempt of its transaction is ordered through this server.
+/// While a change of rights leaves that in doubt, a request that lacks a right is dropped instead of refused.
 #[cold]
 pub(super) fn judge(
     replica: &mut Replica<Waiter>,
@@ -59,21 +62,44 @@ pub(super) fn judge(
         None => return Access::Submit,
         Some(Objection::Lacks(right, id)) => Why::Lacks(right, Some(id)),
         Some(Objection::VoteSequence { service, since }) => {
-            out.guard.note_vote_sequence(principal, since, admitted(replica));
+            // The id was an ordinary participant until the entry `since`, so an earlier attempt may have been admitted.
+            // The guard must treat that entry as a change of rights.
+            out.guard.note_vote_sequence(principal, since, admitted_count(replica));
             Why::Lacks(Right::Act, Some(service))
         }
     };
     let is_granted_by = |rights: &Rights| objection(rights).is_none();
-    if !out.guard.may_forbid(now, principal, is_granted_by, admitted(replica), wide(replica.under_way())) {
-        // The rights are changing, so an earlier attempt may yet be ordered. The client gets no answer, and retries.
+    // The two counts show the guard whether a request from before the last change of rights is still in flight.
+    let admitted = admitted_count(replica);
+    let in_flight = wide(replica.under_way());
+    let is_refusal_safe = out.guard.may_forbid(now, principal, is_granted_by, admitted, in_flight);
+    if !is_refusal_safe {
+        // The request is dropped without an answer, and its client retries.
         return Access::Denied;
     }
+    refuse_unless_known(replica, now, new, slot, waiter, why, out)
+}
+
+/// Refuses a request that lacks a right, and notes `why` for the log. But a retry of a request that was admitted
+/// earlier is still owed its outcome, so it goes on to the replica.
+#[cold]
+fn refuse_unless_known(
+    replica: &mut Replica<Waiter>,
+    now: LocalTime,
+    new: &Submission<'_>,
+    slot: &RequestSlot,
+    waiter: Waiter,
+    why: Why,
+    out: &mut Out,
+) -> Access {
+    // The refusal names the packet that it answers, because a later attempt may meet other rights.
     out.forbidden_packet = slot.arrival().packet;
     let is_refused = replica.forbid(new, waiter, out);
-    // The request is in flight or has its outcome, or the ledger is behind. A submission then stamps nothing.
     if !is_refused {
+        // The request is in flight or has its outcome, or the ledger is behind. In each case the replica only replies
+        // to a submission, and orders nothing new.
         return Access::Submit;
     }
-    out.guard.denials.note(now, principal, waiter.reply.address, why);
+    out.guard.denials.note(now, new.request.principal, waiter.reply.address, why);
     Access::Denied
 }

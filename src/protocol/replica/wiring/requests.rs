@@ -41,16 +41,16 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// Suspends R-ONCE if a process that could otherwise join does not know that rule. Returns whether that process
-    /// must wait for its snapshot.
+    /// Suspends R-ONCE, the check of retry tokens, if a process that could otherwise join has a build without it.
+    /// Returns whether that process must wait for its snapshot, because entries with tokens may still follow.
     pub(crate) fn suspend_idempotency_for(&mut self, now: Now, from: Sender) -> bool {
         if from.supports(Features::ONCE) || !self.is_member() {
             return false;
         }
         let is_still_in_force = self.idempotency.on_older_build(now.local, &self.ledger);
         if is_still_in_force {
-            // Any entry without a number ends the rule, but an idle cluster has none. Ending a session that does not
-            // exist has no other effect.
+            // The ledger stops checking at the first entry without a retry token, but an idle cluster appends no
+            // entries. So append a no-op: the end of a session that does not exist.
             self.append_session_end(now, Principal::default(), SessionId::default());
         }
         self.idempotency.bars(now.local, from, &self.ledger)
@@ -67,21 +67,23 @@ impl<W: Copy> Replica<W> {
         self.ledger.history_for(asked, fit)
     }
 
-    /// Acts on how a client's landmark fits (R-LANDMARK). Returns true if the ledger is about to tell more.
+    /// Records a rollback that a client's landmark reveals, or appends a barrier if the ledger cannot tell yet
+    /// (R-LANDMARK). Returns true if the caller should wait for that barrier.
     ///
-    /// A ledger that was rolled back looks like one that lags, until it has delivered something new. So a server that
-    /// has delivered nothing since its stream began orders a barrier.
+    /// A ledger that was rolled back looks like one that lags, until it has delivered something new. So the barrier is
+    /// needed only at a server that has delivered nothing since its stream began.
     pub fn note_fit(&mut self, now: Now, landmark: Landmark, fit: Fit) -> bool {
         // The sequence of an expired participant begins again, which is no rollback.
         let may_have_expired = self.settings.participant_ttl.is_some() && landmark.order < self.ledger.retained_from();
         if fit == Fit::Lost && !may_have_expired {
             self.counters.rolled_back_from = self.counters.rolled_back_from.max(landmark.order.get());
         }
-        let is_unsure = fit == Fit::Ahead
-            && self.streams.own().is_some_and(|own| self.ledger.time() <= own.snapshot_row().ts0)
-            && self.has_quorum(now)
-            // Then every member can read a barrier, also one that has not been heard since the restart.
-            && self.ledger.checks_retries();
+        // All timestamps of a stream are above its `ts0`.
+        let has_delivered_nothing_new =
+            || self.streams.own().is_some_and(|own| self.ledger.time() <= own.snapshot_row().ts0);
+        // Every build that checks retries can read a barrier. The ledger also vouches for members that are unheard.
+        let all_read_barriers = || self.ledger.checks_retries();
+        let is_unsure = fit == Fit::Ahead && has_delivered_nothing_new() && self.has_quorum(now) && all_read_barriers();
         if is_unsure {
             self.append_barrier(now);
         }
@@ -132,13 +134,15 @@ impl<W: Copy> Replica<W> {
             return Ok(());
         }
         if self.ledger.data_limits().is_some() {
+            // The ledger has limits only once data is in force, so this check has passed before.
             return Ok(());
         }
         match self.negotiation().support_for(Features::DATA, now) {
             Support::All => Ok(()),
             Support::NotAll => Err(Declined::Unsupported),
             Support::Unknown if self.expects_profiles(now) => Err(Declined::NotNow),
-            // Older builds keep no profiles. If no running member knows the one that is down, waiting would never end.
+            // Servers pass on each member's profile, which lists its features, but older builds do not. If no running
+            // member has the profile of a member that is down, waiting would never end.
             Support::Unknown => Ok(()),
         }
     }
@@ -157,8 +161,10 @@ impl<W: Copy> Replica<W> {
             return true;
         }
         let Some(limits) = self.data_offers().and_then(|offers| offers.agreed()) else { return false };
-        // An unknown offer has kept the limits low. Older builds make theirs only once data is in force.
-        if limits != self.data_limits_or_offer() {
+        let smallest_known_offer = self.data_limits_or_offer();
+        if limits != smallest_known_offer {
+            // The limits are cautious because a member's offer is unknown. Older builds make their offers only once
+            // data is in force, so new quotas wait a while for the limits to rise.
             self.commands.expect_offers(now.local);
         }
         self.append_data_limits(now, limits)
@@ -274,6 +280,7 @@ impl<W: Copy> Replica<W> {
         }
         self.commands.barriers.on_append(key);
         if self.settings.mutation().is(RemovedRule::ReadWithoutBarrier) {
+            // A barrier is complete when its entry, a session end, is delivered. This test mutation does not wait.
             self.commands.barriers.on_session_end(key.session);
         }
         true

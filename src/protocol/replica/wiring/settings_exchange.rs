@@ -91,6 +91,7 @@ impl<W: Copy> Replica<W> {
             }
         }
         let Some(table_limits) = agreed.tables else { return true };
+        // The limits are encoded in an entry's key and transaction id. Its real timestamp comes when it is appended.
         let Entry { principal, session, request, tx, .. } = table_limits.entry(Timestamp::default());
         self.append_control_entry(now, RequestKey { principal, session, request }, tx)
     }
@@ -120,8 +121,10 @@ impl<W: Copy> Replica<W> {
         out.event(Event::SettingsDiffer { server: from.server, index, mine, theirs, why });
     }
 
-    /// Whether the sender's settings or features keep it out. Reports a mismatch to the sender and to the log.
-    /// For a sender that does not know R-ONCE, it may also append an entry that suspends that rule.
+    /// Handles the settings of a process that asks to join, and returns true if it may not join now.
+    ///
+    /// A mismatch is reported to the sender and to the log. Without a mismatch, an older build may still have to wait,
+    /// and an entry may be appended for it that suspends the check of retry tokens (R-ONCE).
     pub(crate) fn refuses_settings(&mut self, now: Now, from: Sender, terms: &Terms, out: &mut impl Outbox<W>) -> bool {
         if let Some(event) = why_kept_out(from, &self.ledger, &self.settings) {
             out.event(event);
@@ -133,7 +136,8 @@ impl<W: Copy> Replica<W> {
         let found = self.state.settings_exchange.mismatch(from, terms, support, &self.settings_view());
         let Some((mismatch, why)) = found else { return self.delays_older_build(now, from) };
         if why == Apart::Older && support == Support::Unknown {
-            // The peers' features are not known yet. The sender will ask again.
+            // This setting may differ unless a peer has an older build, which is not known yet. So nothing is reported,
+            // and the sender will ask again.
             return true;
         }
         let SettingsMismatch { index, mine, yours: theirs } = mismatch;

@@ -96,24 +96,36 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// Fetches a snapshot whenever a stall has lasted for another timeout. Returns when to call again.
-    pub(crate) fn poll_stalled_change(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+    /// Begins a stall if the epoch change lacks room for its new streams, and ends a stall that is over.
+    #[inline(always)]
+    fn update_stall(&mut self, now: Now) {
         let position = self.position();
-        let timeout = self.reply_timeout();
-        // R-ROOM: a value whose new streams find no free slots stalls the change, as does a frame that finds no room.
-        if self.state.change.wanted().any(|next| !self.streams.has_room_for(next)) {
+        let lacks_stream_slots = self.state.change.wanted().any(|proposed| !self.streams.has_room_for(proposed));
+        if lacks_stream_slots {
             self.state.lagging.stall_at(now.local, position);
         }
+        // A stall from an earlier turn is over if this server has delivered an entry or entered a new epoch since.
         self.state.lagging.end_stall_unless_at(position);
         if self.settings.mutation().is(RemovedRule::StallPerBallot) && self.state.change.wanted().next().is_none() {
+            // This test mutation forgets the stall between two ballots.
             self.state.lagging.stall = None;
         }
+    }
+
+    /// R-ROOM: fetches a snapshot each time that a stall has lasted for another timeout. Returns when to call again.
+    ///
+    /// An epoch change is stalled here if it needs room for a frame or a stream. Only delivery frees room, but delivery
+    /// waits for the change. The snapshot of a peer that has delivered more breaks that deadlock.
+    pub(crate) fn poll_stalled_change(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
+        let timeout = self.reply_timeout();
+        self.update_stall(now);
         let Some(stall) = &mut self.state.lagging.stall else { return LocalTime::NEVER };
         if now.local < stall.since.plus(timeout) {
             return stall.since.plus(timeout);
         }
         stall.since = now.local;
         self.catch_up_by_snapshot(now, SnapshotReason::NoRoom { epoch: self.epoch().next() }, self.quorum.peers(), out);
+        // A new transfer has its first request to send, so the next turn is due at once.
         now.local
     }
 

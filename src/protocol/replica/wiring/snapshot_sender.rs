@@ -15,7 +15,8 @@ impl<W: Copy> Replica<W> {
     /// Handles SNAP_REQ. A first request with a valid nonce may begin a transfer, which aborts any checkpoint that is
     /// being written.
     pub(crate) fn on_snap_request(&mut self, now: Now, from: Sender, request: &SnapRequest, out: &mut impl Outbox<W>) {
-        // A learner's state may be incomplete, and a process that may not join needs none.
+        // A learner's state may be incomplete, and a process that may not join needs no snapshot. A build that cannot
+        // read retry tokens is barred for as long as entries may carry them (R-ONCE).
         if !self.is_member_or_heir()
             || why_kept_out(from, &self.ledger, &self.settings).is_some()
             || self.idempotency.bars(now.local, from, &self.ledger)
@@ -26,7 +27,8 @@ impl<W: Copy> Replica<W> {
         let has_priority =
             self.is_named(from) && self.snapshot_sender.current().is_some_and(|(to, _)| !self.is_named(to));
         match self.snapshot_sender.on_request(now.local, from, request, has_priority, &mut self.ledger) {
-            // An urgent checkpoint goes first. The receiver repeats its request, or turns to another server.
+            // The journal needs the ledger's only snapshot for an urgent checkpoint, which goes first. The receiver
+            // repeats its request, or turns to another server.
             NextStep::Begin if self.journal.needs_snapshot() => {}
             // The first request has no position, so that field carries the nonce.
             NextStep::Begin if self.state.nonces.is_valid(now.local, from.server, request.from) => {
@@ -39,14 +41,15 @@ impl<W: Copy> Replica<W> {
                 self.snapshot_sender.begin(now.local, from, request.credit, source);
                 self.counters.snapshots_given += 1;
             }
-            outcome => self.reply_to_receiver(now, from.server, request.id, outcome, out),
+            // This includes `Begin` without a valid nonce, which is answered with a challenge.
+            outcome => self.carry_out_step(now, from.server, request.id, outcome, out),
         }
     }
 
     pub(crate) fn on_snap_range(&mut self, now: Now, from: Sender, range: &SnapRange, out: &mut impl Outbox<W>) {
         let outcome =
             self.snapshot_sender.on_range(now.local, from, range, &mut self.counters.snapshot_requests_dropped);
-        self.reply_to_receiver(now, from.server, range.id, outcome, out);
+        self.carry_out_step(now, from.server, range.id, outcome, out);
     }
 
     /// Handles an operator's BACKUP, and writes its rows to `buffer`. Any process that has a ledger serves it.
@@ -66,7 +69,9 @@ impl<W: Copy> Replica<W> {
         rows.ok_or(Refusal::Overloaded)
     }
 
-    fn reply_to_receiver(&mut self, now: Now, to: ServerId, id: u64, outcome: NextStep, out: &mut impl Outbox<W>) {
+    /// Carries out a step that begins no transfer: replies to the receiver `to` of snapshot `id`, or adjusts the
+    /// backpressure on clients to its progress. The caller passes `Begin` only if the request lacked a valid nonce.
+    fn carry_out_step(&mut self, now: Now, to: ServerId, id: u64, outcome: NextStep, out: &mut impl Outbox<W>) {
         match outcome {
             NextStep::Progress if self.slows_down_for(to) => {
                 match self.snapshot_sender.brake(&self.ledger, &self.streams) {
@@ -76,7 +81,7 @@ impl<W: Copy> Replica<W> {
                 }
             }
             NextStep::Nothing | NextStep::Progress => {}
-            // A request with a valid nonce does not get here, so the receiver needs a new one.
+            // The challenge brings the receiver a nonce for its next request.
             NextStep::Begin => self.send_challenge(now, to, out),
             NextStep::Gone => {
                 // An end of zero says that the snapshot no longer exists.
@@ -100,7 +105,7 @@ impl<W: Copy> Replica<W> {
                 }),
                 Err(_overtaken) => {
                     self.snapshot_sender.finish(to, &mut self.ledger);
-                    self.reply_to_receiver(now, to.server, id, NextStep::Gone, out);
+                    self.carry_out_step(now, to.server, id, NextStep::Gone, out);
                 }
                 Ok(None) => break,
             }

@@ -95,7 +95,7 @@ impl<W: Copy> Replica<W> {
         self.transport.due()
     }
 
-    /// Returns true if the fragment completes a datagram that proves its sender alive.
+    /// Handles PIECE, a fragment of a datagram. Returns true if it completes a datagram that proves its sender alive.
     pub(crate) fn on_piece(
         &mut self,
         now: Now,
@@ -105,8 +105,9 @@ impl<W: Copy> Replica<W> {
         out: &mut impl Outbox<W>,
     ) -> bool {
         let Some(whole) = self.transport.on_fragment(&from, piece) else { return false };
-        let is_alive = if PathMessage::is_all_of(whole.body()) {
-            // Nested fragments violate the protocol, and would allow unbounded recursion.
+        let is_nested_path_message = PathMessage::is_all_of(whole.body());
+        let is_alive = if is_nested_path_message {
+            // Probes and fragments are never fragmented. Nested fragments would allow unbounded recursion.
             self.counters.messages_refused += 1;
             false
         } else {

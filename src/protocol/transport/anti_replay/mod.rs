@@ -55,6 +55,11 @@ const RENEW_INTERVAL: Span = Span::millis(400);
 const CHALLENGE_INTERVAL: Span = Span::millis(1);
 /// Marks a DELAY_REQ as a challenge to an older build. A real clock reading never has this bit.
 const CHALLENGE_BIT: u64 = 1 << 63;
+/// Marks a challenge that validates an address. No other challenge has this bit.
+const VALIDATION_BIT: u64 = 1;
+/// What a CHECK has in the place of a challenge or an answer that it does not carry.
+const NO_CHALLENGE: u64 = 0;
+const NO_ANSWER: u64 = 0;
 
 const _: () = assert!(REPLY_MAX <= OVERHEAD);
 
@@ -192,9 +197,9 @@ impl Peer {
         seen
     }
 
-    /// Starts accepting the datagrams that follow a timely answer. That is stale if a later datagram was already
-    /// accepted.
-    fn prove<A>(&mut self, now: LocalTime, arrival: &Arrival<'_, A>) -> Verdict {
+    /// The sender has answered a recent challenge, so its later datagrams are accepted from now on. Returns `Met`, for
+    /// first contact, or `Stale` if a datagram at least as new as the answer was accepted before.
+    fn accept_challenge_answer<A>(&mut self, now: LocalTime, arrival: &Arrival<'_, A>) -> Verdict {
         match self.known(arrival.from.incarnation) {
             Some(known) if arrival.postmark.mark <= known.window.newest() => return Verdict::Stale,
             Some(_) => {}
@@ -207,7 +212,7 @@ impl Peer {
         Verdict::Met
     }
 
-    /// The CHECK for incarnation `inc`, which echoes what was received from it. A `challenge` or `answer` of 0 is none.
+    /// The CHECK for incarnation `inc`, which echoes what was received from it.
     fn check(&self, inc: Incarnation, challenge: u64, answer: u64) -> Check {
         let known = self.incarnations.iter().find(|known| known.inc == Some(inc));
         let (heard, heard_proofs) =
@@ -255,7 +260,7 @@ struct Validation<A> {
 
 /// Challenges are even numbers, except those of a [`Validation`], so that no other answer can validate an address.
 const fn challenge(now: LocalTime) -> u64 {
-    now.get() & !1
+    now.get() & !VALIDATION_BIT
 }
 
 /// One process's replay protection, for all its peers.
@@ -342,51 +347,77 @@ impl<A: Copy + Eq> AntiReplay<A> {
         if check.inc != me.incarnation {
             return (Verdict::Stale, None);
         }
-        let peer = &mut self.peers[arrival.from.server.index()];
-        let heard = Mark { era: check.heard_era, sent: check.heard_sent };
-        if heard > self.marker.last() || check.heard_proofs > peer.own_proofs {
-            // R-RESTORED: the peer has received more from this incarnation than it remembers sending.
+        let echoed_mark = Mark { era: check.heard_era, sent: check.heard_sent };
+        if self.was_restored(arrival.from.server, echoed_mark, check.heard_proofs) {
             return (Verdict::Restored, None);
         }
+        let peer = &mut self.peers[arrival.from.server.index()];
         let is_answer = peer.is_timely(check.answer, arrival.came);
         let verdict = match peer.accept(arrival) {
+            // The packet number is a duplicate.
             Seen::Before => return (Verdict::Stale, None),
-            // The peer had accepted nothing from this process yet.
-            Seen::Never if heard == Mark::default() => Verdict::Met,
+            // The packet number is new, and the peer echoes none of this process: for the peer, this is first contact.
+            Seen::Never if echoed_mark == Mark::default() => Verdict::Met,
+            // The packet number is new, and the two were in contact already.
             Seen::Never => Verdict::Checked,
-            Seen::Unknown if is_answer => peer.prove(now, arrival),
+            // The packet number cannot be judged, so only an answer to a recent challenge shows that this is no replay.
+            Seen::Unknown if is_answer => peer.accept_challenge_answer(now, arrival),
             Seen::Unknown => Verdict::Stale,
         };
-        if verdict != Verdict::Stale
-            && let Some(known) = peer.known(arrival.from.incarnation)
+        if verdict != Verdict::Stale {
+            self.record_check(arrival.from, check, is_answer);
+        }
+        (verdict, self.reply_to_check(now, me, arrival.from, check, verdict))
+    }
+
+    /// R-RESTORED: whether this process was set back, as by the snapshot of a virtual machine.
+    ///
+    /// `peer` echoes two values that it has had from this process: the newest packet number, and the count of proofs
+    /// (accepted answers to challenges). Both only rise, so an echo above the present value shows lost memory.
+    #[inline(always)]
+    fn was_restored(&self, peer: ServerId, echoed_mark: Mark, echoed_proofs: u64) -> bool {
+        echoed_mark > self.marker.last() || echoed_proofs > self.peers[peer.index()].own_proofs
+    }
+
+    /// Records an accepted CHECK. `is_answer`: it answers a recent challenge of this server, and so is a proof.
+    #[inline(always)]
+    fn record_check(&mut self, from: Sender, check: &Check, is_answer: bool) {
+        let peer = &mut self.peers[from.server.index()];
+        let Some(known) = peer.known(from.incarnation) else { return };
+        // Each side counts the proofs that it accepts. The sender's count is kept only to be echoed, so that the sender
+        // can notice that it was restored.
+        known.reported_proofs = known.reported_proofs.max(check.proofs);
+        peer.own_proofs += u64::from(is_answer);
+        // A challenge that went only to a new address of the sender shows, once answered, that it receives there.
+        if let Some(validation) = &mut self.validations[from.server.index()]
+            && validation.challenge == check.answer
+            && validation.to.incarnation == from.incarnation
         {
-            // Each side echoes the other's count, so that either learns it if it is restored.
-            known.reported_proofs = known.reported_proofs.max(check.proofs);
-            peer.own_proofs += u64::from(is_answer);
-            if let Some(validation) = &mut self.validations[arrival.from.server.index()]
-                && validation.challenge == check.answer
-                && validation.to.incarnation == arrival.from.incarnation
-            {
-                validation.is_answered = true;
-            }
+            validation.is_answered = true;
         }
-        let is_challenged = check.question != 0;
-        if !is_challenged {
-            return (verdict, None);
+    }
+
+    /// The answer to the challenge in a peer's CHECK, if there is one. `verdict` is how that CHECK was judged.
+    #[inline(always)]
+    fn reply_to_check(&self, now: LocalTime, me: Sender, to: Sender, check: &Check, verdict: Verdict) -> Option<Reply> {
+        if check.question == NO_CHALLENGE {
+            return None;
         }
-        // The reply challenges an unproven peer in turn, unless that has just given an answer which did not count: two
-        // servers would then challenge each other for ever.
-        let has_tried_to_answer = check.answer != 0;
-        let own_challenge = if verdict == Verdict::Stale && !has_tried_to_answer { challenge(now) } else { 0 };
-        let reply = peer.check(arrival.from.incarnation, own_challenge, check.question);
-        (verdict, Some(Reply::new(arrival.from.server, me, |body| reply.put(body))))
+        // The reply challenges an unproven peer in turn, unless that peer has just given an answer which did not count:
+        // two servers would then challenge each other for ever.
+        let challenges_back = verdict == Verdict::Stale && check.answer == NO_ANSWER;
+        let own_challenge = if challenges_back { challenge(now) } else { NO_CHALLENGE };
+        let reply = self.peers[to.server.index()].check(to.incarnation, own_challenge, check.question);
+        Some(Reply::new(to.server, me, |body| reply.put(body)))
     }
 
     /// Judges a datagram of a build without packet numbers. Only its incarnation can be checked, by a challenge.
+    ///
+    /// Such a build knows no CHECK. So the challenge is disguised as the time in a clock request, with `CHALLENGE_BIT`
+    /// set, and the clock's reply echoes it. The first timely echo makes first contact (`Met`).
     fn judge_older_build(&mut self, now: LocalTime, me: Sender, arrival: &Arrival<'_, A>) -> (Verdict, Option<Reply>) {
         let peer = &mut self.peers[arrival.from.server.index()];
-        // An older build knows no challenge, but its clock echoes the time that it was asked with. That proves a live
-        // process.
+        // `CHALLENGE_BIT` is the top bit, so the subtraction clears it, and fails for a real clock reading.
         if let Some(ClockMessage::Sync(sync)) = clock_message(arrival.body)
             && let Some(answer) = sync.asked.get().checked_sub(CHALLENGE_BIT)
         {
@@ -401,7 +432,7 @@ impl<A: Copy + Eq> AntiReplay<A> {
             known.heard = arrival.came;
             return (Verdict::Fresh, None);
         }
-        // An older build that knows of an instance can answer a challenge, so it has to.
+        // An older build answers clock requests once it knows of an instance, so from then on it is challenged.
         if arrival.from.instance != Instance::NONE {
             return (Verdict::Stale, self.challenge_sender(now, me, arrival));
         }
@@ -426,7 +457,7 @@ impl<A: Copy + Eq> AntiReplay<A> {
         }
         *asked = Some(Asked { to, sent: now });
         if arrival.from.supports(Features::FRESH) {
-            let check = self.peers[server.index()].check(incarnation, challenge(now), 0);
+            let check = self.peers[server.index()].check(incarnation, challenge(now), NO_ANSWER);
             return Some(Reply::new(server, me, |body| check.put(body)));
         }
         // An older build knows no CHECK, so the challenge goes as a clock request, whose time it echoes. Its clock
@@ -449,11 +480,11 @@ impl<A: Copy + Eq> AntiReplay<A> {
             }
             // The same challenge is repeated, so that a slow answer still counts.
             Some(validation) => validation.challenge,
-            // An odd challenge goes to this address alone, so no answer to another one can match it.
-            None => challenge(now) | 1,
+            // Only validations set this bit, so no answer to a challenge that went elsewhere can match.
+            None => challenge(now) | VALIDATION_BIT,
         };
         self.validations[index] = Some(Validation { to, challenge, sent: now, is_answered: false });
-        let check = self.peers[index].check(to.incarnation, challenge, 0);
+        let check = self.peers[index].check(to.incarnation, challenge, NO_ANSWER);
         (false, Some(Reply::new(arrival.from.server, me, |body| check.put(body))))
     }
 
@@ -467,7 +498,7 @@ impl<A: Copy + Eq> AntiReplay<A> {
         for (server, peer) in (0..SERVERS_MAX).filter_map(ServerId::from_index).zip(self.peers.iter()) {
             let live = peer.incarnations.iter().filter(|known| peer.is_upgraded && known.is_proven(now));
             for inc in live.filter_map(|known| known.inc) {
-                let check = peer.check(inc, challenge(now), 0);
+                let check = peer.check(inc, challenge(now), NO_ANSWER);
                 let reply = Reply::new(server, me, |body| check.put(body));
                 send(&mut self.marker, &reply);
             }

@@ -89,9 +89,11 @@ impl Window {
         let newest = self.newest();
         let earlier = mark.min(newest).sent;
         let later = mark.max(newest).sent;
-        // A leap as long as `PROOF_TTL` needs a new proof. A leap from near zero does not: a process that does not know
-        // the time counts from zero, and leaps when it learns it.
-        if earlier.get() > LEAD.get() && later.since(earlier) >= PROOF_TTL {
+        // A packet number is its sender's clock reading. A process that does not know the time yet counts up from zero,
+        // stays within `LEAD` of zero, and leaps when it learns the time.
+        let has_real_time = earlier.get() > LEAD.get();
+        if has_real_time && later.since(earlier) >= PROOF_TTL {
+            // After any other long leap, the caller challenges the sender to prove that this is no replay.
             return Seen::Unknown;
         }
         if mark > newest {
