@@ -20,12 +20,12 @@ const RATE_MAX_PPB: i64 = 1_000_000;
 /// The rate error assumed for any other clock. It is more than the kernel lets a program slew.
 const WILD_PPB: i64 = 200_000_000;
 /// A clock counts as stepped if it deviates from its line by this much more than `RATE_MAX_PPB` explains.
-const SET: i64 = 2_000;
+const STEP_MIN: i64 = 2_000;
 
 /// A line that maps the other clock to the oscillator, and the samples' deviations from it.
 #[derive(Clone, Copy, Debug)]
 struct Stretch {
-    own: Reading,
+    began_at: Reading,
     shown: Timestamp,
     /// How much faster the oscillator runs, in 1e-9.
     rate_ppb: i64,
@@ -41,7 +41,7 @@ impl Stretch {
     fn new(sample: &Look, rate_ppb: i64, error_ppb: i64) -> Self {
         let width = sample.after.less(sample.before);
         let mut stretch =
-            Self { own: sample.middle(), shown: sample.shown, rate_ppb, error_ppb, low: 0, high: 0, width };
+            Self { began_at: sample.middle(), shown: sample.shown, rate_ppb, error_ppb, low: 0, high: 0, width };
         stretch.hold(sample);
         stretch
     }
@@ -50,7 +50,7 @@ impl Stretch {
     fn on(&self, shown: Timestamp) -> Reading {
         let elapsed = shown.get().wrapping_sub(self.shown.get()).cast_signed();
         let own_elapsed = elapsed.saturating_add(part(elapsed, self.rate_ppb));
-        Reading::new(self.own.get().saturating_add_signed(own_elapsed))
+        Reading::new(self.began_at.get().saturating_add_signed(own_elapsed))
     }
 
     /// Widens `low` and `high` so that they cover a sample's deviation from the line.
@@ -73,7 +73,7 @@ impl Stretch {
     /// the rate, and 1 ns for rounding.
     fn date(&self, stamp: Timestamp) -> (Reading, Reading) {
         let on = self.on(stamp);
-        let off = part(on.less(self.own), self.error_ppb).saturating_abs().saturating_add(1);
+        let off = part(on.less(self.began_at), self.error_ppb).saturating_abs().saturating_add(1);
         let at = |off: i64| Reading::new(on.get().saturating_add_signed(off));
         (at(self.low.saturating_sub(off)), at(self.high.saturating_add(off)))
     }
@@ -82,7 +82,7 @@ impl Stretch {
     /// implausible.
     fn rate(&self, until: &Look) -> (i64, i64) {
         let shown = i128::from(until.shown.get()) - i128::from(self.shown.get());
-        let own = i128::from(until.middle().less(self.own));
+        let own = i128::from(until.middle().less(self.began_at));
         let rate = i64::try_from((own - shown) * BILLION / shown.max(1)).unwrap_or(i64::MAX);
         if rate.saturating_abs() > RATE_MAX_PPB {
             return (self.rate_ppb, WILD_PPB);
@@ -96,36 +96,36 @@ impl Stretch {
 /// What is known of the other clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ForeignClock {
-    now: Option<Stretch>,
-    before: Option<Stretch>,
+    current_line: Option<Stretch>,
+    previous_line: Option<Stretch>,
     last: Option<Look>,
-    set: u64,
+    steps: u64,
 }
 
 impl ForeignClock {
     /// Adds a sample. It begins a new line if the clock was stepped, or if the present line is old enough.
     pub fn look(&mut self, sample: &Look) {
         self.last = Some(*sample);
-        let Some(stretch) = &mut self.now else {
-            self.now = Some(Stretch::new(sample, 0, RATE_MAX_PPB));
+        let Some(line) = &mut self.current_line else {
+            self.current_line = Some(Stretch::new(sample, 0, RATE_MAX_PPB));
             return;
         };
-        let elapsed = sample.after.since(stretch.own);
-        let widened_by = stretch.widen_for(sample);
+        let elapsed = sample.after.since(line.began_at);
+        let widened_by = line.widen_for(sample);
         let width = sample.after.less(sample.before);
         let drift_max = part(elapsed.get().min(i64::MAX.unsigned_abs()).cast_signed(), RATE_MAX_PPB);
         // A step is a deviation that neither the sample's width nor drift explains. Drift has a known limit only if the
         // clock's rate is plausible.
-        let explained = SET.saturating_add(width).saturating_add(drift_max);
-        let has_plausible_rate = stretch.error_ppb < WILD_PPB;
+        let explained = STEP_MIN.saturating_add(width).saturating_add(drift_max);
+        let has_plausible_rate = line.error_ppb < WILD_PPB;
         let was_stepped = has_plausible_rate && widened_by > explained;
-        self.set += u64::from(was_stepped);
+        self.steps += u64::from(was_stepped);
         // A line through an imprecise sample would be off, so wait a little for one about as precise as the last.
-        let may_begin_line = width <= stretch.width.saturating_mul(2) || elapsed.get() >= 4 * STRETCH.get();
+        let may_begin_line = width <= line.width.saturating_mul(2) || elapsed.get() >= 4 * STRETCH.get();
         if was_stepped || (elapsed >= STRETCH && may_begin_line) {
-            let (rate_ppb, error_ppb) = stretch.rate(sample);
-            self.before = self.now;
-            self.now = Some(Stretch::new(sample, rate_ppb, error_ppb));
+            let (rate_ppb, error_ppb) = line.rate(sample);
+            self.previous_line = self.current_line;
+            self.current_line = Some(Stretch::new(sample, rate_ppb, error_ppb));
         }
     }
 
@@ -138,21 +138,21 @@ impl ForeignClock {
     /// How often the clock was stepped, or changed its rate so much that it counts as a step.
     #[must_use]
     pub fn set(&self) -> u64 {
-        self.set
+        self.steps
     }
 
     /// The earliest and latest oscillator reading at which the clock showed `stamp`; `None` if unknown. The last sample
     /// must be later than the timestamp.
     #[must_use]
     pub fn date(&self, stamp: Timestamp) -> Option<(Reading, Reading)> {
-        let now = self.now?;
-        let (mut early, mut late) = now.date(stamp);
-        if let Some((first, last)) = self.before.map(|before| before.date(stamp)) {
+        let current = self.current_line?;
+        let (mut early, mut late) = current.date(stamp);
+        if let Some((first, last)) = self.previous_line.map(|previous| previous.date(stamp)) {
             early = early.min(first);
             late = late.max(last);
         }
         // No sample covers a time before the older of the two lines.
-        (early >= self.before.unwrap_or(now).own).then_some((early, late))
+        (early >= self.previous_line.unwrap_or(current).began_at).then_some((early, late))
     }
 
     /// The other clock's time at an oscillator reading soon after the last sample.

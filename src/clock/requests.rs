@@ -14,9 +14,9 @@ const OPEN_MAX: usize = 64;
 struct Request {
     written: Reading,
     /// When it actually left.
-    left: Reading,
+    left_at: Reading,
     /// Whether a missing reply says something about the link.
-    counts: bool,
+    may_count_as_lost: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -37,31 +37,32 @@ impl Requests {
         self.len = 0;
     }
 
-    /// Records a request. With `counts` false, neither it nor an earlier one will count as lost.
-    pub(super) fn add(&mut self, now: Reading, counts: bool) {
+    /// Records a request. With `may_count_as_lost` false, neither it nor an earlier one will count as lost.
+    pub(super) fn add(&mut self, now: Reading, may_count_as_lost: bool) {
         for request in &mut self.open[..self.len] {
-            request.counts &= counts;
+            request.may_count_as_lost &= may_count_as_lost;
         }
         let expired = self.open[..self.len].partition_point(|request| now.since(request.written) >= RoundTrip::MAX);
         // If the table is full, the oldest request goes even if it has not expired.
-        self.give_up(expired.max(usize::from(self.len == OPEN_MAX)));
-        self.open[self.len] = Request { written: now, left: now, counts };
+        let to_remove = if self.len == OPEN_MAX { expired.max(1) } else { expired };
+        self.give_up(to_remove);
+        self.open[self.len] = Request { written: now, left_at: now, may_count_as_lost };
         self.len += 1;
     }
 
     /// Records the kernel's send stamp of a request.
     pub(super) fn left(&mut self, written: Reading, left: Reading) {
         if let Some(at) = self.find(written) {
-            self.open[at].left = left.max(written);
+            self.open[at].left_at = left.max(written);
         }
     }
 
     /// Ends the request that a reply names, and returns when it left; `None` if it is not open.
     pub(super) fn answered(&mut self, written: Reading) -> Option<Reading> {
         let at = self.find(written)?;
-        let left = self.open[at].left;
+        let left = self.open[at].left_at;
         // The earlier requests were overtaken, and end as lost. This one leaves with them, but is no loss.
-        self.open[at].counts = false;
+        self.open[at].may_count_as_lost = false;
         self.give_up(at + 1);
         self.loss.note(false);
         Some(left)
@@ -74,7 +75,7 @@ impl Requests {
     /// Removes so many of the oldest requests, and notes a loss for each one that counts.
     fn give_up(&mut self, oldest: usize) {
         for request in &self.open[..oldest] {
-            if request.counts {
+            if request.may_count_as_lost {
                 self.loss.note(true);
             }
         }

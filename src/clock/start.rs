@@ -33,38 +33,43 @@ pub(super) enum Start {
     AwaitSync,
 }
 
-/// Judges `shown`, the time that a majority of `clocks` has reached. `reached` is the order's last timestamp.
+/// Chooses the time at which cluster time starts, or decides to wait until the wall clocks are synchronised.
+/// `wall_time` is the time of a majority of `clocks`, and `last_ordered` is the order's last timestamp.
+///
+/// The start is usually the later of the two. But if the order is certainly ahead of the time of day, cluster time goes
+/// back to `wall_time`. Timestamps still rise then: they run at half speed until cluster time catches up (R-PACE).
 pub(super) fn judge(
     clocks: &WallClocks,
-    shown: Timestamp,
-    reached: Timestamp,
+    wall_time: Timestamp,
+    last_ordered: Timestamp,
     patience: Patience,
     mutation: Mutation,
 ) -> Start {
-    let mut is_trusted = clocks.trusted_one_shows(shown);
+    let mut is_trusted = clocks.trusted_one_shows(wall_time);
     if mutation.is(OmittedTerm::BootDoubt) {
         is_trusted = true;
     }
     if is_trusted {
-        // An older release cannot pace timestamps, and says nothing of its clock.
-        let is_certain = clocks.majority_agrees() && clocks.all_tell_trust();
-        let mut goes_back = is_certain && reached.since(shown) > SMALL_LEAD;
+        // An older release cannot slow its timestamps down. It is recognised by not telling whether it trusts its
+        // clock.
+        let may_go_back = clocks.majority_agrees() && clocks.all_tell_trust();
+        let mut goes_back = may_go_back && last_ordered.since(wall_time) > SMALL_LEAD;
         if mutation.is(OmittedTerm::WayBack) {
             goes_back = false;
         }
-        return Start::At(if goes_back { shown } else { shown.max(reached) });
+        return Start::At(if goes_back { wall_time } else { wall_time.max(last_ordered) });
     }
     // No trusted clock shows that time. A wait is worthwhile only for a large step, and if a clock may yet be set.
-    let is_small_step = shown.get().abs_diff(reached.get()) <= SMALL_STEP.get();
+    let is_small_step = wall_time.get().abs_diff(last_ordered.get()) <= SMALL_STEP.get();
     if is_small_step || !clocks.has_doubted_one() {
-        return Start::At(shown.max(reached));
+        return Start::At(wall_time.max(last_ordered));
     }
     match patience {
         Patience::Left => Start::AwaitSync,
         Patience::Over => {
             // A start that is too early is put right at once by a restart. So one trusted clock outweighs doubted ones.
-            let cautious = clocks.latest_trusted().map_or(shown, |trusted| trusted.min(shown));
-            Start::At(cautious.max(reached))
+            let cautious = clocks.latest_trusted().map_or(wall_time, |trusted| trusted.min(wall_time));
+            Start::At(cautious.max(last_ordered))
         }
     }
 }

@@ -202,11 +202,13 @@ fn tables(lines: impl Iterator<Item = impl AsRef<str>>) -> Vec<Range<usize>> {
     let mut tables = Vec::new();
     for line in lines {
         let Some(Mapping { range, access, is_file, name }) = Mapping::parse(line.as_ref()) else { continue };
-        // A thread's stack begins behind a guard page. Most of a stack, and the end of a small heap, are never used.
+        // A thread's stack begins behind a guard page.
         let is_stack = guard_end == Some(range.start);
         let is_guard = access == "---p" && range.len() < TABLE_LEAST;
         guard_end = is_guard.then_some(range.end);
 
+        // Most of a stack, and the end of a small heap, are never used. So what looks like either counts only from 4
+        // MiB on, and any other mapping from 256 KiB on.
         let least = if is_stack || name.is_some() { LEAST } else { TABLE_LEAST };
         let is_ours = access == "rw-p" && !is_file && name.is_none_or(|name| name == "[heap]");
         if is_ours && range.len() >= least {

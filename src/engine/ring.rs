@@ -342,6 +342,7 @@ impl<T> Consumer<T> {
         let ready = self.ready();
         let mut taken = 0;
         while taken < ready.min(max) {
+            // A message of weight n occupies n slots and lies in the first, so `taken` is the next message's offset.
             let slot = self.slot(taken);
             // SAFETY: the slot lies between head and the published tail: the producer leaves it alone until given back.
             taken += slot.with_mut(|slot| take(unsafe { &mut *slot })).max(1);

@@ -105,7 +105,7 @@ pub struct Control {
     /// The cost of the requests in flight.
     in_flight: u32,
     /// The cost of the large answers that were repeated since the last update.
-    repeated: u32,
+    repeated_answers_cost: u32,
     /// What the entries delivered since the last [`Control::took`] cost beyond as many ordinary requests.
     delivered_extra: usize,
     /// Until when this server asks for the brake.
@@ -125,7 +125,7 @@ impl Control {
             window: Window::new(settings.target, most, me),
             shares: Shares::new(&settings.weights),
             in_flight: 0,
-            repeated: 0,
+            repeated_answers_cost: 0,
             delivered_extra: 0,
             brakes_until: None,
             cap: u32::MAX,
@@ -148,7 +148,7 @@ impl Control {
     #[inline(always)]
     pub fn admit_costing(&mut self, now: LocalTime, principal: Principal, cost: Cost) -> Result<Share, Span> {
         let share = self.shares.find_or_add(principal, now).costing(cost);
-        if self.in_flight >= self.open_to_all() && self.is_on && self.capacity(share).left == 0 {
+        if self.in_flight >= self.unreserved_window() && self.is_on && self.capacity(share).left == 0 {
             return Err(self.window.refused(cost.get()));
         }
         self.enter(share, 1);
@@ -159,24 +159,28 @@ impl Control {
     /// one.
     #[inline]
     pub fn admit_more(&mut self, share: Share, most: usize) -> usize {
-        let mut left = u32::try_from(most).unwrap_or(u32::MAX);
-        while left > 0 {
-            let room = match self.open_to_all().saturating_sub(self.in_flight) {
-                _ if !self.is_on => u32::MAX,
-                0 if self.shares.has_one_principal() => self.capacity(share).left,
+        let mut waiting = u32::try_from(most).unwrap_or(u32::MAX);
+        while waiting > 0 {
+            let unreserved_room = self.unreserved_window().saturating_sub(self.in_flight);
+            let room = if !self.is_on {
+                u32::MAX
+            } else if unreserved_room > 0 {
+                unreserved_room
+            } else if self.shares.has_one_principal() {
+                self.capacity(share).left
+            } else {
                 // Each request may be the one that takes the principal beyond its share.
-                0 => self.capacity(share).left.min(1),
-                open => open,
+                self.capacity(share).left.min(1)
             };
             if room == 0 {
                 break;
             }
             // `room` is in units of cost. A request is admitted while any is left, so round up.
-            let count = room.div_ceil(share.cost().get()).min(left);
+            let count = room.div_ceil(share.cost().get()).min(waiting);
             self.enter(share, count);
-            left -= count;
+            waiting -= count;
         }
-        most - left as usize
+        most - waiting as usize
     }
 
     /// Something other than the window has no room for another request. Credits must say so, or clients keep sending.
@@ -195,16 +199,16 @@ impl Control {
     }
 
     /// Whether an answer that the ledger already has may be sent again now. A small one costs no more than a refusal.
-    /// A large one counts towards its principal's share, and those above their share get one window between two
-    /// updates.
+    /// A large one counts towards its principal's share. A principal above its share is refused once the cost of all
+    /// repeats since the last update of the window has reached the window's size.
     pub fn may_repeat(&mut self, now: LocalTime, principal: Principal, cost: Cost) -> bool {
         if cost == Cost::ONE || !self.is_on {
             return true;
         }
         let share = self.shares.find_or_add(principal, now).costing(cost);
-        let fits = self.repeated < self.size() || self.shares.is_below(share);
+        let fits = self.repeated_answers_cost < self.size() || self.shares.is_below(share);
         if fits {
-            self.repeated += cost.get();
+            self.repeated_answers_cost += cost.get();
             self.shares.charge(share, 1);
         }
         fits
@@ -218,24 +222,25 @@ impl Control {
 
     /// The part of the window that any principal may fill.
     #[inline(always)]
-    fn open_to_all(&self) -> u32 {
+    fn unreserved_window(&self) -> u32 {
         self.size() - self.size() / 4
     }
 
-    /// Returns the capacity that is left for this principal, and its minimum credit. A principal above its share leaves
-    /// the last part of the window to the others, which may also exceed the window slightly. A principal far below its
-    /// share always has its part of the window, because one that has just shrunk is still full of other principals'
-    /// requests.
+    /// Returns the capacity that is left for this principal, and the least credit that its clients get.
     #[inline(always)]
     fn capacity(&self, share: Share) -> Capacity {
         let size = self.size();
         let capacity = (size + size / 4 + RESERVE).saturating_sub(self.in_flight);
         if self.shares.has_one_principal() {
+            // The only principal may exceed the window by a quarter plus `RESERVE`, and has credit for a small burst.
             Capacity { left: capacity, credit_min: shares::AHEAD }
         } else if self.shares.is_below(share) {
+            // A principal below its share may do the same. If it is far below, its part of the window is reserved for
+            // it, even while a window that has just shrunk is still full of other principals' requests.
             Capacity { left: capacity.max(self.shares.reserved(share, size)), credit_min: shares::AHEAD }
         } else {
-            Capacity { left: self.open_to_all().saturating_sub(self.in_flight), credit_min: 1 }
+            // A principal above its share leaves the last quarter of the window to the others.
+            Capacity { left: self.unreserved_window().saturating_sub(self.in_flight), credit_min: 1 }
         }
     }
 
@@ -313,8 +318,8 @@ impl Control {
         self.window.took(busy, count.saturating_add(extra));
     }
 
-    /// At the end of a turn, updates the window and the shares if that is due. `bound` is D. `lags` are the lags of
-    /// the live servers, by server index, as [`Control::stated`] encodes them.
+    /// At the end of a turn, updates the window and the shares if that is due. `bound` is the failure timeout D. `lags`
+    /// are the lags of the live servers, by server index, as `Control::stated` encodes them.
     #[inline]
     pub fn turn(&mut self, now: LocalTime, bound: Option<Span>, lags: impl Iterator<Item = (u8, u16)>) {
         if self.window.is_due(now) {
@@ -335,7 +340,7 @@ impl Control {
             self.window.update(now, bound, slowest_peer);
             self.cap = if is_braked { BRAKED_WINDOW } else { u32::MAX };
             self.shares.update(now);
-            self.repeated = 0;
+            self.repeated_answers_cost = 0;
         }
     }
 

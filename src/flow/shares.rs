@@ -28,7 +28,7 @@ pub const RECENT: Span = Span::millis(500);
 /// Admission counts decay by 1 / `DECAY` at every update, so "recent" means about 250 ms.
 const DECAY: u32 = 64;
 /// One ordinary request, in the fixed-point unit of the admission counts.
-const ONE: u32 = 64;
+const FIXED_POINT_ONE: u32 = 64;
 /// How many requests a principal may be ahead of its share, because its requests do not arrive evenly.
 pub(super) const AHEAD: u32 = 5;
 
@@ -61,7 +61,7 @@ struct Row {
     principal: Principal,
     last_request: LocalTime,
     in_flight: u32,
-    /// The cost of recent admissions, in which an ordinary request counts as [`ONE`].
+    /// The cost of recent admissions, in which an ordinary request counts as [`FIXED_POINT_ONE`].
     recent: u32,
     /// What the requests in flight, and recent admissions, cost beyond as many ordinary ones.
     extra: u32,
@@ -76,7 +76,8 @@ impl Row {
         if self.recent_extra == 0 {
             return cost;
         }
-        // Without the extra cost, each request counts as `ONE`. So `recent / requests` is the mean cost of a request.
+        // Without the extra cost, each request counts as `FIXED_POINT_ONE`. So `recent / requests` is the mean cost of
+        // a request.
         let requests = self.recent.saturating_sub(self.recent_extra).max(1);
         u32::try_from(u64::from(cost) * u64::from(requests) / u64::from(self.recent.max(1))).unwrap_or(cost)
     }
@@ -212,11 +213,11 @@ impl Shares {
     #[inline(always)]
     pub(super) fn charge(&mut self, share: Share, count: u32) {
         let row = &mut self.rows[usize::from(share.row)];
-        // No row has more than all rows together, so only the total needs a check for overflow.
-        self.recent += share.cost.get() * ONE * count;
-        row.recent = row.recent.wrapping_add(share.cost.get() * ONE * count);
+        // `+=` panics on overflow, in release builds too. No row exceeds the total, so the row can skip that check.
+        self.recent += share.cost.get() * FIXED_POINT_ONE * count;
+        row.recent = row.recent.wrapping_add(share.cost.get() * FIXED_POINT_ONE * count);
         if share.cost != Cost::ONE {
-            row.recent_extra += share.cost.extra() * ONE * count;
+            row.recent_extra += share.cost.extra() * FIXED_POINT_ONE * count;
         }
     }
 
@@ -246,20 +247,22 @@ impl Shares {
     #[inline]
     pub(super) fn is_below(&self, share: Share) -> bool {
         let row = &self.rows[usize::from(share.row)];
-        row.recent < self.part(row, self.recent) + AHEAD * ONE
+        row.recent < self.part(row, self.recent) + AHEAD * FIXED_POINT_ONE
     }
 
-    /// The capacity that a principal has however full the window of `size` is: the rest of its part of the window, if
-    /// its recent admissions are below half its share.
+    /// The capacity that the principal of `share` has, however full the window of `size` is. Only a light user has any:
+    /// one with less than half of its weighted part of the recent admissions. It may fill its part of the window.
     #[inline]
     pub(super) fn reserved(&self, share: Share, size: u32) -> u32 {
         let row = &self.rows[usize::from(share.row)];
-        // `ONE` stands for the request that would be admitted next.
-        if row.recent + ONE > self.part(row, self.recent) / 2 {
+        // `FIXED_POINT_ONE` stands for the request that would be admitted next.
+        if row.recent + FIXED_POINT_ONE > self.part(row, self.recent) / 2 {
             return 0;
         }
-        let left = self.part(row, size).saturating_sub(row.in_flight + row.extra);
-        // A part may be as small as one request, but requests do not arrive evenly. So any rest allows a small burst.
+        let allowance = self.part(row, size);
+        let cost_in_flight = row.in_flight + row.extra;
+        let left = allowance.saturating_sub(cost_in_flight);
+        // The allowance may be a single request, but requests arrive unevenly. So any rest allows a burst of `AHEAD`.
         if left > 0 { left.max(AHEAD) } else { 0 }
     }
 
@@ -347,19 +350,15 @@ impl Shares {
         let mut count = 0;
         for row in &self.used {
             let row = &self.rows[usize::from(*row)];
-            // An asker's `late` is its row's `recent`: the cost of its recent admissions.
-            let rank = found[..count].iter().position(|other| other.late < row.recent).unwrap_or(count);
+            let recent_cost = |asker: &Asker| asker.late;
+            let rank = found[..count].iter().position(|other| recent_cost(other) < row.recent).unwrap_or(count);
             if rank < found.len() {
                 count = (count + 1).min(found.len());
                 found[rank..count].rotate_right(1);
                 let Row { principal, in_flight, recent, .. } = *row;
                 let name = self.name_of(principal);
-                found[rank] = Asker {
-                    name,
-                    under_way: in_flight,
-                    part: row.requests_for(self.part(row, window_size)).max(1),
-                    late: recent,
-                };
+                let allowed_requests = row.requests_for(self.part(row, window_size)).max(1);
+                found[rank] = Asker { name, under_way: in_flight, part: allowed_requests, late: recent };
             }
         }
         count

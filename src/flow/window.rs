@@ -53,7 +53,7 @@ const RETRY_MIN: Span = Span::millis(1);
 const RETRY_MAX: Span = Span::secs(1);
 
 /// One request in fixed point, so that rates below one per interval can be represented.
-const PART: u64 = 256;
+const FIXED_POINT_ONE: u64 = 256;
 /// A batch of at least this many entries gives a reliable cost sample.
 const BATCH_MIN: u32 = 8;
 /// A lag older than this many intervals is not used to estimate growth.
@@ -133,7 +133,7 @@ pub struct Window {
     governing: ServerLag,
     /// How long an entry keeps this server busy, ns.
     cost: u64,
-    /// Admissions per interval while the window was not limiting. Each counts as [`PART`].
+    /// Admissions per interval while the window was not limiting. Each counts as [`FIXED_POINT_ONE`].
     rate: u64,
     /// Entries from before this time were delayed by an epoch change.
     excused_until: LocalTime,
@@ -203,7 +203,8 @@ impl Window {
         self.lag
     }
 
-    /// Derives the pipe, which is the age that distance alone can give an entry, from the round trip of ordering.
+    /// Derives the *pipe* from the round trip of ordering. The pipe is the allowance for network delay: so much of an
+    /// entry's time in flight does not count as queueing.
     pub(super) fn set_round_trip(&mut self, now: LocalTime, round_trip: Span) {
         // A round trip within an interval needs no allowance. An entry that a third server acknowledges may take one
         // and a half.
@@ -229,7 +230,7 @@ impl Window {
         // Covering the part of D that is distance would let a surge queue up for many round trips.
         let silence = self.bound.get().min(AGE_MAX).saturating_sub(2 * self.pipe_ns);
         // So many requests arrive at the usual rate in twice the wait for a silent server.
-        let held_up = self.rate.saturating_mul(2 * silence / INTERVAL.get()) / PART;
+        let held_up = self.rate.saturating_mul(2 * silence / INTERVAL.get()) / FIXED_POINT_ONE;
         u32::try_from(held_up).unwrap_or(u32::MAX).max(self.size_max() / 2).clamp(1, self.limit)
     }
 
@@ -286,7 +287,8 @@ impl Window {
     }
 
     /// Adjusts the window from the measurements since the last update.
-    /// `bound` is the failure timeout D.
+    /// `bound` is the failure timeout D. The *resting size* is the window's size without overload, and the *pipe* is
+    /// the allowance for network delay.
     pub(super) fn update(&mut self, now: LocalTime, bound: Option<Span>, slowest_peer: ServerLag) {
         let intervals = now.since(self.updated_at).get() / INTERVAL.get();
         self.updated_at = now;
@@ -310,12 +312,14 @@ impl Window {
         let resting_size = self.resting_size();
         let size_min = self.size_min();
         let size_max = self.size_max().max(resting_size);
+        // `limited_at` keeps the pipe from growing, since a longer round trip may be due to a queue. A delay that
+        // persists at the smallest window is taken for distance, so then the pipe must be able to grow.
         if was_limiting && self.size > size_min {
             self.limited_at = Some(now);
         }
         if load == Load::Light {
             // Only then do the admissions show what clients ask for. The rate is their moving average an interval.
-            let admitted = u64::from(self.admitted) * PART / intervals.max(1);
+            let admitted = u64::from(self.admitted) * FIXED_POINT_ONE / intervals.max(1);
             self.rate = (self.rate * 31 + admitted) / 32;
         }
         // Soon after an overload, the resting size would only fill the queue again.

@@ -122,7 +122,7 @@ impl Event {
     }
 
     /// Whether `other` tells the same event, and better. Of two equal reports, the earlier is the better.
-    fn yields_to(&self, other: &Self, is_other_earlier: bool, between: &[Self]) -> bool {
+    fn is_duplicate_of(&self, other: &Self, is_other_earlier: bool, between: &[Self]) -> bool {
         let apart = self.at.since(other.at).max(other.at.since(self.at));
         if apart >= SAME_CHANGE {
             return false;
@@ -162,8 +162,13 @@ pub fn once(reports: Vec<(Timestamp, String)>) -> Vec<(Timestamp, String)> {
     let mut kept = Vec::new();
     for (index, event) in events.iter().enumerate() {
         let mut near = index.saturating_sub(NEIGHBOURS)..events.len().min(index + NEIGHBOURS);
-        let between = |other: usize| &events[index.min(other)..index.max(other)];
-        if !near.any(|other| event.yields_to(&events[other], other < index, between(other))) {
+        // `near` includes the event itself. That is harmless: an equal report wins only if it is earlier.
+        let is_duplicate = near.any(|other| {
+            let is_other_earlier = other < index;
+            let between = &events[index.min(other)..index.max(other)];
+            event.is_duplicate_of(&events[other], is_other_earlier, between)
+        });
+        if !is_duplicate {
             kept.push((event.at, event.text.clone()));
         }
     }

@@ -289,8 +289,8 @@ impl Reader {
     /// Reads the next non-blank line, with any line ending. Returns false at the end of the input.
     fn next_line(&mut self) -> Result<bool, ReadError> {
         loop {
-            let ended = self.read_line()?;
-            let is_only_zeros = !ended && self.number == 0 && self.line.is_empty() && self.zeros > 0;
+            let has_line_ending = self.read_line()?;
+            let is_only_zeros = !has_line_ending && self.number == 0 && self.line.is_empty() && self.zeros > 0;
             if is_only_zeros {
                 return Err(self.wrong(ZEROS));
             }
@@ -298,7 +298,7 @@ impl Reader {
             if self.line.iter().any(|byte| !byte.is_ascii_whitespace()) {
                 return Ok(true);
             }
-            if !ended {
+            if !has_line_ending {
                 return Ok(false);
             }
         }

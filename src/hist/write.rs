@@ -29,10 +29,10 @@ const COMPRESSED: u32 = 0x1c84_9314;
 pub struct Writer {
     file: File,
     /// Whether it is a regular file, to which each write appends.
-    is_appended: bool,
+    is_append_mode: bool,
     header: String,
     /// Bytes of whole lines in the file.
-    whole: u64,
+    complete_len: u64,
     serializer: V2Serializer,
     /// It is kept, because making one costs more than compressing a row.
     compressor: ZlibEncoder<Vec<u8>>,
@@ -59,8 +59,8 @@ impl Writer {
     /// # Errors
     /// If the file cannot be written.
     pub fn go_on(file: File, whole: u64, base: Timestamp) -> io::Result<Self> {
-        let is_appended = append_only(&file);
-        if is_appended {
+        let is_append_mode = append_only(&file);
+        if is_append_mode {
             file.set_len(whole)?;
         }
         let base = decimal(base.get() / 1_000_000);
@@ -71,7 +71,8 @@ impl Writer {
         );
         let serializer = V2Serializer::new();
         let compressor = ZlibEncoder::new(Vec::new(), Compression::default());
-        let mut writer = Self { file, is_appended, line: header.clone(), header, whole, serializer, compressor };
+        let mut writer =
+            Self { file, is_append_mode, line: header.clone(), header, complete_len: whole, serializer, compressor };
         writer.write_line()?;
         Ok(writer)
     }
@@ -136,13 +137,13 @@ impl Writer {
     /// Bytes written so far.
     #[must_use]
     pub const fn len(&self) -> u64 {
-        self.whole
+        self.complete_len
     }
 
     /// Whether nothing was written. Always false, because a log has a header.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
-        self.whole == 0
+        self.complete_len == 0
     }
 
     /// The file that is written.
@@ -153,32 +154,32 @@ impl Writer {
 
     fn write_line(&mut self) -> io::Result<()> {
         self.append()?;
-        if !self.is_appended {
+        if !self.is_append_mode {
             return Ok(());
         }
         // Where the line went reveals a truncation without a race, unlike checking the length before the write.
         let end = self.file.stream_position()?;
-        if end < self.whole {
+        if end < self.complete_len {
             // Somebody has truncated the file. Take the line back, and write it again after a header.
-            self.whole = end.saturating_sub(self.line.len() as u64);
-            self.file.set_len(self.whole)?;
+            self.complete_len = end.saturating_sub(self.line.len() as u64);
+            self.file.set_len(self.complete_len)?;
             self.line.insert_str(0, &self.header);
             return self.append();
         }
-        self.whole = end;
+        self.complete_len = end;
         Ok(())
     }
 
-    /// Writes the line. After a failure, cuts the file back to its `whole` bytes, so that no partial line stays.
+    /// Writes the line. After a failure, cuts the file back to `complete_len`, so that no partial line stays.
     fn append(&mut self) -> io::Result<()> {
         if let Err(error) = self.file.write_all(self.line.as_bytes()) {
             // A pipe or a device cannot be truncated. That is harmless, because nobody reads it again.
             if let Ok(found) = self.file.metadata() {
-                let _ = self.file.set_len(self.whole.min(found.len()));
+                let _ = self.file.set_len(self.complete_len.min(found.len()));
             }
             return Err(error);
         }
-        self.whole += self.line.len() as u64;
+        self.complete_len += self.line.len() as u64;
         Ok(())
     }
 }

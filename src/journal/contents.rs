@@ -41,7 +41,8 @@ impl Contents {
             Kind::Frame => {
                 self.frames += 1;
                 self.entries += FrameView::again(body).map_or(0, |frame| frame.count().into());
-                // A frame is held whole, so its first entry stands for all.
+                // `max_ts` only serves to judge whether this journal holds entries that another state lacks. A server
+                // holds all of a frame or none of it, so only the first entry's timestamp is read.
                 self.max_ts = self.max_ts.max(EntryView::ts_at(body, FRAME_HEAD_LEN).unwrap_or_default());
             }
             Kind::Delivered => {

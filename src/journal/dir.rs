@@ -39,9 +39,11 @@ const SEGMENTS: &str = "segments";
 const DISCARDED: &str = "segments.discarded";
 /// What a file is called while it is being allocated.
 const NEW_FILE: &str = "new.tmp";
-/// The first write to an allocated sector changes the file's metadata, which makes its sync slower. So a short write
-/// is followed by this many zeros, and one sync pays for the next 64.
-static ZEROS: [u8; 256 << 10] = [0; 256 << 10];
+/// What `Current::flush` appends to a short write, so that one slow sync pays for the next 64.
+static ZEROS: [u8; ZEROS_LEN] = [0; ZEROS_LEN];
+const ZEROS_LEN: usize = 256 << 10;
+/// The longest write that is followed by `ZEROS`. They then cover at least 16 more writes of its length.
+const SHORT_WRITE_MAX: usize = ZEROS_LEN / 16;
 
 /// Shows another thread that a disk is slow, and not frozen.
 #[derive(Clone, Debug, Default)]
@@ -87,19 +89,24 @@ struct Current {
     direct: DirectFile,
     len: u64,
     /// All sectors before this offset have been written.
-    written: u64,
+    initialised_until: u64,
 }
 
 impl Current {
-    /// Writes the blocks that were gathered, and [`ZEROS`] after them if those will make the next syncs faster.
+    /// Writes the blocks that were gathered, and may initialise the sectors after them with zeros.
+    ///
+    /// The first write to an allocated sector changes the file's metadata, which makes its sync slower. Writing zeros
+    /// ahead pays that cost once for many syncs. The next write seeks to its own offset, and so overwrites the zeros.
     fn flush(&mut self) -> io::Result<()> {
         let end = self.direct.position();
-        let is_short = (1..=ZEROS.len() / 16).contains(&self.direct.pending_len());
-        if is_short && end > self.written {
+        // Long writes would use the zeros up too soon to repay them. They need not move `initialised_until` either,
+        // since the next write ends beyond them anyway.
+        let is_short = (1..=SHORT_WRITE_MAX).contains(&self.direct.pending_len());
+        if is_short && end > self.initialised_until {
             // Somebody may have cut the file short.
             let left = usize::try_from(self.len.saturating_sub(end)).unwrap_or(usize::MAX);
             self.direct.append(&ZEROS[..left.min(ZEROS.len())])?;
-            self.written = self.direct.position();
+            self.initialised_until = self.direct.position();
         }
         self.direct.flush()
     }
@@ -208,12 +215,12 @@ impl Dir {
         let len = file.metadata()?.len();
         let is_reused = self.reused.remove(&number);
         // All sectors of a reused file have been written before, so `flush` need not write zeros ahead.
-        let written = if is_reused { len } else { 0 };
+        let initialised_until = if is_reused { len } else { 0 };
         let direct = match self.current.take() {
             Some(previous) => DirectFile::with_buffer(file, previous.direct.into_buffer()),
             None => DirectFile::new(file),
         };
-        Ok(self.current.insert(Current { number, direct, len, written }))
+        Ok(self.current.insert(Current { number, direct, len, initialised_until }))
     }
 
     /// Removes what is left of a discarded journal.

@@ -155,6 +155,7 @@ impl Storage for Memory {
 
     fn read(&mut self, file: u64, offset: u32, bytes: &mut [u8]) -> io::Result<()> {
         let disk = self.0.borrow();
+        // The simulated fault is bad sectors among the blocks. A file's header, at offset 0, still identifies it.
         if disk.is_unreadable && offset > 0 {
             return Err(io::Error::from_raw_os_error(libc::EIO));
         }

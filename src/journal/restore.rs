@@ -56,8 +56,11 @@ pub fn install(
     rng: &mut fastrand::Rng,
 ) -> Result<(), JournalError> {
     let dir = storage.path().to_owned();
+    // This reuses the code by which a stopping server saves its state. A default `Stopping` has no vote, so it never
+    // displaces a journal: if one is there, the result is `Saved::Nothing`.
     let saved = Stopping { me, ..Stopping::default() }.save(storage, rng, |append| {
         successor.records(me, append);
+        // Tells `save` that there is a state to write.
         true
     })?;
     if saved == Saved::Nothing { Err(JournalError::InUse { dir }) } else { Ok(()) }

@@ -52,8 +52,11 @@ impl<S: Storage> Journal<S> {
                 // A file that is missing or cut may have held more of this chain.
                 self.found.damage.get_or_insert(first_damage);
             }
-            // `old_damage` is damage that a chain has got past: it begins after the journal's start, or ends soundly.
-            let is_past_first_damage = block.at != start || self.found.damage.is_none();
+            // `first_damage` is what made the journal need salvage. It becomes `old_damage` if this chain has got past
+            // it. `found.damage` is different: it says that records after this chain are lost.
+            let is_later_chain = block.at != start;
+            let ends_soundly = self.found.damage.is_none();
+            let is_past_first_damage = is_later_chain || ends_soundly;
             self.found.old_damage = is_past_first_damage.then_some(first_damage);
             best_tail = std::mem::take(&mut self.tail);
             best = self.found;

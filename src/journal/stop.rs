@@ -114,23 +114,35 @@ impl Stopping {
         let Some(other) = mark.vote.filter(|_| found.damage.is_none()) else { return false };
         if other.instance != own.instance {
             // A restore may have installed a successor meanwhile. The instance file says which of the two counts.
-            return self.named != own.instance;
+            let is_own_instance_current = self.named == own.instance;
+            return !is_own_instance_current;
         }
         if other.epoch > own.epoch {
             return true;
         }
         // This process may have started from an old copy, and its epochs then say nothing about the original. So the
         // contents are compared too.
-        let contents = found.checkpoint.unwrap_or_default();
-        if mark.journal != self.read.journal {
+        self.may_have_newer_contents(journal)
+    }
+
+    /// Whether a journal of this server and instance may hold something that the state to be saved lacks. `self.max_ts`
+    /// is the timestamp of the newest entry that this state has held.
+    fn may_have_newer_contents(&self, journal: &Journal<impl Volume>) -> bool {
+        let contents = journal.found().checkpoint.unwrap_or_default();
+        let mark_now = journal.mark();
+        let mark_at_start = self.read;
+        if mark_now.journal != mark_at_start.journal {
             // Of another journal only what is delivered counts: its last frames may have been cut.
             return contents.delivered_ts > self.max_ts;
         }
         if contents.max_ts > self.max_ts {
             return true;
         }
-        // What another process has added goes before a vote that this process has only from its predecessor.
-        let was_extended_by_other = mark.blocks > self.read.blocks && mark.writer != self.synced.writer;
+        // Suppose that this process has started from an old copy, and the longer original is now back. If the process
+        // has become a member, its state is current all the same. If not, it has only the vote that it inherited with
+        // the copy, and the original's further blocks are newer than that.
+        let own_writer = self.synced.writer;
+        let was_extended_by_other = mark_now.blocks > mark_at_start.blocks && mark_now.writer != own_writer;
         was_extended_by_other && !self.is_member
     }
 
@@ -144,13 +156,13 @@ impl Stopping {
     ) -> Result<Saved, JournalError> {
         let mut journal = Journal::inspect(storage, |_, _| {})?;
         let dir = journal.path();
-        let mut aside = None;
-        let mut beside = None;
+        let mut old_journal_moved_to = None;
+        let mut new_journal_dir = None;
         match self.destination(&journal) {
             Destination::Append => {}
             Destination::Nowhere => return Ok(Saved::Nothing),
-            Destination::Beside => beside = Some(journal.step_aside()),
-            Destination::Replace => aside = journal.move_aside()?,
+            Destination::Beside => new_journal_dir = Some(journal.step_aside()),
+            Destination::Replace => old_journal_moved_to = journal.move_aside()?,
         }
         let mut writer = journal.owned_by(self.me)?.into_writer(Space::ON_DEMAND, rng)?;
         let mut records = Vec::new();
@@ -174,6 +186,6 @@ impl Stopping {
         written.map_err(failed)?;
         writer.write(&records).map_err(failed)?;
         let mark = writer.close().map_err(failed)?;
-        Ok(beside.map_or(Saved::InPlace { mark, aside }, Saved::Beside))
+        Ok(new_journal_dir.map_or(Saved::InPlace { mark, aside: old_journal_moved_to }, Saved::Beside))
     }
 }

@@ -234,7 +234,7 @@ impl<F: Fn()> Worker<F> {
 
     /// Writes and syncs what the order thread publishes, until the link is closed. In between, it recycles files.
     fn write<S: Storage>(&mut self, mut writer: Writer<S>) -> io::Result<()> {
-        let mut joined = Vec::with_capacity(PAYLOAD_MAX);
+        let mut scratch = Vec::with_capacity(PAYLOAD_MAX);
         let mut synced_bytes = 0;
         let mut synced_at = clock::monotonic();
         let mut checked_at = synced_at;
@@ -257,7 +257,7 @@ impl<F: Fn()> Worker<F> {
                     &mut pacer,
                     published_bytes - synced_bytes,
                     &mut synced_bytes,
-                    &mut joined,
+                    &mut scratch,
                 )?;
                 continue;
             }
@@ -291,21 +291,22 @@ impl<F: Fn()> Worker<F> {
         pacer: &mut Pacer,
         waiting: u64,
         synced: &mut u64,
-        joined: &mut Vec<u8>,
+        scratch: &mut Vec<u8>,
     ) -> io::Result<LocalTime> {
-        // The pacer must not take the regular work on files for a stall of the sync.
+        // Read the clock anew: the caller may just have checked and recycled files, which must not count as a stall.
         let now = clock::monotonic();
         let due = pacer.sync_due(now, waiting);
         let began = if due > now { sleep_until(due) } else { now };
         // The sync also covers what has come during the pause.
         let published = load(&self.shared.published);
         while *synced < published {
-            *synced += self.write_some(writer, published - *synced, joined)?;
+            *synced += self.write_some(writer, published - *synced, scratch)?;
         }
         writer.sync()?;
         let synced_at = clock::monotonic();
         // These times only feed a histogram, so one may be dropped.
         _ = self.sync_times.push(synced_at.since(began));
+        // The pacer measures from `due`, not `began`, because a CPU quota stalls the thread by waking it late.
         pacer.on_sync(due, synced_at);
         store(&self.shared.sync_interval_ns, pacer.interval().get());
         store(&self.shared.padding, writer.padding());
@@ -315,17 +316,17 @@ impl<F: Fn()> Worker<F> {
     }
 
     /// Writes the whole records among the ring's next `most` bytes, up to a block. Returns how many bytes it took. Only
-    /// where the ring wraps do they pass through `joined`.
-    fn write_some<S: Storage>(&mut self, writer: &mut Writer<S>, most: u64, joined: &mut Vec<u8>) -> io::Result<u64> {
+    /// where the ring wraps do they pass through `scratch`.
+    fn write_some<S: Storage>(&mut self, writer: &mut Writer<S>, most: u64, scratch: &mut Vec<u8>) -> io::Result<u64> {
         let len = usize::try_from(most).unwrap_or(usize::MAX).min(PAYLOAD_MAX);
         let chunk = self.ring.read_chunk(len).expect("published bytes are in the ring");
         let written = match chunk.as_slices() {
             (all, []) => writer.write_whole(all)?,
             (first, second) => {
-                joined.clear();
-                joined.extend_from_slice(first);
-                joined.extend_from_slice(second);
-                writer.write_whole(joined)?
+                scratch.clear();
+                scratch.extend_from_slice(first);
+                scratch.extend_from_slice(second);
+                writer.write_whole(scratch)?
             }
         };
         assert!(written > 0, "only whole records are published");

@@ -344,7 +344,8 @@ impl<S: Storage> Writer<S> {
             let Position { file, offset } = self.tail.at;
             let is_file_empty = offset == S::SECTOR;
             if is_file_empty {
-                // The spare comes before the first block, so that the loss of this file would leave a gap.
+                // With reserved space, the next file is created before this one gets its first block. If this file is
+                // ever lost, a reader can then detect that by the gap in the files' numbers.
                 let spares = u64::from(self.space.reserved > 0);
                 while self.files.end() <= file + spares {
                     self.add_file(S::SECTOR + needed)?;
@@ -368,6 +369,7 @@ impl<S: Storage> Writer<S> {
     }
 
     /// Reuses or removes a released file, or else creates one of at least `least` bytes.
+    /// A removal adds no file, so the caller repeats this until it has the files that it needs.
     fn add_file(&mut self, least: u32) -> io::Result<()> {
         let has_recycled = self.recycle_first()?;
         if has_recycled {
@@ -387,10 +389,11 @@ impl<S: Storage> Writer<S> {
             return Ok(false);
         }
         assert!(files.first < self.tail.at.file, "the file that is being written is never released");
-        let has_spare = self.space.reserved == 0 || files.end() > self.tail.at.file + 1;
+        // Only a journal with reserved space keeps a spare file after the one that is being written.
+        let needs_spare = self.space.reserved > 0 && files.end() <= self.tail.at.file + 1;
         // Allocating holds up records, so a journal that has had to grow keeps more.
         let kept = if self.has_grown { self.space.reserved.saturating_mul(2) } else { self.space.reserved };
-        if has_spare && files.bytes() - u64::from(files.lens[0]) >= kept {
+        if !needs_spare && files.bytes() - u64::from(files.lens[0]) >= kept {
             files.storage.remove(files.first)?;
             files.lens.pop_front();
         } else {

@@ -145,14 +145,17 @@ impl Start {
         Ok(())
     }
 
-    /// Checks `together` against the store, once a server has accepted the bookmark. The next step checks the basis,
-    /// which is the last vote that a commit rests on. A store without a basis joins at once.
+    /// Checks that the configured group of shards, `settings.together`, agrees with what the store has committed. Runs
+    /// once a server has accepted the bookmark.
+    ///
+    /// The next step checks the *basis*, the last vote that a commit depends on. A store without a basis joins at once.
     fn after_bookmark(&mut self, settings: &Settings) -> Result<Next, ServeError> {
         settings.together.check_partners(&self.progress.notes.partners).map_err(ServeError::Together)?;
         let is_trusted = settings.trust_through >= self.progress.bookmark.landmark.order;
         if let Some(position) = &mut self.progress.votes {
-            // `together_at` is the last commit with other shards, but release 0.1.3 also notes a call that has failed
-            // for a mismatch. With `trust_through` and no shards, the operator says that there was no such commit.
+            // `check_continues` refuses an empty group if `together_at` records a commit with other shards. That record
+            // can be false: release 0.1.3 also set it when a call failed because another shard had wrongly listed this
+            // one. The operator lifts the refusal with `trust_through`, which clears the record.
             if settings.together.shards.is_empty() && is_trusted {
                 position.together_at = Timestamp::default();
             }
@@ -238,8 +241,9 @@ impl Start {
         let joined_at = clock::monotonic();
         let cursor = match registry.join_votes(settings.cursor)? {
             Joined::Yes(cursor) => cursor,
-            // The vote sequence has had transactions, and none is retained to show that they were votes. If this
-            // replica has voted or has other shards, they were the service's votes, or those shards' declarations.
+            // `IdWasUsed` means that the vote sequence has had transactions, and none is retained to prove that they
+            // were votes. This replica needs no proof if it has voted before, or has partner shards, which announce
+            // themselves in this sequence. Either explains the transactions, so it adds the cursor anyway.
             Joined::No(NoVotes::IdWasUsed)
                 if self.needs_votes(settings)
                     && let Some(cursor) = votes::vote_cursor(settings.cursor) =>
@@ -249,6 +253,7 @@ impl Start {
             Joined::No(why) => return Ok(Admission::Denied(why)),
         };
         let peers = Peers::open(registry, settings)?;
+        // A store that is new to voting has no commit with other shards, and none that depends on a vote.
         let position = self.progress.votes.get_or_insert(VotePosition {
             ids_after: applied.order,
             together_at: Timestamp::default(),
@@ -289,40 +294,41 @@ impl Start {
     ) -> Result<Next, ServeError> {
         let applied = CallNo::from(self.progress.bookmark);
         while calls.position().seq < applied.seq {
+            // A batch has at most as many calls as one yes vote can cover.
             let batch = calls.next_batch(YES_MAX, Span::default())?;
             if batch.is_empty() {
                 return Ok(Next::Later(Step::Recall(membership, checkpoint, calls)));
             }
             self.recall_batch(store, &mut membership, &batch, checkpoint.mentioned, applied.seq)?;
         }
+        // If no call was read again, the audit still has the starting point from `search`, which lacks an order number.
+        // So an audit with nothing to compare is replaced by one that starts exactly after `applied`.
         let audit = if self.audit.unsettled() == 0 { Audit::after(applied) } else { std::mem::take(&mut self.audit) };
         Ok(Next::Done(Started::Voting(Box::new(Voter::open(settings, *membership, checkpoint)?), audit)))
     }
 
-    /// Adds the batch's calls up to `last_applied` to the audit. The checkpoint mentions no call after `mentioned`.
+    /// Adds the batch's calls up to `last_applied` to the audit, which will compare their stored results with the
+    /// votes. Also notes if the store lacks the transaction id of the last applied call.
+    ///
+    /// The replica will read the votes only from a checkpoint on. `last_mentioned` is the newest call on which a
+    /// message before that checkpoint has remarked, for example with another shard's vote.
     fn recall_batch(
         &mut self,
         store: &mut dyn Store,
         membership: &mut Membership,
         batch: &Batch,
-        mentioned: OrderNo,
+        last_mentioned: OrderNo,
         last_applied: ParticipantSeq,
     ) -> Result<(), ServeError> {
         let ids = find_ids(store, batch)?;
         for call in batch.iter().take_while(|call| call.seq <= last_applied) {
             let number = CallNo::from(call.bookmark());
             let id = ids.get(&key_of(&call));
-            if id.is_none()
-                && call.seq == last_applied
-                && let Some(position) = &mut self.progress.votes
-            {
-                // The last applied call has no id, so a release that stores none has used this store in between.
-                position.ids_after = call.order;
-                membership.ids_after = call.order;
-                self.progress.notes.all_store_ids = false;
+            if id.is_none() && call.seq == last_applied {
+                self.note_missing_ids(membership, call.order);
             }
-            // The votes on a call that the checkpoint mentions may lie before the checkpoint.
-            let record = if call.order > mentioned { store.find(call.order)? } else { None };
+            // Up to `last_mentioned`, the replica may never read some of a call's votes, so it skips the record.
+            let record = if call.order > last_mentioned { store.find(call.order)? } else { None };
             match record {
                 Some(record) => {
                     let own_id = id.filter(|id| id.order == call.order);
@@ -333,6 +339,16 @@ impl Start {
             }
         }
         Ok(())
+    }
+
+    /// Records that the store's transaction ids, by which it detects repeated calls, are complete only after
+    /// `last_without_id`. That happens if an older release, which stores no ids, has used the store in between.
+    fn note_missing_ids(&mut self, membership: &mut Membership, last_without_id: OrderNo) {
+        let Some(vote_position) = &mut self.progress.votes else { return };
+        // The first copy is saved with the next commit. The second is announced to the other replicas.
+        vote_position.ids_after = last_without_id;
+        membership.ids_after = last_without_id;
+        self.progress.notes.all_store_ids = false;
     }
 }
 

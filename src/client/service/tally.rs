@@ -113,6 +113,7 @@ impl Tally {
         let Some(message) = message else { return };
         let is_own = message.service == self.service;
         if is_own {
+            // All replicas have stored transaction ids only from the latest start that any of them reports.
             self.state.ids_after = self.state.ids_after.max(message.checkpoint.ids_after);
         }
         // A message is ignored unless its call was ordered before it. No sequence number exceeds its order number.
@@ -132,21 +133,24 @@ impl Tally {
                 self.count(call, vote(Source::Replica, Err(rejection)));
             }
             Body::Veto { reason, .. } => self.count(call, vote(Source::Operator, Err(Rejection::because(reason)))),
+            // A witness reports the result of a shard that has finished the call without voting. A doubt reports that
+            // the function has failed at one replica. Both are notes among the replicas of one service.
             Body::Witness { shard, result, .. } if is_own => {
                 let says = result.as_ref().map(|()| Digest::EMPTY).map_err(|reason| Rejection::because(reason));
                 self.count(call, Vote { service: *shard, ..vote(Source::Witness, says) });
             }
             Body::Doubt { .. } if is_own => {
-                self.mention(call).doubters.insert(message.author.replica.clone());
+                self.remarks_mut(call).doubters.insert(message.author.replica.clone());
             }
             Body::Piece { bytes, .. } => {
-                self.mention(call).pieces.insert(hash(bytes), bytes.clone());
+                self.remarks_mut(call).pieces.insert(hash(bytes), bytes.clone());
             }
             Body::Hello { .. } | Body::Witness { .. } | Body::Doubt { .. } => {}
         }
     }
 
-    fn mention(&mut self, call: CallNo) -> &mut Remarks {
+    /// The remarks on a call, for adding one. Records in the state that the call was mentioned.
+    fn remarks_mut(&mut self, call: CallNo) -> &mut Remarks {
         self.state.mentioned = self.state.mentioned.max(call.order);
         self.remarks.entry(call.order).or_default()
     }
@@ -164,7 +168,8 @@ impl Tally {
         if is_void {
             return;
         }
-        // A veto may come before the votes on earlier calls, so it must not make those void.
+        // No further vote counts on the calls through `state.voted`. Only a replica's vote moves that mark here. An
+        // operator's veto may come before the votes on earlier calls, and must not make those void.
         if vote.source == Source::Replica {
             self.state.voted = self.state.voted.max(last.seq);
         }
@@ -177,7 +182,7 @@ impl Tally {
 
     /// Keeps another shard's vote, if it is that shard's first on this call.
     fn count_other_shard(&mut self, call: CallNo, vote: Vote) {
-        let votes = &mut self.mention(call).votes;
+        let votes = &mut self.remarks_mut(call).votes;
         match votes.iter_mut().find(|earlier| earlier.service == vote.service) {
             None => votes.push(vote),
             Some(earlier) if Fix::FirstVerdictCounts.is_undone() => earlier.verdict = vote.verdict,
@@ -236,6 +241,7 @@ impl Tally {
         };
         let mut votes = self.deciding(call, own);
         let mut silent = own.shards.iter().find(|shard| votes.clone().all(|vote| vote.service != **shard));
+        // Only in mutation tests: decide without waiting for the other shards.
         if Fix::CommitTogether.is_undone() {
             silent = None;
         }
@@ -251,6 +257,7 @@ impl Tally {
         }
         match &own.says {
             Ok(digest) => Decision::Yes(Successes { first: own.first, last, digest: *digest }),
+            // Not reached: `votes` includes `own`, so its no was handled above.
             Err(rejection) => Decision::No(rejection.clone()),
         }
     }

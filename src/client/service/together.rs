@@ -56,15 +56,19 @@ impl Together {
         ))
     }
 
-    /// Refuses a declaration that would interrupt shards which have committed together at `together_at`, unless that is 0.
+    /// Refuses settings under which a shard that has committed with others would commit alone again. `together_at` is
+    /// the timestamp of its last such commit, or 0 if it has had none.
     pub(super) fn check_continues(&self, together_at: Timestamp) -> Result<(), String> {
+        // Only mutation tests skip this check.
         if Fix::KeepPartners.is_undone() {
             return Ok(());
         }
-        if together_at == Timestamp::default() {
+        let has_always_committed_alone = together_at == Timestamp::default();
+        if has_always_committed_alone {
             return Ok(());
         }
-        // This is all that a store without notes can tell of its partners.
+        // A store of release 0.1.3 does not name its partners, so `check_partners` accepts any list for it. But
+        // settings with no partners at all are certainly wrong.
         if self.shards.is_empty() {
             return Err(format!(
                 "this replica has no `together`, but its store shows a call that was decided together with other shards, \

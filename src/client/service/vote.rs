@@ -281,7 +281,8 @@ impl Body {
                 let is_valid = call.seq.get().checked_sub(first.get())? < YES_MAX as u64;
                 let outputs = fields.word()?;
                 let inputs = if fields.byte()? == 0 { None } else { Some(fields.word()?) };
-                // Release 0.1.3 ignores the rest, so a yes must count whatever that is.
+                // A missing or malformed verdict must not invalidate the vote: release 0.1.3 ignores these bytes, and
+                // all releases must count the same votes.
                 let verdict = fields.counted(VERDICT_MAX).map(<[u8]>::to_vec);
                 is_valid.then_some(Self::Yes { first, last: call, digest: Digest { outputs, inputs }, verdict })
             }

@@ -50,8 +50,9 @@ pub(super) fn random_id() -> TxId {
 #[derive(Clone, Copy, Debug)]
 struct Waypoint {
     checkpoint: Checkpoint,
-    /// A call after which the checkpoint suffices, once the replica has settled one.
-    after: Option<ParticipantSeq>,
+    /// A replica that has settled this call needs no message before the checkpoint. `None` until this replica has
+    /// settled such a call.
+    usable_after_call: Option<ParticipantSeq>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -235,7 +236,9 @@ impl Voter {
         }
     }
 
-    /// Takes from message `vote_seq` what the tally does not: waypoints, signs of a namesake, and declarations.
+    /// Handles the parts of message `vote_seq` that are not votes. Its checkpoint is a position to which the vote
+    /// cursor may move. Its author may be a *namesake*, a second process under this replica's name. A hello declares
+    /// the shards with which its sender commits.
     fn on_message(
         &mut self,
         settings: &Settings,
@@ -352,7 +355,8 @@ impl Voter {
     fn add_waypoint(&mut self, number: ParticipantSeq, checkpoint: Checkpoint) {
         // Waypoints must rise, and an author can have read only messages before its own.
         let is_newer = self.newest_waypoint < checkpoint.read && checkpoint.read < number;
-        if !is_newer || checkpoint.mentioned == Checkpoint::UNUSABLE {
+        let can_reader_begin_here = checkpoint.mentioned != Checkpoint::UNUSABLE;
+        if !is_newer || !can_reader_begin_here {
             return;
         }
         if self.waypoints.len() == CHECKPOINTS_MAX {
@@ -360,38 +364,45 @@ impl Voter {
             self.waypoints = self.waypoints.iter().copied().step_by(2).collect();
         }
         self.newest_waypoint = checkpoint.read;
-        self.waypoints.push_back(Waypoint { checkpoint, after: None });
+        self.waypoints.push_back(Waypoint { checkpoint, usable_after_call: None });
     }
 
     /// R-KEEP-VOTES: frees the votes that neither this replica needs after `settled`, nor a peer without a vote cursor.
+    /// It does so by moving the vote cursor to a *waypoint*, a checkpoint at which a reader of the votes can begin.
     pub(super) fn acknowledge(&mut self, settled: CallNo) -> Result<(), ServeError> {
-        self.mark_waypoints(settled);
-        let can_move = self.waypoints.front().is_some_and(|waypoint| waypoint.after.is_some());
+        self.mark_usable_waypoints(settled);
+        let can_move = self.waypoints.front().is_some_and(|waypoint| waypoint.usable_after_call.is_some());
         if can_move && self.peers.is_stale(self.read_at) {
             self.peers.refresh()?;
         }
         let slowest = self.slowest_awaited_peer().unwrap_or(settled.seq);
-        // The cursor moves to the latest marked waypoint from which that peer could start too.
-        let count = self.waypoints.partition_point(|waypoint| waypoint.after.is_some_and(|after| after <= slowest));
+        // The cursor moves to the latest usable waypoint from which that peer could start too.
+        let count =
+            self.waypoints.partition_point(|waypoint| waypoint.usable_after_call.is_some_and(|after| after <= slowest));
         if let Some(waypoint) = self.waypoints.drain(..count).next_back() {
+            // The next commit stores this, so that a restart compares the store only with the later votes.
             self.compared = waypoint.checkpoint.read;
             self.subscription.acknowledge(Position::new(self.instance, waypoint.checkpoint.read).into())?;
         }
         Ok(())
     }
 
-    /// Marks the waypoints from which this replica could start again after `settled`. The marked ones are at the front.
-    fn mark_waypoints(&mut self, settled: CallNo) {
-        let marked = self.waypoints.partition_point(|waypoint| waypoint.after.is_some());
-        for waypoint in self.waypoints.range_mut(marked..) {
-            let mut suffices = waypoint.checkpoint.suffices_after(settled);
+    /// A *waypoint* is a checkpoint in the vote sequence. It becomes usable once the messages before it concern only
+    /// calls through `settled`. A restart does not need those messages, so `acknowledge` may then free them.
+    ///
+    /// Marks the waypoints that have become usable. The usable ones are always at the front of the queue.
+    fn mark_usable_waypoints(&mut self, settled: CallNo) {
+        let already_usable = self.waypoints.partition_point(|waypoint| waypoint.usable_after_call.is_some());
+        for waypoint in self.waypoints.range_mut(already_usable..) {
+            let mut is_usable = waypoint.checkpoint.suffices_after(settled);
+            // Only in mutation tests: free votes that a restart still needs.
             if Fix::KeepVotes.is_undone() {
-                suffices = true;
+                is_usable = true;
             }
-            if !suffices {
+            if !is_usable {
                 break;
             }
-            waypoint.after = Some(settled.seq);
+            waypoint.usable_after_call = Some(settled.seq);
         }
     }
 
@@ -399,14 +410,17 @@ impl Voter {
     fn slowest_awaited_peer(&self) -> Option<ParticipantSeq> {
         // A peer without a vote cursor may never read the votes, so they are kept for it only while there is room. If
         // it misses some, it does not start.
-        // If it is another shard's vote that finds no room, only the listing shows that.
+        // `is_full` shows that this replica's own vote has found no room. `are_votes_stuck` comes from the servers'
+        // list of cursors, and also covers the votes of other shards.
         let lacks_room = self.is_full || self.peers.are_votes_stuck;
-        let mut keeps_for_peers = !lacks_room;
         if Fix::KeepVotes.is_undone() {
-            keeps_for_peers = false;
+            return None;
         }
-        let without_cursor = self.peers.iter().filter(|peer| !peer.votes && keeps_for_peers);
-        without_cursor.map(|peer| peer.acked).min()
+        if lacks_room {
+            return None;
+        }
+        let without_vote_cursor = self.peers.iter().filter(|peer| !peer.votes);
+        without_vote_cursor.map(|peer| peer.acked).min()
     }
 }
 

@@ -16,15 +16,15 @@ use ordain_wire::data::cursor::CursorId;
 use super::error::SubscriptionError;
 
 /// The pause before a newer acknowledgement: if the backlog is filling up, if it is not, and if there is none.
-const URGENT: Span = Span::millis(2);
-const RELAXED: Span = Span::millis(20);
-const UNREGISTERED: Span = Span::millis(250);
+const URGENT_PAUSE: Span = Span::millis(2);
+const RELAXED_PAUSE: Span = Span::millis(20);
+const UNREGISTERED_PAUSE: Span = Span::millis(250);
 /// The longest pause between repetitions. They go on for an unregistered participant, which may be registered later.
-const REPEAT_MAX: Span = Span::millis(100);
-const REPEAT_UNREGISTERED: Span = Span::secs(2);
-/// The pause before it asks what is in force: if the last question got no reply, and if it got one.
-const SHOW_EVERY: Span = Span::millis(250);
-const RECHECK_EVERY: Span = Span::secs(2);
+const REPEAT_PAUSE_MAX: Span = Span::millis(100);
+const UNREGISTERED_REPEAT_PAUSE: Span = Span::secs(2);
+/// The pause before a *query*, which asks what is in force: if the last query got no reply, and otherwise.
+const QUERY_RETRY_PAUSE: Span = Span::millis(250);
+const QUERY_PAUSE: Span = Span::secs(2);
 
 #[derive(Debug, Default)]
 pub(super) struct Acks {
@@ -32,7 +32,7 @@ pub(super) struct Acks {
     /// The highest number that the caller has acknowledged, that was sent, and that a server has shown to be in force.
     wanted: ParticipantSeq,
     sent: ParticipantSeq,
-    in_force: ParticipantSeq,
+    confirmed: ParticipantSeq,
     sent_at: LocalTime,
     /// How often `sent` was repeated.
     repeats: u32,
@@ -40,7 +40,7 @@ pub(super) struct Acks {
     is_unregistered: bool,
     is_forbidden: bool,
     /// The cursor has a name, and does not exist.
-    is_missing: bool,
+    is_cursor_missing: bool,
     /// The cursor has no name, and its participant has only named ones.
     needs_name: bool,
     /// The caller was told of that.
@@ -53,9 +53,9 @@ pub(super) struct Acks {
     /// The caller waits until this number is in force.
     awaited: ParticipantSeq,
     /// When to ask what is in force; `None` while nothing can be owed.
-    show_at: Option<LocalTime>,
-    /// When it asked, if that was its last message and has no reply yet.
-    asked_at: Option<LocalTime>,
+    next_query_at: Option<LocalTime>,
+    /// When the last query was sent, if that was the last message and has no reply yet.
+    query_sent_at: Option<LocalTime>,
 }
 
 /// The whole order has only named cursors.
@@ -65,7 +65,7 @@ const fn can_exist(cursor: CursorId) -> bool {
 
 impl Acks {
     pub(super) fn new(cursor: CursorId, resumes: bool) -> Self {
-        Self { cursor, show_at: (resumes && can_exist(cursor)).then(LocalTime::default), ..Self::default() }
+        Self { cursor, next_query_at: (resumes && can_exist(cursor)).then(LocalTime::default), ..Self::default() }
     }
 
     /// Forgets what the servers have said: a successor may lack the latest acknowledgements.
@@ -75,7 +75,7 @@ impl Acks {
 
     /// Whether the servers keep transactions up to `seq` that the caller has not acknowledged.
     pub(super) fn is_owed(&self, seq: ParticipantSeq) -> bool {
-        self.has_backlog && self.in_force.max(self.wanted) < seq
+        self.has_backlog && self.confirmed.max(self.wanted) < seq
     }
 
     /// Notes that the caller waits for its last acknowledgement, which is then repeated at the urgent pace.
@@ -83,15 +83,15 @@ impl Acks {
         self.awaited = self.wanted;
         // The right may have been granted, or the cursor added, since the last reply.
         self.is_forbidden = false;
-        self.is_missing = false;
+        self.is_cursor_missing = false;
     }
 
     pub(super) fn is_refused(&self) -> bool {
-        (self.is_forbidden || self.is_missing) && self.pending().is_some()
+        (self.is_forbidden || self.is_cursor_missing) && self.pending().is_some()
     }
 
     pub(super) const fn refusal(&self) -> SubscriptionError {
-        if self.is_missing { SubscriptionError::NoCursor(self.cursor) } else { SubscriptionError::MayNotAct }
+        if self.is_cursor_missing { SubscriptionError::NoCursor(self.cursor) } else { SubscriptionError::MayNotAct }
     }
 
     pub(super) fn has_new_refusal(&self) -> bool {
@@ -119,27 +119,32 @@ impl Acks {
 
     /// The acknowledgement that is not known to be in force.
     pub(super) fn pending(&self) -> Option<ParticipantSeq> {
-        (self.wanted > self.in_force).then_some(self.wanted)
+        (self.wanted > self.confirmed).then_some(self.wanted)
     }
 
     pub(super) fn is_settled(&self) -> bool {
         self.pending().is_none() || self.is_unregistered
     }
 
-    /// When to send next: the pending acknowledgement, or without one, the question of what is in force.
+    /// When to send the caller's newest acknowledgement, `wanted`. If a server has confirmed that already, this is the
+    /// time of the next query, which checks where the cursor stands.
     pub(super) fn due(&self) -> LocalTime {
         if self.pending().is_none() {
-            return self.show_at.unwrap_or(LocalTime::NEVER);
+            return self.next_query_at.unwrap_or(LocalTime::NEVER);
         }
         let is_new = self.wanted > self.sent;
         if self.is_unregistered || self.is_refused() {
-            return self.sent_at.plus(if is_new { UNREGISTERED } else { REPEAT_UNREGISTERED });
+            return self.sent_at.plus(if is_new { UNREGISTERED_PAUSE } else { UNREGISTERED_REPEAT_PAUSE });
         }
-        let is_urgent = self.is_urgent || self.awaited > self.in_force;
-        let first_pause = if is_urgent { URGENT } else { RELAXED };
+        let is_caller_waiting = self.awaited > self.confirmed;
+        let is_urgent = self.is_urgent || is_caller_waiting;
+        let first_pause = if is_urgent { URGENT_PAUSE } else { RELAXED_PAUSE };
         // The pause doubles with each repeat of the same number.
-        let pause =
-            if is_new { first_pause } else { Span::new(first_pause.get() << self.repeats.min(8)).min(REPEAT_MAX) };
+        let pause = if is_new {
+            first_pause
+        } else {
+            Span::new(first_pause.get() << self.repeats.min(8)).min(REPEAT_PAUSE_MAX)
+        };
         self.sent_at.plus(pause)
     }
 
@@ -149,26 +154,27 @@ impl Acks {
             return None;
         }
         if self.pending().is_none() {
-            self.show_at = Some(now.plus(SHOW_EVERY));
-            self.asked_at = Some(now);
+            self.next_query_at = Some(now.plus(QUERY_RETRY_PAUSE));
+            self.query_sent_at = Some(now);
             // Acknowledging 0 changes nothing, and the reply shows what is in force.
             return Some(ParticipantSeq::default());
         }
         self.repeats = if self.wanted > self.sent { 0 } else { self.repeats.saturating_add(1) };
         self.sent = self.wanted;
         self.sent_at = now;
-        self.is_missing = false;
-        self.show_at = Some(now.plus(RECHECK_EVERY));
-        self.asked_at = None;
+        self.is_cursor_missing = false;
+        // The reply to this acknowledgement will show where the cursor stands, so it replaces any open query.
+        self.next_query_at = Some(now.plus(QUERY_PAUSE));
+        self.query_sent_at = None;
         Some(self.wanted)
     }
 
     /// Notes which acknowledgement a server shows to be in force, or why it has refused one.
     pub(super) fn on_reply(&mut self, reply: &BacklogsView<'_>) {
-        let asked_at = self.asked_at.take();
+        let query_sent_at = self.query_sent_at.take();
         self.note_refusal(reply);
-        if let Some(asked_at) = asked_at {
-            self.show_at = Some(asked_at.plus(RECHECK_EVERY));
+        if let Some(query_sent_at) = query_sent_at {
+            self.next_query_at = Some(query_sent_at.plus(QUERY_PAUSE));
         }
         self.has_backlog = reply.states().next().is_some();
         if let Some(state) = reply.states().next() {
@@ -176,9 +182,9 @@ impl Acks {
             if Fix::ConfirmAck.is_undone() {
                 shown = self.sent;
             }
-            // Replies to acknowledgements overtake each other, so they never lower `in_force`. The reply to a question
+            // Replies to acknowledgements overtake each other, so they never lower `confirmed`. The reply to a query
             // may: the cursor may have been added again, further back.
-            self.in_force = if asked_at.is_some() { shown } else { self.in_force.max(shown) };
+            self.confirmed = if query_sent_at.is_some() { shown } else { self.confirmed.max(shown) };
             self.is_urgent = state.bytes >= state.quota / 8;
         }
     }
@@ -187,10 +193,10 @@ impl Acks {
     #[inline(always)]
     fn note_refusal(&mut self, reply: &BacklogsView<'_>) {
         // A refusal counts only if an acknowledgement is unconfirmed, and not if the subscription has merely asked.
-        let is_ack_in_flight = self.sent > self.in_force;
+        let is_ack_in_flight = self.sent > self.confirmed;
         let has_no_cursor = is_ack_in_flight && reply.head.declined == Some(Declined::NotRegistered);
         self.is_unregistered = has_no_cursor && !self.cursor.is_named();
-        self.is_missing = has_no_cursor && self.cursor.is_named();
+        self.is_cursor_missing = has_no_cursor && self.cursor.is_named();
         // With a default quota of 0, a server says that the participant has only named cursors.
         self.needs_name = self.is_unregistered && reply.head.default_quota == 0;
         self.is_forbidden = is_ack_in_flight && reply.head.declined == Some(Declined::Forbidden);

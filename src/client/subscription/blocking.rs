@@ -206,7 +206,8 @@ impl Subscription {
     pub fn acknowledge(&mut self, bookmark: Bookmark) -> Result<(), SubscriptionError> {
         let position = bookmark.position_in(self.machine.participant())?;
         self.machine.ack(position)?;
-        // The caller may be away for long. Timers must wait until what has arrived is read.
+        // Send the acknowledgement now, since the caller may not call again for long. Send nothing else: a full poll
+        // would fire timeouts before the replies that wait in the socket are read.
         if let Some(ack) = self.machine.poll_ack(clock::monotonic()) {
             self.transmit(&ack);
         }

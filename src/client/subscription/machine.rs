@@ -97,7 +97,7 @@ pub(super) struct Machine {
     last_inherited: ParticipantSeq,
     lost: Option<Loss>,
     /// The caller has been [`AWAY`] since the last poll.
-    was_away: bool,
+    was_caller_away: bool,
     stream: Stream,
     may_skip: bool,
     current: Attachment,
@@ -114,10 +114,10 @@ pub(super) struct Machine {
     window_max: u64,
     payload_max: usize,
     /// The silence after which the server is asked whether it is alive.
-    quiet: Span,
+    quiet_timeout: Span,
     /// How long the subscriber has waited for a page, and up to when that is counted.
     silence: Span,
-    counted: LocalTime,
+    counted_until: LocalTime,
     /// Like `silence`, but the pages of a server without a quorum do not end it. `is_stalled`: the last page was one.
     unserved: Span,
     is_stalled: bool,
@@ -137,7 +137,7 @@ impl Machine {
             ancestors: Ancestry::default(),
             last_inherited: ParticipantSeq::default(),
             lost: None,
-            was_away: false,
+            was_caller_away: false,
             stream: Stream::after(participant, position.seq.get()),
             may_skip,
             current: Attachment::to(pick(first), health),
@@ -149,9 +149,9 @@ impl Machine {
             window: WINDOW_FIRST.min(window_max),
             window_max,
             payload_max: payload_max.max(PAYLOAD_MIN),
-            quiet: RENEW_EVERY,
+            quiet_timeout: RENEW_EVERY,
             silence: Span::default(),
-            counted: now,
+            counted_until: now,
             unserved: Span::default(),
             is_stalled: false,
         }
@@ -280,21 +280,22 @@ impl Machine {
         matches!(self.current.health, Health::Poor | Health::Down)
     }
 
-    /// Adds the time since the last call to the spans that the subscriber has waited in vain. Time past `due` is the
-    /// caller's delay, and does not count against a server. Call it before anything else.
+    /// Adds the time since the last call to three waits: for any page (`silence`), for a page that is not stalled
+    /// (`unserved`), and for the current server (`current.waited`). Time past `due` is the caller's delay: it does not
+    /// count against a server, but may set `was_caller_away`. Call this before anything else.
     pub(super) fn advance(&mut self, now: LocalTime) {
         if self.lost.is_some() {
             return;
         }
-        self.was_away |= now.since(self.counted) >= AWAY && now.since(self.due()) >= AWAY;
+        self.was_caller_away |= now.since(self.counted_until) >= AWAY && now.since(self.due()) >= AWAY;
         let is_silent = self.current.tries > 0 || self.current.health == Health::Down;
-        let waited = if is_silent || self.is_stalled { now.min(self.due()).since(self.counted).get() } else { 0 };
+        let waited = if is_silent || self.is_stalled { now.min(self.due()).since(self.counted_until).get() } else { 0 };
         self.unserved = Span::new(self.unserved.get() + waited);
         if is_silent {
             self.silence = Span::new(self.silence.get() + waited);
             self.current.waited = Span::new(self.current.waited.get() + waited);
         }
-        self.counted = now;
+        self.counted_until = now;
     }
 
     /// When [`Self::poll`] has something to send, if nothing arrives.
@@ -323,8 +324,11 @@ impl Machine {
             return current.asked.plus(current.round_trip.timeout(tries));
         }
         // Pages that the server has, and has credit for, are overdue after a round trip: the credit may be lost.
-        let pause =
-            if current.more && current.spent < current.granted { current.round_trip.timeout(0) } else { self.quiet };
+        let pause = if current.more && current.spent < current.granted {
+            current.round_trip.timeout(0)
+        } else {
+            self.quiet_timeout
+        };
         current.heard.plus(pause).min(current.asked.plus(RENEW_EVERY))
     }
 
@@ -351,15 +355,17 @@ impl Machine {
     /// Does what is due by `now`: moves to another server, takes a silent one for down, and schedules probes.
     #[inline(always)]
     fn run_timers(&mut self, now: LocalTime) {
+        // `lead` is a pending move to a server that is ahead. The current server has had its time to catch up.
         if let Some(lead) = self.current.lead.filter(|lead| now >= lead.until) {
             self.move_to(lead.server, now);
         }
         if self.current.tries >= TRIES && self.current.health != Health::Down && now >= self.subscribe_due() {
             self.current.health = Health::Down;
         }
-        // The server may have restarted with another history meanwhile, which loose bytes would not reveal.
-        if self.was_away || self.current.health == Health::Down {
-            self.was_away = false;
+        // The server may have restarted with another history meanwhile. It could not check the *loose* bytes against
+        // that history: pages behind a gap, or a partial transaction without its head.
+        if self.was_caller_away || self.current.health == Health::Down {
+            self.was_caller_away = false;
             self.drop_loose_bytes();
         }
         if now >= self.search.due(self.is_searching()) {
@@ -441,9 +447,10 @@ impl Machine {
         current.asked = now;
         current.tries = current.tries.saturating_add(1);
         // The longer a sequence is idle, the more rarely its server is asked whether it is alive.
-        self.quiet = Span::new(4 * self.quiet.get()).min(RENEW_EVERY);
+        self.quiet_timeout = Span::new(4 * self.quiet_timeout.get()).min(RENEW_EVERY);
         current.size.expire(now);
-        // Failures shorten the pages. Only a first page tells what is gone, so that one must fit any path.
+        // Each second failure shortens the pages. `expects_gone` means that a READ has found transactions past
+        // retention. Only the first page of a run reports that, so it gets the shortest size, which every path carries.
         let failures = if current.expects_gone { FAILURES_FOR_SHORTEST } else { current.restarts };
         Outgoing { server: current.server, reply_max: self.reply_max(failures), message: Message::Subscribe(subscribe) }
     }
@@ -483,16 +490,26 @@ impl Machine {
                     self.on_refusal(server, refused);
                 }
             }
-            ToClient::History(history) if !is_ancestor => self.on_history(server, instance, history),
-            // An ancestor that still runs may take the subscription for another restore's.
-            ToClient::History(history) if history.ancestry().has(self.instance) => self.on_obstacle(server, obstacle),
-            // Any other message from an ancestor is late.
-            _ if is_ancestor || instance == Instance::NONE => {}
+            _ if is_ancestor => self.on_ancestor_message(server, instance, message),
+            ToClient::History(history) => self.on_history(server, instance, history),
+            _ if instance == Instance::NONE => {}
             _ if is_other_instance => self.on_obstacle(server, obstacle),
             // From here on, the message is of the subscription's own instance.
             ToClient::Transactions(page) => self.route_page(now, server, page),
             ToClient::Backlogs(reply) => self.acks.on_reply(reply),
             _ => {}
+        }
+    }
+
+    /// Handles a message, other than a refusal, of an instance from which the subscription's own was restored.
+    ///
+    /// Most are late, and are ignored. But a server may still run the ancestor, which knows nothing of the restore. It
+    /// may take our instance for a side branch of its own history, and list it in a HISTORY as an invitation to
+    /// follow. The subscription must not go back, so it notes that this server runs another instance.
+    #[inline(always)]
+    fn on_ancestor_message(&mut self, server: ServerId, ancestor: Instance, message: &ToClient<'_>) {
+        if matches!(message, ToClient::History(history) if history.ancestry().has(self.instance)) {
+            self.on_obstacle(server, Obstacle::OtherInstance(ancestor));
         }
     }
 
@@ -575,9 +592,11 @@ impl Machine {
         }
         match refused.reason {
             _ if is_unreadable(refused) => self.on_obstacle(server, Obstacle::Unsupported),
+            // A server also says `Malformed` to a readable request for which the key lacks the right.
             Refusal::Malformed => self.on_obstacle(server, Obstacle::Forbidden),
             Refusal::Version => self.on_obstacle(server, Obstacle::Version(refused.detail)),
-            // It still takes acknowledgements. If it has left the cluster, its SUBSCRIBEs time out.
+            // A stalled server refuses probes, but still takes acknowledgements, so it does not count as down. If it
+            // has really left the cluster, the SUBSCRIBEs to it time out.
             Refusal::NotMember if self.probes_own_server() => {}
             Refusal::NotMember if server == self.current.server => self.current.health = Health::Down,
             // A server that stays overloaded counts as silent, and its pages show if it has no quorum.
@@ -608,9 +627,9 @@ impl Machine {
             return None;
         }
         let is_behind = page.end < next;
-        // A late page answers an earlier position, and says nothing of this one.
-        let is_certain = is_behind && !page.stalled && page.from.number >= next;
-        self.search.record(server, is_certain.then_some(Obstacle::Behind(page.end)));
+        let answers_earlier_position = page.from.number < next;
+        let is_certainly_behind = is_behind && !page.stalled && !answers_earlier_position;
+        self.search.record(server, is_certainly_behind.then_some(Obstacle::Behind(page.end)));
         Some(if is_behind || page.stalled || page.draining { Health::Poor } else { Health::Good })
     }
 
@@ -637,21 +656,23 @@ impl Machine {
             self.fill(now, page);
             return;
         }
-        // The reply to a new SUBSCRIBE shows whether the first missing transaction is gone. Only its first page
-        // says so, and that must not be too long for the path.
-        if self.stream.repair_due() != LocalTime::NEVER {
-            self.stream.rewind();
-            self.on_long_gap(now);
-            self.current.expects_gone = true;
-            if Fix::ShortenOnlyForGone.is_undone() {
-                self.current.restarts = FAILURES_FOR_SHORTEST;
-            }
+        if !self.stream.has_gap() {
+            return;
+        }
+        // The READ may have been for a later gap. To learn whether the first missing transaction is gone, subscribe
+        // again from there. `expects_gone` makes that SUBSCRIBE ask for pages that are short enough for any path.
+        self.stream.rewind();
+        self.resubscribe_after_loss(now);
+        self.current.expects_gone = true;
+        // Only in mutation tests: feign failures, which keep the pages short afterwards too.
+        if Fix::ShortenOnlyForGone.is_undone() {
+            self.current.restarts = FAILURES_FOR_SHORTEST;
         }
     }
 
     fn fill(&mut self, now: LocalTime, page: &Transactions<'_>) {
         if let Err(Invalid) = self.stream.fill(page) {
-            self.on_long_gap(now);
+            self.resubscribe_after_loss(now);
         }
         self.may_skip &= self.stream.waiting() == 0;
     }
@@ -664,13 +685,15 @@ impl Machine {
             return;
         }
         let cost = if page.bytes.is_empty() { 0 } else { page.bytes.len() as u64 + PAGE_CHARGE };
-        if page.gone_below && !self.may_skip && self.has_missed_pages(page.spent.saturating_sub(cost)) {
+        let spent_before_page = || page.spent.saturating_sub(cost);
+        if page.gone_below && !self.may_skip && self.has_missed_pages(spent_before_page()) {
             // The server may still have the missed transactions, before a hole in its archive. A new run shows that.
             self.stream.rewind();
-            self.on_long_gap(now);
+            self.resubscribe_after_loss(now);
             return;
         }
         let Some(health) = self.judge(self.current.server, page) else {
+            // The next transaction is gone at this server and may not be skipped. `judge` has marked the server down.
             self.restart();
             return;
         };
@@ -696,12 +719,12 @@ impl Machine {
         // A short gap is filled by READs. For a long one, it is cheaper to have all pushed again.
         let is_long_gap = lost_bytes > GAP_PAGES_MAX * (self.payload_max as u64 + PAGE_CHARGE);
         if is_long_gap {
-            self.on_long_gap(now);
+            self.resubscribe_after_loss(now);
             return;
         }
         let pushed = self.stream.push(page);
         if pushed.is_err() {
-            self.on_long_gap(now);
+            self.resubscribe_after_loss(now);
             return;
         }
         // The window grows by half in each round trip, until a fifth of the pages are lost.
@@ -715,7 +738,7 @@ impl Machine {
         if Fix::NoticeMissedPages.is_undone() {
             return false;
         }
-        spent > self.current.spent || self.stream.repair_due() != LocalTime::NEVER
+        spent > self.current.spent || self.stream.has_gap()
     }
 
     fn on_answer(&mut self, now: LocalTime, page: &Transactions<'_>) {
@@ -742,9 +765,9 @@ impl Machine {
             self.current.size.missed(self.payload_max, now);
         }
         if follows_gap || !page.bytes.is_empty() {
-            self.quiet = QUIET_MIN;
+            self.quiet_timeout = QUIET_MIN;
         }
-        // Only the start may be skipped. Once a transaction has come, a skip would leave a hole.
+        // Only the start may be skipped. Once a transaction waits for the caller, a skip would leave a hole.
         self.may_skip &= self.stream.waiting() == 0;
     }
 
@@ -757,7 +780,7 @@ impl Machine {
         self.current.restarts >= FAILURES_FOR_SHORTEST && !page.bytes.is_empty()
     }
 
-    fn on_long_gap(&mut self, now: LocalTime) {
+    fn resubscribe_after_loss(&mut self, now: LocalTime) {
         self.restart();
         self.window = (self.window / 2).max(WINDOW_MIN);
         self.current.size.missed(self.payload_max, now);

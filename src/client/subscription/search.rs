@@ -102,14 +102,23 @@ impl Search {
         // Only rounds in which a majority is behind use up its time to catch up. With 0, a reply of any age counts.
         if self.is_majority_behind_since(0) {
             self.rounds_behind = self.rounds_behind.saturating_add(1);
-            let recent = self.rounds_behind.saturating_sub(ROUNDS_TO_REPEAT);
             // Servers that have fallen silent may be restarting, and then need their whole time to catch up again.
-            if recent > ROUNDS_FOR_SILENT && !self.is_majority_behind_since(recent) {
+            if self.have_lagging_servers_fallen_silent() {
                 self.obstacles = self.obstacles.map(|said| said.filter(|said| !matches!(said, Obstacle::Behind(_))));
                 self.rounds_behind = 0;
             }
         }
         self.pending = among;
+    }
+
+    /// Whether no majority has repeated in the last `ROUNDS_TO_REPEAT` rounds that it is behind the subscriber.
+    fn have_lagging_servers_fallen_silent(&self) -> bool {
+        // Rounds are numbered by `rounds_behind`. In round 13, for example, the replies from round 9 on are recent.
+        let oldest_recent_round = self.rounds_behind.saturating_sub(ROUNDS_TO_REPEAT);
+        // The pause between rounds doubles from 5 ms, and has reached `PAUSE_MAX` after the first `ROUNDS_FOR_SILENT`.
+        // Silence in the short rounds proves nothing, since the current server may be asked only once a second.
+        let are_recent_rounds_long = oldest_recent_round > ROUNDS_FOR_SILENT;
+        are_recent_rounds_long && !self.is_majority_behind_since(oldest_recent_round)
     }
 
     /// Whether a majority has said that it is behind since `rounds_behind` reached `round`. A server that has been
@@ -166,20 +175,27 @@ impl Search {
         now < self.avoided_until[server.index()]
     }
 
-    /// The obstacle that a majority agrees on, once the other servers have had their chance. `next` is the number
-    /// that the subscriber needs: a poor server may have brought it past what the others lacked.
+    /// The obstacle to report as an error: one that a majority agrees on, and that more waiting is unlikely to remove.
+    /// `next` is the number that the subscriber needs now. It may have advanced during the search, which voids reports
+    /// that earlier transactions are gone.
     pub(super) fn verdict(&self, next: u64) -> Option<Obstacle> {
+        // A server without an archive *abstains*: it lacks the transaction, but cannot tell whether an archive has it.
         let abstaining = self.without_archive.filter(|server| self.obstacles[server.index()].is_none());
         let have_all_replied = self.current_obstacles(next).count() + abstaining.len() == self.servers.len();
-        // A server of an older release says "gone" without asking its peers, so a silent one's archive gets more time.
-        let has_waited = have_all_replied || self.rounds >= ROUNDS_TO_CATCH_UP;
-        let counted_as_gone = if has_waited { abstaining.len() } else { 0 };
-        let agreed = self.majority_obstacle(next, counted_as_gone)?;
+        // Abstainers side with a server that says "gone", but only once all have replied, or after about 5 s. Until
+        // then a silent server may turn out to have the transaction: older releases say "gone" without asking their
+        // peers.
+        let may_count_abstainers = have_all_replied || self.rounds >= ROUNDS_TO_CATCH_UP;
+        let abstainers = if may_count_abstainers { abstaining.len() } else { 0 };
+        let agreed = self.majority_obstacle(next, abstainers)?;
         let is_final = match agreed {
+            // Servers are behind for a while after a restart, so they must still say so after about 5 s.
             Obstacle::Behind(_) => self.is_majority_behind_since(ROUNDS_TO_CATCH_UP),
+            // Only in mutation tests: treat abstainers as silent.
             _ if Fix::CountReplyWithoutArchive.is_undone() && !abstaining.is_empty() => {
                 self.rounds >= ROUNDS_FOR_SILENT
             }
+            // A server that has not replied may be able to serve, so it gets about 600 ms.
             _ => have_all_replied || self.rounds >= ROUNDS_FOR_SILENT,
         };
         is_final.then_some(agreed)
@@ -191,19 +207,22 @@ impl Search {
         self.obstacles.iter().flatten().copied().filter(is_current)
     }
 
-    /// The obstacle that a majority names. `counted_as_gone` more servers side with any that says "gone".
-    fn majority_obstacle(&self, next: u64, counted_as_gone: usize) -> Option<Obstacle> {
+    /// The obstacle that a majority names. `abstainers` is the number of servers without an archive that side with any
+    /// server that says "gone".
+    fn majority_obstacle(&self, next: u64, abstainers: usize) -> Option<Obstacle> {
         let is_gone = |obstacle: &Obstacle| matches!(obstacle, Obstacle::Gone(_));
         let has_majority = |one: &Obstacle| {
             let mut voices = self.current_obstacles(next).filter(|other| one.agrees(*other)).count();
             if is_gone(one) {
-                voices += counted_as_gone;
+                voices += abstainers;
             }
             voices >= majority_of(self.servers.len())
         };
+        // Obstacles of one kind are ordered by their numbers. So of servers that are behind, this takes the furthest.
         let agreed = self.current_obstacles(next).filter(has_majority).max()?;
         if is_gone(&agreed) {
-            // What one server still has is not gone.
+            // What one server still has is not gone, so take the lowest number at which any server's transactions
+            // begin.
             return self.current_obstacles(next).filter(is_gone).min();
         }
         Some(agreed)

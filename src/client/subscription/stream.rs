@@ -98,14 +98,14 @@ impl Stream {
 
     /// The number and the landmark of the last transaction whose head has come in order.
     pub(super) fn seen(&self) -> (u64, Landmark) {
-        match self.incomplete() {
+        match self.partial_landmark() {
             Some(landmark) => (self.next.number, landmark),
             None => (self.next.number - 1, self.newest),
         }
     }
 
     /// The landmark of the incomplete transaction at the end, if its head has come.
-    fn incomplete(&self) -> Option<Landmark> {
+    fn partial_landmark(&self) -> Option<Landmark> {
         let start = self.bytes.len() - usize::from(self.next.offset);
         let (order, rest) = self.bytes[start..].split_first_chunk()?;
         let (ts, rest) = rest.split_first_chunk()?;
@@ -115,7 +115,7 @@ impl Stream {
 
     /// Whether it holds bytes that [`Self::seen`] does not cover. A server cannot tell if those are of its history.
     pub(super) fn has_loose_bytes(&self) -> bool {
-        self.frontier > self.next || (self.next.offset > 0 && self.incomplete().is_none())
+        self.frontier > self.next || (self.next.offset > 0 && self.partial_landmark().is_none())
     }
 
     /// The number of the first transaction that has not come whole and in order.
@@ -146,7 +146,7 @@ impl Stream {
     /// Drops the loose bytes, and moves the frontier back to the first missing byte.
     pub(super) fn rewind(&mut self) {
         // A partial transaction stays only if its head has come: without a landmark, no server can check its history.
-        if self.incomplete().is_none() {
+        if self.partial_landmark().is_none() {
             self.bytes.truncate(self.bytes.len() - usize::from(self.next.offset));
             self.next.offset = 0;
         }
@@ -178,7 +178,8 @@ impl Stream {
             self.gaps.insert(start, Gap { end: page.from, ..gap });
         }
         if page.next < gap.end {
-            // If it took shorter datagrams to get this page, the rest needs them too.
+            // `tries` selects the size of the reply, and was raised after the last request. Taking 1 off asks for the
+            // rest of the gap in the size that has just got through.
             self.gaps.insert(page.next, Gap { tries: gap.tries.saturating_sub(1), due: LocalTime::default(), ..gap });
         }
         self.keep(page, page.next.min(gap.end))
@@ -211,15 +212,17 @@ impl Stream {
 
         let goes_forward = until >= self.next;
         let has_all_numbers = whole.next_number == until.number;
+        // After the whole transactions must come nothing, or a proper prefix of one more.
         let rest = self.bytes.get(whole.end..end);
-        let is_rest_incomplete = rest.is_some_and(|rest| TransactionView::split(rest) == Ok(None));
-        if goes_forward && has_all_numbers && is_rest_incomplete {
+        let is_rest_valid = rest.is_some_and(|rest| TransactionView::split(rest) == Ok(None));
+        if goes_forward && has_all_numbers && is_rest_valid {
             self.bytes.truncate(end);
             self.next = until;
             self.newest = whole.newest;
             return Ok(());
         }
-        // The fault may be in the part of a transaction that came earlier.
+        // The fault may be in the part of a transaction that came earlier, so that part is dropped too. `rewind` drops
+        // all later pages, so that everything from here on is fetched again.
         self.bytes.truncate(start);
         self.next.offset = 0;
         self.rewind();
@@ -245,6 +248,12 @@ impl Stream {
 
     fn number_of(&self, view: &TransactionView<'_>) -> Option<u64> {
         self.participant.map_or(Some(view.order.get()), |id| view.seq_of(id).map(ParticipantSeq::get))
+    }
+
+    /// Whether a gap waits to be repaired.
+    #[inline(always)]
+    pub(super) fn has_gap(&self) -> bool {
+        self.repair_due() != LocalTime::NEVER
     }
 
     /// When a gap is to be asked for.

@@ -150,7 +150,8 @@ impl Client {
         Ok(handle)
     }
 
-    /// Makes a call of a request that was just submitted, unless it waits only for its place.
+    /// Registers that a request which was just submitted also waits for its participants' results, if `wait_for` asks
+    /// for any. Such a request is a *call*.
     #[doc(hidden)]
     pub fn extend_wait(&mut self, handle: Handle, data: &[u8], wait_for: WaitFor) {
         let results = match wait_for {
@@ -158,6 +159,7 @@ impl Client {
             WaitFor::Result => None,
             WaitFor::AllResults => Some(AllResults::default()),
         };
+        // `sides` holds the open questions for results, and their outgoing messages. The first call creates it.
         if self.sides.is_none() {
             self.sides = Some(Box::new(Sides::new(self.cluster.servers.len(), None)));
         }
@@ -175,9 +177,10 @@ impl Client {
         self.ask_for_results(now);
         self.collect_results(now);
         let Some(sides) = self.sides.as_deref_mut() else { return };
-        // A call has a place before it has a question, so a server has answered.
-        let has_heard = true;
-        if let Some(text) = sides.overdue(has_heard) {
+        // Warn of a result that is overdue. Results are requested only for transactions that have been ordered, so the
+        // client has certainly heard from a server.
+        let has_heard_server = true;
+        if let Some(text) = sides.overdue(has_heard_server) {
             self.warnings.say(text);
         }
     }

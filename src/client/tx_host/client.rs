@@ -364,10 +364,12 @@ impl Client {
                 Err(error) => return Err(self.in_context(ask.tx, error.into())),
             }
         };
+        // This extends what the request waits for, from its place to any results. `deadline` still applies.
         self.extend_wait(handle, data, wait_for);
         self.results.awaited = Some(handle);
         let done = self.wait_until_ended(handle, deadline);
-        // After a failure of the socket, this keeps the request's token.
+        // This does nothing if the request has ended. If the socket has failed instead, it ends the request, so that
+        // the client remembers the retry token for another attempt.
         self.give_up(handle);
         self.results.awaited = None;
         self.results.awaited_result = None;

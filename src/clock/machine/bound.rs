@@ -22,7 +22,7 @@ impl Clock {
             // Others may follow another reference, so the last known bound holds, widened by the drift since.
             Role::Reference | Role::Free => {
                 let DatedBound { eps, at } = self.carried_bound;
-                Span::new(eps.get().saturating_add(self.apart_after(now.since(at))))
+                Span::new(eps.get().saturating_add(self.max_divergence(now.since(at))))
             }
         };
         if self.settings.mutation().is(OmittedTerm::HalvedBound) {
@@ -57,18 +57,18 @@ impl Clock {
         Some((at(high), at(low)))
     }
 
-    /// Bounds the difference between this server's cluster time and that of the server at `index`, if that is a
-    /// reference.
-    fn reading_of(&self, now: Reading, index: usize) -> Option<u64> {
+    /// Bounds the difference between this server's cluster time and that of the server at `index`, assuming that the
+    /// peer has kept the rate that it last reported.
+    fn distance_to_reported_line(&self, now: Reading, index: usize) -> Option<u64> {
         let mine = self.line?.at(now).get();
         let (low, high) = self.cluster_of(now, index)?;
         Some(mine.saturating_sub(low).max(high.saturating_sub(mine)))
     }
 
-    /// Like `reading_of`, for a peer that follows another, so its line may have bent since its report.
+    /// Bounds the same difference for a peer that follows another, and so may have changed its rate since its report.
     pub(super) fn distance(&self, now: Reading, index: usize) -> Option<u64> {
         let report = self.peers[index].report?;
-        Some(self.reading_of(now, index)?.saturating_add(self.max_deviation(now.since(report.since))))
+        Some(self.distance_to_reported_line(now, index)?.saturating_add(self.max_deviation(now.since(report.since))))
     }
 
     /// How far a line can deviate within `span`, if it changes from the fastest rate to the slowest.
@@ -77,7 +77,7 @@ impl Clock {
     }
 
     /// Bounds the difference between this server's cluster time and the reference's, when following the server at
-    /// `index`.
+    /// `index`. The bound is the distance to that peer, plus the peer's own error against the reference.
     fn error_against(&self, now: Reading, index: usize) -> Option<Span> {
         let report = self.peers[index].report?;
         let stated = report.eps?;
@@ -86,21 +86,22 @@ impl Clock {
         // The peer's own error counts too, and has grown since its report. Only a reference that states zero has none.
         let mut peer_error = 0;
         if !is_reference || stated.get() > 0 {
-            peer_error = stated.get().saturating_add(self.apart_after(age));
+            peer_error = stated.get().saturating_add(self.max_divergence(age));
         }
-        let reading = if is_reference {
-            // The reference may have changed its rate since the report, to follow the wall clocks.
-            self.reading_of(now, index)?.saturating_add(Correction::deviation_within(age))
+        // The peer may have changed its rate since the report. A reference does so only in small steps, to follow the
+        // wall clocks. A follower may swing from the fastest rate to the slowest, which `distance` allows for.
+        let distance_to_peer = if is_reference {
+            self.distance_to_reported_line(now, index)?.saturating_add(Correction::deviation_within(age))
         } else {
             self.distance(now, index)?
         };
-        Some(Span::new(reading.saturating_add(peer_error).saturating_add(ROUNDING)))
+        Some(Span::new(distance_to_peer.saturating_add(peer_error).saturating_add(ROUNDING)))
     }
 
     /// How far two independent cluster times can diverge within `span`. In the worst case each oscillator drifts at the
     /// maximum rate, in the same direction as its earlier rate correction. The drift counts twice, because one of the
     /// two may be a reference that follows the wall clocks, by at most as much again.
-    fn apart_after(&self, span: Span) -> u64 {
+    fn max_divergence(&self, span: Span) -> u64 {
         let report = |index: usize| self.peers[index].report.map_or(0, |report| report.rate_ppb.abs());
         let theirs = self.others().map(report).max().unwrap_or(0).min(self.rate_max());
         let rates = theirs + self.line.map_or(0, |line| line.rate_ppb().abs());

@@ -47,9 +47,10 @@ impl Clock {
         let (cluster, rate) = self.line.map_or((Timestamp::default(), 0), |line| (line.at(now), line.rate_at(now)));
         let mut eps = self.eps(now).filter(|_| trusted);
         let peer = self.peers.get_mut(from.index())?;
-        if !peer.shares_wall {
-            // An older release takes a reference that states no error to keep its rate. If any error is stated, it adds
-            // `apart_after`, which covers every correction.
+        let is_older_release = !peer.shares_wall;
+        if is_older_release {
+            // To an older release, an eps of 0 means that the reference never changes its rate, but ours does. With 1
+            // ns or more, that release allows for drift since the report, which covers every such change.
             eps = eps.map(|eps| eps.max(Span::new(1)));
         }
         if from == self.settings.me || peer.answered.is_some_and(|at| now.since(at) < ANSWER_EVERY) {
@@ -63,6 +64,7 @@ impl Clock {
             sent: now,
             cluster,
             rate_ppb: i32::try_from(rate).unwrap_or(if rate < 0 { i32::MIN } else { i32::MAX }),
+            // On the wire, `u32::MAX` means "not trusted".
             eps_ns: eps.map(|eps| u32::try_from(eps.get()).unwrap_or(u32::MAX - 1)),
             reference: match role {
                 Role::Free => None,
@@ -234,13 +236,16 @@ impl Clock {
 
     /// Sets an untrusted clock to the time of the server at `index`, and decides whether it is trusted from now on.
     fn step_to_peer(&mut self, now: Reading, index: usize, theirs: Timestamp, rate: i64) {
-        // Wait until the peers that followed this clock have heard that trust was lost. Only then is a step safe.
-        let may_step = self.lost_at.is_none_or(|at| now.since(at) >= self.known_after());
-        let usable = self.peers[index].offset.is_usable() && may_step;
-        self.counters.steps += u64::from(self.line.is_some() && self.distrust != Some(Reason::Gathering));
+        // The clock always steps, but regains trust only once its former followers must know that it had lost trust.
+        // Otherwise they would see a trusted clock that has stepped.
+        let is_loss_known = self.lost_at.is_none_or(|at| now.since(at) >= self.known_after());
+        let may_trust = self.peers[index].offset.is_usable() && is_loss_known;
+        // The first setting of the time is no step. While `Gathering`, each reading only refines the last setting.
+        let counts_as_step = self.line.is_some() && self.distrust != Some(Reason::Gathering);
+        self.counters.steps += u64::from(counts_as_step);
         self.line = Some(Line::through(now, theirs, rate));
         let is_within_limit = self.eps(now).is_some_and(|eps| eps <= self.error_limit(self.longest_round_trip()));
-        self.distrust = match (usable, is_within_limit) {
+        self.distrust = match (may_trust, is_within_limit) {
             (true, true) => None,
             (true, false) => Some(Reason::Uncertain),
             (false, _) => Some(Reason::Gathering),

@@ -149,15 +149,16 @@ impl Clock {
         &self.counters
     }
 
-    /// Records a peer's datagram. `sent` is its tx timestamp in cluster time, if the peer trusts its clock. A datagram
-    /// from a new, unmeasured incarnation does not prove that the followed one is alive.
+    /// Records that a peer is alive. `sent` is its datagram's tx timestamp in cluster time, if the peer trusts its
+    /// clock.
     pub fn heard(&mut self, now: Reading, from: ServerId, inc: Incarnation, sent: Option<Timestamp>) {
         let Some(peer) = self.peers.get_mut(from.index()) else { return };
+        // The peer has restarted since its last clock report. The new process must not keep that report in use.
         if peer.report.is_some() && peer.inc != inc {
             return;
         }
         peer.heard = Some(now);
-        // Only an untrusted clock needs a floor. A trusted one reads its line.
+        // `floor` is a lower bound on cluster time. A trusted clock needs none, since it computes cluster time itself.
         if let Some(sent) = sent.filter(|_| self.distrust.is_some()) {
             self.floor = Some((sent, now));
         }
@@ -337,20 +338,22 @@ impl Clock {
         true
     }
 
-    /// When to call `turn` again. That is immediately after a new reading.
+    /// When to call `turn` again. If a reading has come since the last turn, the next is due at once.
     #[must_use]
     pub fn due(&self) -> Reading {
         if self.has_new_reading {
             return self.last_turn;
         }
         // When the followed peer comes to count as down, another must be chosen.
-        let silent = match self.role {
+        let down_at = match self.role {
             Role::Follows(server) => self.peers[server.index()].heard.map(|at| at.plus(self.live_for())),
             _ => None,
         };
         // A single server asks nobody, but still corrects its rate.
         let next = if self.settings.servers == 1 { self.last_turn.plus(ADJUST_EVERY) } else { self.ask_at };
+        let Some(down_at) = down_at else { return next };
         // The least pause keeps the caller from spinning if the peer's time is already up.
-        silent.map_or(next, |silent| silent.max(self.last_turn.plus(Span::millis(1))).min(next))
+        let check_peer_at = down_at.max(self.last_turn.plus(Span::millis(1)));
+        check_peer_at.min(next)
     }
 }

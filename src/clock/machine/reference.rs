@@ -17,6 +17,8 @@ use crate::peer_offset::half_width;
 
 /// After an inconsistent reading, a peer is not followed for this long, if there are alternatives.
 const SUSPECT_FOR: Span = Span::secs(2);
+/// A server delays its guess at the time by so many periods of `fresh_for` for each live member with a lower id.
+const HEAD_START_PERIODS: u64 = 4;
 
 impl Clock {
     /// Whether the server at `index` can be followed.
@@ -147,15 +149,21 @@ impl Clock {
         }
     }
 
+    /// Makes this trusted clock the reference, at the oscillator reading `here`. Cluster time keeps its value, but may
+    /// change its rate.
     fn take_over_as_reference(&mut self, here: Reading) {
         self.counters.handovers += 1;
-        // A follower's rate was an estimate. If references kept theirs, the errors would add up with each takeover.
-        // Peers still take this line for a follower's, so their bounds allow for the bend. A former reference that
-        // has followed nobody since keeps its correction, because its peers may not have noticed the break.
+        // Until all live peers follow this server, it goes on stating its present error bound, widened by drift.
         if let Some(eps) = self.eps(here) {
             self.carried_bound = DatedBound { eps, at: here };
         }
+        // Only mutation tests skip the change of rate.
         if !self.settings.mutation().is(OmittedTerm::KeptRate) {
+            // For a former follower, `correction` is zero, so cluster time now runs at the oscillator's rate. The old
+            // rate was an estimate, whose errors would add up with each takeover. The peers' bounds allow for a
+            // follower's change of rate.
+            // A former reference that has followed nobody since still has its correction, and so keeps its rate. That
+            // matters because its peers may have taken it for the reference all along.
             self.line = self.cluster(here).map(|at| Line::through(here, at, self.correction.rate_ppb()));
         }
         self.role = Role::Reference;
@@ -200,6 +208,7 @@ impl Clock {
         let has_lowest_live_id = (0..self.settings.me.index()).all(|index| !self.is_live(here, index));
         if !(eligible && has_lowest_live_id) {
             self.eligible_since = None;
+            // `Alone` means that there is no clock to gather readings from, even if other servers are live.
             if self.distrust == Some(Reason::Gathering) {
                 self.distrust = Some(Reason::Alone);
             }
@@ -209,7 +218,8 @@ impl Clock {
         if !self.has_no_rival(here, since) {
             return;
         }
-        // A time that may have been used already goes on. Only a cluster without any asks the wall clocks.
+        // Continue a time that may have been used already: the last trusted time plus the time since, or else this
+        // clock's own untrusted time, or else the servers' shared guess. Without any, ask the wall clocks.
         let in_use = self.safe(here).or(self.cluster(here)).or(self.guessed(here));
         let Some(at) = in_use.or_else(|| self.starting_time(now, here.since(since))) else { return };
         self.correction = Correction::default();
@@ -222,21 +232,27 @@ impl Clock {
         self.followers = None;
     }
 
-    /// Whether the reports since `since` show that no other cluster time can reach a majority.
+    /// Whether this untrusted server may start cluster time without competing with another reference. That takes
+    /// current reports that a majority is untrusted, and none of a trusted peer. It has been eligible to start since
+    /// `since`.
     fn has_no_rival(&self, here: Reading, since: Reading) -> bool {
         let reports = || self.live_peers(here).filter_map(|index| Some((index, self.peers[index].report?)));
-        let was_time_known =
-            self.line.is_some() || self.floor.is_some() || reports().any(|(_, report)| report.cluster.get() > 0);
-        // An untrusted peer may still become trusted through a formerly trusted server's report. Wait until such
-        // reports have expired.
-        let must_wait = was_time_known || self.settings.me.index() > 0;
+        // `line` is this server's own cluster time, and `floor` the last that it has had from a trusted clock.
+        let has_known_time = self.line.is_some() || self.floor.is_some();
+        let was_time_known = has_known_time || reports().any(|(_, report)| report.cluster.get() > 0);
+        // The lowest id starts first, so a lower server may have started unheard. Index 0 has no server below it.
+        let may_lower_server_have_started = self.settings.me.index() > 0;
+        // In both cases, an untrusted peer may still become trusted through an earlier report of a trusted server. So
+        // the peers' reports count only from the time at which all such reports have expired.
+        let must_wait = was_time_known || may_lower_server_have_started;
         let settled_at = if must_wait { since.plus(self.known_after()) } else { since };
 
         // This server is untrusted too.
         let mut untrusted_count = 1;
         for (index, report) in reports() {
             let is_current = report.since >= settled_at && self.age(here, index, &report) < self.fresh_for();
-            if report.eps.is_some() || !is_current {
+            let is_peer_trusted = report.eps.is_some();
+            if is_peer_trusted || !is_current {
                 return false;
             }
             untrusted_count += 1;
@@ -245,8 +261,8 @@ impl Clock {
         untrusted_count >= majority_of(self.settings.servers)
     }
 
-    /// The lowest live member guesses the time if cluster time is slow to start. Numbering must not wait for readings
-    /// that may never come, nor for a server with a lower id that has yet to catch up.
+    /// Guesses the time if cluster time is slow to start. Any eligible member may, but those with lower ids go first.
+    /// Numbering must not wait for readings that may never come, nor for a lower server that has yet to catch up.
     fn guess_if_late(&mut self, now: Now, eligible: bool) {
         if !eligible {
             self.guesser_since = None;
@@ -257,7 +273,7 @@ impl Clock {
         let is_learner = |index| self.fresh_report(here, index).is_some_and(|report| !report.is_member);
         let lower = (0..self.settings.me.index()).filter(|index| self.is_live(here, *index) && !is_learner(*index));
         // A lower member that is heard may itself hear nobody, and so never guess. Each gets only a head start.
-        let wait = Span::new(self.fresh_for().get() * (1 + 4 * lower.count() as u64));
+        let wait = Span::new(self.fresh_for().get() * (1 + HEAD_START_PERIODS * lower.count() as u64));
         if waited >= wait && !self.has_time() {
             self.guess = self.starting_time(now, waited).map(|time| (time, here));
         }

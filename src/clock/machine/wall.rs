@@ -125,7 +125,9 @@ impl Clock {
         let since = self.awaits_sync_since.unwrap_or(here);
         let patience = if here.since(since) < self.sync_wait { Patience::Left } else { Patience::Over };
         match start::judge(&clocks, majority_time, self.not_before, patience, self.settings.mutation()) {
-            // An older release tells no wall clock, so `judge` cannot know that such a peer does not pace timestamps.
+            // `judge` may choose a time before the order's last timestamp, `not_before`. Every server must then run its
+            // timestamps at half speed until cluster time has caught up (R-PACE), which an older release cannot do.
+            // `judge` does not see such a peer if it tells no wall clock, so the early start is ruled out here.
             Start::At(time) if self.hears_older_release(here) => Some(time.max(self.not_before)),
             Start::At(time) => Some(time),
             Start::AwaitSync => {

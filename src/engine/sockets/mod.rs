@@ -157,7 +157,7 @@ impl Sockets {
         let mut count = 0;
         let from = message.from;
         let stamp = message.stamp;
-        // The hardware timestamp applies only to the first of several coalesced datagrams.
+        // If datagrams were coalesced, the hardware timestamp is right only for the first, so it is dropped for all.
         let device_stamp = message.device_stamp.filter(|_| message.datagrams().nth(1).is_none());
         for data in message.datagrams() {
             counters.received += 1;

@@ -25,7 +25,10 @@ const FRAGMENT_FOR: Span = Span::secs(60);
 const NO_SOURCE: [i32; 3] = [libc::EINVAL, libc::ENETUNREACH, libc::EADDRNOTAVAIL];
 
 impl Sockets {
-    /// Learns from a failed send, and gets its datagrams through if that is possible.
+    /// Gets the datagrams of a failed send through if that is possible: by a spare socket if their own was full
+    /// (`EAGAIN`), or by `learn`, which may resend them in fragments.
+    ///
+    /// Only the outcome of `EAGAIN` is counted here. `count_failure` counts all other errors later.
     pub(crate) fn recover(&mut self, sent: Sent, errno: i32) {
         if errno != libc::EAGAIN {
             return self.learn(sent, errno);

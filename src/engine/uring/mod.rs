@@ -355,13 +355,14 @@ impl Backend for Uring {
             let index = usize::from(u16::try_from(done.user_data() & u64::from(u16::MAX)).unwrap_or(u16::MAX));
             match done.user_data() >> KIND_SHIFT {
                 RECEIVE => count += self.complete_receive(index, &done, take),
+                // Sends are submitted with `SKIP_SUCCESS`, so only failed ones have a completion.
                 SEND => {
                     if let Some(sent) = Sent::of(done.user_data()) {
                         self.sockets.count_failure(sent, -done.result());
                     }
                 }
                 WATCH => self.watch_armed = false,
-                // The only other kind is `WAKE`.
+                // The only other kind is `WAKE`. `rung` counts these wake-ups.
                 _ => {
                     self.sockets.counters.rung += 1;
                     // The kernel may end a multishot poll, and `arm` must then submit another.

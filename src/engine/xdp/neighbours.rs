@@ -204,14 +204,16 @@ impl Watch {
     fn wait_for_work(&self, sleeper: &Sleeper) {
         let [ipsec, rules] = self.policies.news();
         let mut watched = [sleeper.event(), ipsec, rules].map(watching);
-        if sleeper.fall_asleep() {
+        let may_sleep = sleeper.fall_asleep();
+        if may_sleep {
             let is_ready = poll(&mut watched, Some(REFRESH));
             let [wake_event, ..] = watched;
             if is_ready && wake_event.revents != 0 {
                 sleeper.drain();
             }
         }
-        // The wake event is left out: a change of policies or rules ends this wait, and a further question doesn't.
+        // Give the kernel time to finish ARP, and let more questions gather, so the wake event is not watched. A change
+        // of policies or rules does end this wait, since it makes the cached hops invalid.
         poll(&mut watched[1..], Some(SETTLE));
         sleeper.clear();
     }

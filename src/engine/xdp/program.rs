@@ -29,6 +29,8 @@ const REDIRECT_MAP: u32 = 51;
 const TAI_NS: u32 = 208;
 const XDP_PASS: u32 = 2;
 const XDP_REDIRECT: u32 = 4;
+/// In place of the source register of `LOAD_MAP`: the constant is a map's file descriptor.
+const PSEUDO_MAP_FD: u8 = 1;
 
 // Opcodes. Those without `_REGISTER` take a constant.
 const ADD: u8 = 0x07;
@@ -51,6 +53,9 @@ const EXIT: u8 = 0x95;
 
 // Registers. A call takes its arguments from 1 on, returns in 0, and keeps 6 to 9.
 const RESULT: u8 = 0;
+const ARG_1: u8 = 1;
+const ARG_2: u8 = 2;
+const ARG_3: u8 = 3;
 const SCRATCH: u8 = 5;
 const CONTEXT: u8 = 6;
 const DATA: u8 = 7;
@@ -104,6 +109,17 @@ fn length(condition: u8, len: usize) -> [Instruction; 3] {
     [op(MOVE_REGISTER, SCRATCH, DATA, 0, 0), op(ADD, SCRATCH, 0, 0, word(len)), op(condition, SCRATCH, END, 0, 0)]
 }
 
+/// Leaves the block if the frame has more than `len_max` bytes.
+fn leave_if_longer_than(len_max: usize) -> [Instruction; 3] {
+    // The condition is `len_max + 1 <= length of the frame`.
+    length(IF_AT_MOST_REGISTER, len_max + 1)
+}
+
+/// Leaves the block unless `register` holds `value`. The jump's offset is 0 until `block` fills it in.
+fn leave_unless_equal(register: u8, value: u32) -> Instruction {
+    op(IF_NOT, register, 0, 0, value)
+}
+
 /// Requires these one, two or four bytes at `offset`, in the bits of `mask`.
 fn require(offset: usize, bytes: &[u8], mask: [u8; 4]) -> [Instruction; 3] {
     let mut value = [0; 4];
@@ -116,32 +132,37 @@ fn require(offset: usize, bytes: &[u8], mask: [u8; 4]) -> [Instruction; 3] {
     [
         op(load, SCRATCH, DATA, offset, 0),
         op(AND, SCRATCH, 0, 0, u32::from_le_bytes(mask)),
-        op(IF_NOT, SCRATCH, 0, 0, u32::from_le_bytes(value)),
+        leave_unless_equal(SCRATCH, u32::from_le_bytes(value)),
     ]
 }
 
 impl Rule {
     /// The BPF instructions that redirect this rule's datagrams to their socket, and stamp them with the time.
+    /// Any other frame leaves this block of instructions by a jump to its end, where the next rule begins.
+    ///
+    /// The arguments of `op` are the opcode, the destination and source registers, an offset and a constant.
     fn code(&self, map: &SocketMap) -> Vec<Instruction> {
         let udp = ETHERNET + if self.to.is_ipv4() { IPV4 } else { IPV6 };
         let mut code = self.filter(udp);
         code.extend([
-            // Register 2 gets the key in the map: the queue, and the slot that the sender's port selects.
-            op(LOAD_16, 2, DATA, udp, 0),
+            // Prepare the call `bpf_redirect_map(map, key, fallback)`.
+            // The key is `queue * map.sockets + first + source_port % 251 % count`, with the port in network order.
+            op(LOAD_16, ARG_2, DATA, udp, 0),
             // A prime first, so that both bytes of the port count.
-            op(MODULO, 2, 0, 0, 251),
-            op(MODULO, 2, 0, 0, word(self.count)),
-            op(ADD, 2, 0, 0, word(self.first)),
+            op(MODULO, ARG_2, 0, 0, 251),
+            op(MODULO, ARG_2, 0, 0, word(self.count)),
+            op(ADD, ARG_2, 0, 0, word(self.first)),
             op(LOAD_32, SCRATCH, CONTEXT, QUEUE_AT, 0),
             op(MULTIPLY, SCRATCH, 0, 0, word(map.sockets)),
-            op(ADD_REGISTER, 2, SCRATCH, 0, 0),
-            op(LOAD_MAP, 1, 1, 0, map.fd.as_raw_fd().cast_unsigned()),
+            op(ADD_REGISTER, ARG_2, SCRATCH, 0, 0),
+            op(LOAD_MAP, ARG_1, PSEUDO_MAP_FD, 0, map.fd.as_raw_fd().cast_unsigned()),
             // Loading a map takes two instructions.
             op(0, 0, 0, 0, 0),
-            // The result if the queue has no socket.
-            op(MOVE, 3, 0, 0, XDP_PASS),
+            // The fallback is the call's result if the queue has no socket.
+            op(MOVE, ARG_3, 0, 0, XDP_PASS),
             op(CALL, 0, 0, 0, REDIRECT_MAP),
-            op(IF_NOT, RESULT, 0, 0, XDP_REDIRECT),
+            leave_unless_equal(RESULT, XDP_REDIRECT),
+            // Write the time over the frame's first eight bytes. They hold MAC addresses, which are no longer needed.
             op(CALL, 0, 0, 0, TAI_NS),
             op(STORE_64, DATA, RESULT, 0, 0),
             op(MOVE, RESULT, 0, 0, XDP_REDIRECT),
@@ -241,19 +262,21 @@ impl SocketMap {
     }
 }
 
-/// Loads the program for these rules.
+/// Assembles the program for these rules, and loads it into the kernel. A frame that fails a check, or matches no rule,
+/// is passed to the network stack.
 pub(super) fn load(map: &SocketMap, device: u32, rules: &[Rule]) -> io::Result<OwnedFd> {
     let mut code = vec![
-        op(MOVE_REGISTER, CONTEXT, 1, 0, 0),
+        op(MOVE_REGISTER, CONTEXT, ARG_1, 0, 0),
         op(LOAD_32, DATA, CONTEXT, DATA_AT, 0),
         op(LOAD_32, END, CONTEXT, END_AT, 0),
         // A bond hands its program to its members, whose frames could not be redirected to our sockets.
         op(LOAD_32, SCRATCH, CONTEXT, DEVICE_AT, 0),
-        op(IF_NOT, SCRATCH, 0, 0, device),
+        leave_unless_equal(SCRATCH, device),
     ];
     // A frame that is too long for our buffers goes to the kernel.
-    code.extend(length(IF_AT_MOST_REGISTER, RECEIVED_MAX + 1));
+    code.extend(leave_if_longer_than(RECEIVED_MAX));
     code.extend(rules.iter().flat_map(|rule| rule.code(map)));
+    // `block` points the `leave_` jumps above at the next instructions, which return `XDP_PASS`.
     let mut code = block(code);
     code.extend([op(MOVE, RESULT, 0, 0, XDP_PASS), op(EXIT, 0, 0, 0, 0)]);
     let name = [*b"orda", *b"in\0\0"].map(u32::from_le_bytes);

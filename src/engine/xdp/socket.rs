@@ -26,8 +26,8 @@ pub(super) const FRAME: usize = 2_048;
 pub(super) const RECEIVED_MAX: usize = FRAME - 256;
 /// Send frames of each socket.
 const SEND_FRAMES: usize = 512;
-/// The bits of a fill ring's entry that the kernel ignores.
-const LAP: u64 = FRAME as u64 - 1;
+/// The bits of an address that are the offset within its frame. The kernel ignores them in a fill ring's entry.
+const OFFSET_MASK: u64 = FRAME as u64 - 1;
 
 sockopt_impl!(Memory, SetOnly, libc::SOL_XDP, libc::XDP_UMEM_REG, libc::xdp_umem_reg);
 sockopt_impl!(FillSize, SetOnly, libc::SOL_XDP, libc::XDP_UMEM_FILL_RING, usize);
@@ -111,11 +111,13 @@ impl Pool {
         loop {
             let next = self.fill.producer().load(Acquire);
             let entry = self.fill.word(next, 0);
+            // The kernel rounds an entry down to the start of its frame, so the offset's bits are free to hold the lap.
             // Laps count from 1, so the zeroed entries of a new ring are of the lap before, which makes them free.
-            let lap = u64::from(next / self.fill.size + 1) & LAP;
+            let lap = u64::from(next / self.fill.size + 1) & OFFSET_MASK;
             let old = entry.load(Acquire);
-            let is_free = old.wrapping_add(1) & LAP == lap;
-            let is_ours = is_free && entry.compare_exchange(old, (address & !LAP) | lap, AcqRel, Relaxed).is_ok();
+            let is_free = old.wrapping_add(1) & OFFSET_MASK == lap;
+            let is_ours =
+                is_free && entry.compare_exchange(old, (address & !OFFSET_MASK) | lap, AcqRel, Relaxed).is_ok();
             // Publish the entry, whoever wrote it. This fails only if another thread has done so.
             let _ = self.fill.producer().compare_exchange(next, next.wrapping_add(1), AcqRel, Relaxed);
             if is_ours {
@@ -193,7 +195,7 @@ impl Receiver {
             let address = self.ring.word(entry, 0).load(Relaxed);
             let len = self.ring.word(entry, 1).load(Relaxed);
             // The high half of that word has options. The low bits of the address are the offset within its frame.
-            let len = index(len & u64::from(u32::MAX)).min(FRAME - index(address & LAP));
+            let len = index(len & u64::from(u32::MAX)).min(FRAME - index(address & OFFSET_MASK));
             // SAFETY: the bytes lie in one frame of the pool, which the kernel does not touch until it is given back.
             take(unsafe { std::slice::from_raw_parts(self.pool.frames.at(index(address)), len) });
             self.pool.give(address);
@@ -393,7 +395,7 @@ mod tests {
             index.store(first, Relaxed);
         }
         for entry in 0..size {
-            ring.word(entry, 0).store(u64::from(first / size) & LAP, Relaxed);
+            ring.word(entry, 0).store(u64::from(first / size) & OFFSET_MASK, Relaxed);
         }
         ring
     }

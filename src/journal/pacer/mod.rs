@@ -22,8 +22,10 @@ const STALL_MIN: Span = Span::millis(3);
 const STALL_FACTOR: u64 = 4;
 /// Lets the usual time rise from zero.
 const USUAL_STEP: Span = Span::micros(100);
-/// A stall hides those that are this many times shorter, for this many times its length. They are noise between beats.
-const HIDES: u64 = 4;
+/// A stall hides those that are at least this many times shorter. They are noise between the periodic stalls.
+const NOISE_SHORTER_BY: u64 = 4;
+/// A stall hides such noise for this many times its own length.
+const NOISE_WINDOW_FACTOR: u64 = 4;
 /// So many periodic stalls in a row are judged together before pacing begins.
 const STALLS_TO_BEGIN: u64 = 4;
 /// The interval grows once stalls have taken this long, which is a hundredth of the shortest calm round.
@@ -59,7 +61,7 @@ struct Pace {
     /// The longest interval at which the quota has run out.
     too_short: Span,
     /// How long a round must be free of stalls. It covers several of the quota's periods.
-    calm: Span,
+    calm_period: Span,
     /// [`Round::stalled_permille`] before pacing began.
     unpaced_permille: u64,
 }
@@ -124,12 +126,13 @@ impl Beat {
     fn note(&mut self, took: Span, ended: LocalTime) -> Stall {
         let gap = ended.since(self.ended);
         // A far shorter stall soon after a long one is noise between two beats, and must not break the rhythm.
-        if HIDES * took.get() <= self.took.get() && gap.get() <= HIDES * self.took.get() {
+        if NOISE_SHORTER_BY * took.get() <= self.took.get() && gap.get() <= NOISE_WINDOW_FACTOR * self.took.get() {
             return Stall::Hidden;
         }
         let deviation = gap.get().abs_diff(self.gap.get());
         *self = Self { took, ended, gap };
-        // Timers are some milliseconds late. Short stalls get no such allowance, or many would match by chance.
+        // The timer that ends a stall may be late. So the gaps may differ by 2 %, or by a sixth of the stall: 5 ms for
+        // a stall of 30 ms. With a fixed allowance, many short stalls would match by chance.
         let tolerance = (gap.get() / 50).max(took.get() / 6);
         if deviation <= tolerance { Stall::Periodic } else { Stall::Irregular }
     }
@@ -189,6 +192,7 @@ impl Pacer {
         }
     }
 
+    /// Adds a sync to the round's totals, also as a stall if it was one, and updates the usual time of a sync.
     fn count(&mut self, took: Span, ended: LocalTime) {
         let usual = self.usual.get();
         let round = &mut self.round;
@@ -202,6 +206,7 @@ impl Pacer {
                     round.stalled = Span::new(round.stalled.get() + took.get());
                 }
                 Stall::Irregular => round.irregular = Span::new(round.irregular.get() + took.get()),
+                // A short stall just after a far longer one is noise, and no evidence for or against a quota.
                 Stall::Hidden => {}
             }
         }
@@ -211,16 +216,20 @@ impl Pacer {
     }
 
     /// Decides whether to begin pacing. Returns the state for the next round, if this one is over.
+    ///
+    /// A throttled disk allows a *quota* of operations in each period, and then stalls until the next period. So
+    /// periodic stalls suggest a quota, and spacing the syncs out may avoid them.
     fn judge_unpaced(&self) -> Option<State> {
         let round = self.round;
-        // Only an unbroken run of beats measures the quota. The time before it would dilute the stalls.
+        // Only an unbroken run of periodic stalls measures the quota, so any irregular stall starts a new round.
         if round.irregular.get() > 0 {
             return Some(State::Watching);
         }
         if round.stalls < STALLS_TO_BEGIN {
             return None;
         }
-        // The quota has just sufficed for the syncs of this round, had they been spread evenly.
+        // At this round's mean interval the syncs have used the whole quota up, so pacing needs a longer one. For
+        // example, 400 syncs in 400 ms give 1 ms, and pacing begins with 1.5 ms if `limit` allows.
         let too_short = Span::new(round.elapsed.get() / round.syncs);
         let limit = round.longest_useful_interval(too_short);
         if !round.is_worth_pacing() || too_short >= limit {
@@ -230,7 +239,8 @@ impl Pacer {
             interval: grown(too_short, limit),
             limit,
             too_short,
-            calm: Span::new(self.beat.gap.get().saturating_mul(4)).clamp(CALM_MIN, CALM_MAX),
+            // The interval shrinks again after four of the quota's periods without stalls. `beat.gap` is one period.
+            calm_period: Span::new(self.beat.gap.get().saturating_mul(4)).clamp(CALM_MIN, CALM_MAX),
             unpaced_permille: round.stalled_permille(),
         }))
     }
@@ -243,7 +253,8 @@ impl Pacer {
         let round_min = if is_at_limit { LAST_ROUND_MIN } else { ROUND_MIN };
         if round.stalled >= STALLED_TO_GROW && round.elapsed >= round_min {
             let has_halved_stalls = 2 * round.stalled_permille() <= pace.unpaced_permille;
-            // If even the longest interval does not halve the stalls, their cause is no quota, and pacing only delays.
+            // If even the longest interval does not halve the stalls, they do not come from a quota such as a disk's
+            // IOPS limit, and pacing only delays.
             if is_at_limit && !has_halved_stalls {
                 let until = now.plus(self.next_rest);
                 self.next_rest = Span::new(2 * self.next_rest.get()).min(REST_MAX);
@@ -252,11 +263,12 @@ impl Pacer {
             let interval = grown(pace.interval, pace.limit);
             return Some(State::Pacing(Pace { interval, too_short: pace.too_short.max(pace.interval), ..pace }));
         }
-        if round.elapsed < pace.calm {
+        if round.elapsed < pace.calm_period {
             return None;
         }
         self.next_rest = REST_MIN;
-        // Well below what was too short, a calm round shows that the quota is gone, or that the load no longer reaches it.
+        // The round was calm. If its interval was at most three quarters of one that used to cause stalls, the quota is
+        // gone, or the load no longer reaches it.
         if 4 * pace.interval.get() <= 3 * pace.too_short.get() {
             return Some(State::Watching);
         }

@@ -195,14 +195,14 @@ impl Driver {
         AT_ONCE
     }
 
-    /// Submits a request with a token that its task can see; `None` if it has to wait.
+    /// Offers a request to the client; `None` if the request has to wait.
     fn submit_one(&self, client: &mut Client, request: &Request) -> Result<Option<Handle>, SendError> {
         if request.resumes {
             client.resume();
         }
         let offered = self.offer(client, request).map_err(|error| client.in_context(request.tx, error));
         if offered.is_err() {
-            // If the client keeps its order, later requests must not pass this one.
+            // A client that keeps requests in order must not let later ones pass this one. Any other ignores `stop`.
             client.stop();
         }
         offered
