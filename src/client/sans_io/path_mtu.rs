@@ -149,8 +149,8 @@ impl PathMtu {
         if !flight.was_cut || !self.is_new_round(flight) {
             return;
         }
-        // The request got through only as a retry in pieces. After `ROUNDS` such requests, the size drops to that of
-        // the last attempt.
+        // The request got through only as a retry in pieces, which counts as one round of loss. After `ROUNDS` in a
+        // row, the size drops to that of the last attempt. An urgent retry had the smallest size, whatever its number.
         self.rounds += 1;
         self.round_ended = now;
         self.round_len = flight.data_len;
@@ -161,15 +161,19 @@ impl PathMtu {
         }
     }
 
-    /// Whether a retried request shows another loss than the last one counted. One stall must count only once.
+    /// Whether a retried request shows a new round of loss. A round ends with the answer to the request that was
+    /// counted for it. One stall delays all requests in flight, through any number of attempts, and must count only
+    /// once.
     #[inline(always)]
     fn is_new_round(&self, flight: &InFlight) -> bool {
-        if flight.resent < self.round_ended {
-            // All its attempts were sent before the last counted request was answered.
+        let first_sent_at = flight.sent;
+        let last_sent_at = flight.resent;
+        if last_sent_at < self.round_ended {
             return false;
         }
-        let began_after_last_round = flight.sent >= self.round_ended;
-        // A held request was resent because of another one, so it takes a third attempt to show a loss of its own.
+        let began_after_last_round = first_sent_at >= self.round_ended;
+        // A held request is the exception, since it starts afresh when it is let go. That counts as its second attempt,
+        // so a third shows a loss of its own.
         let was_lost_again = flight.was_held && flight.attempts > 2;
         began_after_last_round || was_lost_again
     }

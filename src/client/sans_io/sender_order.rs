@@ -39,8 +39,8 @@ impl SenderOrder {
         }
         let temporary = |reason, detail| Refused { reason, detail, is_final: false, ..refused };
         if refused.reason == Refusal::SessionUnknown && !refused.is_final {
-            // The session is yet to become valid, so wait. In another, no new chain could fence off what was sent in
-            // this one.
+            // The session is yet to become valid. `Overloaded` makes the client back off and retry in this session. If
+            // it moved to another, attempts from this session could still be ordered behind later requests.
             return temporary(Refusal::Overloaded, 0);
         }
         // A release that keeps no sender's order takes the mark of such a request for an unknown flag.
@@ -50,8 +50,10 @@ impl SenderOrder {
             refused
         } else if self.server.is_some() {
             // A server has answered before, and since then older builds are kept out of the cluster.
+            // `NotMember` makes the client avoid this server, and fail over.
             temporary(Refusal::NotMember, 0)
         } else {
+            // The whole cluster may lack support. As the refusal is not final, the client may still try other servers.
             temporary(Cause::InOrderUnsupported.refusal(), Cause::InOrderUnsupported.detail())
         }
     }

@@ -51,7 +51,7 @@ pub(super) struct Sessions {
     all: Vec<Session>,
     by_id: HashMap<SessionId, u32>,
     /// The result of the latest lookup.
-    found: Option<(SessionId, u32)>,
+    last_lookup: Option<(SessionId, u32)>,
     /// Slots of requests in flight, by session and request number modulo the size of a window.
     slots: Box<[u32]>,
     /// Order numbers of finished requests, indexed the same way; zero if the request got none.
@@ -64,7 +64,7 @@ pub(super) struct Sessions {
     /// The size of a window, less one.
     mask: u64,
     /// The first number of a session.
-    first: RequestNo,
+    first_request: RequestNo,
 }
 
 impl Sessions {
@@ -84,7 +84,7 @@ impl Sessions {
         Self {
             all: all.collect(),
             by_id: HashMap::with_capacity(2 * count),
-            found: None,
+            last_lookup: None,
             slots: (0..count * WINDOW).map(|_| NONE).collect(),
             orders: (0..count * WINDOW).map(|_| 0).collect(),
             ready: VecDeque::with_capacity(count),
@@ -92,7 +92,7 @@ impl Sessions {
             open: 0,
             begun: 0,
             mask: to_u64(WINDOW) - 1,
-            first: RequestNo::new(1),
+            first_request: RequestNo::new(1),
         }
     }
 
@@ -102,7 +102,7 @@ impl Sessions {
         self.slots = vec![NONE; window].into();
         self.orders = vec![0; window].into();
         self.mask = to_u64(window) - 1;
-        self.first = RequestNo::FIRST_IN_ORDER;
+        self.first_request = RequestNo::FIRST_IN_ORDER;
     }
 
     /// The next request number of a client that keeps its order; `None` if it must wait. With `is_broken`, it begins a
@@ -122,7 +122,7 @@ impl Sessions {
     /// A request's number as users and traces see it: from 1.
     #[inline(always)]
     pub(super) const fn shown(&self, request: RequestNo) -> RequestNo {
-        RequestNo::new(request.get().saturating_sub(self.first.get().wrapping_sub(1)))
+        RequestNo::new(request.get().saturating_sub(self.first_request.get().wrapping_sub(1)))
     }
 
     pub(super) fn len(&self) -> usize {
@@ -161,10 +161,10 @@ impl Sessions {
     /// other.
     #[inline]
     pub(super) fn find_again(&mut self, id: SessionId) -> Option<u32> {
-        if self.found.is_none_or(|(last, _)| last != id) {
-            self.found = self.find(id).map(|session| (id, session));
+        if self.last_lookup.is_none_or(|(last, _)| last != id) {
+            self.last_lookup = self.find(id).map(|session| (id, session));
         }
-        self.found.map(|(_, session)| session)
+        self.last_lookup.map(|(_, session)| session)
     }
 
     /// A request's index in `slots` and `orders`.
@@ -318,19 +318,22 @@ impl Sessions {
         Some(OrderNo::new(*earlier))
     }
 
+    /// Records that a server has opened the session under `id`, with a window of so many request numbers.
     pub(super) fn opened(&mut self, session: u32, id: SessionId, window: u16) {
         self.by_id.insert(id, session);
-        self.found = None;
+        self.last_lookup = None;
         self.open += 1;
         let all = self.position(session, 0)..=self.position(session, self.mask);
-        let first = self.first;
+        let first_request = self.first_request;
         let window_max = self.mask + 1;
         self.orders[all].fill(0);
         let row = self.get_mut(session);
         row.id = id;
         row.state = State::Open;
-        row.next = first.get();
-        row.window = if first.is_in_order() { window_max } else { u64::from(window).clamp(1, window_max) };
+        row.next = first_request.get();
+        // The server's window does not apply to a sender that keeps its order: the ledger finds the places of such a
+        // sender's earlier requests by their ids.
+        row.window = if first_request.is_in_order() { window_max } else { u64::from(window).clamp(1, window_max) };
         self.mark_ready(session);
     }
 
@@ -358,13 +361,13 @@ impl Sessions {
         row.state = State::Wanted;
         let id = row.id;
         self.by_id.remove(&id);
-        self.found = None;
+        self.last_lookup = None;
         true
     }
 
     /// Whether it was used and no request is in it.
     pub(super) fn may_end(&self, session: u32) -> bool {
-        self.is_idle(session) && self.get(session).next > self.first.get()
+        self.is_idle(session) && self.get(session).next > self.first_request.get()
     }
 
     /// Ends the session; it cannot be used any more.

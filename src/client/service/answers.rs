@@ -178,12 +178,13 @@ impl Answers {
         for _ in 0..LOOKUPS_MAX {
             let Some(question) = self.outcomes.next_question()? else { break };
             let last_order = if question.number == RESULT { through.results } else { through.verdicts };
-            // The current call has no record yet, so its verdict is repeated from memory.
+            // The current call has no record or result yet. Any question about it gets all that there is so far: the
+            // verdict, from memory.
             if let Some((ticket, verdict)) = &self.sent_verdict
                 && ticket.order() == question.order
             {
                 self.outcomes.queue(ticket, VERDICT, Ok(verdict))?;
-            } else if question.number <= VERDICT && question.order <= last_order {
+            } else if matches!(question.number, RESULT | VERDICT) && question.order <= last_order {
                 self.answer_from_store(store, question, through.expired)?;
             }
         }

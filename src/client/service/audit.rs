@@ -90,7 +90,8 @@ impl Audit {
         self.unsettled.push_back((call, effect));
     }
 
-    /// Settles as many calls as the votes allow. Differences up to `trusted` are passed over.
+    /// Compares the oldest finished calls with their votes, as far as those have come, and drops them from `unsettled`.
+    /// A difference is an error, except in the calls up to `trusted`, which the operator has excused (R-TRUST).
     pub(super) fn settle(&mut self, tally: &Tally, together: &Together, trusted: OrderNo) -> Result<(), ServeError> {
         while let Some((oldest, effect)) = self.unsettled.front() {
             let (call_count, compared) = match tally.decision(*oldest) {
@@ -109,8 +110,12 @@ impl Audit {
             if oldest.order > trusted {
                 compared?;
             } else if compared.is_err() && call_count > 1 {
+                // The replica warns the operator of each range in `excused`, since a digest does not show which of its
+                // calls differ. The warning for a single call is left to the step that applies it.
                 self.excused.push(oldest.order..=self.unsettled[call_count - 1].0.order);
             }
+            // Trust excuses only past results. A `together` that lacks a shard with which this call was committed could
+            // let later calls take effect at only some shards (R-PARTNERS).
             together.check_partners(tally.partners(*oldest)).map_err(ServeError::Together)?;
             self.settled = self.unsettled[call_count - 1].0;
             self.unsettled.drain(..call_count);
@@ -145,16 +150,19 @@ impl Audit {
         self.oldest().is_some_and(|call| tally.decision(call) == Decision::Open)
     }
 
-    /// The vote on the oldest unsettled calls.
+    /// The vote on the oldest unsettled calls. Call it only if `owes_vote`: the oldest call then has no vote yet, so a
+    /// yes covers at least that call.
     pub(super) fn next_vote(&self, tally: &Tally) -> Option<Body> {
         let (first, effect) = self.unsettled.front()?;
         if let Effect::Rejected(rejection) = effect {
+            // A no-vote with a long reason takes several messages. This is the next of them.
             return Some(tally.next_for_no(*first, rejection));
         }
         let mut last = *first;
         let mut sum = Digest::EMPTY;
         for (call, effect) in self.unsettled.iter().take(YES_MAX) {
-            // A yes that covered a vetoed call would be void.
+            // The yes ends before a call that was rejected here, or that has a vote already, which would make the yes
+            // void. Such a vote is the operator's veto, since no other comes out of turn.
             let Some(digest) = effect.digest().filter(|_| tally.own_vote(*call).is_none()) else { break };
             last = *call;
             sum = sum.plus(digest);
@@ -171,15 +179,18 @@ fn difference(own: Digest, voted: Digest) -> Option<Difference> {
     (own.outputs != voted.outputs).then_some(Difference::OtherResults)
 }
 
-/// Fails if this replica has applied a call that the votes reject. A rejected or declined call has no effects, and an
-/// answered one may be the repeat that the no says it is.
+/// Fails if this replica has applied a call that a no-vote rejects.
 fn compare_with_no(call: CallNo, effect: &Effect, rejection: &Rejection) -> Result<(), ServeError> {
-    let agrees = match (effect, rejection) {
-        (Effect::Rejected(_), _) | (Effect::Answered(_), Rejection::Repeats(_)) => true,
-        _ if Fix::StopAfterFailedCall.is_undone() => true,
-        _ if Fix::FollowNoAfterDecline.is_undone() => false,
-        (Effect::Declined(_), _) => true,
-        _ => false,
+    // Only a mutation test undoes a fix.
+    if Fix::StopAfterFailedCall.is_undone() {
+        return Ok(());
+    }
+    let agrees = match effect {
+        Effect::Declined(_) if Fix::FollowNoAfterDecline.is_undone() => false,
+        Effect::Rejected(_) | Effect::Declined(_) => true,
+        // The store has a result for the call. If the call repeats an id, that may be just a copy of the original's.
+        Effect::Answered(_) => matches!(rejection, Rejection::Repeats(_)),
+        Effect::Applied(_) => false,
     };
     if agrees {
         return Ok(());

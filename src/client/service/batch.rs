@@ -152,8 +152,8 @@ pub(super) struct OpenBatch {
     /// After the last finished call. While the batch is not open, that is committed.
     pub(super) progress: Progress,
     /// The texts of `progress.votes` and `progress.notes`.
-    votes: String,
-    notes: String,
+    votes_text: String,
+    notes_text: String,
     records: Vec<(Timestamp, Record)>,
     ids: Vec<StoredId>,
     pub(super) originals: Originals,
@@ -165,8 +165,8 @@ pub(super) struct OpenBatch {
 impl OpenBatch {
     pub(super) fn after(progress: Progress) -> Self {
         Self {
-            votes: progress.votes.map(|position| position.to_string()).unwrap_or_default(),
-            notes: progress.notes.to_string(),
+            votes_text: progress.votes.map(|position| position.to_string()).unwrap_or_default(),
+            notes_text: progress.notes.to_string(),
             progress,
             records: Vec::new(),
             ids: Vec::new(),
@@ -190,18 +190,20 @@ impl OpenBatch {
         self.progress.bookmark.landmark.order <= cut.order && basis.landmark.order <= cut.order
     }
 
-    /// Notes that the next call's commit rests on this vote, and its timestamp if shards commit it together.
+    /// Lets the next commit store that it depends on `vote`, unless it depends on a later vote already. `together_at`
+    /// is the timestamp of the call that the vote decides, if shards commit that call together.
     pub(super) fn rest_on(&mut self, vote: Bookmark, together_at: Option<Timestamp>) {
-        let Some(position) = &mut self.progress.votes else { return };
-        let mut is_later = position.basis.position().seq < vote.position().seq;
+        let Some(vote_progress) = &mut self.progress.votes else { return };
+        let mut is_later = vote_progress.basis.position().seq < vote.position().seq;
+        // Only a mutation test undoes a fix.
         if Fix::StoreVotePosition.is_undone() {
             is_later = false;
         }
         if is_later {
-            position.basis = vote;
+            vote_progress.basis = vote;
         }
-        position.together_at = together_at.unwrap_or(position.together_at);
-        self.votes = position.to_string();
+        vote_progress.together_at = together_at.unwrap_or(vote_progress.together_at);
+        self.votes_text = vote_progress.to_string();
     }
 
     /// Lets the next commit store up to which vote the store has been compared.
@@ -210,7 +212,7 @@ impl OpenBatch {
             return;
         };
         position.compared = compared;
-        self.votes = position.to_string();
+        self.votes_text = position.to_string();
     }
 
     /// R-PARTNERS: lets the next commit store that these shards commit a call together.
@@ -218,11 +220,11 @@ impl OpenBatch {
         let notes = &mut self.progress.notes;
         if shards.iter().any(|shard| !notes.partners.contains(shard)) {
             notes.partners.extend(shards);
-            self.notes = notes.to_string();
+            self.notes_text = notes.to_string();
         }
     }
 
-    /// R-ID-ONCE: lets the next commit store that no replica would apply a repeated id.
+    /// R-ID-ONCE: lets the next commit record that all replicas store the ids of calls, so that none applies a repeat.
     pub(super) fn note_all_store_ids(&mut self) {
         if Fix::RecordStoredIds.is_undone() {
             return;
@@ -230,19 +232,21 @@ impl OpenBatch {
         let notes = &mut self.progress.notes;
         if !notes.all_store_ids {
             notes.all_store_ids = true;
-            self.notes = notes.to_string();
+            self.notes_text = notes.to_string();
         }
     }
 
     /// R-TRUST: makes the next commit due, and lets it store that the calls up to this one are not compared.
     pub(super) fn note_trusted(&mut self, order: OrderNo) {
+        // Only a mutation test undoes a fix.
         if Fix::StoreTrust.is_undone() {
             return;
         }
         let notes = &mut self.progress.notes;
         if notes.trusted < order {
             notes.trusted = order;
-            self.notes = notes.to_string();
+            self.notes_text = notes.to_string();
+            // Only an open batch is committed, and this note must be stored even if no call follows.
             self.is_open = true;
         }
     }
@@ -285,8 +289,8 @@ impl OpenBatch {
             records: &self.records,
             expire_before: None,
             ids: &self.ids,
-            votes: &self.votes,
-            notes: &self.notes,
+            votes: &self.votes_text,
+            notes: &self.notes_text,
         }
     }
 

@@ -30,7 +30,18 @@ pub(super) struct Peer {
 struct Timeout {
     call: ParticipantSeq,
     /// The replicas that were not to blame. They have yet to acknowledge that call, but are not late.
-    present: Vec<String>,
+    blameless: Vec<String>,
+}
+
+impl Timeout {
+    /// Whether `peer` was not to blame for this timeout.
+    fn excuses(&self, peer: &Peer) -> bool {
+        // Only a mutation test undoes a fix.
+        if Fix::AwaitDoubters.is_undone() {
+            return false;
+        }
+        self.blameless.iter().any(|name| name == peer.cursor.name())
+    }
 }
 
 #[derive(Debug)]
@@ -50,7 +61,7 @@ pub(super) struct Peers {
     /// Whether this replica was then reported as stopped.
     pub(super) is_reported: bool,
     /// The last call that it had settled when a listing showed no such report.
-    unreported_at: Option<ParticipantSeq>,
+    settled_at_last_check: Option<ParticipantSeq>,
     last_timeout: Option<Timeout>,
     /// A cursor without votes that has moved between two listings.
     moved_without_votes: Option<CursorId>,
@@ -78,7 +89,7 @@ impl Peers {
             votes_full_at: None,
             are_votes_stuck: false,
             is_reported: false,
-            unreported_at: None,
+            settled_at_last_check: None,
             last_timeout: None,
             moved_without_votes: None,
             has_warned_of_move: false,
@@ -101,14 +112,15 @@ impl Peers {
 
         let earlier = std::mem::take(&mut self.listed);
         for state in others {
-            let votes = voter_of(state.cursor).is_some();
+            let is_voter = voter_of(state.cursor).is_some();
             // A cursor that moves belongs to a live reader, and not to a replica that has yet to start.
             let has_moved = || earlier.iter().any(|peer| peer.cursor == state.cursor && peer.acked < state.acked);
-            if !votes && has_moved() {
+            if !is_voter && has_moved() {
                 self.moved_without_votes = Some(state.cursor);
             }
-            self.listed.push(Peer { cursor: state.cursor, acked: state.acked, votes });
+            self.listed.push(Peer { cursor: state.cursor, acked: state.acked, votes: is_voter });
         }
+        // A replica that stops for a fault reports that by adding a marker cursor, whose name derives from its own.
         self.is_reported = cursors.iter().any(|state| state.cursor == votes::stopped_cursor(self.own));
         self.last_call = cursors.first().map_or(self.last_call, |state| state.last);
 
@@ -157,20 +169,18 @@ impl Peers {
 
     /// Whether a peer was to blame for this replica's last timeout, and has still not acknowledged that call.
     pub(super) fn is_late(&self, peer: &Peer) -> bool {
+        // Only a mutation test undoes a fix.
         if Fix::SkipLatePeers.is_undone() {
             return false;
         }
         let Some(timeout) = &self.last_timeout else { return false };
-        let mut was_blameless = timeout.present.iter().any(|name| name == peer.cursor.name());
-        if Fix::AwaitDoubters.is_undone() {
-            was_blameless = false;
-        }
+        let was_blameless = timeout.excuses(peer);
         peer.acked < timeout.call && !was_blameless
     }
 
-    /// Notes that the wait at `call` has run out, through no fault of the replicas that are `present`.
-    pub(super) fn note_timeout(&mut self, call: ParticipantSeq, present: Vec<String>) {
-        self.last_timeout = Some(Timeout { call, present });
+    /// Notes that the wait at `call` has run out, through no fault of the replicas that are `blameless`.
+    pub(super) fn note_timeout(&mut self, call: ParticipantSeq, blameless: Vec<String>) {
+        self.last_timeout = Some(Timeout { call, blameless });
     }
 
     /// The cursors that have passed calls, but do not vote.
@@ -188,15 +198,19 @@ impl Peers {
         ));
     }
 
-    /// Lists the cursors once more after the replica's last call. A predecessor or a namesake may have reported a stop
-    /// under its name since the last listing, and an idle service would show that for ever.
+    /// Brings `is_reported` up to date by `refresh`, so that the caller can remove an outdated report of a stop with
+    /// `withdraw_report`. Another process under this replica's name may have made one since the last listing.
+    ///
+    /// `settled` is the replica's last settled call. Once a listing has shown no report, the next waits until `settled`
+    /// has moved. So an idle replica looks once after its last call, and does not keep asking the servers.
     pub(super) fn look_for_report(&mut self, settled: ParticipantSeq) -> Result<(), ServeError> {
-        if self.unreported_at == Some(settled) || !self.is_stale(clock::monotonic()) {
+        let is_checked = self.settled_at_last_check == Some(settled);
+        if is_checked || !self.is_stale(clock::monotonic()) {
             return Ok(());
         }
         let is_listed = self.refresh()?.is_some();
         if is_listed && !self.is_reported {
-            self.unreported_at = Some(settled);
+            self.settled_at_last_check = Some(settled);
         }
         Ok(())
     }

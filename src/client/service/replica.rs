@@ -37,7 +37,7 @@ const BATCH_TIME: Span = Span::millis(100);
 const HOLD_MAX: Span = Span::millis(50);
 /// A yes waits this long for more calls, unless it has so many, or the backlog is filling up.
 const YES_AFTER: Span = Span::millis(50);
-const YES_WORTH: usize = 256;
+const YES_AFTER_CALLS: usize = 256;
 /// The longest sleep while something is unfinished, and otherwise. The replica's own timers are no finer.
 const BUSY_TICK: Span = Span::millis(20);
 const IDLE_TICK: Span = Span::millis(250);
@@ -130,8 +130,12 @@ impl Replica {
     }
 
     /// Starts the replica again if that may get it past `error`. Otherwise it returns the error.
+    ///
+    /// A start must begin at a commit. While the batch is open, the store and `batch.progress` may be ahead of the last
+    /// commit, so the replica cannot start from there.
     fn recover_from(&mut self, error: ServeError, program: &mut dyn Program) -> Result<(), ServeError> {
         if error.is_lost_batch() {
+            // The store itself has rolled back to its last commit.
             self.start_again(Progress::read(program.store())?)?;
             return Ok(());
         }
@@ -140,12 +144,13 @@ impl Replica {
         if Fix::AddLostCursor.is_undone() {
             has_lost_cursor = false;
         }
-        let is_loss = error.is_loss() || has_lost_cursor;
-        if is_loss && self.start.is_none() && !self.batch.is_open {
+        let has_history_changed = error.is_loss() || has_lost_cursor;
+        if has_history_changed && self.start.is_none() && !self.batch.is_open {
             // The start finds out whether the store is affected, or only what the replica had read ahead.
             self.start_again(self.batch.progress.clone())?;
             return Ok(());
         }
+        // Only a mutation test takes this branch, which wrongly goes on with a store that has lost calls.
         if Fix::StopBeyondCut.is_undone()
             && !self.batch.is_open
             && let Err(SubscriptionError::BeyondCut { position, running, .. }) = self.calls.keep_up()
@@ -155,8 +160,8 @@ impl Replica {
             return Ok(());
         }
         if error.is_gone() && self.recheck == Recheck::SinceLastCommit && !self.batch.is_open {
-            // Nothing keeps what lies before the cursor, so the next start rechecks only from there. If the replica
-            // needs what is gone, it fails again.
+            // The servers have dropped old calls or votes, as they may before the cursor. So the next start rechecks
+            // only from the cursor. If the replica needs what is gone, it fails again.
             self.recheck = Recheck::SinceCursor;
             self.start_again(self.batch.progress.clone())?;
             return Ok(());
@@ -222,7 +227,7 @@ impl Replica {
             self.commit(program.store())?;
         }
         self.receive()?;
-        if self.has_other_history() || self.can_rejoin()? {
+        if self.has_other_history() || self.try_join_votes()? {
             self.start_again(self.batch.progress.clone())?;
             return Ok(0);
         }
@@ -252,16 +257,26 @@ impl Replica {
         self.batch.note_trusted(self.settings.trust_through.min(last_call.landmark.order));
     }
 
+    /// Always false, except in the mutation test in which a replica overlooks a restore while it has calls to apply.
+    #[inline(always)]
+    fn mutation_test_ignores_restore(&self) -> bool {
+        if Fix::CheckHeldCalls.is_undone() {
+            return self.hand.is_some();
+        }
+        false
+    }
+
     fn has_other_history(&self) -> bool {
         let of_votes = self.voter.as_ref().is_some_and(|voter| voter.has_other_history());
-        if Fix::CheckHeldCalls.is_undone() && self.hand.is_some() {
+        if self.mutation_test_ignores_restore() {
             return false;
         }
         of_votes || self.calls.position().instance != self.instance
     }
 
-    /// Whether a replica that runs without votes because of old servers has now joined them. It tries only when due.
-    fn can_rejoin(&mut self) -> Result<bool, ServeError> {
+    /// If the servers were too old for votes, tries now and then to join the vote sequence. Returns whether it has
+    /// joined.
+    fn try_join_votes(&mut self) -> Result<bool, ServeError> {
         if self.rejoin_at == LocalTime::NEVER || clock::monotonic() < self.rejoin_at {
             return Ok(false);
         }
@@ -278,7 +293,7 @@ impl Replica {
     /// Handles what has arrived, and compares the finished calls with the votes.
     fn receive(&mut self) -> Result<(), ServeError> {
         let mut kept_up = self.calls.keep_up();
-        if Fix::CheckHeldCalls.is_undone() && self.hand.is_some() {
+        if self.mutation_test_ignores_restore() {
             kept_up = Ok(());
         }
         kept_up?;
@@ -302,28 +317,38 @@ impl Replica {
         self.voter.as_ref().is_some_and(|voter| self.audit.owes_vote(&voter.tally))
     }
 
-    /// Gives the outcomes of committed calls, except those that still have to be compared with an existing vote.
+    /// Gives the outcomes of committed calls: results to their callers, and verdicts to their other participants. It
+    /// withholds those that still have to be compared with an existing vote.
     fn answer(&mut self, store: &mut dyn Store) -> Result<(), ServeError> {
         assert!(!self.batch.is_open, "only what is committed is answered");
         if !self.may_answer() {
             return Ok(());
         }
         let committed = CallNo::from(self.batch.progress.bookmark);
-        // `results` and `verdicts` are order numbers: those of the last calls whose result and verdict may be given.
-        let results = self.last_answerable(committed);
-        // If the current call lacks another shard's verdict, the comparison cannot end. That shard may in turn be
-        // waiting for a verdict of this replica, so all committed verdicts are given.
-        let mut lacks_verdict = self.attempt.as_ref().is_some_and(Attempt::lacks_verdict);
-        if Fix::GiveVerdictsWhileWaiting.is_undone() {
-            lacks_verdict = false;
-        }
-        let verdicts = if lacks_verdict { results.max(committed.order) } else { results };
+        let results_through = self.last_answerable(committed);
+        let verdicts_through =
+            if self.must_give_all_verdicts() { results_through.max(committed.order) } else { results_through };
         self.answers.note_settled(self.audit.settled().order);
         let expired = self.batch.expired_through(self.settings.keep_results);
-        self.answers.answer(store, Through { results, verdicts, expired })
+        self.answers.answer(store, Through { results: results_through, verdicts: verdicts_through, expired })
+    }
+
+    /// Whether the current call waits for another participant's verdict. That participant may in turn be waiting for a
+    /// verdict of this replica, so withholding any could be a deadlock (R-FOLLOW).
+    #[inline(always)]
+    fn must_give_all_verdicts(&self) -> bool {
+        // Only a mutation test undoes a fix.
+        if Fix::GiveVerdictsWhileWaiting.is_undone() {
+            return false;
+        }
+        self.attempt.as_ref().is_some_and(Attempt::lacks_verdict)
     }
 
     /// The order number of the last call whose result may be given.
+    ///
+    /// A committed result is withheld only if a vote exists with which it has yet to be compared (R-FOLLOW). While the
+    /// service still owes its vote, there is nothing that the result could contradict. It is then given at once, and
+    /// this replica's vote for it follows (R-AT-ONCE).
     fn last_answerable(&self, committed: CallNo) -> OrderNo {
         if let Some(oldest_unsettled) = self.audit.oldest()
             && !self.owes_vote()
@@ -339,15 +364,27 @@ impl Replica {
     /// Moves the cursors of calls and of votes. The former keeps the unsettled calls, which a restart reads again.
     fn acknowledge(&mut self) -> Result<(), ServeError> {
         assert!(!self.batch.is_open, "only what is committed is acknowledged");
-        if Fix::CheckHeldCalls.is_undone() && self.hand.is_some() {
+        if self.mutation_test_ignores_restore() {
             return Ok(());
         }
         let settled = self.audit.settled();
         self.calls.acknowledge(Position::new(self.instance, settled.seq).into())?;
         let Some(voter) = self.voter.as_mut().filter(|voter| voter.is_served()) else { return Ok(()) };
         voter.acknowledge(settled)?;
+        self.review_cursors(settled)
+    }
+
+    /// Acts on the list of the service's cursors: warns of a peer that may be too old, and withdraws the report that
+    /// this replica has stopped, once that is outdated. `settled` is the last call that is known to agree with the
+    /// votes.
+    #[inline(always)]
+    fn review_cursors(&mut self, settled: CallNo) -> Result<(), ServeError> {
+        let Some(voter) = &mut self.voter else { return Ok(()) };
         voter.peers.look_for_report(settled.seq)?;
-        if self.batch.progress.notes.all_store_ids {
+        // Once this replica has concluded that all replicas store ids, it rejects repeated ids for good. An older
+        // replica that appears after that would apply them, so the operator is warned if there is a sign of one.
+        let rejects_repeats = self.batch.progress.notes.all_store_ids;
+        if rejects_repeats {
             voter.peers.warn_of_older_replica(&self.settings);
         }
         // A reported stop is over once the replica has settled a call since its start, or has none left to settle.
@@ -358,24 +395,36 @@ impl Replica {
         Ok(())
     }
 
-    /// R-AT-ONCE: sends the yes for the calls that were kept without one.
+    /// Whether batches are still small after a start, in case one of the next calls has killed the previous process.
+    #[inline(always)]
+    const fn is_ramping_up(&self) -> bool {
+        self.batch_max < BATCH_MAX
+    }
+
+    /// Sends the vote on the calls that this replica has finished before any vote on them, as R-AT-ONCE allows.
+    ///
+    /// One vote covers many calls, so it is delayed until `YES_AFTER` has passed, or `YES_AFTER_CALLS` have gathered.
+    /// It goes sooner if the backlog is filling up, or if the replica cannot go on without it.
     fn vote_on_finished(&mut self) -> Result<(), ServeError> {
-        // The vote on an unfinished call waits for this yes (R-FIRST-VOTE), and so does each small batch after a start.
-        let is_awaited = self.attempt.is_some() || self.batch_max < BATCH_MAX;
+        // The vote on an unfinished call must follow this one (R-FIRST-VOTE). And during the ramp-up after a start,
+        // `may_apply` begins no batch before the last one has its vote.
+        let blocks_progress = self.attempt.is_some() || self.is_ramping_up();
         let Some(voter) = self.voter.as_mut().filter(|voter| self.audit.owes_vote(&voter.tally)) else {
             self.yes_at = LocalTime::NEVER;
             return Ok(());
         };
+        // After a start, the replica first reads the existing votes, which may cover these calls already.
         if !voter.can_send() || !voter.has_read_for(self.batch.progress.bookmark.position().seq) {
             return Ok(());
         }
         let now = clock::monotonic();
         self.yes_at = self.yes_at.min(now.plus(YES_AFTER));
-        let mut is_due = now >= self.yes_at || self.audit.unsettled() >= YES_WORTH || self.calls.is_backlog_filling();
+        let mut is_due = now >= self.yes_at || self.audit.unsettled() >= YES_AFTER_CALLS || self.calls.is_backlog_filling();
+        // Only a mutation test undoes a fix.
         if Fix::VoteAfterCommit.is_undone() {
             is_due = false;
         }
-        if (is_awaited || is_due)
+        if (blocks_progress || is_due)
             && let Some(vote) = self.audit.next_vote(&voter.tally)
         {
             voter.send(vote, &[])?;
@@ -395,27 +444,32 @@ impl Replica {
             // A replica that waits must still hear that its cursor or its order is gone.
             return Ok(self.calls.check()?);
         }
+        // `batch_max` limits only how many calls are committed together. The rest stay in hand for later batches.
         let calls = self.calls.take(BATCH_MAX)?;
         if !calls.is_empty() {
-            // The subscription does not return these calls again, so an error that drops them stops the replica.
+            // Look up the earlier calls whose ids these repeat. The subscription does not return these calls again, so
+            // an error that drops them stops the replica.
             self.batch.originals = Originals::find(store, &calls).inspect_err(|_| self.has_stopped = true)?;
             self.hand = Some(Hand { calls, index: 0, offset: 0 });
         }
         Ok(())
     }
 
-    /// Whether calls are in hand, and a batch of them may be applied now. It may first wait up to `HOLD_MAX`.
+    /// Whether fetched calls are waiting, and a batch of them may be applied now. It may first wait up to `HOLD_MAX`.
     fn may_apply(&mut self) -> Result<bool, ServeError> {
         if self.hand.is_none() || self.audit.unsettled() + BATCH_MAX > UNSETTLED_MAX {
             return Ok(false);
         }
+        // Only a mutation test undoes a fix.
         if Fix::CheckHeldCalls.is_undone() {
             return Ok(true);
         }
-        // After a start, the next call may be one that kills the process. The cursor should first pass the earlier
-        // calls.
-        if self.batch_max < BATCH_MAX && self.attempt.is_none() {
+        // After a start, the next call may be one that kills the process. So let the cursor pass all earlier calls
+        // before a new one begins. A few restarts then leave the cursor right before that call, which shows it to the
+        // operator.
+        if self.is_ramping_up() && self.attempt.is_none() {
             if self.owes_vote() {
+                // Waiting here would be in vain: the cursor passes only calls with a vote, which the caller sends next.
                 return Ok(false);
             }
             self.calls.wait_acked(HOLD_MAX)?;
@@ -427,13 +481,7 @@ impl Replica {
     /// Applies, commits and answers one batch of the calls in hand. Returns the number of calls committed.
     fn apply_batch(&mut self, program: &mut dyn Program) -> Result<usize, ServeError> {
         let Some(mut hand) = self.hand.take() else { return Ok(0) };
-        if let Some(voter) = &self.voter {
-            self.batch.note_compared(voter.compared);
-            if voter.peers.iter().all(|peer| peer.votes) {
-                self.batch.note_all_store_ids();
-            }
-        }
-        self.note_trust(hand.calls.bookmark());
+        self.note_for_next_start(hand.calls.bookmark());
         let begun_at = clock::monotonic();
         let ended = self.apply_calls(&mut hand, program, begun_at);
         self.hand = Some(hand).filter(|hand| hand.index < hand.calls.len());
@@ -443,18 +491,38 @@ impl Replica {
             ended => ended,
         };
         if let Some(attempt) = &mut self.attempt {
+            // This call is unfinished. Undo any effects that wait for a vote, so that the commit does not include them.
             attempt.release(program.store())?;
         }
         let count = self.commit(program.store())?;
         if count > 0 {
             self.batch_max = (2 * self.batch_max).min(BATCH_MAX);
+            // The delay of the vote on these calls counts from the beginning of their batch.
             self.yes_at = self.yes_at.min(begun_at.plus(YES_AFTER));
         }
         let next = next_or_deferred_error?;
         self.answer(program.store())?;
+        // In these cases the batch has not ended to wait for anything. Calls may be left, so the replica must not
+        // sleep.
         self.has_work = matches!(next, Next::Finished | Next::Commit);
         self.acknowledge()?;
         Ok(count)
+    }
+
+    /// Lets the next commit store what the replica must still know after a restart. `last_call` is the last one
+    /// fetched.
+    #[inline(always)]
+    fn note_for_next_start(&mut self, last_call: Bookmark) {
+        if let Some(voter) = &self.voter {
+            // A start goes on comparing the store with the votes from this position.
+            self.batch.note_compared(voter.compared);
+            // Every release that votes also stores the ids of calls, so no such peer would apply a repeated id.
+            if voter.peers.iter().all(|peer| peer.votes) {
+                self.batch.note_all_store_ids();
+            }
+        }
+        // The calls that the operator has excused by `trust_through` stay excused once that setting is removed.
+        self.note_trust(last_call);
     }
 
     /// Whether the calls that were applied before `error` are still sound.

@@ -12,6 +12,9 @@ use crate::connector::Connector;
 use crate::subscription::blocking::Subscription;
 use crate::subscription::bookmark::Position;
 
+/// The most messages of the vote sequence that one poll reads.
+const MESSAGES_PER_POLL: usize = YES_MAX;
+
 /// Subscribes after `after`, or from the oldest transaction that is retained, without a cursor.
 pub(super) fn read_retained(
     connector: &Connector,
@@ -60,7 +63,7 @@ impl Search {
     /// Reads one batch of votes, and returns the first checkpoint at which the reader can begin. `None` while it has to
     /// read on.
     pub(super) fn poll(&mut self, wait: Span) -> Result<Option<Checkpoint>, ServeError> {
-        let batch = self.subscription.next_batch(YES_MAX, wait)?;
+        let batch = self.subscription.next_batch(MESSAGES_PER_POLL, wait)?;
         let mut is_exhausted = batch.position().seq >= self.last;
         for transaction in batch.iter() {
             let retained_after = *self.retained_after.get_or_insert(ParticipantSeq::new(transaction.seq.get() - 1));
@@ -72,23 +75,26 @@ impl Search {
             let Some(Message { checkpoint, author, .. }) = Message::of(&transaction).filter(is_own) else { continue };
             // The operator's messages have no replica's name, and do not show that the service has voted.
             self.has_seen_vote |= !author.replica.is_empty();
+            let Checkpoint { read: last_message_read, voted: last_call_voted, .. } = checkpoint;
             // All messages after the checkpoint must still be there, and its author can have read only earlier ones.
-            let is_readable = (retained_after..transaction.seq).contains(&checkpoint.read);
+            let is_readable = (retained_after..transaction.seq).contains(&last_message_read);
+            // The reader skips the messages up to the checkpoint, so those must not concern the calls after `applied`.
             if is_readable && checkpoint.suffices_after(self.applied) {
                 return Ok(Some(checkpoint));
             }
-            // This checkpoint is already past votes that the reader needs.
-            // `voted` counts calls, whereas `read` above counts the messages of the vote sequence.
-            is_exhausted |= checkpoint.voted > self.applied.seq;
+            // Give up once the checkpoints are past votes that the reader needs.
+            is_exhausted |= last_call_voted > self.applied.seq;
         }
         if is_exhausted { self.on_none_found() } else { Ok(None) }
     }
 
-    /// Searches again from the oldest retained vote. If that was done, only a service without votes can begin.
+    /// Handles a search that has found no checkpoint before the votes that the reader needs. It starts over from the
+    /// oldest retained message, and returns `None` so that the caller polls on. If the search began there, only a
+    /// service without votes can begin.
     fn on_none_found(&mut self) -> Result<Option<Checkpoint>, ServeError> {
         let start = ParticipantSeq::default();
         if self.began_after > start {
-            // The store is older than the cursor.
+            // The store may be an old copy, which needs votes that the replica's cursor has passed already.
             self.began_after = start;
             self.retained_after = None;
             self.subscription = read_retained(&self.connector, self.sequence, start)?;
@@ -97,7 +103,8 @@ impl Search {
         if self.has_seen_vote {
             return Err(ServeError::VotesGone);
         }
-        // The service has never voted, or all its replicas were removed long ago.
+        // The service has never voted, or all its replicas were removed long ago. Begin before the oldest retained
+        // message, or at the end of the sequence if none is retained.
         Ok(Some(Checkpoint { read: self.retained_after.unwrap_or(self.last), ..Checkpoint::default() }))
     }
 }

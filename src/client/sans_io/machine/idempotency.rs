@@ -45,19 +45,30 @@ impl Machine {
         if !self.continues(token.instance()) && self.sessions.open() > 0 {
             return Err(SubmitError::InstanceChanged(self.instance));
         }
-        // With a token no recent number is needed, so a probe serves only to check a landmark or to learn of
-        // encryption.
-        let must_check_landmark = self.latest.unchecked.is_some() && now >= self.latest.fresh_until;
-        if self.latest.is_enabled && (must_check_landmark || self.may_have_missed_encryption(now)) {
+        if self.needs_probe_despite_token(now) {
             self.start_probe(now);
         }
+        // The caller's token must reach the servers. So from now on requests carry their tokens, even if no server has
+        // announced support for them.
         self.latest.is_enabled = true;
         let handle = self.submit_since(now, ask, Some(token.order()))?;
         if token.instance() != self.instance || token.landmark != self.latest.landmark {
-            // The token may be of another history, so each attempt names its landmark.
+            // The token may be from before a restore or rollback. Keep it, so that each attempt names its landmark: the
+            // transaction by which the servers can tell whether the token is of their history.
             self.pool.set_token(handle.slot, token);
         }
         Ok(handle)
+    }
+
+    /// Whether to probe the servers before a request that brings its own token, and so needs no recent order number.
+    #[inline(always)]
+    fn needs_probe_despite_token(&self, now: LocalTime) -> bool {
+        // `unchecked` is a transaction after which the order may have paused, as it does for a rollback. The probe asks
+        // whether the servers still have that transaction.
+        let must_rule_out_rollback = self.latest.unchecked.is_some() && now >= self.latest.fresh_until;
+        // Requests wait for the reply to a probe, so a client that has not used tokens so far is spared the delay.
+        let has_used_tokens = self.latest.is_enabled;
+        has_used_tokens && (must_rule_out_rollback || self.may_have_missed_encryption(now))
     }
 
     /// Whether the cluster may have come to require encryption while this client was idle. A probe finds that out.
@@ -87,6 +98,7 @@ impl Machine {
     #[cold]
     pub(super) fn poll_probe(&mut self, now: LocalTime) {
         let Self { latest, random, config, .. } = self;
+        // `AWAITED` is a probe's lifetime. After it a reply would not be recent, so a new probe begins.
         let before = latest.probe.filter(|probe| now.since(probe.began) < AWAITED);
         if before.is_some_and(|probe| now < probe.retry_at) {
             return;
@@ -96,11 +108,14 @@ impl Machine {
         let mut probe = match before {
             Some(probe) => Probe { attempts: (probe.attempts + 1).min(LEVELS), unsent, ..probe },
             None => {
+                // A probe is an OPEN whose nonce has `NO_SESSION` in the bits that otherwise name the session.
                 let nonce = random.u64(..) | NO_SESSION;
                 Probe { nonce, began: now, retry_at: now, attempts: 1, unsent, refused: ServerSet::default() }
             }
         };
+        // The pauses between repetitions grow from the shortest failover timeout.
         probe.retry_at = now.plus(backoff(config.notice_min, probe.attempts));
+        // The nonce outlives the probe, so that the replies of slower servers are still recognized as this client's.
         latest.nonce = Some(probe.nonce);
         // Probing ends once no request wants the number any more.
         latest.probe = (now < latest.wanted_until).then_some(probe);

@@ -25,7 +25,13 @@ use crate::sans_io::types::{Config, End, Event, SubmitError, Verdict};
 const LAG: Span = Span::micros(500);
 /// A session that has used half of its numbers is replaced at its next failure. Without failures the rest last for
 /// ever.
-const WORN: RequestNo = RequestNo::new(RequestNo::FIRST_IN_ORDER.get() + (1 << 55));
+const HALF_OF_NUMBERS_USED: RequestNo = RequestNo::new(RequestNo::FIRST_IN_ORDER.get() + (1 << 55));
+
+/// Whether the session has assigned a number to this request. Until then the number is 0.
+#[inline(always)]
+const fn has_request_number(flight: &InFlight) -> bool {
+    flight.request.get() != 0
+}
 
 impl Machine {
     /// Like [`Machine::new`], for a client whose requests are ordered as they are submitted. It has as many in flight,
@@ -130,8 +136,8 @@ impl Machine {
         // The timer is set again below if credit is what stops the loop.
         self.order.due = None;
         while let Some(slot) = self.order.first_held {
-            // The request number is 0 until the session has assigned one.
-            let own_number = Some(self.pool.get(slot).request).filter(|request| request.get() != 0);
+            let held = self.pool.get(slot);
+            let own_number = has_request_number(held).then_some(held.request);
             let Some(request) = self.prepare_number(own_number) else { return };
             let server = match self.next_server(now) {
                 Ok(server) => server,
@@ -146,9 +152,10 @@ impl Machine {
             // This also moves `first_held` on to the next request.
             self.dequeue(slot);
             let flight = self.pool.get_mut(slot);
-            // The flag marks only a request that was sent before. Its response time is then not measured.
-            flight.was_held = flight.attempts > 0;
-            // It has not timed out, so it backs off no further.
+            // `was_held` keeps a response time from being measured. A request that was never sent can still be timed.
+            let was_sent_before = flight.attempts > 0;
+            flight.was_held = was_sent_before;
+            // The backoff grows with `attempts`. Being held is no timeout, so all earlier attempts count as one.
             flight.attempts = flight.attempts.min(1);
             flight.request = request;
             flight.asked = server;
@@ -218,9 +225,12 @@ impl Machine {
             let level = u8::try_from(attempts).unwrap_or(LEVELS).min(LEVELS);
             self.back_off(slot, now, backoff(LAG, level));
         } else if attempts == 1 {
-            // An earlier request was lost, so go back to the head. The refusal of a later attempt may be about a loss
-            // that is repaired already; a new request or a timeout then tells of the next.
+            // An earlier request was lost, so go back to the head. Only the refusal of a first attempt shows this: that
+            // of a retry may be about a loss that is repaired already. A further loss then shows when a new request is
+            // refused, or by a timeout.
+            // The lost datagram may have been too long for the path.
             self.suspect_size(head, now);
+            // Like a held request, the head is resent because of another one, so its response time is not measured.
             self.pool.get_mut(head).was_held = true;
             self.resend(head, server);
         }
@@ -239,11 +249,14 @@ impl Machine {
 
     /// Takes all requests out of a session that the servers have forgotten. The head has no place, so none has.
     pub(super) fn evict_all(&mut self, head: u32) {
+        // The requests wait in the client, and `send_held` gives them new numbers once the session is reopened.
         self.hold_from(head);
+        // Go from the oldest to the youngest. The requests without a number come last, and have none to give back.
         let mut next = Some(head);
-        while let Some(slot) = next.filter(|slot| self.pool.get(*slot).request.get() != 0) {
+        while let Some(slot) = next.filter(|slot| has_request_number(self.pool.get(*slot))) {
             let flight = self.pool.get_mut(slot);
             let request = std::mem::take(&mut flight.request);
+            // This assigns no number. It forgets which servers were asked under the old one.
             flight.renumber();
             self.release(ONLY_SESSION, request, OrderNo::default());
             self.counters.moved += 1;
@@ -254,12 +267,15 @@ impl Machine {
     /// Ends a request that has failed, and all behind it. Those may have a place only as long as all before them may.
     #[cold]
     pub(super) fn fail_from(&mut self, mut slot: u32, mut end: End<'_>, sink: &mut impl FnMut(Event<'_>)) {
+        // No request is accepted until the program resumes.
         self.order.is_stopped = true;
         if Fix::StopAtFailure.is_undone() {
             self.order.is_stopped = false;
         }
+        // The first request after that must begin a new chain of numbers, since its predecessor may have no place.
         self.order.is_broken = true;
-        if self.pool.get(slot).request >= WORN {
+        if self.pool.get(slot).request >= HALF_OF_NUMBERS_USED {
+            // Each new chain skips numbers, so replace the session long before they run out.
             self.sessions.lost(ONLY_SESSION);
         }
         loop {

@@ -46,6 +46,7 @@ impl Machine {
         self.on_data_arrived(now, slot);
         let flight = self.pool.get(slot);
         if flight.attempts == 1 && flight.asked == server {
+            // `resent` is the time of the latest attempt, which here is the only one.
             self.health[server.index()].note_answer(flight.resent);
             let mtu = &mut self.mtu[server.index()];
             mtu.unanswered_since = None;
@@ -67,11 +68,15 @@ impl Machine {
         let flight = self.pool.get(slot);
         let health = &self.health[flight.asked.index()];
         let mtu = &mut self.mtu[flight.asked.index()];
-        // A sender that keeps its order wastes all that it sends behind a loss, so a second one is evidence enough.
-        if flight.was_held && flight.attempts > 1 && mtu.is_lost(health, flight.resent, now) {
+        // Only a sender that keeps its order sets `was_held`. It wastes all that it sends behind a loss, so a second
+        // loss is evidence enough, even at an avoided server.
+        let was_resent_in_order = flight.was_held && flight.attempts > 1;
+        if was_resent_in_order && mtu.is_lost(health, flight.resent, now) {
             mtu.outbound.step_down(TO_SMALLEST, now);
             mtu.inbound.step_down(TO_SMALLEST, now);
         }
+        // The usual rule follows, which counts no miss once the sizes are the smallest. An avoided server may simply be
+        // down. `is_lost` can start a timer, so each rule calls it only if its other conditions hold.
         if health.avoid || !mtu.is_lost(health, flight.resent, now) {
             return;
         }
@@ -88,7 +93,8 @@ impl Machine {
         let mut previous_len = 0;
         while let Some(slot) = next {
             let lost = self.pool.get(slot);
-            // The requests of one datagram have one send time, and their `datagram_len` does not fall.
+            // The requests of one datagram have one send time. `datagram_len` is the datagram's length up to the end of
+            // each request, so a smaller value belongs to the next datagram.
             let is_same_datagram = lost.resent == flight.resent && lost.datagram_len >= previous_len;
             if !is_same_datagram {
                 break;

@@ -19,6 +19,12 @@ use crate::sans_io::in_flight::Queue;
 use crate::sans_io::provisional::{Provisional, digest};
 use crate::sans_io::types::{End, Event};
 
+/// Whether `server` has given the provisional answer that was reported to the program, and no other.
+#[inline(always)]
+fn gave_only_reported_answer(provisional: &Provisional, server: ServerId) -> bool {
+    provisional.same.contains(server) && !provisional.others.contains(server)
+}
+
 impl Machine {
     /// Handles a provisional answer. The first one is always whole; later ones may be parts.
     pub(super) fn on_provisional(
@@ -29,23 +35,25 @@ impl Machine {
         view: &AnswerView<'_>,
         sink: &mut impl FnMut(Event<'_>),
     ) {
+        // A part has no digest. The 0 in its place is neither stored nor compared.
         let digest = if view.is_whole() { digest(view) } else { 0 };
-        let earlier = self.pool.get(slot).early;
-        let mut early = match earlier {
-            Some(early) => early,
+        let already_reported = self.pool.get(slot).early;
+        let mut provisional = match already_reported {
+            Some(provisional) => provisional,
             None => {
                 let kept = self.store.keep(view);
                 Provisional { reported: now, digest, kept, same: ServerSet::default(), others: ServerSet::default() }
             }
         };
-        let is_same = view.is_whole() && early.digest == digest;
+        // A part cannot show that the whole answer is the reported one, so to be safe it counts as another answer.
+        let is_same = view.is_whole() && provisional.digest == digest;
         if is_same {
-            early.same.insert(server)
+            provisional.same.insert(server)
         } else {
-            early.others.insert(server)
+            provisional.others.insert(server)
         }
-        self.pool.get_mut(slot).early = Some(early);
-        if earlier.is_none() {
+        self.pool.get_mut(slot).early = Some(provisional);
+        if already_reported.is_none() {
             self.counters.provisional += 1;
             sink(Event::Provisional(self.completion(slot, End::Ordered(*view))));
         }
@@ -71,10 +79,11 @@ impl Machine {
         };
         let flight = self.pool.get_mut(slot);
         let asked_once = !flight.retried.contains(server);
+        // CONFIRMED does not say which answer it confirms. So the stored copy of the reported answer, if there is one,
+        // is used only if this server can have given no other.
         let kept = match &mut flight.early {
-            // Only then can CONFIRMED mean no other answer than the one that was reported.
-            Some(early) if asked_once && early.same.contains(server) && !early.others.contains(server) => {
-                early.kept.take()
+            Some(provisional) if asked_once && gave_only_reported_answer(provisional, server) => {
+                provisional.kept.take()
             }
             _ => None,
         };

@@ -20,7 +20,8 @@ use crate::sans_io::types::{End, Event, Verdict};
 /// another second.
 const SESSION_TTL_MIN: Span = Span::secs(1);
 
-fn verdict(refused: &Refused) -> Verdict {
+/// The refusal in the form in which the program is told of it.
+fn to_verdict(refused: &Refused) -> Verdict {
     let retry_after = Span::micros(u64::from(refused.retry_after_us));
     Verdict { refusal: refused.reason, retry_after, detail: refused.detail }
 }
@@ -55,12 +56,22 @@ fn has_session_expired(refused: &Refused) -> bool {
 }
 
 /// Whether, after this refusal, no attempt under the request's present number is left to wait for.
-fn are_attempts_over(flight: &InFlight, refused: &Refused, now: LocalTime) -> bool {
+fn is_no_attempt_pending(flight: &InFlight, refused: &Refused, now: LocalTime) -> bool {
     // An expired session stays expired, and it would hardly have expired so soon after an attempt was ordered. If
     // the clocks mislead, the retry token gets the request its original place in the next session.
     let had_expired_before =
         has_session_expired(refused) && flight.early.is_none() && now.since(flight.sent) < SESSION_TTL_MIN;
     had_expired_before || flight.may_be_admitted_at().is_empty()
+}
+
+/// Whether a `window_exceeded` advises a search of the archive, which each request tries only once.
+#[inline(always)]
+fn may_ask_archive(flight: &InFlight, refused: &Refused) -> bool {
+    // Only a mutation test undoes a fix.
+    if Fix::AskArchiveWhenOvertaken.is_undone() {
+        return false;
+    }
+    refused.detail == Refused::ASK_ARCHIVE && !flight.has_asked_archive
 }
 
 impl Machine {
@@ -72,11 +83,16 @@ impl Machine {
         instance: Instance,
         refused: &Refused,
     ) {
+        // Stop timing the OPEN, or its next attempt would pass for a long round trip.
         self.credits[server.index()].bdp.refused();
         self.avoid_unless_member(now, server, refused);
-        self.open_refused = Some(verdict(refused));
+        // This is the reason that the program gets if no session opens.
+        self.open_refused = Some(to_verdict(refused));
+        // A probe is an OPEN too. Requests stop waiting for it once all servers have refused.
         self.latest.refused(server);
-        self.refusals[server.index()] = Some((refused.reason, refused.tells_loss().then_some(instance)));
+        // Error messages say what each server has replied, and which instance's state it reports as lost.
+        let lost_instance = refused.tells_loss().then_some(instance);
+        self.refusals[server.index()] = Some((refused.reason, lost_instance));
     }
 
     fn avoid_unless_member(&mut self, now: LocalTime, server: ServerId, refused: &Refused) {
@@ -94,6 +110,7 @@ impl Machine {
         refused: &Refused,
         sink: &mut impl FnMut(Event<'_>),
     ) {
+        // A client that keeps its order treats some refusals as temporary ones.
         let mut refused = self.order.understand(*refused);
         let cause = Cause::of(refused.reason, refused.detail);
         let mut forbidden_packet = None;
@@ -103,7 +120,7 @@ impl Machine {
             refused.retry_after_us = 0;
         }
         let refused = &refused;
-        let verdict = verdict(refused);
+        let verdict = to_verdict(refused);
         // This comes before the look-up, because a server that stalls refuses requests that have long ended.
         self.avoid_unless_member(now, server, refused);
         let flight =
@@ -113,6 +130,7 @@ impl Machine {
             return;
         };
         self.budget.on_reply(slot);
+        // Even a refusal shows that the path has carried the request's data.
         self.on_data_arrived(now, slot);
         if cause == Some(Cause::OutOfTurn) {
             return self.on_out_of_turn(now, server, slot);
@@ -126,34 +144,35 @@ impl Machine {
             return self.on_window_exceeded(slot, refused, sink);
         }
         // A provisional answer proves that an attempt was admitted, so after one only a final refusal counts.
-        if refused.is_final || flight.early.is_none() {
+        let has_provisional_answer = flight.early.is_some();
+        if refused.is_final || !has_provisional_answer {
             flight.refused.insert(server);
         }
         self.settle_forbidden_attempts(server, slot, forbidden_packet);
         if self.is_follower(slot) {
+            // The client keeps its order, and an older request is still open. Only the oldest fails over or ends.
             return self.on_follower_refused(now, server, slot, verdict);
         }
         self.act_on_refusal(now, server, slot, refused, sink);
     }
 
-    /// Moves a request to a new number if an archive may know its place, or else ends it as unanswered.
+    /// Handles `window_exceeded`: retries the request if an archive may know its place, or else ends it as unanswered.
     ///
-    /// The client uses a number only after the one a window below has finished, so it cannot have overrun the
-    /// window. So the servers can no longer tell whether the transaction has a place, or which.
-    /// Every server would give the same reply.
+    /// This client never overruns its window: with a window of 64, it sends request 65 only after request 1 has ended.
+    /// So the refusal means that the servers can no longer tell whether the transaction has a place, or which.
+    /// Failing over would not help, since every server would give the same reply.
     #[inline(always)]
     fn on_window_exceeded(&mut self, slot: u32, refused: &Refused, sink: &mut impl FnMut(Event<'_>)) {
         let flight = self.pool.get_mut(slot);
-        let mut may_ask_archive = refused.detail == Refused::ASK_ARCHIVE && !flight.has_asked_archive;
-        if Fix::AskArchiveWhenOvertaken.is_undone() {
-            may_ask_archive = false;
-        }
-        if may_ask_archive && !self.order.is_on {
-            // The ledger refuses every attempt with this number. The next number keeps the token, so it is a retry.
+        // In a sender's order the refusal must stand, since it has put the requests behind this one out of turn.
+        if may_ask_archive(flight, refused) && !self.order.is_on {
+            // The ledger refuses every attempt with this number. Under a new number, with the same retry token, the
+            // servers search the archive for the transaction.
             flight.has_asked_archive = true;
-            return self.evict(slot);
+            return self.retry_with_new_number(slot);
         }
-        // Without a token of its own, the request has named the client's landmark, so that is the lost one.
+        // `ROLLED_BACK` says that the order has lost the landmark, the earlier transaction that the request has named.
+        // A request without a token of its own names the client's landmark, so the loss concerns the whole client.
         if refused.detail == Refused::ROLLED_BACK && !flight.has_token {
             self.on_rollback(self.latest.landmark);
         }
@@ -184,12 +203,12 @@ impl Machine {
         refused: &Refused,
         sink: &mut impl FnMut(Event<'_>),
     ) {
-        let verdict = verdict(refused);
+        let verdict = to_verdict(refused);
         let flight = *self.pool.get(slot);
         if refused.reason == Refusal::SessionUnknown {
             self.reopen_forgotten(&flight);
         }
-        if are_attempts_over(&flight, refused, now) {
+        if is_no_attempt_pending(&flight, refused, now) {
             if !refused.is_final
                 && let Some(untried) = self.failover_target(&flight, server, verdict)
             {
@@ -198,7 +217,7 @@ impl Machine {
                 return;
             }
             if refused.reason == Refusal::SessionUnknown && flight.moves < MOVES_MAX {
-                self.evict(slot);
+                self.retry_with_new_number(slot);
                 return;
             }
         }
@@ -219,18 +238,21 @@ impl Machine {
             return Fate::Refused;
         }
         let insists = self.config.insist && is_temporary(refused);
-        if are_attempts_over(flight, refused, now) && !insists {
+        if is_no_attempt_pending(flight, refused, now) && !insists {
             // The clock may say when to stop waiting, but only refusals prove that there is no place.
             return if flight.is_nowhere() { Fate::Refused } else { Fate::Undecided };
         }
+        // This proves less than `is_nowhere`: a server that was asked twice may have refused only one of the attempts.
         let have_all_refused = (flight.tried - flight.refused).is_empty();
         if have_all_refused && self.cluster_lacks_feature(server, refused) {
             // An upgrade may end while another attempt is on its way, so the outcome is open. Waiting will not settle
             // it.
             return Fate::Undecided;
         }
-        if has_session_expired(refused) && !flight.retried.is_empty() {
-            // No server will ever tell, and the session cannot be reopened while the request waits.
+        let was_any_server_asked_twice = !flight.retried.is_empty();
+        if has_session_expired(refused) && was_any_server_asked_twice {
+            // The other attempt may have been ordered before the session expired, and no server remembers whether it
+            // was. Waiting would only keep the session from being reopened.
             return Fate::Undecided;
         }
         Fate::Retried
@@ -299,7 +321,8 @@ impl Machine {
 
     /// A server that was not asked yet, if it might not refuse for the same reason as `from`.
     fn failover_target(&self, flight: &InFlight, from: ServerId, verdict: Verdict) -> Option<ServerId> {
-        // A server of an older release may be one that the others keep out.
+        // `from` may run an older release, and be excluded from a cluster that does have the feature. But if `from` has
+        // announced support for data (`has_read_data`), its `DataUnsupported` speaks for the whole cluster.
         let cause = Cause::of(verdict.refusal, verdict.detail);
         let is_older = cause == Some(Cause::InOrderUnsupported)
             || (cause == Some(Cause::DataUnsupported) && !self.auth.has_read_data(from));
@@ -316,6 +339,8 @@ impl Machine {
     /// How long a refused request waits: as the server advised. A server that sends no credit gives constant advice or
     /// none, so the client backs off exponentially.
     fn wait_after(&mut self, slot: u32, server: ServerId, advice: Span) -> Span {
+        // `has_credit` says whether the server sends credit at all, and not whether some is left. At backoff level 0,
+        // the advice alone counts, if there is any.
         let level = match self.pool.get(slot).queue {
             Queue::Wait(level) if !self.credits[server.index()].has_credit() => level,
             _ => 0,
@@ -326,7 +351,7 @@ impl Machine {
     }
 
     /// Takes a request out of its session, in which it can get no place, to wait for another number.
-    fn evict(&mut self, slot: u32) {
+    fn retry_with_new_number(&mut self, slot: u32) {
         self.pool.get_mut(slot).moves += 1;
         if self.order.is_on {
             self.evict_all(slot);

@@ -48,9 +48,19 @@ enum Retry {
     /// From a silent server to a steady one, as the request's one free move.
     FailOver(ServerId),
     /// To this server, at the usual price.
-    Charged(ServerId),
+    Ordinary(ServerId),
     /// The servers that respond lack credit, or are not steady, until this time.
     Wait(LocalTime),
+}
+
+/// Whether a request's last refusal came from a server that could serve no request at all.
+#[inline(always)]
+fn was_server_unavailable(last_refusal: Option<Verdict>) -> bool {
+    // Only a mutation test undoes a fix.
+    if Fix::AskAllThatRespond.is_undone() {
+        return false;
+    }
+    last_refusal.is_some_and(Verdict::is_of_unavailable_server)
 }
 
 impl Machine {
@@ -110,7 +120,8 @@ impl Machine {
         if !health.avoid {
             return Ok(home);
         }
-        // An avoided server is still asked if the program prefers it, and otherwise now and then, as a probe.
+        // An avoided server is still asked if the program prefers it, and otherwise now and then, as a probe. Neither
+        // holds before `shunned_until`, a stricter ban for a server whose silence has left a request undecided.
         if now >= health.shunned_until {
             if self.config.choice != Choice::Spread {
                 return Ok(home);
@@ -271,23 +282,30 @@ impl Machine {
                 if !is_free {
                     self.budget.pay(now, slot, HERE)?;
                 }
+                // `count_retry` below limits the retries to a server that may be silent. This server is alive.
                 return Ok(asked);
             }
             Retry::Probe(probed) => {
                 self.budget.pay(now, slot, ELSEWHERE)?;
-                // This schedules its next probe.
-                self.health[probed.index()].avoid(now);
+                self.schedule_next_probe(probed, now);
                 probed
             }
             Retry::FailOver(target) => target,
-            Retry::Charged(target) => {
+            Retry::Ordinary(target) => {
                 let price = if target == asked { HERE } else { ELSEWHERE };
                 self.budget.pay(now, slot, price)?;
                 target
             }
         };
+        // If the target has had too many retries since it was last heard, the request waits, and gets no refund.
         self.health[target.index()].count_retry(now)?;
         Ok(target)
+    }
+
+    /// Notes that an avoided server gets a request now, as a probe. Avoiding it anew restarts the time to the next one.
+    #[inline(always)]
+    fn schedule_next_probe(&mut self, probed: ServerId, now: LocalTime) {
+        self.health[probed.index()].avoid(now);
     }
 
     /// Decides where the retry of an unanswered request goes, and whether the budget of retries pays for it.
@@ -298,12 +316,16 @@ impl Machine {
         // A lost datagram is likelier than a dead server, and the same server joins the copies of a request.
         if is_alive && flight.attempts_here < ATTEMPTS_HERE && !self.is_far_slower(asked) {
             // The retry is free if the server has come back from a stall since the last attempt.
-            return Retry::Repeat { is_free: flight.resent < self.health[asked.index()].recovered };
+            let last_sent_at = flight.resent;
+            let recovered_at = self.health[asked.index()].recovered;
+            return Retry::Repeat { is_free: last_sent_at < recovered_at };
         }
-        let has_had = |server: ServerId| server == asked || flight.tried.contains(server);
+        let is_avoided_or_tried =
+            |server: ServerId| self.health[server.index()].avoid || server == asked || flight.tried.contains(server);
+        // Once all healthy servers have had the request, it goes to an avoided one, to probe whether that is back.
         // A probe starts only from a live server, or a few dead ones would pass the request round for ever.
         if is_alive
-            && self.round_robin(asked).all(|server| self.health[server.index()].avoid || has_had(server))
+            && self.round_robin(asked).all(is_avoided_or_tried)
             && let Some(probed) = self.probe_due(now)
         {
             return Retry::Probe(probed);
@@ -315,18 +337,20 @@ impl Machine {
             if health.avoid || self.is_quiet(other.index(), now) {
                 continue;
             }
-            let ready = self.opens_for_retry(other).max(health.steady);
+            let credit_at = self.opens_for_retry(other);
+            let steady_at = health.steady;
+            let ready = credit_at.max(steady_at);
             if ready <= now {
                 // Each request has one free move away from a silent server.
                 let is_free = !is_alive && flight.is_asked_of_one();
-                return if is_free { Retry::FailOver(other) } else { Retry::Charged(other) };
+                return if is_free { Retry::FailOver(other) } else { Retry::Ordinary(other) };
             }
             soonest = Some(soonest.unwrap_or(LocalTime::NEVER).min(ready));
         }
         match soonest {
             Some(ready) => Retry::Wait(ready),
             // No other server is responding.
-            None => Retry::Charged(self.first_healthy(next(asked, self.config.servers))),
+            None => Retry::Ordinary(self.first_healthy(next(asked, self.config.servers))),
         }
     }
 
@@ -388,29 +412,33 @@ impl Machine {
         }
     }
 
-    /// The server for the retry of a refused request; `None` if none has credit.
+    /// The server for the retry of a refused request; `None` if none has credit for it now. In order of preference:
+    ///
+    /// 1. An avoided server that is due for a probe, to find out whether it is back.
+    /// 2. If the last server could not serve at all, the next that responds. An avoided one may be the first to
+    ///    recover.
+    /// 3. The next healthy server with credit, as for a new request.
+    /// 4. A server whose credit is held only by requests that wait for a session. Those may be waiting for this very
+    ///    request to end and make room in its session, so to wait for their credit would be a deadlock.
     fn target_after_refusal(&mut self, slot: u32, now: LocalTime) -> Option<ServerId> {
         if let Some(probed) = self.probe_due(now) {
-            // This schedules its next probe.
-            self.health[probed.index()].avoid(now);
+            self.schedule_next_probe(probed, now);
             return Some(probed);
         }
         let flight = self.pool.get(slot);
         let following = next(flight.asked, self.config.servers);
-        let mut was_unavailable = flight.last_refusal.is_some_and(Verdict::is_of_unavailable_server);
-        if Fix::AskAllThatRespond.is_undone() {
-            was_unavailable = false;
-        }
-        if was_unavailable && let Some(server) = self.first_responding(following, now) {
+        if was_server_unavailable(flight.last_refusal)
+            && let Some(server) = self.first_responding(following, now)
+        {
             return Some(server);
         }
-        let first = self.first_healthy(following);
-        if let Ok(server) = self.pick(first, now) {
+        let next_healthy = self.first_healthy(following);
+        if let Ok(server) = self.pick(next_healthy, now) {
             return Some(server);
         }
-        // Requests without a session may hold all credit, while they wait for the window that this one blocks.
-        let (server, opens) = self.soonest_for_retry(first)?;
-        (opens <= now).then_some(server)
+        // Unlike `pick`, this does not count credit that only requests without a session hold.
+        let (server, credit_at) = self.soonest_for_retry(next_healthy)?;
+        (credit_at <= now).then_some(server)
     }
 
     /// `first`, or the next server that is not silent and has credit for a retry.

@@ -8,6 +8,7 @@
 use ordain_types::{Instance, LocalTime, OrderNo, ServerId, ServerSet, SessionId, Span};
 use ordain_wire::bulk::{Extras, pad};
 use ordain_wire::client::{RequestView, put_session};
+use ordain_wire::connection::Packet;
 use ordain_wire::data::send::SendView;
 use ordain_wire::encryption::Encryption;
 use ordain_wire::history::Landmark;
@@ -30,6 +31,19 @@ struct InForce {
     since: Option<OrderNo>,
 }
 
+/// How long one datagram may be, and how it is sealed.
+struct Framing {
+    /// The longest datagram, not counting the nonce.
+    payload: usize,
+    /// The longest reply; 0 leaves that to the server.
+    reply_max: u16,
+    encrypts: bool,
+    /// The length of the nonce; 0 in clear text.
+    nonce_len: usize,
+    /// The server's extensions that the datagram may use.
+    offered: Extras,
+}
+
 impl Machine {
     /// Writes one datagram for `server` into `buf`, with as much as fits; returns its length, 0 if there is nothing.
     ///
@@ -43,11 +57,49 @@ impl Machine {
         if payload_max < PAYLOAD_MIN {
             return 0;
         }
-        let is_blocked = self.latest.blocks_requests(self.config.servers);
-        let is_handshake = !self.opens[server.index()].is_empty() || self.latest.is_unsent(server) || is_blocked;
+        let is_handshake = self.is_handshake_next(server);
+        let framing = self.choose_framing(now, server, payload_max, is_handshake);
+        // The envelope's session field usually carries the datagram's packet number. Sessions are named in the body.
+        let mut envelope_session = self.connections[server.index()].packet().as_session();
+        let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(framing.payload)]);
+        if is_handshake {
+            self.put_handshake(now, server, &mut body);
+        } else {
+            envelope_session = self.put_requests(now, server, OVERHEAD + framing.nonce_len, &mut body);
+            // The kernel batches only datagrams of equal length, so pad this one if the server can read padding.
+            if framing.offered.reads_pad() && self.has_more_for_batch(server) {
+                pad(&mut body, body_max(framing.payload));
+            }
+        }
+        let body_len = body.len();
+        if body_len == 0 {
+            return 0;
+        }
+        self.seal_datagram(server, &framing, envelope_session, buf, body_len)
+    }
+
+    /// Whether the next datagram to `server` is for OPENs instead of requests. An OPEN asks for a session, or probes
+    /// for the latest order number.
+    #[inline(always)]
+    fn is_handshake_next(&self, server: ServerId) -> bool {
+        let requests_await_probe = self.latest.blocks_requests(self.config.servers);
+        !self.opens[server.index()].is_empty() || self.latest.is_unsent(server) || requests_await_probe
+    }
+
+    /// Whether another datagram to `server` follows, and may leave in one batch with the one just written.
+    #[inline(always)]
+    fn has_more_for_batch(&self, server: ServerId) -> bool {
+        self.out[server.index()].first().is_some() && !self.sends_alone(server)
+    }
+
+    /// Chooses the size, the encryption and the extensions of the next datagram to `server`.
+    #[inline(always)]
+    fn choose_framing(&mut self, now: LocalTime, server: ServerId, payload_max: usize, is_handshake: bool) -> Framing {
+        // A first attempt has the usual size. A retry is one or two steps smaller, in case the path loses long
+        // datagrams.
         let size_steps = self.out[server.index()].first().map_or(0, |slot| self.pool.get(slot).size_steps());
         let is_retry = size_steps > 0;
-        // OPENs that stay unanswered may have shared too long a datagram, and so may their answers.
+        // Unanswered OPENs shrink too: by one step for their first two retries, and by two steps from the third.
         let size_steps = if is_handshake { self.open_attempts.div_ceil(2).max(size_steps) } else { size_steps };
         let (payload, reply_max) = self.payload_and_reply_max(now, server, payload_max, size_steps);
 
@@ -56,30 +108,29 @@ impl Machine {
         // A retry uses no extension, so that a server of any release can read it.
         let offered = if is_retry { Extras::default() } else { self.auth.offered(now, server) };
         let nonce_len = if encrypts { offered.with(Encryption::On).nonce_len() } else { 0 };
-        let payload = payload - nonce_len;
-        let mut session = self.connections[server.index()].packet().as_session();
-        let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(payload)]);
-        if is_handshake {
-            self.put_handshake(now, server, &mut body);
-        } else {
-            session = self.put_requests(now, server, OVERHEAD + nonce_len, &mut body);
-            if offered.reads_pad() && self.out[server.index()].first().is_some() && !self.sends_alone(server) {
-                pad(&mut body, body_max(payload));
-            }
-        }
-        let len = body.len();
-        if len == 0 {
-            return 0;
-        }
+        Framing { payload: payload - nonce_len, reply_max, encrypts, nonce_len, offered }
+    }
+
+    /// Counts the datagram whose body is in `buf`, adds its envelope, and encrypts or authenticates it. Returns its
+    /// length.
+    #[inline(always)]
+    fn seal_datagram(
+        &mut self,
+        server: ServerId,
+        framing: &Framing,
+        envelope_session: SessionId,
+        buf: &mut [u8],
+        body_len: usize,
+    ) -> usize {
         self.counters.sent += 1;
         self.connections[server.index()].note_sent();
-        let envelope = self.envelope(session);
+        let envelope = self.envelope(envelope_session);
         let serial = serial::of_count(self.counters.sent);
-        if encrypts {
-            let head = self.auth.head(reply_max, serial);
-            return self.auth.channel.seal(server, offered, buf, &envelope, head, len);
+        if framing.encrypts {
+            let head = self.auth.head(framing.reply_max, serial);
+            return self.auth.channel.seal(server, framing.offered, buf, &envelope, head, body_len);
         }
-        self.auth.seal(offered, len).with_serial(buf, &envelope, reply_max, serial, len)
+        self.auth.seal(framing.offered, body_len).with_serial(buf, &envelope, framing.reply_max, serial, body_len)
     }
 
     /// The size limits of a datagram to `server` and of its replies, each lowered by `size_steps` steps.
@@ -148,33 +199,24 @@ impl Machine {
         let Some(first_slot) = self.out[server.index()].first() else { return SessionId::default() };
         let reads_data = self.auth.offered(now, server).reads_data();
         let packet = self.connections[server.index()].packet();
-        // A server that cannot read data refuses the whole datagram, so such a request goes alone, under its label.
-        let goes_alone = self.pool.get(first_slot).data_len > 0 && !reads_data;
-        let envelope_session = if goes_alone { self.label(first_slot) } else { packet.as_session() };
-        let mut requests_left = if goes_alone { 1 } else { self.config.requests_per_datagram };
+        let (envelope_session, mut requests_left) = self.envelope_and_request_limit(first_slot, reads_data, packet);
         let mut in_force = InForce { session: envelope_session, landmark: Landmark::NONE, since: None };
         let timeout = self.attempt_timeout(server, 0);
-        // Where a label takes its place in the envelope, the packet is the first message.
+        // Every datagram states its packet number. This writes it into the body, unless the envelope has it already.
         let fits = put_session(body, &mut in_force.session, packet.as_session());
         debug_assert!(fits.is_ok(), "the body is empty");
         let empty_len = body.len();
-        let is_history_unconfirmed = self.latest.check_silence(now);
-        let mut needs_landmarks = is_history_unconfirmed || self.before_loss.is_some();
+        let mut needs_landmarks = self.check_history_in_doubt(now);
         while requests_left > 0 {
             let Some(slot) = self.out[server.index()].first() else { break };
             let flight = self.pool.get(slot);
             let len_before = body.len();
             let is_first = len_before == empty_len;
-            if needs_landmarks || flight.has_token || flight.attempts > 0 {
-                // A landmark holds for the rest of the datagram, so after one each request needs its own.
-                needs_landmarks = true;
-                let Ok(()) = self.put_landmark_if_changed(slot, &mut in_force, body) else { break };
-            }
-            let Ok(()) = self.put_since_if_changed(slot, &mut in_force, body) else { break };
+            // A landmark holds for the rest of the datagram, so after one each request needs its own.
+            needs_landmarks = needs_landmarks || flight.has_token || flight.attempts > 0;
+            // A prefix has no effect without its request, so the part that did fit may stay.
+            let Ok(()) = self.put_prefix(now, slot, needs_landmarks, &mut in_force, body) else { break };
             let flight = self.pool.get(slot);
-            if flight.is_timed {
-                let Ok(()) = Timed { echo: now.get() }.put(body, &mut in_force.session) else { break };
-            }
             let written = self.put_request(slot, is_first, reads_data, &mut in_force.session, body);
             // A retry starts a new datagram if this one would exceed its size limit.
             let is_too_long =
@@ -200,10 +242,52 @@ impl Machine {
             self.note_sent(slot, now, timeout, server, body.len() + overhead);
             requests_left -= 1;
             if requests_left > 0 && !needs_landmarks {
+                // This is the fast path for the following requests that need no prefix of their own.
                 requests_left = self.put_run(slot, requests_left, reads_data, overhead, body);
             }
         }
         envelope_session
+    }
+
+    /// For a datagram that begins with the request in `first_slot`: the value of its envelope's session field, and how
+    /// many requests it may have. `reads_data` says whether the server is known to support requests with data.
+    #[inline(always)]
+    fn envelope_and_request_limit(&self, first_slot: u32, reads_data: bool, packet: Packet) -> (SessionId, usize) {
+        if self.pool.get(first_slot).data_len > 0 && !reads_data {
+            // A server that cannot read data refuses the whole datagram, and echoes only the session field. So the
+            // request goes alone, and the field has a label by which the client finds the refused request.
+            return (self.label(first_slot), 1);
+        }
+        (packet.as_session(), self.config.requests_per_datagram)
+    }
+
+    /// Whether the servers may have lost transactions that this client has seen: it has had no answer for a while,
+    /// which this call notes, or it knows of a loss that the program has not accepted yet.
+    #[inline(always)]
+    fn check_history_in_doubt(&mut self, now: LocalTime) -> bool {
+        let is_unconfirmed = self.latest.check_silence(now);
+        is_unconfirmed || self.before_loss.is_some()
+    }
+
+    /// Writes the messages that precede a request, as far as it needs them. LANDMARK names a transaction that the
+    /// server's history must have, SINCE has the retry token's order number, and TIMED asks for the server's timing.
+    #[inline(always)]
+    fn put_prefix(
+        &mut self,
+        now: LocalTime,
+        slot: u32,
+        needs_landmark: bool,
+        in_force: &mut InForce,
+        body: &mut BodyWriter<'_>,
+    ) -> Result<(), Full> {
+        if needs_landmark {
+            self.put_landmark_if_changed(slot, in_force, body)?;
+        }
+        self.put_since_if_changed(slot, in_force, body)?;
+        if self.pool.get(slot).is_timed {
+            Timed { echo: now.get() }.put(body, &mut in_force.session)?;
+        }
+        Ok(())
     }
 
     /// Writes a request's landmark, unless that is in force already.
@@ -263,8 +347,11 @@ impl Machine {
         self.put_send(slot, is_first, body).ok()
     }
 
-    /// After a first attempt, writes up to `left` more that have its session and token, and so also get its timer.
-    /// Returns what is left of `left`.
+    /// After the first attempt of `head`, writes up to `left` more first attempts, which share its timer. Returns what
+    /// is left of `left`.
+    ///
+    /// Nothing is written between them. So each must have the head's session and `since`, and no stored token, which
+    /// would need a landmark. A request that has no `since` yet gets the latest order number.
     #[inline(always)]
     fn put_run(
         &mut self,

@@ -65,7 +65,8 @@ impl OpenRun<'_> {
 
 impl Machine {
     /// Lets `fill` add up to `most` requests behind `head`, at the time at which that was submitted. Returns how many it
-    /// has added. There is room only if nothing has happened since the head was submitted, and it went the usual way.
+    /// has added. There is room only if nothing has happened since the head was submitted, and the head is queued for
+    /// its session's home server.
     #[doc(hidden)]
     #[inline]
     pub fn submit_run(&mut self, head: Handle, most: usize, fill: impl FnOnce(&mut OpenRun<'_>)) -> u32 {
@@ -78,26 +79,32 @@ impl Machine {
         if count == 0 {
             return 0;
         }
+        // `push` has linked the requests into the send queue and the list by age. Set the tails of both lists.
         self.pool.queues.end_at(&mut self.out[server.index()], last);
         self.pool.ages.end_at(&mut self.age, last);
         self.sessions.start_run(session, count);
         self.credits[server.index()].enter_run(count, answer_bytes);
+        // More requests in flight may need more sessions.
         self.open_enough();
         count
     }
 
-    /// How many requests would get the session and the server of `head`, unless an old one blocks the window.
+    /// How many more requests would get the session and the server of `head`. This is an upper bound: `has_room` also
+    /// checks for each number that the request one window earlier has ended.
     fn room_behind(&self, head: Handle) -> usize {
         let flight = self.pool.get(head.slot);
-        let server = flight.first.index();
+        let first_server = flight.first;
+        let server = first_server.index();
         let is_unsent = flight.generation == head.generation && flight.queue == Queue::Out && flight.attempts == 0;
         let is_newest = self.age.last() == Some(head.slot) && self.out[server].last() == Some(head.slot);
         if !is_unsent || !is_newest {
             return 0;
         }
-        // In these cases `route` decides anew for each request.
-        let is_at_home = self.sessions.get(flight.session).home == flight.first && !self.health[server].avoid;
-        if !is_at_home || self.order.is_on || self.sessionless.first().is_some() || flight.since.is_some() {
+        let is_at_home = self.sessions.get(flight.session).home == first_server && !self.health[server].avoid;
+        // An unsent request has a `since` only from its caller's retry token, and a run is of requests without one.
+        let has_callers_token = flight.since.is_some();
+        // In these cases each request must be submitted and routed by itself.
+        if !is_at_home || self.order.is_on || self.sessionless.first().is_some() || has_callers_token {
             return 0;
         }
         let longest_answer = answer_bytes(self.config.participants_max, flight.depth);

@@ -27,11 +27,14 @@ enum PeerWait {
 }
 
 impl Turn<'_> {
-    /// Rules out what this replica can tell to be its own fault: chance, such as a signal, and a store that cannot write.
+    /// After the function has failed, rules out the faults that this replica can tell to be its own: a failure by
+    /// chance, which a second run does not repeat, and a store that cannot write. Either is an error, and stops the
+    /// replica. Otherwise the failure becomes a doubt, about which the next steps consult the peers.
     pub(super) fn begin_doubt(&mut self, reason: String) -> Result<(), ServeError> {
         let fails_again = match self.run_function()? {
             Run::Raised(_) => true,
             Run::Declined(_) | Run::Lacks { .. } => false,
+            // The call also fails if the store could not commit its effects, as when they break a deferred constraint.
             Run::Succeeded(_) => match self.program.store().check() {
                 Ok(()) => false,
                 Err(failure) => {
@@ -58,27 +61,23 @@ impl Turn<'_> {
         Ok(Next::Again)
     }
 
-    /// Finds out whether the failure is the call's, or this replica's.
+    /// Takes one step to find out whether the function's failure is the call's fault, or this replica's.
+    ///
+    /// 1. The replica waits until its earlier calls are settled, since only then may it vote on this one.
+    /// 2. `poll_peers` announces the failure in the vote sequence, and times the wait for the peers.
+    /// 3. During that wait, each step asks for a peer's result. If a peer has succeeded, this replica is faulty, and
+    ///    stops. If a peer has failed too, or the wait is over, this replica rejects the call.
     pub(super) fn doubt(&mut self, reason: String) -> Result<Next, ServeError> {
         let mut verdict = self.answers.sent_verdict().cloned();
-        // Without votes, no peer can hear of the doubt. After another shard's no, the call fails whatever a peer says.
-        let mut needs_no_peer = self.voter.is_none() || self.no_of_shard().is_some();
-        if Fix::DoubtFirst.is_undone() {
-            needs_no_peer = true;
-        }
-        if needs_no_peer {
+        if self.may_reject_without_peers() {
             return Ok(self.adopt(LocalResult::No(Rejection::Failed { reason, verdict })));
         }
         if !self.is_in_turn() {
             return Ok(Next::AwaitVotes);
         }
         let service = self.settings.service;
-        let mut asks_peers = self.attempt.doubted_at.is_some();
-        if Fix::AskPeers.is_undone() {
-            asks_peers = false;
-        }
-        if asks_peers {
-            // A peer may have come further, and have sent its verdict.
+        if self.is_waiting_for_peers() {
+            // A peer may have sent a verdict to the call's other participants. The rejection must then record it.
             let peers_verdict =
                 if self.call.parts().len() > 1 { self.answers.ask(&self.call, service, VERDICT)? } else { None };
             verdict = verdict.or(peers_verdict.and_then(Result::ok));
@@ -94,19 +93,53 @@ impl Turn<'_> {
         }
     }
 
-    /// Whether a healthy peer may be unable to answer yet. The call cannot be decided without that shard's vote anyway.
+    /// Whether a call that has failed here is rejected without consulting the peers.
+    #[inline(always)]
+    fn may_reject_without_peers(&self) -> bool {
+        // Only a mutation test undoes a fix.
+        if Fix::DoubtFirst.is_undone() {
+            return true;
+        }
+        // Without votes, no peer can hear of the failure. If another shard has voted no, the call fails in any case.
+        self.voter.is_none() || self.no_of_shard().is_some()
+    }
+
+    /// Whether `poll_peers` has found a peer to wait for, in an earlier step. A replica that is alone asks nobody.
+    #[inline(always)]
+    fn is_waiting_for_peers(&self) -> bool {
+        // Only a mutation test undoes a fix.
+        if Fix::AskPeers.is_undone() {
+            return false;
+        }
+        self.attempt.doubted_at.is_some()
+    }
+
+    /// Whether a healthy peer may be unable to finish the call yet.
+    ///
+    /// The peer's function may read the verdict of a shard that the call names before this one, and that verdict comes
+    /// only with the shard's vote. Waiting for the vote costs nothing, since the call cannot be decided without it.
     fn peers_may_lack_verdict(&self) -> bool {
+        // Only a mutation test undoes a fix.
         if Fix::AwaitEarlierShards.is_undone() {
             return false;
         }
-        let mut has_time = clock::monotonic().since(self.attempt.begun_at) < VERDICT_TIMEOUT;
-        if Fix::GiveUpEarlierShards.is_undone() {
-            has_time = true;
-        }
-        has_time && self.is_earlier_shard_silent()
+        self.has_time_for_earlier_shards() && self.is_earlier_shard_silent()
     }
 
-    /// Tells the peers of the doubt, and says whether one may yet answer.
+    /// Whether the wait for the votes of earlier shards may go on. It must end, since such a shard may itself be stuck
+    /// until this shard votes no.
+    #[inline(always)]
+    fn has_time_for_earlier_shards(&self) -> bool {
+        let waited = clock::monotonic().since(self.attempt.begun_at);
+        // Only a mutation test undoes a fix.
+        if Fix::GiveUpEarlierShards.is_undone() {
+            return true;
+        }
+        waited < VERDICT_TIMEOUT
+    }
+
+    /// Sends the peers a doubt, the message that the function has failed here. Says whether a peer may yet give a
+    /// result.
     fn poll_peers(&mut self) -> Result<PeerWait, ServeError> {
         let may_lack_verdict = self.peers_may_lack_verdict();
         let Some(voter) = self.voter.as_deref_mut() else { return Ok(PeerWait::Over) };
@@ -129,6 +162,7 @@ impl Turn<'_> {
             *waits_since = now;
         }
         let mut has_time = now.since(*waits_since) < PEER_TIMEOUT;
+        // Only a mutation test undoes a fix.
         if Fix::EndDoubt.is_undone() {
             has_time = true;
         }

@@ -64,7 +64,7 @@ enum LocalResult {
     /// The function is to run.
     None,
     /// It needs the verdict of this participant, which commits separately.
-    Lacks(NodeId),
+    LacksVerdict(NodeId),
     /// It needs the verdict in this shard's vote.
     LacksVote(NodeId),
     /// It has failed for this reason.
@@ -80,15 +80,15 @@ enum LocalResult {
 enum Repeat {
     Rejected,
     /// A replica that does not vote applies it, so this one must too.
-    Applied,
+    MustApply,
     /// It is too early to tell.
     Unknown,
 }
 
 /// Whether a peer that does not vote has given a result for a call, and so has applied it.
 enum PeerResult {
-    Given,
-    NotGiven,
+    Applied,
+    NoAnswer,
     /// It is too early to tell.
     Pending,
 }
@@ -129,7 +129,7 @@ impl Attempt {
     }
 
     pub(super) const fn lacks_verdict(&self) -> bool {
-        matches!(self.local_result, LocalResult::Lacks(_))
+        matches!(self.local_result, LocalResult::LacksVerdict(_))
     }
 
     /// Undoes the effects that wait for a decision. After a yes, the function runs again.
@@ -167,7 +167,7 @@ pub(super) struct Turn<'a> {
 }
 
 impl Turn<'_> {
-    /// Does the one thing that follows from the votes and from this replica's own result. The arms' order matters.
+    /// Does the one thing that follows from the votes on the call, and from this replica's own result.
     pub(super) fn step(&mut self) -> Result<Next, ServeError> {
         let decision = match &self.voter {
             Some(voter) if !voter.has_read_for(self.call.seq) => return Ok(Next::Pause),
@@ -175,32 +175,70 @@ impl Turn<'_> {
             None => Decision::Unvoted,
         };
         self.check_declaration(&decision)?;
-        match (decision, self.attempt.local_result.clone()) {
-            // The call is rejected.
-            (Decision::No(rejection), LocalResult::Yes(..)) => {
-                self.warn_of_decline_by_peer();
-                self.reject(rejection)
-            }
-            (Decision::No(rejection), _) | (Decision::Unvoted, LocalResult::No(rejection)) => self.reject(rejection),
-            // Another participant's vote or verdict is missing.
-            (Decision::Awaits(shard), _) => self.await_shard(shard),
-            (_, LocalResult::Lacks(participant)) => self.await_verdict(participant),
-            (_, LocalResult::LacksVote(shard)) => self.await_vote(shard),
-            // The votes have accepted the call.
-            (Decision::Yes(_), LocalResult::Doubt(reason) | LocalResult::Declines(reason)) => {
-                self.raised_despite_yes(reason)
-            }
-            (Decision::Yes(successes), _) => self.follow_yes(successes),
-            // No vote has decided, so this replica's own result counts.
-            (_, LocalResult::Doubt(reason)) => self.doubt(reason),
-            (Decision::Unvoted, _) => self.apply_unvoted(),
-            (Decision::Open, LocalResult::None) => self.find_local_result(),
-            (Decision::Open, LocalResult::Yes(digest, verdict)) => {
+        match decision {
+            Decision::Open => self.step_towards_vote(),
+            Decision::Awaits(shard) => self.await_shard(shard),
+            Decision::Yes(successes) => self.step_after_yes(successes),
+            Decision::No(rejection) => self.step_after_no(rejection),
+            Decision::Unvoted => self.step_without_vote(),
+        }
+    }
+
+    /// The step for a call on which the service has yet to vote: this replica finds its own result, and votes for it.
+    #[inline(always)]
+    fn step_towards_vote(&mut self) -> Result<Next, ServeError> {
+        match self.attempt.local_result.clone() {
+            LocalResult::None => self.find_local_result(),
+            // The function needs a verdict, a value from another participant. That comes by itself, or inside a vote.
+            LocalResult::LacksVerdict(participant) => self.await_verdict(participant),
+            LocalResult::LacksVote(shard) => self.await_vote(shard),
+            // The function has failed, perhaps only at this replica, so the peers are consulted first.
+            LocalResult::Doubt(reason) => self.doubt(reason),
+            LocalResult::Yes(digest, verdict) => {
                 let call = self.attempt.number;
                 self.vote(Body::Yes { first: call.seq, last: call, digest, verdict })
             }
-            (Decision::Open, LocalResult::Declines(reason)) => self.vote_no(&Rejection::because(&reason)),
-            (Decision::Open, LocalResult::No(rejection)) => self.vote_no(&rejection),
+            // The function has turned the call down on purpose, as it must at every replica.
+            LocalResult::Declines(reason) => self.vote_no(&Rejection::because(&reason)),
+            LocalResult::No(rejection) => self.vote_no(&rejection),
+        }
+    }
+
+    /// The step for a call that the votes have accepted, so that this replica must apply it too.
+    #[inline(always)]
+    fn step_after_yes(&mut self, successes: Successes) -> Result<Next, ServeError> {
+        match self.attempt.local_result.clone() {
+            // The function needs a verdict, a value from another participant. That comes by itself, or inside a vote.
+            LocalResult::LacksVerdict(participant) => self.await_verdict(participant),
+            LocalResult::LacksVote(shard) => self.await_vote(shard),
+            // The function has failed here, or has turned the call down.
+            LocalResult::Doubt(reason) | LocalResult::Declines(reason) => self.raised_despite_yes(reason),
+            // The first vote counts, even if this replica meant to vote no.
+            LocalResult::None | LocalResult::Yes(..) | LocalResult::No(_) => self.follow_yes(successes),
+        }
+    }
+
+    /// The step for a call that the votes have rejected. This replica follows them, whatever its own result is.
+    #[inline(always)]
+    fn step_after_no(&mut self, rejection: Rejection) -> Result<Next, ServeError> {
+        if matches!(self.attempt.local_result, LocalResult::Yes(..)) {
+            self.warn_of_decline_by_peer();
+        }
+        self.reject(rejection)
+    }
+
+    /// The step for a call that will never get a vote, because the service does not vote, or began to only after this
+    /// call. This replica's own result is final.
+    #[inline(always)]
+    fn step_without_vote(&mut self) -> Result<Next, ServeError> {
+        match self.attempt.local_result.clone() {
+            LocalResult::None | LocalResult::Yes(..) | LocalResult::Declines(_) => self.apply_unvoted(),
+            // The function needs a verdict, a value from another participant. That comes by itself, or inside a vote.
+            LocalResult::LacksVerdict(participant) => self.await_verdict(participant),
+            LocalResult::LacksVote(shard) => self.await_vote(shard),
+            // The function has failed, perhaps only at this replica.
+            LocalResult::Doubt(reason) => self.doubt(reason),
+            LocalResult::No(rejection) => self.reject(rejection),
         }
     }
 
@@ -264,27 +302,35 @@ impl Turn<'_> {
         Ok(reason)
     }
 
-    /// Runs the function, unless its record is held, and returns what a yes would cover. `None` if another step must
-    /// follow first.
+    /// Returns the record of the call's result: the one held from an earlier run of the function, or that of a new run.
+    /// `None` if the run gives no result. `local_result` then says why, and the next step acts on it.
     fn produce_record(&mut self) -> Result<Option<Record>, ServeError> {
         if let Some(record) = self.attempt.held.take() {
             return Ok(Some(record));
         }
-        let is_alone = self.shards_in_force().is_empty();
+        let commits_alone = self.shards_in_force().is_empty();
         match self.run_function()? {
             Run::Succeeded(record) => return Ok(Some(record)),
-            Run::Declined(reason) if is_alone => {
+            // R-DECLINE: if no other shard commits the call together with this one, a decline is a result like any
+            // other.
+            Run::Declined(reason) if commits_alone => {
                 let verdict = self.answers.sent_verdict().cloned();
                 return Ok(Some(Record { ticket: self.call.ticket(), result: Err(reason), verdict }));
             }
+            // Otherwise the other shards must drop the call too, so this replica will vote no.
             Run::Declined(reason) => self.attempt.local_result = LocalResult::Declines(reason),
+            // The failure may be this replica's own fault, so it is checked before it counts.
             Run::Raised(reason) => self.begin_doubt(reason)?,
-            Run::Lacks { participant, given } if is_alone => {
+            // The function needs a verdict, a value that the function of `participant` passes to it. That participant
+            // may in turn be waiting for the verdict that this run has given, so send that now.
+            Run::Lacks { participant, given } if commits_alone => {
                 if let Some(verdict) = given {
                     self.answers.send_verdict(self.call.ticket(), verdict)?;
                 }
-                self.attempt.local_result = LocalResult::Lacks(participant);
+                self.attempt.local_result = LocalResult::LacksVerdict(participant);
             }
+            // Among shards that commit together, a verdict travels only inside its shard's vote. So nothing is sent
+            // yet.
             Run::Lacks { participant, .. } => self.attempt.local_result = LocalResult::LacksVote(participant),
         }
         Ok(None)
@@ -302,52 +348,79 @@ impl Turn<'_> {
         self.keep_at_once(record)
     }
 
-    /// Finds this replica's own result for a call that no vote has decided: a no, or else what the function gives. A
-    /// success is kept at once if R-AT-ONCE allows it, and is otherwise held until the vote.
+    /// Finds this replica's own result for a call that no vote has decided. The function runs only if nothing else
+    /// rejects the call.
     fn find_local_result(&mut self) -> Result<Next, ServeError> {
+        // The call fails if another participant's vote disagrees about which shards commit it together.
         if let Some(rejection) = self.find_mismatch() {
             return Ok(self.adopt(LocalResult::No(rejection)));
         }
+        // Such a vote may be on its way. Committing alone now could leave the call applied at only some shards.
         if self.expects_mismatch() {
             return Ok(Next::AwaitVotes);
         }
+        // R-ID-ONCE: an earlier call may have had the same id.
         let original = self.original();
         if let Some(original) = original {
             match self.judge_repeat(original)? {
                 Repeat::Rejected => return Ok(self.adopt(LocalResult::No(self.rejection_of_repeat(original)))),
                 Repeat::Unknown => return Ok(Next::Pause),
-                Repeat::Applied => {}
+                // A replica of an older release applies the call again, and this one must stay like it.
+                Repeat::MustApply => {}
             }
         }
+        // If another shard has voted no, the call fails at all shards.
         if let Some(rejection) = self.no_of_shard() {
             return Ok(self.adopt(LocalResult::No(rejection)));
         }
         let Some(record) = self.produce_record()? else { return Ok(Next::Again) };
-        if self.may_keep_at_once(original) {
+        if self.may_commit_before_voting(original) {
             return self.keep_at_once(record);
         }
+        self.hold_for_vote(record)
+    }
+
+    /// Prepares this replica's yes-vote for `record`. The effects are neither kept nor undone while the vote is
+    /// awaited.
+    #[inline(always)]
+    fn hold_for_vote(&mut self, record: Record) -> Result<Next, ServeError> {
+        // A vote cannot be taken back, so first check that the store could commit the effects. A decline has none.
         if !record.is_declined()
             && let Err(failure) = self.program.store().check()
         {
             return self.on_refusal(failure);
         }
+        // Only a vote that goes to other shards carries the function's verdict.
         let verdict = record.verdict.clone().filter(|_| !self.attempt.shards.is_empty());
         let local_result = LocalResult::Yes(self.digest_of(&record), verdict);
         self.attempt.held = Some(record);
         Ok(self.adopt(local_result))
     }
 
-    /// R-AT-ONCE: the yes may follow the commit if no other shard has a say, and no peer is likely to vote no.
+    /// R-AT-ONCE: whether the call may be committed now, and voted on afterwards. A replica must stop if a call that it
+    /// has committed is then rejected. So no other shard may have a say, and no peer may be likely to vote no.
+    /// `original` is the earlier call with the same id, if there is one.
     #[inline(always)]
-    fn may_keep_at_once(&mut self, original: Option<StoredId>) -> bool {
+    fn may_commit_before_voting(&mut self, original: Option<StoredId>) -> bool {
+        let peer_may_have_failed = self.may_have_failed_at_peer();
+        // A peer votes no on a call that it takes for a repeat. For a replica of 0.1.3 it is enough that another id has
+        // the same hash, or key.
+        let may_pass_for_repeat = original.is_some() || self.batch.originals.is_shared(self.attempt.id.key);
+        self.attempt.shards.is_empty() && !may_pass_for_repeat && !peer_may_have_failed
+    }
+
+    /// Whether a replica has announced that its function has failed on this call, or this one may have missed such
+    /// news.
+    #[inline(always)]
+    fn may_have_failed_at_peer(&mut self) -> bool {
         let number = self.attempt.number;
         let voter = self.voter();
-        let mut may_be_doubted = voter.tally.doubters(number).next().is_some() || !voter.is_in_touch();
+        let may_have_failed = voter.tally.doubters(number).next().is_some() || !voter.is_in_touch();
+        // Only a mutation test undoes a fix.
         if Fix::HeedDoubt.is_undone() {
-            may_be_doubted = false;
+            return false;
         }
-        let may_pass_for_repeat = original.is_some() || self.batch.originals.is_shared(self.attempt.id.key);
-        self.attempt.shards.is_empty() && !may_pass_for_repeat && !may_be_doubted
+        may_have_failed
     }
 
     fn digest_of(&self, record: &Record) -> Digest {
@@ -378,10 +451,12 @@ impl Turn<'_> {
         Ok(Next::Finished)
     }
 
-    /// Compares what became of the call with the votes so far, and notes its partners and deciding vote for the commit.
+    /// Compares what became of the call with the votes so far, and fails if they differ. Also notes what the next
+    /// commit must store about those votes.
     fn submit_to_audit(&mut self, effect: Effect) -> Result<(), ServeError> {
         let number = self.attempt.number;
         let Some(voter) = &self.voter else {
+            // Without votes there is nothing to compare, so all calls up to this one count as settled.
             *self.audit = Audit::after(number);
             return Ok(());
         };
@@ -389,23 +464,32 @@ impl Turn<'_> {
         self.audit.push(number, effect);
         self.audit.settle(&voter.tally, together, *trust_through)?;
 
+        // R-PARTNERS: shards that have all voted to commit this call together must go on committing together. Fail if
+        // this replica's `together` setting is empty, or takes effect only after this call.
         let partners = voter.tally.partners(number);
         let together_at = (!partners.is_empty()).then_some(self.call.ts);
-        together.check_continues(together_at.unwrap_or_default()).map_err(ServeError::Together)?;
+        if let Some(together_at) = together_at {
+            together.check_continues(together_at).map_err(ServeError::Together)?;
+        }
         self.batch.note_partners(partners);
-        if let Some(vote) = voter.tally.basis(number) {
-            self.batch.rest_on(vote, together_at);
+        // R-KEEP-VOTES: store which vote has decided the call, so that a later start notices if a restore has lost it.
+        if let Some(deciding_vote) = voter.tally.basis(number) {
+            self.batch.rest_on(deciding_vote, together_at);
         }
         Ok(())
     }
 
+    /// Applies a call that the votes have accepted. `successes` has the calls that the vote covers, and their digest.
+    ///
+    /// If this replica's results differ from the vote's, `submit_to_audit` fails, and the replica stops. The exception
+    /// is a trusted call, which the operator has excused by `trust_through`: that gets at most a warning.
     fn follow_yes(&mut self, successes: Successes) -> Result<Next, ServeError> {
         let Some(record) = self.produce_record()? else { return Ok(Next::Again) };
         // The comparison comes first, since a store may commit what it keeps.
         self.submit_to_audit(self.effect_of(&record))?;
-        // Only a yes for this call alone shows that this call differs. The audit reports those for several calls.
-        let is_whole_yes = successes.first == successes.last;
-        if self.is_trusted() && is_whole_yes && self.digest_of(&record).outputs != successes.digest.outputs {
+        // The digest of several calls does not show which of them differs, so `warn_of_excused` reports their range.
+        let is_single_call_vote = successes.first == successes.last;
+        if self.is_trusted() && is_single_call_vote && self.digest_of(&record).outputs != successes.digest.outputs {
             self.warn_of_repair("has another result or verdict here");
         }
         if let Err(failure) = self.keep(record) {
@@ -447,7 +531,8 @@ impl Turn<'_> {
         let ticket = self.call.ticket();
         let record = match rejection.clone() {
             Rejection::Failed { reason, verdict } => Record { ticket, result: Err(reason), verdict },
-            // A store finds only what is committed.
+            // The original's result may be in the open batch, and a store finds only what is committed. The step after
+            // the commit comes here again.
             Rejection::Repeats(_) if self.batch.is_open => return Ok(Next::Commit),
             Rejection::Repeats(original) => Record { ticket, result: self.result_of(original)?, verdict: None },
         };
@@ -455,7 +540,8 @@ impl Turn<'_> {
         if self.answers.sent_verdict().is_some_and(|sent| record.verdict.as_ref() != Some(sent)) {
             return Err(self.differs(Difference::OtherResults));
         }
-        // The id goes on naming its first call.
+        // Only the first call with an id stores it, so that all repeats find that call. Both tests are needed: a reused
+        // id with other data is rejected as `Failed`, and a peer's vote may name an original that is unknown here.
         let is_first = self.original().is_none() && !matches!(rejection, Rejection::Repeats(_));
         self.submit_to_audit(Effect::Rejected(rejection))?;
         self.batch.add_rejected(&self.call, record, is_first.then_some(self.attempt.id));
@@ -485,16 +571,20 @@ impl Turn<'_> {
     /// R-ID-ONCE: decides whether a call that repeats an id is rejected. A replica of 0.1.2 does not vote, and would
     /// apply the repeat. While the service may have one, this replica applies it too, so that they stay alike.
     fn judge_repeat(&mut self, original: StoredId) -> Result<Repeat, ServeError> {
-        if self.batch.progress.notes.all_store_ids {
+        let every_replica_stores_ids = self.batch.progress.notes.all_store_ids;
+        if every_replica_stores_ids {
             return Ok(Repeat::Rejected);
         }
         let seq = self.call.seq;
         let older = match self.ask_peers_without_votes()? {
             PeerResult::Pending => return Ok(Repeat::Unknown),
-            PeerResult::Given => self.voter().peers.without_votes().next(),
-            PeerResult::NotGiven => {
+            // A peer has given a result for the repeat before any vote on it, as an older replica does.
+            PeerResult::Applied => self.voter().peers.without_votes().next(),
+            PeerResult::NoAnswer => {
                 // A silent cursor can be an older replica's only if it lags, and the service has run without votes.
                 let voter = self.voter();
+                // Ids are stored for the calls after `ids_after`, which is 0 if the service has voted from its first
+                // call.
                 let was_upgraded = voter.ids_after() > OrderNo::default();
                 voter.peers.without_votes().find(|peer| was_upgraded && peer.acked < seq)
             }
@@ -508,7 +598,7 @@ impl Turn<'_> {
              it too; upgrade or remove that replica, or retry with tokens",
             self.call.order, original.order
         ));
-        Ok(Repeat::Applied)
+        Ok(Repeat::MustApply)
     }
 
     /// Asks the peers that do not vote for their result of this call, and gives up on them after `PEER_TIMEOUT`.
@@ -516,18 +606,18 @@ impl Turn<'_> {
         let Some(peers) = self.voter().peers.refresh()? else { return Ok(PeerResult::Pending) };
         let peer_may_answer = peers.without_votes().any(|peer| !peers.is_late(peer));
         if !peer_may_answer {
-            return Ok(PeerResult::NotGiven);
+            return Ok(PeerResult::NoAnswer);
         }
         let has_result = self.answers.ask(&self.call, self.settings.service, RESULT)?.is_some();
         if has_result {
-            return Ok(PeerResult::Given);
+            return Ok(PeerResult::Applied);
         }
         if clock::monotonic().since(self.attempt.begun_at) < PEER_TIMEOUT {
             return Ok(PeerResult::Pending);
         }
         // Such a cursor may also be a plain subscriber's, or wait for its replica's first start. Those give no result.
         self.give_up_on_peers_without_votes();
-        Ok(PeerResult::NotGiven)
+        Ok(PeerResult::NoAnswer)
     }
 
     /// Notes a timeout at this call, from which the awaited peers that vote are exempt.

@@ -12,7 +12,7 @@ use crate::service::answers::RESULT;
 use crate::service::batch::with_verdict;
 use crate::service::call::Received;
 use crate::service::error::ServeError;
-use crate::service::tally::{Decision, Source, Vote};
+use crate::service::tally::{Decision, Source, Tally, Vote};
 use crate::service::together::{ADVICE, Together, listed, manner, mismatch};
 use crate::service::vote::{Body, Rejection};
 
@@ -47,7 +47,8 @@ impl Turn<'_> {
         earlier.any(|id| self.attempt.shards.contains(&id) && !self.has_shard_voted(id))
     }
 
-    /// Waits for the vote that has a shard's verdict, unless a no has made that needless.
+    /// Waits for the vote of `shard`, which carries a verdict that the function needs. The wait also ends if any shard
+    /// votes no (`no_of_shard`), or if `shard` turns out not to commit the call together with this one.
     pub(super) fn await_vote(&mut self, shard: NodeId) -> Result<Next, ServeError> {
         if !self.has_shard_voted(shard) && self.no_of_shard().is_none() && self.shards_in_force().contains(&shard) {
             return self.await_shard(shard);
@@ -55,12 +56,13 @@ impl Turn<'_> {
         if Fix::KeepVerdictsOutOfIds.is_undone() {
             self.attempt.id = with_verdict(self.attempt.id, shard, None);
         }
-        // There is nothing left to wait for. Without a local result, the function is to run again.
+        // Clear the local result, so that the next step begins the call anew, and can run the function again.
         Ok(self.adopt(LocalResult::None))
     }
 
     /// R-DECLINE: warns if a peer has declined a call that has succeeded here. Nobody else can notice that mistake.
     pub(super) fn warn_of_decline_by_peer(&self) {
+        // `own_vote` is the vote that counts for this service, whichever of its replicas has sent it.
         let Some((_, service_vote)) = self.voter.as_ref().and_then(|voter| voter.tally.own_vote(self.attempt.number))
         else {
             return;
@@ -68,7 +70,12 @@ impl Turn<'_> {
         let Err(Rejection::Failed { reason, .. }) = &service_vote.says else { return };
         // If another shard's vote says the same, the peer may only have passed that on.
         let is_passed_on = self.other_votes().iter().any(|vote| vote.says == service_vote.says);
-        if let Some(text) = decline::text_of(reason).filter(|_| !service_vote.shards.is_empty() && !is_passed_on) {
+        // A decline is a no-vote only among several shards. Otherwise it is a result, which the audit compares.
+        let is_multi_shard = !service_vote.shards.is_empty();
+        if let Some(text) = decline::text_of(reason)
+            && is_multi_shard
+            && !is_passed_on
+        {
             self.settings.warn(format_args!(
                 "transaction {} has succeeded here, but a peer has declined it first ({text}), so it has no effect. The \
                  two differ: compare their functions and databases, and rebuild the wrong one from the other",
@@ -110,17 +117,19 @@ impl Turn<'_> {
         Ok(Next::AwaitVotes)
     }
 
-    /// Fails the call if one of its participants has voted with other shards than this replica declares.
+    /// Returns a rejection if another participant's vote lists other shards for the call than this replica does. In
+    /// that case it also warns, and adds those shards to the ones that get this replica's vote.
     pub(super) fn find_mismatch(&mut self) -> Option<Rejection> {
         let is_named = |shard: &NodeId| self.call.parts().any(|(id, _)| id == *shard);
         let shards = &mut self.attempt.shards;
         let mut votes = self.voter.as_ref()?.tally.other_votes(self.attempt.number).iter();
+        // Only a replica's vote has a list of shards, and a valid list has only participants that the call names.
         let other = votes.find(|vote| {
             vote.source == Source::Replica && vote.shards != *shards && vote.shards.iter().all(is_named)
         })?;
         let reason = mismatch(self.settings.service, shards, other.service, &other.shards);
         self.settings.warn(format_args!("transaction {} fails: {reason}", self.call.order));
-        // The no must reach all who wait for it.
+        // The shards of both lists wait for this replica's no-vote.
         shards.extend(&other.shards);
         shards.sort_unstable();
         shards.dedup();
@@ -142,17 +151,27 @@ impl Turn<'_> {
         false
     }
 
-    /// Stops if a wrong declaration may have split the call. Unless it has, the replica follows the votes after a restart.
+    /// Fails if the votes show that replicas disagree on `together`, the list of shards that commit together, so that
+    /// the call may have taken effect at only some shards.
     pub(super) fn check_declaration(&self, decision: &Decision) -> Result<(), ServeError> {
         let Some(voter) = &self.voter else { return Ok(()) };
-        let Attempt { number, shards, has_voted, has_witnessed, .. } = &*self.attempt;
-        if *decision == Decision::Unvoted && !shards.is_empty() {
+        if *decision == Decision::Unvoted && !self.attempt.shards.is_empty() {
             return Err(self.may_be_split("another replica has applied it without a vote"));
         }
+        self.check_no_shard_finished_alone(&voter.tally, decision)?;
+        self.check_peer_voted_to_all_shards(&voter.tally)
+    }
+
+    /// Fails if another shard has finished the call without voting. The evidence is a witness: a message in which a
+    /// replica of this service has recorded that shard's result, in place of the missing vote.
+    #[inline(always)]
+    fn check_no_shard_finished_alone(&self, tally: &Tally, decision: &Decision) -> Result<(), ServeError> {
+        let Attempt { number, has_witnessed, .. } = &*self.attempt;
+        // A call that is rejected here, but committed there, stops every replica until the operator excuses it.
         let has_committed_alone = |vote: &&Vote| vote.source == Source::Witness && vote.says.is_ok();
         if matches!(decision, Decision::No(_))
             && number.order > self.settings.trust_through
-            && let Some(vote) = voter.tally.other_votes(*number).iter().find(has_committed_alone)
+            && let Some(vote) = tally.other_votes(*number).iter().find(has_committed_alone)
         {
             return Err(ServeError::Together(format!(
                 "transaction {0} has failed here, but participant {1} has committed it alone; {ADVICE}. Then start this \
@@ -160,19 +179,28 @@ impl Turn<'_> {
                 number.order, vote.service
             )));
         }
+        // In any other case, only a process that has sent a witness stops, to alert the operator to the wrong setting.
+        // After a restart it follows the votes.
         if *has_witnessed
-            && let Some(vote) = voter.tally.other_votes(*number).iter().find(|vote| vote.source == Source::Witness)
+            && let Some(vote) = tally.other_votes(*number).iter().find(|vote| vote.source == Source::Witness)
         {
             return Err(self.may_be_split(&format!("participant {} has finished it without this one", vote.service)));
         }
-        // Another replica's vote has made this replica's void, but did not go to all shards. Those that it has left out
-        // still count the void vote.
+        Ok(())
+    }
+
+    /// Fails if a peer has voted before this replica, but has not sent its vote to all the shards that got this one's.
+    /// A shard counts the first vote that it gets from a service, so the shards may then count different votes.
+    #[inline(always)]
+    fn check_peer_voted_to_all_shards(&self, tally: &Tally) -> Result<(), ServeError> {
+        let Attempt { number, shards, has_voted, .. } = &*self.attempt;
+        // `own_vote` is this service's first vote, whichever of its replicas has sent it.
         if *has_voted
-            && let Some((_, vote)) = voter.tally.own_vote(*number)
-            && vote.source == Source::Replica
-            && !shards.iter().all(|shard| vote.shards.contains(shard))
+            && let Some((_, first_vote)) = tally.own_vote(*number)
+            && first_vote.source == Source::Replica
+            && !shards.iter().all(|shard| first_vote.shards.contains(shard))
         {
-            let evidence = format!("another replica of its service commits it {}", manner(&vote.shards));
+            let evidence = format!("another replica of its service commits it {}", manner(&first_vote.shards));
             return Err(self.may_be_split(&evidence));
         }
         Ok(())

@@ -32,6 +32,8 @@ const PATIENCE_MAX: Span = Span::millis(250);
 const FIRST_PAUSE: Span = Span::micros(500);
 /// How many datagrams one poll reads, so that a flood cannot keep the caller here.
 const RECEIVE_MAX: usize = 64;
+/// As a datagram's `reply_max`, leaves the size of the replies to the server.
+const ANY_REPLY_SIZE: u16 = 0;
 
 #[derive(Debug)]
 pub(super) enum Answer {
@@ -54,7 +56,7 @@ pub(super) struct Question {
     patience: Span,
     pause: Span,
     /// The servers that know nothing of the bookmark's instance.
-    strangers: ServerSet,
+    refused_instance: ServerSet,
     pub(super) obstacle: Obstacle,
 }
 
@@ -104,7 +106,9 @@ impl Question {
                 self.note_obstacle(Obstacle::Ahead, now);
                 Ok(None)
             }
-            // This repeats the reply to an earlier question, which has named an ancestor.
+            // A server sends these two only for a bookmark from before a restore, which would have a cut. (It confirms
+            // a bookmark of the running instance by listing the cursors.) So this is a late reply to an earlier
+            // question.
             (Fit::Held | Fit::BeyondCut, None) => Ok(None),
         }
     }
@@ -130,7 +134,8 @@ impl Asker {
 
     /// Begins a question, and gives up any earlier one.
     pub(super) fn begin(&mut self, service: NodeId, bookmark: Bookmark, now: LocalTime) -> Question {
-        // A server would take a smaller step for a retry, and answer it behind the earlier question's barrier.
+        // A server would mistake a nearby id for a retry of the earlier question, and its answer could then miss calls
+        // that were ordered since that question.
         self.id = self.id.wrapping_add(Backlog::IDS_APART);
         Question {
             service,
@@ -141,7 +146,7 @@ impl Asker {
             send_at: now,
             patience: doubled(self.latency).max(PATIENCE_MIN),
             pause: FIRST_PAUSE,
-            strangers: ServerSet::EMPTY,
+            refused_instance: ServerSet::EMPTY,
             obstacle: Obstacle::Silence,
         }
     }
@@ -190,22 +195,25 @@ impl Asker {
         let message = Backlog::long(self.id, question.service.into(), question.action);
         let session = self.link.session;
         // A server that cannot be sent to is silent, and the others may be enough.
-        drop(self.link.send(self.server, position.instance, 0, |body| {
+        drop(self.link.send(self.server, position.instance, ANY_REPLY_SIZE, |body| {
             let mut in_force = session;
+            // A reader reuses SINCE for its sequence number, although the field's type is an order number. Nothing
+            // needs `in_force` afterwards, since `put_for` names the session again.
             put_since(body, &mut in_force, OrderNo::new(position.seq.get()))?;
             bookmark.landmark.put_for(body, session)?;
             message.put(body)
         }));
     }
 
-    /// Sends OPEN to all servers. The landmark makes them name their ancestors too.
+    /// Sends OPEN to all servers, whose replies name their instance. Any landmark before an OPEN, even `NONE`, makes a
+    /// server also list the earlier instances that it continues.
     fn ask_for_instances(&mut self) {
         self.doubts_instance = false;
         let name = self.link.cluster.name.clone();
         let session = self.link.session;
         for server in (0..self.server_count()).filter_map(ServerId::from_index) {
             // A server that cannot be sent to is silent, and the others may be enough.
-            drop(self.link.send(server, Instance::NONE, 0, |body| {
+            drop(self.link.send(server, Instance::NONE, ANY_REPLY_SIZE, |body| {
                 Landmark::NONE.put_for(body, session)?;
                 Open { nonce: session.nonce, name: &name }.put(body)
             }));
@@ -297,9 +305,9 @@ impl Asker {
             return Ok(());
         }
         self.doubts_instance = true;
-        question.strangers.insert(server);
+        question.refused_instance.insert(server);
         // One server may belong to another cluster, so a majority must refuse the bookmark's instance.
-        let is_agreed = question.strangers.len() >= majority_of(self.server_count());
+        let is_agreed = question.refused_instance.len() >= majority_of(self.server_count());
         let expected = question.bookmark.position().instance;
         match self.instances.majority() {
             // If the two are equal, `running` may be outdated. The next send asks the servers for their instance again.

@@ -42,9 +42,9 @@ pub enum FreshStep {
 enum Phase {
     /// The bookmark is read at this time.
     Read(LocalTime),
-    /// An asker is borrowed at this time.
-    Borrow(LocalTime),
-    Ask(Lease, Question),
+    /// The servers are asked at this time, if the pool has an asker to lend.
+    AskServers(LocalTime),
+    AwaitAnswer(Lease, Question),
     /// The bookmark is from before a restore, which may have lost a vote on which the store rests.
     CheckVotes {
         running: Instance,
@@ -91,10 +91,10 @@ impl FreshWait {
     #[doc(hidden)]
     pub fn step(&mut self) -> Result<FreshStep, FreshError> {
         let now = clock::monotonic();
-        if matches!(self.phase, Phase::Borrow(at) if at <= now) {
+        if matches!(self.phase, Phase::AskServers(at) if at <= now) {
             self.borrow_asker(now)?;
         }
-        if let Phase::Ask(lease, question) = &mut self.phase {
+        if let Phase::AwaitAnswer(lease, question) = &mut self.phase {
             let answer = lease.asker().poll(question, now)?;
             if let Some(answer) = answer {
                 self.on_answer(answer, now)?;
@@ -105,11 +105,11 @@ impl FreshWait {
             _ if now >= self.deadline => Err(self.timed_out()),
             Phase::Read(at) if at <= now => Ok(FreshStep::ReadBookmark),
             Phase::CheckVotes { .. } => Ok(FreshStep::ReadVotes),
-            Phase::Read(_) | Phase::Borrow(_) | Phase::Ask(..) => Ok(FreshStep::Sleep),
+            Phase::Read(_) | Phase::AskServers(_) | Phase::AwaitAnswer(..) => Ok(FreshStep::Sleep),
         }
     }
 
-    /// Takes the store's bookmark, and decides whether to read it again, or to ask the servers (`Phase::Borrow`).
+    /// Takes the store's bookmark, and decides whether to read it again, or to ask the servers.
     #[doc(hidden)]
     pub fn on_bookmark(&mut self, bookmark: Bookmark) -> Result<(), FreshError> {
         let applied = bookmark.position_in(Some(self.service))?.seq;
@@ -118,14 +118,16 @@ impl FreshWait {
         if let Some(target) = self.target.filter(|target| applied < target.seq) {
             self.obstacle = Some(Obstacle::Behind { applied, needed: target.seq });
             // Read the store again, but ask the servers now and then: a restore may have lost the calls that it lacks.
-            self.phase = if now < self.ask_at { Phase::Read(self.after_pause(now)) } else { Phase::Borrow(now) };
+            self.phase = if now < self.ask_at { Phase::Read(self.after_pause(now)) } else { Phase::AskServers(now) };
             return Ok(());
         }
         // The store is no obstacle any more. Whether a replica has come, only the servers can tell.
         if !matches!(self.obstacle, Some(Obstacle::NoReplica)) {
             self.obstacle = None;
         }
-        self.phase = Phase::Borrow(now);
+        // Even a store that has caught up needs the servers to confirm its bookmark: its calls may be ones that a
+        // restore has lost.
+        self.phase = Phase::AskServers(now);
         Ok(())
     }
 
@@ -135,8 +137,9 @@ impl FreshWait {
         self.phase = Phase::Read(self.after_pause(clock::monotonic()));
     }
 
-    /// Takes the store's position among the votes, after a restore. Fails if the restore has lost the last vote on
-    /// which the store rests. Otherwise the servers are asked again, with the bookmark moved to the running instance.
+    /// Takes the store's position among the votes, after a restore. Fails if the restore has lost `basis`, the last
+    /// vote on which the store's commits depend. Otherwise the servers are asked again, with the bookmark moved to the
+    /// running instance.
     #[doc(hidden)]
     pub fn on_votes(&mut self, text: &str) -> Result<(), FreshError> {
         let Phase::CheckVotes { running, ref ancestry } = self.phase else { return Ok(()) };
@@ -153,14 +156,15 @@ impl FreshWait {
             return Err(SubscriptionError::BeyondCut { position, cut, running }.into());
         }
         let continued = Bookmark::new(Some(self.service), Position::new(running, position));
+        // The new bookmark keeps the landmark, by which the servers check that they have the store's last call.
         self.bookmark = continued.knowing(self.bookmark.landmark);
-        self.phase = Phase::Borrow(clock::monotonic());
+        self.phase = Phase::AskServers(clock::monotonic());
         Ok(())
     }
 
     /// The socket on which an answer is awaited. After the next step it may be another wait's.
     pub fn socket(&mut self) -> Option<BorrowedFd<'_>> {
-        let Phase::Ask(lease, _) = &mut self.phase else { return None };
+        let Phase::AwaitAnswer(lease, _) = &mut self.phase else { return None };
         Some(Asker::as_fd(lease.asker()))
     }
 
@@ -168,8 +172,8 @@ impl FreshWait {
     #[must_use]
     pub fn due(&self) -> LocalTime {
         let due = match &self.phase {
-            Phase::Read(at) | Phase::Borrow(at) => *at,
-            Phase::Ask(_, question) => question.send_at,
+            Phase::Read(at) | Phase::AskServers(at) => *at,
+            Phase::AwaitAnswer(_, question) => question.send_at,
             // A time in the past means at once.
             Phase::CheckVotes { .. } | Phase::Done => self.begun_at,
         };
@@ -194,11 +198,11 @@ impl FreshWait {
 
     fn borrow_asker(&mut self, now: LocalTime) -> Result<(), FreshError> {
         let Some(mut lease) = self.pool.lend()? else {
-            self.phase = Phase::Borrow(self.after_pause(now));
+            self.phase = Phase::AskServers(self.after_pause(now));
             return Ok(());
         };
         let question = lease.asker().begin(self.service, self.bookmark, now);
-        self.phase = Phase::Ask(lease, question);
+        self.phase = Phase::AwaitAnswer(lease, question);
         Ok(())
     }
 
@@ -235,8 +239,8 @@ impl FreshWait {
 
     fn timed_out(&self) -> FreshError {
         let of_phase = match &self.phase {
-            Phase::Ask(_, question) => question.obstacle,
-            Phase::Borrow(_) => Obstacle::NoSocket,
+            Phase::AwaitAnswer(_, question) => question.obstacle,
+            Phase::AskServers(_) => Obstacle::NoSocket,
             _ => Obstacle::Silence,
         };
         let obstacle = self.obstacle.unwrap_or(of_phase);
