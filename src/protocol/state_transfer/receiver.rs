@@ -250,7 +250,9 @@ impl SnapshotReceiver {
     /// load. Nothing is requested before, since the source's snapshot would grow old.
     pub(crate) fn poll_spare<W>(&mut self, now: LocalTime, out: &mut impl Outbox<W>) -> bool {
         // A stateless process loads into its own ledger.
-        let Some(transfer) = self.transfer.as_mut().filter(|transfer| transfer.receiver_has_state()) else { return true };
+        let Some(transfer) = self.transfer.as_mut().filter(|transfer| transfer.receiver_has_state()) else {
+            return true;
+        };
         if transfer.memory_lacking > 0 && now < transfer.request_at {
             return false;
         }
