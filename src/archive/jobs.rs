@@ -53,6 +53,12 @@ impl Ask {
     pub const fn new(lookup: Lookup, asker: Asker, bytes: usize) -> Self {
         Self { lookup, asker, after: None, bytes, start: SequenceStart::At(1) }
     }
+
+    /// Whether it searches for the place of a late retry, which finds one transaction at most.
+    #[must_use]
+    pub const fn is_search(&self) -> bool {
+        self.after.is_some()
+    }
 }
 
 /// What a read has found.
@@ -84,6 +90,9 @@ pub struct Chunk {
 }
 
 impl Chunk {
+    /// The least memory that a chunk takes. Any transaction fits it.
+    pub const BYTES_MIN: usize = 2 * RECORD_MAX;
+
     #[must_use]
     pub fn new(bytes: usize) -> Box<Self> {
         Box::new(Self {
@@ -102,7 +111,7 @@ impl Chunk {
 
 /// Memory whose pages are present, so that the order thread takes no page faults.
 fn touched(bytes: usize) -> Vec<u8> {
-    let mut memory = vec![1; bytes.max(2 * RECORD_MAX)];
+    let mut memory = vec![1; bytes.max(Chunk::BYTES_MIN)];
     memory.clear();
     memory
 }

@@ -1,7 +1,7 @@
 //! The archive's thread, and the order thread's link to it.
 //!
 //! **Invariants**: jobs that write are done in order. A long read is done in slices, between them. So a read that
-//! hangs stalls the writes too.
+//! hangs stalls the writes too. The searches of late retries and all other reads take slices in turn.
 
 use std::collections::VecDeque;
 use std::sync::mpsc;
@@ -9,12 +9,13 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 use std::{fmt, io};
 
+use ordain_os::simulated::Fix;
 use ordain_types::Span;
 use rtrb::{Consumer, Producer, RingBuffer};
 
 use crate::files::Files;
 use crate::jobs::{Chunk, Job, View};
-use crate::store::{Limits, Store, Walk};
+use crate::store::{Limits, SLICE_FILES, Store, Walk};
 
 /// The order thread's end.
 #[derive(Debug)]
@@ -43,6 +44,10 @@ pub struct Worker<F> {
     jobs: Consumer<Job>,
     done: Producer<Job>,
     reads: VecDeque<Read>,
+    /// The reads for late retries.
+    searches: VecDeque<Read>,
+    /// The last slice went to `searches`.
+    has_just_searched: bool,
 }
 
 /// Creates both ends, for a caller that has so many jobs in all. `seed` must differ from process to process.
@@ -50,8 +55,14 @@ pub fn link<F: Files>(files: F, limits: Limits, seed: u64, jobs: usize) -> (Link
     let (to_worker, waiting) = RingBuffer::new(jobs);
     let (from_worker, done) = RingBuffer::new(jobs);
     let link = Link { jobs: to_worker, done, running: None };
-    let worker =
-        Worker { store: Store::new(files, limits, seed), jobs: waiting, done: from_worker, reads: VecDeque::new() };
+    let worker = Worker {
+        store: Store::new(files, limits, seed),
+        jobs: waiting,
+        done: from_worker,
+        reads: VecDeque::new(),
+        searches: VecDeque::new(),
+        has_just_searched: false,
+    };
     (link, worker)
 }
 
@@ -134,15 +145,15 @@ impl Drop for Link {
 impl<F: Files> Worker<F> {
     #[must_use]
     pub fn has_work(&self) -> bool {
-        !self.jobs.is_empty() || !self.reads.is_empty()
+        !self.jobs.is_empty() || !self.reads.is_empty() || !self.searches.is_empty()
     }
 
-    /// Does the jobs that wait, and a slice of one read. Returns whether there was anything to do.
+    /// Does the jobs that wait, and one slice of reading. Returns whether there was anything to do.
     pub fn step(&mut self, wake: &dyn Fn()) -> bool {
         self.step_with(wake, &|_| {})
     }
 
-    /// Does the waiting jobs and one slice of a read, and returns whether there was work. `alter` may change each view
+    /// Does the waiting jobs and one slice of reading, and returns whether there was work. `alter` may change each view
     /// first. A simulation makes the clocks wrong with it.
     pub fn step_with(&mut self, wake: &dyn Fn(), alter: &dyn Fn(&mut View)) -> bool {
         let has_work = self.has_work();
@@ -150,7 +161,7 @@ impl<F: Files> Worker<F> {
             let Ok(mut job) = self.jobs.pop() else { break };
             match job {
                 Job::Read(chunk) => {
-                    self.reads.push_back(Read { chunk, walk: None });
+                    self.queue_for(&chunk).push_back(Read { chunk, walk: None });
                     continue;
                 }
                 Job::Append(ref mut batch) => self.store.append(batch),
@@ -164,14 +175,46 @@ impl<F: Files> Worker<F> {
             }
             self.give_back(job, wake);
         }
-        // Only one slice of one read follows, so that a long read holds up neither the writes nor other reads.
-        if let Some(Read { mut chunk, walk }) = self.reads.pop_front() {
-            match self.store.read(&mut chunk, walk) {
-                None => self.give_back(Job::Read(chunk), wake),
-                walk => self.reads.push_back(Read { chunk, walk }),
-            }
+        // Only one slice follows, so that a long read holds up neither the writes nor other reads.
+        let is_readers_turn = self.has_just_searched && !self.reads.is_empty();
+        if is_readers_turn || self.searches.is_empty() {
+            self.read_one_slice(wake);
+        } else {
+            self.search_one_slice(wake);
         }
         has_work
+    }
+
+    fn queue_for(&mut self, chunk: &Chunk) -> &mut VecDeque<Read> {
+        if Fix::QueueSearchesApart.is_undone() {
+            return &mut self.reads;
+        }
+        if chunk.ask.is_search() { &mut self.searches } else { &mut self.reads }
+    }
+
+    fn read_one_slice(&mut self, wake: &dyn Fn()) {
+        self.has_just_searched = false;
+        let Some(Read { mut chunk, walk }) = self.reads.pop_front() else { return };
+        match self.store.read(&mut chunk, walk) {
+            None => self.give_back(Job::Read(chunk), wake),
+            walk => self.reads.push_back(Read { chunk, walk }),
+        }
+    }
+
+    /// Searches share a slice. Most end within a few files, and each would otherwise wait for a reader's whole slice.
+    fn search_one_slice(&mut self, wake: &dyn Fn()) {
+        self.has_just_searched = true;
+        let mut files_left = SLICE_FILES;
+        while files_left > 0 {
+            let Some(Read { mut chunk, walk }) = self.searches.pop_front() else { return };
+            match self.store.read_within(&mut chunk, walk, &mut files_left) {
+                None => self.give_back(Job::Read(chunk), wake),
+                walk => self.searches.push_back(Read { chunk, walk }),
+            }
+            if Fix::ShareSliceOfSearches.is_undone() {
+                return;
+            }
+        }
     }
 
     fn give_back(&mut self, job: Job, wake: &dyn Fn()) {
@@ -197,6 +240,6 @@ impl<F: Files> Worker<F> {
 
 impl<F> fmt::Debug for Worker<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "an archive with {} reads {:?}", self.reads.len(), self.store)
+        write!(f, "an archive with {} reads {:?}", self.reads.len() + self.searches.len(), self.store)
     }
 }

@@ -246,16 +246,26 @@ pub enum Fix {
     BackOffSilentSubscriber,
     /// Clients may have only half of the chunks read at once.
     LimitReads,
-    /// Late retries may have only a quarter of the chunks read at once.
-    LimitRetryReads,
-    /// They have that quarter however many readers wait.
+    /// The archive's thread takes turns between the searches of late retries and other reads.
+    QueueSearchesApart,
+    /// Short searches share one such turn.
+    ShareSliceOfSearches,
+    /// Searches have chunks of their own, however many readers wait.
     ReserveRetryReads,
     /// A late retry's place is read from the archive only once.
     RememberFoundPlaces,
     /// A late retry whose place is remembered does not queue behind searches.
     AnswerFoundPlacesFirst,
+    /// It does queue if its session has yet to record that place.
+    QueueRetriesThatNeedEntries,
+    /// Searches leave some room in the queue to the retries that skip it.
+    KeepRoomForFoundPlaces,
+    /// Remembered places are dropped when the archive withdraws a file.
+    ForgetPlacesWithChunks,
     /// For a while after a late retry, first attempts are looked up too.
     ExpectMoreRepeats,
+    /// Such a first attempt goes to the ledger before it waits for a search.
+    JudgeRepeatBeforeSearch,
     /// A late retry whose refusal the ledger withholds goes on without a retransmission.
     ResumeAfterWithheldRefusal,
     /// Subscribers and requests that wait for the archive ask for chunks in turn.
@@ -432,6 +442,8 @@ pub enum Fix {
     StartInOwnHistory,
     /// A restore also reads the journals that lie aside.
     ReadJournalsAside,
+    /// A journal is ahead of a ledger that ends within its last frame.
+    CountWholeLastFrame,
     /// A journal that its lineage outdates counts towards no majority.
     DistrustOldCopies,
     /// A restore or an install takes no file that it cannot read for a missing one.

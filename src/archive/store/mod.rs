@@ -42,6 +42,6 @@ mod state;
 mod upkeep;
 mod write;
 
-pub(crate) use self::read::Walk;
+pub(crate) use self::read::{SLICE_FILES, Walk};
 pub use self::state::Limits;
 pub(crate) use self::state::Store;

@@ -26,7 +26,8 @@ use crate::jobs::{Ask, Asker, Chunk, Found};
 use crate::numbers::Numbers;
 use crate::rules::gone;
 
-const SLICE_FILES: usize = 32;
+/// So many files are looked into before other work has its turn.
+pub(crate) const SLICE_FILES: usize = 32;
 /// So many numbers of a hole are asked of the peers for a read that goes forwards.
 const INQUIRE_AHEAD: u64 = 1 << 16;
 
@@ -144,9 +145,21 @@ fn numbers_to_inquire(ask: Ask, unknown: Numbers, searched: &Numbers, last_skipp
 impl<F: Files> Store<F> {
     /// Does one slice of a read. Returns the walk if it needs another.
     pub(crate) fn read(&mut self, chunk: &mut Chunk, walk: Option<Walk>) -> Option<Walk> {
+        let mut files_left = SLICE_FILES;
+        self.read_within(chunk, walk, &mut files_left)
+    }
+
+    /// Goes on with a read, and counts `files_left` down for each file. Returns the walk if those were not enough.
+    pub(crate) fn read_within(
+        &mut self,
+        chunk: &mut Chunk,
+        walk: Option<Walk>,
+        files_left: &mut usize,
+    ) -> Option<Walk> {
         // What it has read so far may be from a file that was withdrawn since.
         let mut walk = walk.filter(|walk| walk.feed_id == self.feed_id).unwrap_or_else(|| self.begin_walk(chunk));
-        for _ in 0..SLICE_FILES {
+        while *files_left > 0 {
+            *files_left -= 1;
             match self.attempt(|store| store.step(chunk, &mut walk)) {
                 Some(Step::Next) => {}
                 Some(Step::Done) => {
@@ -401,6 +414,7 @@ impl<F: Files> Store<F> {
             }
             _ => walk.skipped_before.saturating_sub(1),
         };
+        // A peer may yet store the skipped numbers, so the chunk says how far the peers had come.
         chunk.found.peers_seen = gone::seen_by_doubted(&self.history.peers.witnesses(), chunk.ask.asker, last_skipped);
         self.judge_skipped(chunk, walk, last_skipped);
     }

@@ -212,8 +212,9 @@ impl<W: Copy> Replica<W> {
     /// R-LATE: whether to keep quiet about a refusal at delivery, because this server knows of an archive that may have
     /// the record that the ledger lacks.
     ///
-    /// The unanswered client retransmits. The archive is searched then, and the client gets the place or this refusal.
-    /// Thanks to this fallback, the archive need not be searched before each first attempt.
+    /// The archive is searched at once if the server still holds the request, and otherwise when the client
+    /// retransmits. The client then gets the place or this refusal. So the archive need not be searched before each
+    /// first attempt.
     pub(crate) fn leaves_to_archive(&self, key: RequestKey, why: Why) -> bool {
         let has_ids_without_records = self.ledger.ids_from() < self.ledger.retained_from();
         // The ledger gives this refusal, among other cases, if it remembers an id but has dropped the record with its

@@ -13,7 +13,7 @@ use ordain_wire::data::votes;
 use ordain_wire::frame::Tail;
 
 use super::access::{self, Access};
-use super::archive::retries::late_retry_after;
+use super::archive::retries::{FirstStep, late_retry_after};
 use super::{Order, Out, Waiter};
 use crate::config::schema::Runs;
 use crate::messages::{Reply, RequestSlot, Trust};
@@ -123,7 +123,7 @@ fn check_history(
             // comes here again, and is checked below.
             let access = access::judge(replica, now.local, &{ *head }, slot, waiter, out);
             if access == Access::Submit {
-                out.hold_late_retry(replica, now, slot, &{ *head }, after_order, waiter);
+                out.hold_late_retry(replica, now, slot, &{ *head }, FirstStep::SearchAfter(after_order), waiter);
             }
             return Check::Stopped;
         }
@@ -186,7 +186,13 @@ fn check_late_retry(
     if is_token_old || is_repeat_likely {
         std::hint::cold_path();
         if let Some(after_order) = late_retry_after(replica, &{ *head }) {
-            out.hold_late_retry(replica, now, slot, &{ *head }, after_order, waiter);
+            let first_step = if is_token_old || slot.is_retry {
+                FirstStep::SearchAfter(after_order)
+            } else {
+                let Request { principal, session, request, .. } = head.request;
+                FirstStep::of_first_attempt(replica.ledger(), RequestKey { principal, session, request }, after_order)
+            };
+            out.hold_late_retry(replica, now, slot, &{ *head }, first_step, waiter);
             return Check::Stopped;
         }
         // Any of the others may be late.

@@ -1,12 +1,14 @@
 //! Lets readers go on where the ledger ends: holds the chunks that the archive's thread has read, and asks for more.
 //!
-//! **Limits**: [`Buffers::count`] chunks. Readers wait while half of them are being read for readers or peers, and late
-//! retries while a quarter are theirs. A first read is short, and each read ahead is twice as long.
+//! **Limits**: [`Buffers::count`] chunks. Readers wait while half of them are being read. A first read is short, and
+//! each read ahead is twice as long. The searches of late retries have [`SEARCH_CHUNKS`] small ones of their own.
 //! **Not here**: what a reader is told of a transaction that is not found (`ordain_archive::rules::miss`).
 //!
 //! **Terms.** A *slot* holds one *chunk*, the result of one read. A *suspicion* is a finding of "gone" that the peers
 //! must confirm. Bare numbers count in the sequence that is read: a participant's, or the whole order. `delivered` and
 //! `peers_seen` count entries.
+
+use std::ops::Range;
 
 use ordain_archive::holdings::Presence;
 use ordain_archive::rules::miss::{Lack, Miss, Sought, Suspicion, Suspicions, judge_miss};
@@ -19,7 +21,7 @@ use ordain_types::{LocalTime, OrderNo, Span, TxId};
 use ordain_wire::archive::SequenceStart;
 use ordain_wire::records::{Lookup, Page};
 
-use super::buffers::Buffers;
+use super::buffers::{Buffers, SEARCH_CHUNKS};
 use super::feed::Feed;
 use super::slot::{Position, Purpose, Slot};
 use crate::order::Waiter;
@@ -60,7 +62,9 @@ pub(super) struct Counters {
 
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
+    /// The first `reader_slots` are for readers and peers, and the others for searches.
     slots: Vec<Slot>,
+    reader_slots: usize,
     chunk_bytes: usize,
     has_queued_reads: bool,
     kept_for_peer_until: LocalTime,
@@ -74,8 +78,15 @@ pub(crate) struct Cache {
 
 impl Cache {
     pub(super) fn new(buffers: Buffers) -> Self {
-        let slots = (0..buffers.count).map(|_| Slot::new(buffers.bytes)).collect();
-        Self { slots, chunk_bytes: buffers.bytes, access: Access::NotHere, ..Self::default() }
+        let for_readers = (0..buffers.count).map(|_| Slot::new(buffers.bytes));
+        let for_searches = (0..SEARCH_CHUNKS).map(|_| Slot::new(Chunk::BYTES_MIN));
+        Self {
+            slots: for_readers.chain(for_searches).collect(),
+            reader_slots: buffers.count,
+            chunk_bytes: buffers.bytes,
+            access: Access::NotHere,
+            ..Self::default()
+        }
     }
 
     pub(super) fn note(&mut self, access: Access, replica: &Replica<Waiter>) {
@@ -174,7 +185,7 @@ impl Cache {
         each: &mut dyn FnMut(&[u8]) -> bool,
     ) -> Result<Page, Unread> {
         let position = Position { participant: None, number: number.max(1) };
-        // This is the first number from `position` on that the ledger has, so it is never below `position`.
+        // This is the first number from `position` on that is not past retention.
         let first_in_ledger = position.first_for(Asker::Peer, ledger);
         if first_in_ledger == position.number {
             return Ok(ledger.read(position.lookup(), most, each));
@@ -381,46 +392,43 @@ impl Cache {
         Err(Unread::Pending)
     }
 
-    /// Whether a read may begin that no peer waits for.
-    fn may_read_now(&self, ask: Ask) -> bool {
+    /// Whether a read may take one of the readers' slots, although no peer waits for it.
+    fn may_read_now(&self) -> bool {
         // Readers that keep asking for unknown numbers must not crowd out the fetches that would settle those.
         if self.now < self.kept_for_peer_until {
             return false;
         }
-        self.competing_reads(ask) < self.reads_max(ask)
-    }
-
-    /// How many reads in flight count against the same limit as `ask`. Late retries and other reads are counted apart,
-    /// because the kind that asks first would use up a common limit.
-    fn competing_reads(&self, ask: Ask) -> usize {
-        let reads = self.slots.iter().filter_map(Slot::in_flight);
-        if Fix::ReserveRetryReads.is_undone() {
-            return reads.count();
-        }
-        let is_retry = |read: &Ask| read.after.is_some();
-        reads.filter(|read| is_retry(read) == is_retry(&ask)).count()
-    }
-
-    /// How many reads of the kind of `ask` may be in flight. The archive's thread reads one at a time, so a longer
-    /// queue would only evict the chunks that are still being served.
-    fn reads_max(&self, ask: Ask) -> usize {
-        if Fix::LimitRetryReads.is_undone() {
-            return self.slots.len().div_ceil(2);
-        }
         if Fix::LimitReads.is_undone() {
-            return self.slots.len();
+            return true;
         }
-        let is_retry = ask.after.is_some();
-        if is_retry { self.slots.len().div_ceil(4) } else { self.slots.len().div_ceil(2) }
+        // The archive's thread reads one at a time, so a longer queue would only evict chunks that are still served.
+        let reads_in_flight = self.slots[..self.reader_slots].iter().filter_map(Slot::in_flight).count();
+        reads_in_flight < self.reader_slots.div_ceil(2)
+    }
+
+    /// The slots among which a new read may choose. There are none if it must wait.
+    fn slots_for(&self, ask: Ask, is_awaited_by_peer: bool) -> Range<usize> {
+        let mut has_own_slots = ask.is_search();
+        if Fix::ReserveRetryReads.is_undone() {
+            has_own_slots = false;
+        }
+        if has_own_slots {
+            self.reader_slots..self.slots.len()
+        } else if is_awaited_by_peer || self.may_read_now() {
+            0..self.reader_slots
+        } else {
+            0..0
+        }
     }
 
     /// Queues a read in the slot that is cheapest to reuse. A read that may not begin now, or finds no slot, is
     /// dropped.
     fn queue_read(&mut self, ask: Ask, purpose: Purpose) {
         let is_awaited_by_peer = ask.asker == Asker::Peer && purpose == Purpose::Awaited;
-        let may_read_now = is_awaited_by_peer || self.may_read_now(ask);
-        let reusable = self.slots.iter_mut().filter_map(|slot| Some((slot.cost_of_reuse(purpose, self.now)?, slot)));
-        let cheapest = if may_read_now { reusable.min_by_key(|(cost, _)| *cost) } else { None };
+        let allowed = self.slots_for(ask, is_awaited_by_peer);
+        let reusable =
+            self.slots[allowed].iter_mut().filter_map(|slot| Some((slot.cost_of_reuse(purpose, self.now)?, slot)));
+        let cheapest = reusable.min_by_key(|(cost, _)| *cost);
         // If a peer finds no slot, `may_read_now` refuses other reads for a while, so that the peer's retry finds one.
         if is_awaited_by_peer {
             self.kept_for_peer_until =
@@ -474,9 +482,9 @@ mod tests {
             after: Some(OrderNo::default()),
             ..Ask::new(Lookup::Tx(TxId::new([number; 16])), Asker::Reader, 0)
         };
-        assert_eq!(in_flight_after_many(&retry), 2);
-        assert_eq!(in_flight_after_many(&|number| read(number, Asker::Reader)), 2 + 4);
-        assert_eq!(in_flight_after_many(&|number| read(number, Asker::Peer)), 8);
-        assert_eq!(cache.counters.refused_reads, 3 * 99 - 8);
+        assert_eq!(in_flight_after_many(&retry), SEARCH_CHUNKS);
+        assert_eq!(in_flight_after_many(&|number| read(number, Asker::Reader)), SEARCH_CHUNKS + 4);
+        assert_eq!(in_flight_after_many(&|number| read(number, Asker::Peer)), SEARCH_CHUNKS + 8);
+        assert_eq!(cache.counters.refused_reads, 3 * 99 - 8 - SEARCH_CHUNKS as u64);
     }
 }

@@ -37,7 +37,7 @@ use std::time::Duration;
 use ordain_archive::chain::Mark;
 use ordain_archive::rules::reports::{Heard, Reports};
 use ordain_archive::rules::stall::{Pace, SYNC_AT_QUARTERS, Stall, is_majority_slow};
-use ordain_archive::{Exchange, Job, Link, Status, View};
+use ordain_archive::{Chunk, Exchange, Job, Link, Status, View};
 use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::replica::{Now, Sender};
@@ -48,6 +48,7 @@ use ordain_wire::transaction::TRANSACTION_MAX;
 
 use self::backfill::Backfill;
 pub use self::buffers::Buffers;
+use self::buffers::SEARCH_CHUNKS;
 use self::cache::Cache;
 use self::due::Due;
 use self::feed::Feed;
@@ -68,7 +69,8 @@ const AT_ONCE: LocalTime = LocalTime::new(0);
 impl Buffers {
     /// With the late retries, and the index of the open files.
     pub(crate) const fn memory(self) -> usize {
-        self.jobs() * self.bytes + LateRetries::bytes(self.count) + self.count * self.bytes + Roster::LEN_MAX
+        let jobs = (self.jobs() - SEARCH_CHUNKS) * self.bytes + SEARCH_CHUNKS * Chunk::BYTES_MIN;
+        jobs + LateRetries::bytes(self.count) + self.count * self.bytes + Roster::LEN_MAX
     }
 }
 
@@ -257,6 +259,9 @@ impl Order {
                         if exchange.status.feed_id != archive.status.feed_id {
                             // A chunk may be from a file that has turned out to be of another history.
                             self.readers.cache().clear();
+                            if let Some(late) = &mut self.out.late {
+                                late.forget_found_places();
+                            }
                             wakes_readers = true;
                         }
                         if exchange.status.revision != archive.status.revision {
@@ -429,6 +434,9 @@ impl Order {
             feed.pause();
         }
         self.readers.cache().forget_ledger();
+        if let Some(late) = &mut self.out.late {
+            late.forget_found_places();
+        }
     }
 
     /// Sends the next FETCH if one is due. Returns when the fetcher is due again.

@@ -13,7 +13,8 @@ use ordain_wire::transaction::TRANSACTION_MAX;
 
 const PLACES_MAX: usize = 128;
 
-/// Asks for the first transaction with an id after an order number. Once there is one, the answer never changes.
+/// Asks for the first transaction with an id after an order number. Once there is one, the answer changes only if the
+/// archive withdraws a file, or the ledger is replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Query {
     pub(super) instance: Instance,

@@ -2,11 +2,13 @@
 //!
 //! **Invariant**: a request that was refused here meanwhile does not go on, since its client may rely on the refusal.
 //! **Limits**: [`PER_CHUNK`] requests for each chunk wait, and one principal's searches may fill a quarter of that.
-//! Clients repeat the others.
+//! [`KEPT_FOR_FOUND`] more may wait if their places are known. Clients repeat the others.
 //! **Not here**: what becomes of it (`ordain_archive::rules::late`).
 //!
 //! **Terms.** A request's *place* is where it stands in the order. Its *token* (`since`) is the last order number that
-//! its client knew before sending it.
+//! its client knew before sending it. A refusal is *withheld* if the ledger has the request's id without its record:
+//! the session remembers the refusal, but the client is not told, since an archive may still have its place
+//! (`Replica::leaves_to_archive`).
 
 use std::collections::VecDeque;
 
@@ -19,6 +21,7 @@ use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::{LocalTime, NodeId, OrderNo, Participants, Principal, Span, TxId};
 use ordain_wire::answer::{AnswerHead, AnswerKind, put_parts};
 use ordain_wire::command::Declined;
+use ordain_wire::frame::Tail;
 use ordain_wire::transaction::TransactionView;
 
 use super::cache::{Cache, Search, Unread};
@@ -27,6 +30,8 @@ use crate::messages::RequestSlot;
 use crate::order::{Order, Out, Waiter, runs};
 
 const PER_CHUNK: usize = 32;
+/// Further room in the queue, for retries whose places were found before.
+const KEPT_FOR_FOUND: usize = 16;
 /// So many of the oldest are looked at in one poll.
 const AT_ONCE: usize = 32;
 /// A request that its client has not repeated for this long is dropped.
@@ -34,6 +39,30 @@ const WAIT_MAX: Span = Span::secs(10);
 /// For this long after a late retry, first attempts are looked up too. Repeats come in bursts, as when a program sends
 /// its outbox again, and each that is not looked up costs its client a timeout.
 const EXPECT_REPEATS_FOR: Span = Span::secs(10);
+
+/// How a late retry begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::order) enum FirstStep {
+    SearchAfter(OrderNo),
+    /// The ledger judges it first, and the search follows if the refusal is withheld.
+    Submit,
+}
+
+impl FirstStep {
+    /// For a first attempt that only its id shows to be a repeat. If it waited for a search, the ledger could forget
+    /// that id meanwhile, and then number it again. A refusal in its session prevents that.
+    #[cold]
+    pub(in crate::order) fn of_first_attempt(ledger: &Ledger, key: RequestKey, after: OrderNo) -> Self {
+        if Fix::JudgeRepeatBeforeSearch.is_undone() {
+            return Self::SearchAfter(after);
+        }
+        match ledger.in_session(key.principal, key.session, key.request) {
+            InSession::Open => Self::Submit,
+            // This is a duplicate of the datagram, and the ledger has judged the original.
+            _ => Self::SearchAfter(after),
+        }
+    }
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
@@ -106,11 +135,14 @@ pub(crate) struct LateRetries {
 
 impl LateRetries {
     pub(super) const fn bytes(chunks: usize) -> usize {
-        chunks * PER_CHUNK * size_of::<Waiting>() + FoundPlaces::BYTES
+        (chunks * PER_CHUNK + KEPT_FOR_FOUND) * size_of::<Waiting>() + FoundPlaces::BYTES
     }
 
     pub(super) fn new(chunks: usize) -> Self {
-        Self { waiting: VecDeque::with_capacity(chunks * PER_CHUNK), found: FoundPlaces::with_buffers() }
+        Self {
+            waiting: VecDeque::with_capacity(chunks * PER_CHUNK + KEPT_FOR_FOUND),
+            found: FoundPlaces::with_buffers(),
+        }
     }
 
     /// For a server that leaves late retries to the archives of its peers. It takes no memory.
@@ -118,15 +150,46 @@ impl LateRetries {
         Self { waiting: VecDeque::new(), found: FoundPlaces::default() }
     }
 
-    /// Whether a retry may skip the queue: its place was found before, and it need not keep its sender's order.
-    fn needs_no_turn(&self, retry: &Waiting) -> bool {
+    /// The remembered places are copies of chunks, and so must be dropped whenever those may be wrong.
+    pub(super) fn forget_found_places(&mut self) {
+        if Fix::ForgetPlacesWithChunks.is_undone() {
+            return;
+        }
+        self.found.clear();
+    }
+
+    /// Whether a retry may skip the queue, because it can be answered at once: its place was found before, its session
+    /// needs no entry, and it need not keep its sender's order.
+    fn needs_no_turn(&self, ledger: &Ledger, retry: &Waiting) -> bool {
         if Fix::AnswerFoundPlacesFirst.is_undone() {
+            return false;
+        }
+        let key = retry.key();
+        let mut needs_entry = ledger.in_session(key.principal, key.session, key.request) == InSession::Open;
+        if Fix::QueueRetriesThatNeedEntries.is_undone() {
+            needs_entry = false;
+        }
+        if needs_entry {
             return false;
         }
         let Some(Ok(Some((found, _)))) = self.found.get(retry.query()).map(TransactionView::split) else {
             return false;
         };
         retry.is_copy_of(&found) && !retry.slot.request().is_in_order()
+    }
+
+    /// How many retries may wait for their turn. The rest of the queue is for those that need none.
+    fn turns_max(&self) -> usize {
+        if Fix::KeepRoomForFoundPlaces.is_undone() {
+            return self.waiting.capacity();
+        }
+        self.waiting.capacity().saturating_sub(KEPT_FOR_FOUND)
+    }
+
+    /// Whether one more retry of `principal` may wait for its turn. Each principal may have a quarter of those.
+    fn has_room_for(&self, principal: Principal) -> bool {
+        let of_principal = self.waiting.iter().filter(|retry| retry.slot.reply.principal == principal);
+        self.waiting.len() < self.turns_max() && of_principal.count() < self.turns_max() / 4
     }
 }
 
@@ -154,12 +217,6 @@ fn slot_with_only(submission: &Submission<'_>, run: &RequestSlot) -> RequestSlot
     slot
 }
 
-/// Whether one more retry of `principal` may wait. Each principal may fill a quarter of the queue.
-fn has_room_for(waiting: &VecDeque<Waiting>, principal: Principal) -> bool {
-    let of_principal = waiting.iter().filter(|retry| retry.slot.reply.principal == principal);
-    waiting.len() < waiting.capacity() && of_principal.count() < waiting.capacity() / 4
-}
-
 impl Out {
     #[inline]
     pub(super) fn has_late_retries(&self) -> bool {
@@ -182,7 +239,7 @@ impl Out {
         }
     }
 
-    /// Queues one request of a slot until the archive has been searched for it, beginning after the number `after`.
+    /// Queues one request of a slot until the archive has been searched for it.
     #[cold]
     pub(in crate::order) fn hold_late_retry(
         &mut self,
@@ -190,33 +247,44 @@ impl Out {
         now: Now,
         slot: &RequestSlot,
         submission: &Submission<'_>,
-        after: OrderNo,
+        first_step: FirstStep,
         waiter: Waiter,
     ) {
         let request = submission.request;
+        let key = RequestKey { principal: request.principal, session: request.session, request: request.request };
         if !Fix::ExpectMoreRepeats.is_undone() {
             self.expects_repeats_until = now.local.plus(EXPECT_REPEATS_FOR);
         }
         if self.feed.is_none() {
             // Only other servers have an archive. This refusal makes the client try one of them.
-            let key = RequestKey { principal: request.principal, session: request.session, request: request.request };
             replica.turn_away(key, waiter, self);
             return;
         }
+        let (stage, after) = match first_step {
+            FirstStep::SearchAfter(after) => (Stage::Searching, after),
+            FirstStep::Submit => {
+                replica.submit(now, submission, Tail::default(), waiter, self);
+                if !may_be_withheld(replica, key, request.tx) {
+                    return;
+                }
+                // `await_delivery` says where the search begins.
+                (Stage::Submitted, OrderNo::default())
+            }
+        };
         // `late` is taken out only while `answer_late_retries` runs, and callers let no request wait then.
         let Some(late) = &mut self.late else { return };
         let until = self.now.plus(WAIT_MAX);
         let slot = slot_with_only(submission, slot);
-        let new = Waiting { slot, waiter, stage: Stage::Searching, after, is_id_taken: false, until, entries: 0 };
-        if let Some(known) = late.waiting.iter_mut().find(|retry| retry.key() == new.key()) {
+        let new = Waiting { slot, waiter, stage, after, is_id_taken: false, until, entries: 0 };
+        if let Some(known) = late.waiting.iter_mut().find(|retry| retry.key() == key) {
             known.replace_by_repeat(new);
             // If there is no quorum, the client is told so, and can try another server.
             if !Fix::TellHeldRetryNoQuorum.is_undone() {
-                replica.refuse_repeat_without_quorum(now, known.key(), waiter, self);
+                replica.refuse_repeat_without_quorum(now, key, waiter, self);
             }
-        } else if late.needs_no_turn(&new) && late.waiting.len() < late.waiting.capacity() {
+        } else if late.needs_no_turn(replica.ledger(), &new) && late.waiting.len() < late.waiting.capacity() {
             late.waiting.push_front(new);
-        } else if has_room_for(&late.waiting, request.principal) {
+        } else if late.has_room_for(request.principal) {
             late.waiting.push_back(new);
         } else {
             self.metrics.late_retries_dropped.add(1);
@@ -386,21 +454,28 @@ fn submit_with_token(
     // The retry keeps its client's token, by which a later search is judged.
     let mut slot = retry.slot.clone();
     slot.since = slot.since.max(Some(token));
+    // A copy that was in flight before has its own token, and its own way to the archive.
     let was_in_flight = replica.waiter(&retry.key()).is_some();
     runs::submit(replica, now, &slot, retry.waiter, out);
-    if Fix::ResumeAfterWithheldRefusal.is_undone() {
+    if was_in_flight || !may_be_withheld(replica, retry.key(), slot.tx) {
         return Progress::Settled;
     }
-    let is_admitted = !was_in_flight && replica.waiter(&retry.key()).is_some();
-    // The refusal of a request that keeps its sender's order is never withheld.
-    if is_admitted && replica.ledger().has_id(slot.tx) && !slot.request().is_in_order() {
-        retry.stage = Stage::Submitted;
-        return Progress::Waits;
-    }
-    Progress::Settled
+    retry.stage = Stage::Submitted;
+    Progress::Waits
 }
 
-/// Waits until a retry's entry is delivered. If its refusal was withheld, begins the search that a retransmission would.
+/// Whether a request that was just submitted is in flight, and may end with a withheld refusal. Nothing would then
+/// happen until its client's timeout, unless the request is kept here.
+fn may_be_withheld(replica: &mut Replica<Waiter>, key: RequestKey, tx: TxId) -> bool {
+    if Fix::ResumeAfterWithheldRefusal.is_undone() {
+        return false;
+    }
+    // In a sender's order the refusal is always sent, since it has put the requests behind it out of turn.
+    replica.waiter(&key).is_some() && replica.ledger().has_id(tx) && !key.request.is_in_order()
+}
+
+/// Waits until a retry's entry is delivered. If its refusal was withheld, begins the search that a retransmission
+/// would.
 fn await_delivery(replica: &mut Replica<Waiter>, retry: &mut Waiting) -> Progress {
     let key = retry.key();
     if replica.waiter(&key).is_some() {

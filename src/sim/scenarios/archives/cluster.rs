@@ -108,6 +108,8 @@ pub(super) struct Cluster {
     pub(super) rng: fastrand::Rng,
     /// How many ids the senders have used.
     pub(super) ids_used: u64,
+    /// The principal of the programs that begin from now on.
+    pub(super) client_name: &'static str,
     /// The datagrams that have arrived, and those that were lost.
     pub(super) arrived: Vec<Transit>,
     pub(super) lost: Vec<Transit>,
@@ -202,6 +204,7 @@ impl Cluster {
             users: Vec::new(),
             rng,
             ids_used: 0,
+            client_name: "user",
             arrived: Vec::new(),
             lost: Vec::new(),
             setup,

@@ -158,10 +158,42 @@ fn readers_at_a_slow_disk_do_not_evict_the_chunk_that_another_is_reading() {
     });
 }
 
-/// Two of the eight chunks are for late retries, so the reader's is the third read.
+/// Readers keep the disk busy, and eight retries each have only a few files to search.
+#[test]
+fn short_searches_share_a_turn_at_a_slow_disk() {
+    needs_fix(Fix::ShareSliceOfSearches, "only", Setup::of(&[AMPLE]), |cluster| {
+        cluster.send(100);
+        let token = cluster.token();
+        cluster.send(40);
+        cluster.machines[A].is_disk_stalled = true;
+        let readers = [1, 30, 60, 90].map(|number| cluster.begin_read(A, number));
+        let mut retries = Vec::new();
+        for _ in 0..8 {
+            let tx = cluster.new_tx();
+            retries.push(cluster.begin_attempt(tx, DATA, Some(token)));
+        }
+        cluster.run(3 * MS);
+        for _ in 0..6 {
+            cluster.step_disk(A);
+        }
+        let served = retries.iter().filter(|retry| retry.is_done()).count();
+
+        cluster.machines[A].is_disk_stalled = false;
+        for retry in &retries {
+            cluster.join(retry).result.unwrap();
+        }
+        for reader in &readers {
+            assert_eq!(cluster.join(reader), Told::Transaction);
+        }
+        hold!(served == retries.len(), "stuck", "only {served} retries are served in six turns");
+        Ok(())
+    });
+}
+
+/// Eight searches are queued before the reader's read, which is among the next three all the same.
 #[test]
 fn late_retries_at_a_slow_disk_leave_a_turn_to_readers() {
-    needs_fix(Fix::LimitRetryReads, "behind", Setup { chunks: 8, ..Setup::of(&[AMPLE]) }, |cluster| {
+    needs_fix(Fix::QueueSearchesApart, "behind", Setup { chunks: 8, ..Setup::of(&[AMPLE]) }, |cluster| {
         cluster.send(5);
         let token = cluster.token();
         cluster.send(100);
@@ -189,7 +221,7 @@ fn late_retries_at_a_slow_disk_leave_a_turn_to_readers() {
     });
 }
 
-/// Readers have two of the four chunks, and four more readers wait. The retry's is the third read all the same.
+/// Readers have two of the four chunks, and four more readers wait. The retry is served within three turns.
 #[test]
 fn readers_at_a_slow_disk_leave_a_turn_to_late_retries() {
     needs_fix(Fix::ReserveRetryReads, "behind", Setup::of(&[AMPLE]), |cluster| {

@@ -88,22 +88,52 @@ fn an_archived_id_with_other_data_is_refused_without_a_retransmission() {
     });
 }
 
-/// The answer to a late retry is lost. Its repeat finds the disk stalled, and forty other retries waiting.
+/// The disk is stalled while other transactions push the repeat's id out of the ledger.
+#[test]
+fn a_repeat_without_its_token_is_not_numbered_again_while_it_waits_for_the_disk() {
+    needs_fix(Fix::JudgeRepeatBeforeSearch, "second place", Setup::of(&[AMPLE]), |cluster| {
+        let (tx, place) = second_id_after_a_repeat(cluster);
+        cluster.machines[A].is_disk_stalled = true;
+        let repeat = cluster.begin_attempt(tx, DATA, None);
+        let user = repeat.user;
+        cluster.run(2 * MS);
+        cluster.lose(move |datagram| datagram.is_from_user(user));
+        cluster.send(15);
+        assert!(!cluster.roles(A).ledger().has_id(tx));
+
+        cluster.machines[A].is_disk_stalled = false;
+        cluster.heal();
+        let told = cluster.join(&repeat).result;
+        hold!(!matches!(told, Ok(order) if order != place), "R-LATE", "{place} gets a second place: {told:?}");
+        Ok(())
+    });
+}
+
+/// Orders a transaction, and pushes its id out of the ledger. Returns it with its token and its place.
+fn forgotten_transaction(cluster: &mut Cluster) -> (TxId, RetryToken, u64) {
+    let tx = cluster.new_tx();
+    let token = cluster.token();
+    let place = cluster.attempt(tx, DATA, None).result.unwrap();
+    cluster.send(2 * PAST_IDS);
+    (tx, token, place)
+}
+
+/// The answer to a late retry is lost. Its repeat finds the disk stalled, and more retries than may wait for it.
 #[test]
 fn the_repeat_of_an_answered_late_retry_waits_for_no_search() {
-    for fix in [Fix::RememberFoundPlaces, Fix::AnswerFoundPlacesFirst] {
-        needs_fix(fix, "waits for the disk", Setup::of(&[AMPLE]), |cluster| {
-            let tx = cluster.new_tx();
-            let token = cluster.token();
-            let place = cluster.attempt(tx, DATA, None).result.unwrap();
-            cluster.send(2 * PAST_IDS);
+    for fix in [Fix::RememberFoundPlaces, Fix::AnswerFoundPlacesFirst, Fix::KeepRoomForFoundPlaces] {
+        needs_fix(fix, "waits for the disk", Setup { chunks: 2, ..Setup::of(&[AMPLE]) }, |cluster| {
+            let (tx, token, place) = forgotten_transaction(cluster);
             let retry = cluster.begin_attempt(tx, DATA, Some(token));
             cut_off_at(cluster, &retry, |message| matches!(message, ToClient::Answer(_)));
             cluster.machines[A].is_disk_stalled = true;
             let mut others = Vec::new();
-            for _ in 0..40 {
-                let other = cluster.new_tx();
-                others.push(cluster.begin_attempt(other, DATA, Some(token)));
+            for name in ["north", "east", "south", "west"] {
+                cluster.client_name = name;
+                for _ in 0..20 {
+                    let other = cluster.new_tx();
+                    others.push(cluster.begin_attempt(other, DATA, Some(token)));
+                }
             }
             cluster.run(100 * MS);
 
@@ -119,6 +149,56 @@ fn the_repeat_of_an_answered_late_retry_waits_for_no_search() {
             Ok(())
         });
     }
+}
+
+/// Each of forty new sessions asks for a place that was found before, and waits a round trip for its own entry.
+#[test]
+fn repeats_that_need_entries_do_not_overtake_a_search() {
+    needs_fix(Fix::QueueRetriesThatNeedEntries, "overtaken", Setup::of(&[AMPLE; 3]), |cluster| {
+        let (tx, token, place) = forgotten_transaction(cluster);
+        assert_eq!(cluster.attempt(tx, DATA, Some(token)).result.unwrap(), place);
+        cluster.machines[A].is_disk_stalled = true;
+        let new_tx = cluster.new_tx();
+        let searcher = cluster.begin_attempt(new_tx, DATA, Some(token));
+        cluster.run(2 * MS);
+        for server in [B, C] {
+            cluster.machines[server].distance_ns = 10 * MS;
+        }
+        cluster.client_name = "repeater";
+        let repeats: Vec<_> = (0..40).map(|_| cluster.begin_attempt(tx, DATA, Some(token))).collect();
+        cluster.lose(|datagram| matches!(datagram.to, Endpoint::ForClients(to) if to != A));
+        cluster.run(2 * MS);
+
+        cluster.machines[A].is_disk_stalled = false;
+        // That is one and a half round trips.
+        cluster.run(30 * MS);
+        let is_done = searcher.is_done();
+        cluster.heal();
+        cluster.join(&searcher).result.unwrap();
+        for repeat in &repeats {
+            assert_eq!(cluster.join(repeat).result.unwrap(), place);
+        }
+        hold!(is_done, "R-LATE", "the search is overtaken by later retries");
+        Ok(())
+    });
+}
+
+/// The archive also withdraws a file that turns out to be of a lost branch, whose places are wrong.
+#[test]
+fn a_place_is_not_told_from_a_file_that_the_archive_has_withdrawn() {
+    needs_fix(Fix::ForgetPlacesWithChunks, "withdrawn file", Setup::of(&[AMPLE]), |cluster| {
+        let (tx, token, place) = forgotten_transaction(cluster);
+        assert_eq!(cluster.attempt(tx, DATA, Some(token)).result.unwrap(), place);
+        cluster.delete_file(&[A], place);
+        cluster.read(A, place);
+        cluster.run(2 * SECOND);
+        assert_eq!(cluster.read(A, place), Told::Gone);
+
+        let attempt = cluster.attempt(tx, DATA, Some(token));
+        hold!(attempt.result.is_err(), "R-LATE", "a retry is told a place from a withdrawn file");
+        assert_window_exceeded(&attempt);
+        Ok(())
+    });
 }
 
 /// The repeat's session has its place, but the answer is lost. Its retransmission comes after the id was used again.

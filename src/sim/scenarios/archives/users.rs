@@ -165,7 +165,7 @@ pub(super) fn read_to_end(subscription: &mut Subscription, wait: Span) -> End {
 
 impl Cluster {
     pub(super) fn spawn<T: 'static>(&mut self, program: impl FnOnce(&Connector) -> T + 'static) -> Task<T> {
-        let identity = Identity::derive(&ClusterKey::PUBLIC, "user").unwrap();
+        let identity = Identity::derive(&ClusterKey::PUBLIC, self.client_name).unwrap();
         let servers = (0..self.machines.len()).map(|server| Endpoint::ForClients(server).address()).collect();
         let connector = Connector::from(ordain_client::Cluster::new(servers, &identity)).on_warning(|_| {});
         let task = Task { user: self.users.len(), result: Rc::new(RefCell::new(None)) };
