@@ -1,8 +1,9 @@
 //! Sums up the records of a journal, without replaying them.
 
+use ordain_os::simulated::Fix;
 use ordain_protocol::journal::record::{Kind, Record};
 use ordain_types::{Epoch, Instance, OrderNo, Timestamp};
-use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView};
+use ordain_wire::frame::FrameView;
 use ordain_wire::snapshot::{Row, rows};
 
 /// A checkpoint, and what follows its beginning.
@@ -40,10 +41,14 @@ impl Contents {
         match kind {
             Kind::Frame => {
                 self.frames += 1;
-                self.entries += FrameView::again(body).map_or(0, |frame| frame.count().into());
-                // `max_ts` only serves to judge whether this journal holds entries that another state lacks. A server
-                // holds all of a frame or none of it, so only the first entry's timestamp is read.
-                self.max_ts = self.max_ts.max(EntryView::ts_at(body, FRAME_HEAD_LEN).unwrap_or_default());
+                let Ok(frame) = FrameView::again(body) else { return };
+                self.entries += u64::from(frame.count());
+                // A backup can end within a frame, and only the frame's last entry shows that the journal has more.
+                let mut newest_ts = frame.last_ts();
+                if Fix::CountWholeLastFrame.is_undone() {
+                    newest_ts = frame.first_ts();
+                }
+                self.max_ts = self.max_ts.max(newest_ts);
             }
             Kind::Delivered => {
                 self.delivered_ts = Timestamp::new(body.first_chunk().map_or(0, |ts| u64::from_le_bytes(*ts)));
@@ -81,4 +86,39 @@ impl Contents {
 pub(super) fn split_head(body: &[u8]) -> (&[u8], &[u8]) {
     // The first byte counts the incarnations, which take eight bytes each.
     body.split_first().and_then(|(&count, rest)| rest.split_at_checked(8 * usize::from(count))).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use ordain_types::{FrameNo, Mutated, Participants, Principal, RequestNo, SessionId, StreamId, TxId};
+    use ordain_wire::builder::FrameBuilder;
+    use ordain_wire::frame::EntryView;
+
+    use super::*;
+
+    #[test]
+    fn a_journal_goes_beyond_a_cut_within_its_last_frame() {
+        let [first, last] = [10, 20].map(Timestamp::new);
+        let mut builder = FrameBuilder::new(400);
+        builder.start(StreamId::default(), FrameNo::new(1));
+        for ts in [first, last] {
+            let entry = EntryView {
+                ts,
+                principal: Principal::new(1),
+                session: SessionId::default(),
+                request: RequestNo::new(ts.get()),
+                tx: TxId::default(),
+                participants: Participants::held(&[[1, 0, 0, 0]]),
+            };
+            builder.push(&entry).unwrap();
+        }
+        let body = builder.finish().bytes();
+        for (mutation, is_noticed) in [(Mutated::NONE, true), (Mutated::new(Fix::CountWholeLastFrame), false)] {
+            Fix::undo(mutation);
+            let mut contents = Contents::default();
+            contents.note(Record { kind: Kind::Frame, body });
+            assert_eq!(contents.goes_beyond(first, first), is_noticed);
+            assert!(!contents.goes_beyond(last, last));
+        }
+    }
 }
