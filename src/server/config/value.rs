@@ -388,6 +388,8 @@ fn host(text: &str) -> Result<&str, Wrong> {
         if !is_link_local && zone.is_some() {
             return Err(Wrong::Form(format!("only a link-local IPv6 address has a zone: write {bare}")));
         }
+        // The resolver turns `::ffff:0.0.0.0` into `0.0.0.0`.
+        let address = address.to_canonical();
         return if address.is_unspecified() || address.is_multicast() { Err(Wrong::NotAllowed) } else { Ok(text) };
     }
     if text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
@@ -595,6 +597,8 @@ mod tests {
             "0.0.0.0",
             "::",
             "224.0.0.1",
+            "::ffff:0.0.0.0",
+            "::ffff:224.0.0.1",
             "10.0.0",
             "10.0.0.256",
             "a b",
