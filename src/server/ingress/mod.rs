@@ -656,7 +656,7 @@ impl Ingress {
             }
         };
         // A "look" is a status query.
-        let mut reply_count = refusals.len() + looks.len();
+        let mut reply_count = looks.len() + usize::from(stop_reply.is_some()) + refusals.len();
         for (reply, look) in looks.drain(..) {
             let status = about.answer(&look, *now, &mut self.status_reply, &mut self.status_metrics);
             packets.add(&reply, Instance::NONE, NO_GRANT, status, &mut send);
