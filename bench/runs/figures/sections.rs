@@ -119,7 +119,7 @@ fn production(run: &Run<'_>) -> Text {
     let answer = cell(&light, "answer_p50_us", 1e3)?;
     let subscriber = cell(&light, "subscriber_p50_us", 1e3)?;
     let latency = format!(
-        "One at a time, at up to 1,000 a second, the median latency is {answer} ms to the answer, and {subscriber} ms \
+        "One at a time, at up to 1,000 a second, the median latency is {answer} ms to its place, and {subscriber} ms \
          to a subscriber."
     );
     Ok(format!("{rates}\n\n{}", wrap(&latency)))
