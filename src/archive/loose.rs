@@ -1,6 +1,6 @@
 //! Transactions that no file has yet, and that a command writes into an archive whose server is stopped.
 //!
-//! **Limits**: each run of consecutive numbers becomes a file.
+//! **Limits**: a file has consecutive numbers, and about [`FILE_SIZE`] bytes at most.
 
 use std::collections::BTreeMap;
 use std::io;

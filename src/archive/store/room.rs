@@ -71,12 +71,12 @@ impl<F: Files> Store<F> {
     /// Whether a source may begin a file with this number. It makes room if need be.
     pub(super) fn finds_room(&mut self, source: Source, first: u64) -> Result<bool, Trouble> {
         match source {
-            // This copies from a file that is not in use, whose deletion gives the room back afterwards.
+            // This saves a spare, which can be deleted afterwards, or what the feed could not store.
             Source::Spare => Ok(true),
             Source::Feed | Source::Backlog => self.make_room(first),
             // A peer's transactions may still arrive after the disk has failed, or the fetch was given up.
             Source::Peer if self.has_failed() || self.history.fetch.is_none() => Ok(false),
-            // Only a fetch may exceed the size limit, to copy what cursors need and too few other archives have.
+            // A fetch may exceed the size limit, to copy what cursors need and too few other archives have.
             Source::Peer => Ok(self.make_room(first)? || self.may_overdraw(first)?),
         }
     }

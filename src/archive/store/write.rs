@@ -182,6 +182,7 @@ impl<F: Files> Store<F> {
         let Some(OpenFile { writer, first_ts, .. }) = self.output(source).file.take() else { return Ok(()) };
         let open_name = writer.name;
         let closed = writer.close(&mut self.files);
+        // The feed's file is in use while it is open, so it is kept if this fails. Others enter use only when closed.
         if closed.is_err() && source != Source::Feed {
             // The first error is the one to report.
             _ = self.scrap(open_name);

@@ -411,6 +411,7 @@ impl Participant {
     /// Stores a place that has been checked. Released places are never changed.
     fn insert(&mut self, new: Slot) {
         let Place { seq, tx, .. } = new.place;
+        // The check saw only the places stored until then, and not the others of the same response.
         if seq <= self.released || self.conflict(&new.place).is_some() {
             return;
         }

@@ -99,6 +99,7 @@ impl WithData {
                 self.pieces += 1;
             }
             begun.gone_below = gone_below;
+            // `read` asks for the bytes after those that are held now.
             return Step::Continue(self.read(Query { id: page.id, limit: 1, lookup: self.lookup.at(number) }));
         }
         self.begun.remove(&number);

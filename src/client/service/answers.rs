@@ -166,7 +166,8 @@ impl Answers {
         Ok(())
     }
 
-    /// Gives the new outcomes, and answers the questions that the responder's memory cannot.
+    /// Gives the new outcomes, and answers the questions about those that `outcomes` no longer has in memory. A
+    /// question about a later call is dropped, and its asker repeats it.
     pub(super) fn answer(&mut self, store: &mut dyn Store, through: Through) -> Result<(), ServeError> {
         while self.committed.front().is_some_and(|record| record.order() <= through.results)
             && let Some(record) = self.committed.pop_front()

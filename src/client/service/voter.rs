@@ -194,7 +194,7 @@ impl Voter {
         self.tally.state().voted.get() < settled.seq.get() + READ_AHEAD
     }
 
-    /// Handles what has arrived, without waiting.
+    /// Handles what has arrived, without waiting, and notes whether the replica was out of touch before.
     /// It also forgets the votes on the calls through `settled`, and sends a hello if one is due.
     pub(super) fn receive(&mut self, settings: &Settings, settled: CallNo) -> Result<(), ServeError> {
         let now = clock::monotonic();
@@ -219,7 +219,8 @@ impl Voter {
             }
         }
         self.tally.forget_through(settled);
-        if now >= self.hello_at && self.tally.state().read >= self.last_at_start {
+        let has_caught_up = self.tally.state().read >= self.last_at_start;
+        if has_caught_up && now >= self.hello_at {
             self.send(Body::Hello { since: settings.together.since }, settings.together.audience())?;
         }
         Ok(())

@@ -2,7 +2,7 @@
 //! stream of a member that stops or steps aside.
 //!
 //! **Why a back-off.** A change stalls all servers for about one and a half round trips, and a flapping server must
-//! cost only a bounded share of the time (S35). The first reopening after a quiet minute is immediate. A
+//! cost only a bounded share of the time (S35). Without a back-off, a reopening is immediate. A
 //! crash stalls them for D, so the back-off also holds for the successor of a member that died young (S254).
 //! **Why it never delays recovery.** It holds only while a majority writes, keeps up and stays. Otherwise the order
 //! waits for the flapping server anyway, so that gets its stream at once (S64).

@@ -209,6 +209,7 @@ impl<W: Copy, O: Outbox<W>> Recovery<'_, W, O> {
         replica.counters = Counters::default();
         replica.flow.clear();
         if replica.settings.mutation().is(RemovedRule::ResumeIncarnation) && replica.is_heir() {
+            // Only tests get here. The process wrongly goes on as its predecessor.
             replica.incarnation = installed.incarnation(replica.quorum.me()).unwrap_or_default();
             replica.streams.note_named(&installed);
             replica.streams.install(&installed, true);

@@ -216,7 +216,7 @@ impl<W: Copy> Replica<W> {
         self.send_within(body_max, To::Others, out, |body, replica| {
             // Inside a burst, a header promises only the timestamp of the datagram's last entry. Peers that support
             // runs infer that promise from the frame, so they need no header. A short datagram keeps its header all the
-            // same: it could otherwise be too short to be padded, and would leave in a batch of its own.
+            // same. Padding fills at most a third of a datagram, and an unpadded one would leave in a batch of its own.
             let is_inside_burst = burst.first < first && through < burst.last;
             let omits_header = is_inside_burst && replica.has_runs() && burst.is_nearly_filled_by(first_frame_bytes);
             if !omits_header {

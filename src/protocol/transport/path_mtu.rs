@@ -277,7 +277,7 @@ impl PathMtu {
         self.due = now;
     }
 
-    /// The sizes to be tried in this round: those of a step are tried twice, unless a larger one has come back.
+    /// The sizes of this round's probes.
     fn next_sizes(&self) -> Few<u16, PROBES_MAX> {
         let mut sizes = Few::new();
         let mut push = |size: usize| {
@@ -288,6 +288,7 @@ impl PathMtu {
             Phase::Idle => {}
             Phase::Check { .. } => push(self.mtu),
             Phase::Search(Search { is_retry: true, .. }) => {
+                // A probe may be lost by chance, so the last round's sizes above the confirmed one get a second try.
                 for size in self.sizes.as_slice().iter().copied().map(usize::from) {
                     if size > self.mtu {
                         push(size);

@@ -96,7 +96,7 @@ impl<A: Copy + Eq> Addresses<A> {
         let is_silent = known.is_silent(now);
         let may_be_replay = known.is_old_datagram(process, sent);
         // While the member is heard, only its newest datagram changes the address. Once it is silent, a datagram of any
-        // process of that server does, since a successor may have a new address. A possible replay never does.
+        // process of that server does, unless it may be a replay, since a successor may have a new address.
         if is_newest {
             known.member_heard = now;
         } else if !is_silent || may_be_replay {

@@ -266,8 +266,8 @@ impl Server {
         }
     }
 
-    /// Applies one input, and then runs a `turn` of Paxos. A server that has no vote, or has left the epoch, ignores
-    /// every input except a restart.
+    /// Applies one input, and then runs a `turn` of Paxos, unless the input is a report or is refused. A server that
+    /// has no vote, or has left the epoch, ignores every input except a restart.
     fn take(&mut self, bounds: Bounds, input: Input, datagrams: &[Datagram]) -> Reply {
         let voter = self.voter(bounds);
         match input {

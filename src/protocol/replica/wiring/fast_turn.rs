@@ -6,7 +6,8 @@ use crate::replica::Replica;
 
 impl<W: Copy> Replica<W> {
     /// Decides, at the end of a full turn, whether the next turns of the event loop may be fast. A full turn polls
-    /// every mechanism, and `due` is the earliest of their timers. A fast turn only sends and delivers.
+    /// every mechanism, and `due` is the earliest of their timers. A fast turn only sends, delivers, and repairs if
+    /// that is due.
     ///
     /// Fast turns are allowed only while acknowledgements are delayed (R-QUIET), and for at most a few heartbeats.
     pub(crate) fn plan_fast_turns(&mut self, now: Now, due: LocalTime) {
