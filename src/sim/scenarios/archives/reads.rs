@@ -164,14 +164,14 @@ fn short_searches_share_a_turn_at_a_slow_disk() {
     needs_fix(Fix::ShareSliceOfSearches, "only", Setup::of(&[AMPLE]), |cluster| {
         cluster.send(100);
         let token = cluster.token();
+        let ids = [(); 8].map(|()| cluster.new_tx());
+        for tx in ids {
+            cluster.attempt(tx, DATA, None).result.unwrap();
+        }
         cluster.send(40);
         cluster.machines[A].is_disk_stalled = true;
         let readers = [1, 30, 60, 90].map(|number| cluster.begin_read(A, number));
-        let mut retries = Vec::new();
-        for _ in 0..8 {
-            let tx = cluster.new_tx();
-            retries.push(cluster.begin_attempt(tx, DATA, Some(token)));
-        }
+        let retries = ids.map(|tx| cluster.begin_attempt(tx, DATA, Some(token)));
         cluster.run(3 * MS);
         for _ in 0..6 {
             cluster.step_disk(A);

@@ -91,8 +91,12 @@ fn an_archived_id_with_other_data_is_refused_without_a_retransmission() {
 /// The disk is stalled while other transactions push the repeat's id out of the ledger.
 #[test]
 fn a_repeat_without_its_token_is_not_numbered_again_while_it_waits_for_the_disk() {
-    needs_fix(Fix::JudgeRepeatBeforeSearch, "second place", Setup::of(&[AMPLE]), |cluster| {
+    needs_fix(Fix::JudgeRepeatBeforeSearch, "second place", Setup::of(&[AMPLE; 3]), |cluster| {
+        let old_token = cluster.token();
         let (tx, place) = second_id_after_a_repeat(cluster);
+        // After this late retry, A looks up first attempts too.
+        assert_eq!(cluster.attempt(tx, DATA, Some(old_token)).result.unwrap(), place);
+        assert!(cluster.roles(A).ledger().has_id(tx));
         cluster.machines[A].is_disk_stalled = true;
         let repeat = cluster.begin_attempt(tx, DATA, None);
         let user = repeat.user;
@@ -151,34 +155,30 @@ fn the_repeat_of_an_answered_late_retry_waits_for_no_search() {
     }
 }
 
-/// Each of forty new sessions asks for a place that was found before, and waits a round trip for its own entry.
+/// Forty new sessions of one principal ask for a place that was found before. Each waits for an entry of its own, while
+/// A hears no peer.
 #[test]
-fn repeats_that_need_entries_do_not_overtake_a_search() {
-    needs_fix(Fix::QueueRetriesThatNeedEntries, "overtaken", Setup::of(&[AMPLE; 3]), |cluster| {
+fn repeats_that_need_entries_leave_a_turn_to_other_principals() {
+    let setup = Setup { chunks: 2, ..Setup::of(&[AMPLE; 3]) };
+    needs_fix(Fix::QueueRetriesThatNeedEntries, "does not begin", setup, |cluster| {
         let (tx, token, place) = forgotten_transaction(cluster);
         assert_eq!(cluster.attempt(tx, DATA, Some(token)).result.unwrap(), place);
-        cluster.machines[A].is_disk_stalled = true;
+        cluster.lose(|datagram| matches!(datagram.to, Endpoint::ForPeers(A, _)));
+        let repeats: Vec<_> = (0..40).map(|_| cluster.begin_attempt(tx, DATA, Some(token))).collect();
+        cluster.run(3 * MS);
+
+        let reads_before = cluster.roles(A).archive_reads();
+        cluster.client_name = "other";
         let new_tx = cluster.new_tx();
         let searcher = cluster.begin_attempt(new_tx, DATA, Some(token));
-        cluster.run(2 * MS);
-        for server in [B, C] {
-            cluster.machines[server].distance_ns = 10 * MS;
-        }
-        cluster.client_name = "repeater";
-        let repeats: Vec<_> = (0..40).map(|_| cluster.begin_attempt(tx, DATA, Some(token))).collect();
-        cluster.lose(|datagram| matches!(datagram.to, Endpoint::ForClients(to) if to != A));
-        cluster.run(2 * MS);
-
-        cluster.machines[A].is_disk_stalled = false;
-        // That is one and a half round trips.
-        cluster.run(30 * MS);
-        let is_done = searcher.is_done();
+        cluster.run(3 * MS);
+        let has_begun = cluster.roles(A).archive_reads() > reads_before;
         cluster.heal();
         cluster.join(&searcher).result.unwrap();
         for repeat in &repeats {
             assert_eq!(cluster.join(repeat).result.unwrap(), place);
         }
-        hold!(is_done, "R-LATE", "the search is overtaken by later retries");
+        hold!(has_begun, "R-LATE", "the other principal's search does not begin");
         Ok(())
     });
 }
