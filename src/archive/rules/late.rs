@@ -7,8 +7,8 @@
 //!
 //! **A repeat that has lost its token** brings a new one, which is later than its place. If the ledger has the id
 //! without its record, or the session remembers a place, the search begins at that number. Retransmissions are looked
-//! up like this, and first attempts only for a while after another late retry. The ledger refuses a first attempt
-//! before the search. That refusal stays in its session and stops further copies, so the answer needs no entry.
+//! up like this, and first attempts only for a while after another late retry. If the session remembers the refusal of
+//! a first attempt, that stops further copies, so the answer needs no entry.
 //! **A token that leaves the ledger in flight**, as at a paused server, gets a refusal that tells the client to ask
 //! once more under a new request number. Only the first refusal says so: a session does not remember why it refused,
 //! and a copy that was refused for another reason may have been told a place.

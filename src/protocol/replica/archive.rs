@@ -212,7 +212,7 @@ impl<W: Copy> Replica<W> {
     /// R-LATE: whether to keep quiet about a refusal at delivery, because this server knows of an archive that may have
     /// the record that the ledger lacks.
     ///
-    /// The archive is searched at once if the server still holds the request, and otherwise when the client
+    /// A search of the archive follows if the server still holds the request, and otherwise when the client
     /// retransmits. The client then gets the place or this refusal. So the archive need not be searched before each
     /// first attempt.
     pub(crate) fn leaves_to_archive(&self, key: RequestKey, why: Why) -> bool {

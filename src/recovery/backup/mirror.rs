@@ -270,7 +270,7 @@ impl Mirror<'_> {
         let mut instances: Vec<_> = source.keys().map(|name| name.instance).collect();
         instances.sort_unstable();
         instances.dedup();
-        // The kin are the source's instances, their ancestors and their successors.
+        // The kin are the source's instances, and all that restores connect with them.
         let kin = both.read(|copies| copies.kin_of(instances))?;
         // The files of another cluster neither count towards the size, nor may they be deleted.
         let count = held.len();

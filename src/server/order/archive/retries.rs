@@ -8,7 +8,7 @@
 //! **Terms.** A request's *place* is where it stands in the order. Its *token* (`since`) is the last order number that
 //! its client knew before sending it. A refusal is *withheld* if the ledger has the request's id without its record:
 //! the session remembers the refusal, but the client is not told, since an archive may still have its place
-//! (`Replica::leaves_to_archive`).
+//! (`Replica::leaves_to_archive`). Requests in a sender's order are always told.
 
 use std::collections::VecDeque;
 
@@ -50,7 +50,8 @@ pub(in crate::order) enum FirstStep {
 
 impl FirstStep {
     /// For a first attempt that only its id shows to be a repeat. If it waited for a search, the ledger could forget
-    /// that id meanwhile, and then number it again. A refusal in its session prevents that.
+    /// that id meanwhile, and then number it again. A refusal in its session prevents that. In a sender's order, that
+    /// refusal stands, which is still better than a second number.
     #[cold]
     pub(in crate::order) fn of_first_attempt(ledger: &Ledger, key: RequestKey, after: OrderNo) -> Self {
         if Fix::JudgeRepeatBeforeSearch.is_undone() {
@@ -58,7 +59,7 @@ impl FirstStep {
         }
         match ledger.in_session(key.principal, key.session, key.request) {
             InSession::Open => Self::Submit,
-            // This is a duplicate of the datagram, and the ledger has judged the original.
+            // A later attempt has overtaken this one, and the session has settled the request.
             _ => Self::SearchAfter(after),
         }
     }
