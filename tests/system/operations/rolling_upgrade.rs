@@ -175,10 +175,14 @@ fn a_cluster_with_journals_and_data_is_upgraded_and_rolled_back_under_load_with_
                 let server = ServerId::from_index(usize::from(id) - 1);
                 let mut reader = Reader::new(servers(&cluster, "local"), server, Span::secs(60)).unwrap();
                 let kept: Vec<_> = wait_for("the backlog", || {
-                    let (kept, _) = reader.read(Lookup::Participant(AWAY, ParticipantSeq::new(1)), 100).ok()?;
+                    let (kept, page) = reader.read(Lookup::Participant(AWAY, ParticipantSeq::new(1)), 100).ok()?;
+                    // A page ends early if the server stalls or refuses in its middle.
+                    if page.more {
+                        return None;
+                    }
                     Some(kept.iter().map(|tx| (tx.order, tx.data.to_vec())).collect())
                 });
-                assert!(kept == sent, "server {id}");
+                assert!(kept == sent, "server {id} has {} of {} transactions, or other ones", kept.len(), sent.len());
             }
         }
         for load in loads {
