@@ -67,7 +67,7 @@ pub use ordain_client::{
 #[doc(inline)]
 pub use ordain_client::{
     Call, CallError, Commit, Difference, Failure, FreshError, FreshReader, Record, ServeError, Service, Store,
-    StoreError, StoredId,
+    StoreError, StoredId, Tentative, TrialStart,
 };
 #[doc(inline)]
 pub use ordain_keys::{Forwarding, Identity, KeyError};

@@ -52,7 +52,7 @@ pub use self::fresh::{FreshError, FreshReader, FreshStep, FreshWait};
 use self::presence::Presence;
 use self::replica::Replica;
 use self::settings::{Progress, Settings};
-pub use self::store::{BatchLost, Commit, Failure, Record, Store, StoreError, StoredId};
+pub use self::store::{BatchLost, Commit, Failure, Record, Store, StoreError, StoredId, Tentative, TrialStart};
 use self::together::Together;
 pub use self::veto::FailCallError;
 use crate::connector::Connector;
@@ -102,6 +102,7 @@ impl Connector {
             keep_results: KEEP_RESULTS,
             together: Together::default(),
             trust_through: OrderNo::default(),
+            speculate: false,
         };
         let replica = Box::new(Replica::open(settings, Progress::read(&mut store)?)?);
         let mut watchers_settings = replica.settings.clone();
@@ -132,6 +133,16 @@ impl<S: Store> Service<S> {
         let settings = &mut self.replica.settings;
         settings.together = Together::new(settings.service, shards, since).map_err(ServeError::Together)?;
         Ok(self)
+    }
+
+    /// Lets shards that commit [together](Service::together) try many calls at once, and vote on them in one round.
+    ///
+    /// The function may then see the effects of calls that another shard will decline. Such a run is rolled back, but it
+    /// must end. Upgrade all replicas of these shards, and their fresh readers, before you turn this on. Default: off.
+    #[must_use]
+    pub fn speculate(mut self, is_on: bool) -> Self {
+        self.replica.settings.speculate = is_on;
+        self
     }
 
     /// Lets a replica that [differs](ServeError::Differs) go on, by not comparing its results up to this order number.

@@ -18,6 +18,7 @@ pub(super) struct Settings {
     pub(super) keep_results: Span,
     pub(super) together: Together,
     pub(super) trust_through: OrderNo,
+    pub(super) speculate: bool,
 }
 
 impl Settings {

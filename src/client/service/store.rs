@@ -53,13 +53,37 @@ impl fmt::Display for BatchLost {
 
 impl Error for BatchLost {}
 
+/// Whether a [`Store`] has begun a trial.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TrialStart {
+    /// All effects from now on can be rolled back.
+    Begun,
+    /// The store could not roll back a trial, for this reason. The replica logs that once, and votes on one call at a
+    /// time.
+    Unsupported(String),
+}
+
+/// What a [`Store`] has made of a call in a trial.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Tentative {
+    /// Its effects are kept, and a further call may run.
+    Kept,
+    /// Its effects are kept, but it has left state that a further call must not see. The trial ends with it.
+    KeptAsLast,
+    /// Only a commit of its own could keep it. [`Store::undo`] follows, and the trial ends before it.
+    NeedsOwnCommit,
+}
+
 /// Where a replica keeps its effects, its results and its bookmark, so that one commit makes all three durable.
 ///
 /// Effects that are not committed must not outlast the process. A copy of a store starts a new replica.
 ///
 /// A store works without the methods that have defaults. With [`Store::find_ids`] it applies an id once, with
 /// [`Store::votes`] it notices a decision that a restore has lost, with [`Store::notes`] it notices a shard that is
-/// missing in [`together`](crate::Service::together), and with [`Store::test_write`] its outage fails no call.
+/// missing in [`together`](crate::Service::together), and with [`Store::test_write`] its outage fails no call. To
+/// [speculate](crate::Service::speculate), it needs [`Store::votes`] and the three methods for trials.
 pub trait Store {
     /// The bookmark of the last commit; [`Bookmark::START`] before the first.
     ///
@@ -117,6 +141,37 @@ pub trait Store {
     /// # Errors
     /// If that failed, or another process has moved the bookmark.
     fn commit(&mut self, commit: &Commit<'_>) -> Result<(), StoreError>;
+
+    /// Begins a trial: a run of calls that is committed or rolled back as a whole. All earlier calls are committed.
+    ///
+    /// Each call of a trial gets [`Store::savepoint`], and then [`Store::keep_tentatively`] or [`Store::undo`]. The
+    /// trial ends with [`Store::commit`] or [`Store::roll_back_trial`].
+    ///
+    /// # Errors
+    /// If the store has failed.
+    fn begin_trial(&mut self) -> Result<TrialStart, StoreError> {
+        Ok(TrialStart::Unsupported("its store does not implement `begin_trial`".to_owned()))
+    }
+
+    /// Keeps the effects since the savepoint as a part of the trial, and commits nothing. It includes [`Store::check`],
+    /// because the replica votes for the call next.
+    ///
+    /// # Errors
+    /// [`Failure::Call`] if they break a deferred constraint. [`Store::undo`] follows.
+    fn keep_tentatively(&mut self) -> Result<Tentative, Failure> {
+        self.check()?;
+        self.keep().map_err(Failure::Store)?;
+        Ok(Tentative::Kept)
+    }
+
+    /// Returns to the state before [`Store::begin_trial`]. That includes counters which a rollback leaves alone, such
+    /// as PostgreSQL's sequences.
+    ///
+    /// # Errors
+    /// If the store has failed.
+    fn roll_back_trial(&mut self) -> Result<(), StoreError> {
+        Err("a store that implements `begin_trial` must also implement `roll_back_trial`".into())
+    }
 
     /// The committed record of this order number.
     ///
