@@ -6,10 +6,11 @@ use std::fmt;
 use std::ops::Deref;
 
 use ordain_os::simulated::Fix;
-use ordain_types::NodeId;
+use ordain_types::{NodeId, Timestamp};
 use ordain_wire::data::relay::OUTCOME_MAX;
 
 use super::store::Failure;
+use super::together::Together;
 use super::vote::VERDICT_MAX;
 use crate::subscription::batch::Transaction;
 
@@ -52,15 +53,27 @@ pub struct Verdicts {
 }
 
 impl Verdicts {
-    /// Those of a call that a unit test makes, without a cluster.
+    /// Those of a call that a unit test makes, without a cluster. `together` is the list that its replica would have.
     #[doc(hidden)]
-    pub fn by_hand(own: NodeId, participants: Vec<NodeId>, received: Vec<Received>) -> Result<Self, VerdictError> {
+    pub fn by_hand(
+        own: NodeId,
+        participants: Vec<NodeId>,
+        together: &[NodeId],
+        received: Vec<Received>,
+    ) -> Result<Self, VerdictError> {
         for id in received.iter().map(|(id, _)| id).chain([&own]) {
             if !participants.contains(id) {
                 return Err(VerdictError::Invalid(format!("participant {id} is not among this call's participants")));
             }
         }
-        Ok(Self { own, participants, received, ..Self::default() })
+        let declared = Together::new(own, together, Timestamp::default()).map_err(VerdictError::Invalid)?;
+        let mut together = declared.shards;
+        together.retain(|shard| participants.contains(shard));
+        // A call that names none of the other shards is committed alone.
+        if together.len() < 2 {
+            together.clear();
+        }
+        Ok(Self { own, participants, together, received, ..Self::default() })
     }
 
     /// See [`Call::give_verdict`].

@@ -3,15 +3,12 @@ package ordain;
 import java.io.ByteArrayOutputStream;
 import java.io.IOException;
 import java.io.InterruptedIOException;
-import java.lang.reflect.InvocationHandler;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
-import java.lang.reflect.Modifier;
 import java.lang.reflect.Proxy;
 import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.sql.Connection;
-import java.sql.PreparedStatement;
 import java.sql.ResultSet;
 import java.sql.SQLException;
 import java.sql.Statement;
@@ -19,15 +16,12 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.HashMap;
-import java.util.HashSet;
-import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
-import java.util.Set;
 import java.util.UUID;
-import java.util.regex.Pattern;
+import ordain.internal.PostgresDriver;
 
 /** Runs a replica of a service on a JDBC connection. docs/develop/services.md is the guide. */
 public final class Service {
@@ -78,12 +72,21 @@ public final class Service {
             if (transaction.parts().isEmpty()) {
                 throw OrdainException.argument("a call needs at least one participant");
             }
-            return new Call(transaction, 0, new ByHand(transaction.parts().get(0).id(), Map.of()));
+            return new Call(transaction, 0, new ByHand(transaction.parts().get(0).id(), new int[0], Map.of()));
         }
 
         /** A copy of a call made by hand, which runs at this one of its participants. */
         public Call at(long participant) {
-            return new Call(transaction, 0, new ByHand(participant, madeByHand().received()));
+            return new Call(transaction, 0, new ByHand(participant, madeByHand().together(), byHand.received()));
+        }
+
+        /**
+         * A copy of a call made by hand, for a replica with this list in {@link Options#withTogether}. Shards that
+         * commit together have stricter rules for their verdicts, and the call then refuses what a replica would.
+         */
+        public Call withTogether(long... shards) {
+            int[] ids = Arrays.stream(shards).mapToInt(Codec::participant).toArray();
+            return new Call(transaction, 0, new ByHand(madeByHand().own(), ids, byHand.received()));
         }
 
         /** A copy of a call made by hand, which has another participant's verdict. */
@@ -99,7 +102,7 @@ public final class Service {
         private Call with(long participant, Encoder outcome) {
             Map<Long, byte[]> received = new HashMap<>(madeByHand().received());
             received.put(participant, outcome.toBytes());
-            return new Call(transaction, 0, new ByHand(byHand.own(), received));
+            return new Call(transaction, 0, new ByHand(byHand.own(), byHand.together(), received));
         }
 
         private ByHand madeByHand() {
@@ -170,8 +173,8 @@ public final class Service {
         }
     }
 
-    /** Where a call made by hand runs, and the encoded verdicts and failures of its other participants. */
-    private record ByHand(long own, Map<Long, byte[]> received) {
+    /** Where a call made by hand runs, its replica's list of shards, and the others' encoded verdicts and failures. */
+    private record ByHand(long own, int[] together, Map<Long, byte[]> received) {
         static final int OPERATION = 73;
         static final int VERDICT = 0;
         static final int FAILURE = 1;
@@ -180,6 +183,10 @@ public final class Service {
             Encoder out = new Encoder().number(Codec.participant(own)).number(parts.size());
             for (Part part : parts) {
                 out.number(Codec.participant(part.id()));
+            }
+            out.number(together.length);
+            for (int shard : together) {
+                out.number(shard);
             }
             out.number(received.size());
             for (var other : received.entrySet()) {
@@ -205,45 +212,60 @@ public final class Service {
         private final int[] together;
         private final long togetherSinceNs;
         private final long trustThrough;
+        private final boolean speculate;
 
         /** The defaults. */
         public Options() {
-            this(-1, new int[0], 0, 0);
+            this(-1, new int[0], 0, 0, false);
         }
 
-        private Options(long keepResultsNs, int[] together, long togetherSinceNs, long trustThrough) {
+        private Options(
+                long keepResultsNs, int[] together, long togetherSinceNs, long trustThrough, boolean speculate) {
             this.keepResultsNs = keepResultsNs;
             this.together = together;
             this.togetherSinceNs = togetherSinceNs;
             this.trustThrough = trustThrough;
+            this.speculate = speculate;
         }
 
         /** How long results are stored. The default is seven days. */
         public Options withKeepResults(Duration keepResults) {
-            return new Options(Codec.nanos("keepResults", keepResults), together, togetherSinceNs, trustThrough);
+            return new Options(
+                    Codec.nanos("keepResults", keepResults), together, togetherSinceNs, trustThrough, speculate);
         }
 
         /** Shards, this one among them, at which a call succeeds at all or at none. All need the same list. */
         public Options withTogether(long... shards) {
             int[] ids = Arrays.stream(shards).mapToInt(Codec::participant).toArray();
-            return new Options(keepResultsNs, ids, togetherSinceNs, trustThrough);
+            return new Options(keepResultsNs, ids, togetherSinceNs, trustThrough, speculate);
         }
 
         /** For shards that have applied calls before: the timestamp from which they commit together. */
         public Options withTogetherSinceNs(long timestamp) {
             OrdainException.within("togetherSinceNs", timestamp, 0, Long.MAX_VALUE);
-            return new Options(keepResultsNs, together, timestamp, trustThrough);
+            return new Options(keepResultsNs, together, timestamp, trustThrough, speculate);
         }
 
         /** An order number up to which this replica's results are not compared. The database keeps it. */
         public Options withTrustThrough(long order) {
             OrdainException.within("trustThrough", order, 0, Long.MAX_VALUE);
-            return new Options(keepResultsNs, together, togetherSinceNs, order);
+            return new Options(keepResultsNs, together, togetherSinceNs, order, speculate);
+        }
+
+        /**
+         * Lets shards that commit together run many calls before they vote, which is several times as fast. The
+         * function may then see the effects of calls that another shard will decline. Such a run never counts, but it
+         * must end. Upgrade all replicas, fresh readers and the {@code ordain} command to 0.1.5 before you turn this
+         * on.
+         */
+        public Options withSpeculate(boolean isOn) {
+            return new Options(keepResultsNs, together, togetherSinceNs, trustThrough, isOn);
         }
 
         private ByteBuffer encode() {
-            ByteBuffer out = ByteBuffer.allocate(28 + 4 * together.length);
-            out.putLong(keepResultsNs).putLong(togetherSinceNs).putLong(trustThrough).putInt(together.length);
+            ByteBuffer out = ByteBuffer.allocate(32 + 4 * together.length);
+            out.putLong(keepResultsNs).putLong(togetherSinceNs).putLong(trustThrough);
+            out.putInt(speculate ? 1 : 0).putInt(together.length);
             for (int id : together) {
                 out.putInt(id);
             }
@@ -298,6 +320,8 @@ public final class Service {
                 fatal.addSuppressed(fault);
             }
             throw fatal;
+        } finally {
+            host.close();
         }
     }
 
@@ -347,6 +371,13 @@ public final class Service {
             String product = db.getMetaData().getDatabaseProductName();
             isSqlite = product.equals("SQLite");
             postgres = product.equals("PostgreSQL") ? new PostgresDriver(db) : null;
+        }
+
+        /** Leaves the driver as it was found. */
+        void close() {
+            if (postgres != null) {
+                postgres.close();
+            }
         }
 
         /** The latest exception, which may be why the replica has stopped. */
@@ -408,13 +439,23 @@ public final class Service {
                     cause = null;
                     return returned().number(Thread.currentThread().isInterrupted() ? 0 : 1);
                 case STATEMENTS:
-                    List<String> texts = postgres == null ? List.of() : postgres.texts();
-                    Encoder row = returned().number(texts.size());
-                    texts.forEach(row::text);
-                    return row;
+                    return statementsOfLastRun();
                 default:
                     throw new LinkageError("the jar and its native library do not match");
             }
+        }
+
+        private Encoder statementsOfLastRun() throws SQLException {
+            if (postgres == null) {
+                return returned().number(0).number(0);
+            }
+            Encoder reply = returned();
+            reply.number(postgres.hasSeenAll() ? 1 : 0);
+            reply.number(postgres.isTransactionSound() ? 1 : 0);
+            List<String> texts = postgres.texts();
+            reply.number(texts.size());
+            texts.forEach(reply::text);
+            return reply;
         }
 
         private int execute(String sql) throws SQLException {
@@ -513,107 +554,6 @@ public final class Service {
                 return message == null ? "" : (String) message.getClass().getMethod("getRoutine").invoke(message);
             } catch (ReflectiveOperationException otherDriver) {
                 return "";
-            }
-        }
-    }
-
-    /**
-     * Notes the statements of a service's function, and keeps PostgreSQL's driver from preparing them on the server.
-     *
-     * <p>The driver does that at a statement's fifth use. From then on it keeps the parameters' types, and reads binary
-     * values, of which {@code getString} gives other texts. So a replica's results would depend on its last restart.
-     */
-    private static final class PostgresDriver {
-        /** Of a run with more different statements, the rest stay unseen. */
-        private static final int TEXTS_MAX = 1000;
-        private static final Pattern SETTING_AS_PARAMETER =
-                Pattern.compile("set_config\\s*\\(\\s*\\?", Pattern.CASE_INSENSITIVE);
-
-        private final Set<String> texts = new HashSet<>();
-        /** The statements whose texts are needed with their parameters. */
-        private final List<Statement> withParameters = new ArrayList<>();
-        /** The driver's own connection and its setter. They are null for another driver than the usual one. */
-        private Object connection;
-        private Method setThreshold;
-        private int threshold;
-
-        PostgresDriver(Connection db) throws SQLException {
-            // Reflection keeps this library free of that driver.
-            try {
-                Class<?> kind = Class.forName("org.postgresql.PGConnection", false, db.getClass().getClassLoader());
-                if (db.isWrapperFor(kind)) {
-                    connection = db.unwrap(kind);
-                    threshold = (Integer) kind.getMethod("getPrepareThreshold").invoke(connection);
-                    setThreshold = kind.getMethod("setPrepareThreshold", int.class);
-                }
-            } catch (ReflectiveOperationException otherDriver) {
-                connection = null;
-            }
-        }
-
-        void beginRun() throws SQLException {
-            texts.clear();
-            prepareAfter(0);
-        }
-
-        void endRun() throws SQLException {
-            // The driver shows a statement with its last parameters in place.
-            withParameters.forEach(statement -> note(statement.toString()));
-            withParameters.clear();
-            prepareAfter(threshold);
-        }
-
-        /** With 0, new statements are never prepared. */
-        private void prepareAfter(int uses) throws SQLException {
-            if (connection == null) {
-                return;
-            }
-            try {
-                setThreshold.invoke(connection, uses);
-            } catch (ReflectiveOperationException fault) {
-                throw new SQLException("cannot set the driver's prepareThreshold", fault);
-            }
-        }
-
-        /** The statements of the last run that were seen. */
-        List<String> texts() {
-            return List.copyOf(texts);
-        }
-
-        private void note(String text) {
-            if (texts.size() < TEXTS_MAX) {
-                texts.add(text);
-            }
-        }
-
-        /** Returns what the function is to get for a statement that the connection has made with these arguments. */
-        Statement watch(Statement statement, Object[] arguments) {
-            if (statement instanceof PreparedStatement && arguments != null && arguments[0] instanceof String text) {
-                if (SETTING_AS_PARAMETER.matcher(text).find()) {
-                    withParameters.add(statement);
-                } else {
-                    note(text);
-                }
-                return statement;
-            }
-            // The function may cast it to an interface of the driver.
-            Set<Class<?>> kinds = new LinkedHashSet<>(List.of(statement.getClass().getInterfaces()));
-            kinds.removeIf(kind -> !Modifier.isPublic(kind.getModifiers()));
-            kinds.add(Statement.class);
-            InvocationHandler handler = (proxy, method, args) -> pass(statement, method, args);
-            ClassLoader loader = statement.getClass().getClassLoader();
-            return (Statement) Proxy.newProxyInstance(loader, kinds.toArray(Class<?>[] ::new), handler);
-        }
-
-        private Object pass(Statement statement, Method method, Object[] args) throws Throwable {
-            boolean runsText = method.getName().startsWith("execute") || method.getName().equals("addBatch");
-            if (runsText && args != null && args[0] instanceof String text) {
-                note(text);
-            }
-            try {
-                return method.invoke(statement, args);
-            } catch (InvocationTargetException thrown) {
-                throw thrown.getCause();
             }
         }
     }

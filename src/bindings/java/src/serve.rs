@@ -120,6 +120,7 @@ impl JavaHost {
             keep_results: input.optional()?.map(Span::new),
             together_since: Timestamp::new(input.u64()?),
             trust_through: OrderNo::new(input.u64()?),
+            speculate: input.u32()? == 1,
             together: read_participants(input)?,
         };
         serve(&connector, &options, self)
@@ -141,6 +142,7 @@ pub(crate) fn verdict(verdicts: &mut Verdicts, input: &mut Input<'_>, out: &mut 
 pub(crate) fn verdict_by_hand(input: &mut Input<'_>, out: &mut Output) -> Result<()> {
     let own = input.participant()?;
     let participants = read_participants(input)?;
+    let together = read_participants(input)?;
     let mut received = Vec::new();
     for _ in 0..input.u32()? {
         let participant = input.participant()?;
@@ -150,7 +152,7 @@ pub(crate) fn verdict_by_hand(input: &mut Input<'_>, out: &mut Output) -> Result
         };
         received.push((participant, outcome));
     }
-    let mut verdicts = Verdicts::by_hand(own, participants, received).map_err(Error::argument)?;
+    let mut verdicts = Verdicts::by_hand(own, participants, &together, received).map_err(Error::argument)?;
     while input.has_more() {
         verdict(&mut verdicts, input, out)?;
     }
@@ -217,11 +219,11 @@ impl Host for JavaHost {
     }
 
     fn statements(&mut self) -> Sql<Statements> {
-        let texts = self.step(request(STATEMENTS), read_rows)?.concat();
-        // The function may use statements that were prepared before `serve`, and JDBC offers no way to see those.
-        let are_all = false;
-        let is_transaction_sound = false;
-        Ok(Statements::new(texts, are_all, is_transaction_sound))
+        self.step(request(STATEMENTS), |input| {
+            let are_all = input.u32()? == 1;
+            let is_transaction_sound = input.u32()? == 1;
+            Ok(Statements::new(read_rows(input)?.concat(), are_all, is_transaction_sound))
+        })
     }
 
     fn goes_on(&mut self) -> Result<bool> {

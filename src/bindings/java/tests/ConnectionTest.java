@@ -2,8 +2,12 @@ import java.nio.file.Path;
 import java.sql.Connection;
 import java.sql.DriverManager;
 import java.sql.SQLException;
+import java.sql.Statement;
 import java.sql.Types;
 import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.List;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.TimeUnit;
@@ -32,7 +36,7 @@ public final class ConnectionTest {
         }
     }
 
-    private static byte[] firstValue(java.sql.Statement statement) throws SQLException {
+    private static byte[] firstValue(Statement statement) throws SQLException {
         var rows = statement.getResultSet();
         rows.next();
         return rows.getString(1).getBytes();
@@ -45,10 +49,78 @@ public final class ConnectionTest {
         }
     }
 
+    /** Orders all calls before the replica starts, so that it batches them. Returns their results or errors. */
+    private static List<String> inOneGo(Client client, Connection db, Service.Function function, List<String> calls)
+            throws InterruptedException {
+        var requests =
+                calls.stream().map(data -> new Request(UUID.randomUUID(), new long[] {2}, data.getBytes())).toList();
+        requests.forEach(client::send);
+        Thread replica = new Thread(() -> Service.serve(CONFIG, 2, "a", db, function));
+        replica.start();
+        List<String> told = new ArrayList<>();
+        for (Request request : requests) {
+            try {
+                told.add(new String(client.call(request)));
+            } catch (OrdainException failed) {
+                told.add(failed.code().name());
+            }
+        }
+        replica.interrupt();
+        replica.join();
+        return told;
+    }
+
+    private static void callsShareCommitsUnlessTheyLeaveState(Client client, String url) throws Exception {
+        try (var db = DriverManager.getConnection(url)) {
+            db.createStatement().execute("""
+                    CREATE SCHEMA shared; SET search_path = shared;
+                    CREATE TABLE begun (time timestamptz, id int UNIQUE,
+                        parent int REFERENCES begun (id) DEFERRABLE INITIALLY DEFERRED)""");
+            var older = db.prepareStatement("SET LOCAL app.tenant = x");
+            Service.Function function = (lent, call) -> {
+                switch (new String(call.data())) {
+                    case "older" -> older.execute();
+                    case "batch" -> {
+                        var batch = lent.createStatement();
+                        batch.addBatch("SET LOCAL app.tenant = x");
+                        batch.executeBatch();
+                    }
+                    case "catch" -> {
+                        try {
+                            lent.createStatement().execute("SELECT 1 / 0");
+                        } catch (SQLException caught) {
+                            return "caught".getBytes();
+                        }
+                    }
+                    default -> {
+                        return run(lent, call);
+                    }
+                }
+                return null;
+            };
+            String plain = "INSERT INTO begun VALUES (now())";
+            String tenant = "SELECT coalesce(current_setting('app.tenant', true), '')";
+            List<String> calls = new ArrayList<>(Collections.nCopies(50, plain));
+            List<String> wanted = new ArrayList<>(Collections.nCopies(50, ""));
+            calls.addAll(List.of("INSERT INTO begun VALUES (now(), 1, 2)", "catch", "older", tenant, "batch", tenant));
+            wanted.addAll(List.of("FAILED", "FAILED", "", "", "", ""));
+            List<String> told = inOneGo(client, db, function, calls);
+            if (!told.equals(wanted)) {
+                throw new AssertionError(told);
+            }
+            var commits = db.createStatement().executeQuery("SELECT count(DISTINCT time), count(*) FROM begun");
+            commits.next();
+            if (commits.getInt(1) >= 50 || commits.getInt(2) != 50) {
+                throw new AssertionError(commits.getInt(2) + " calls have had " + commits.getInt(1) + " commits");
+            }
+        }
+    }
+
     public static void main(String[] args) throws Exception {
         CompletableFuture.delayedExecutor(240, TimeUnit.SECONDS).execute(() -> Runtime.getRuntime().halt(3));
         java.util.logging.LogManager.getLogManager().reset();
         try (var client = Client.connect(CONFIG); var db = DriverManager.getConnection("jdbc:" + args[0])) {
+            callsShareCommitsUnlessTheyLeaveState(client, "jdbc:" + args[0]);
             db.createStatement().execute("CREATE TABLE codes (code integer); SET app.shard = 7");
             Runnable serve = () -> Service.serve(CONFIG, 1, "a", db, ConnectionTest::run);
             var replica = CompletableFuture.runAsync(serve, work -> new Thread(work).start());

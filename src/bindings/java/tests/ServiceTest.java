@@ -142,6 +142,13 @@ public final class ServiceTest {
         refuses(ErrorCode.FAILED, "sold out", () -> call.verdictOf(3));
         refuses(ErrorCode.INVALID_ARGUMENT, "only one verdict", () -> call.giveVerdict("no".getBytes()));
         returns("yes", call.givenVerdict().orElseThrow());
+
+        var shard = bare.withTogether(1, 2, 3).withVerdict(1, "120".getBytes()).withVerdict(3, new byte[0]).at(2);
+        returns("120", shard.verdictOf(1));
+        refuses(ErrorCode.INVALID_ARGUMENT, "at most 800", () -> shard.giveVerdict(new byte[801]));
+        shard.giveVerdict(new byte[800]);
+        refuses(ErrorCode.INVALID_ARGUMENT, "name participant 3 before 2", () -> shard.verdictOf(3));
+        refuses(ErrorCode.INVALID_ARGUMENT, "add it to `together`", () -> shard.withTogether(2, 3).verdictOf(1));
     }
 
     private static void freshReads() throws Exception {

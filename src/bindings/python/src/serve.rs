@@ -25,6 +25,7 @@ impl Verdicts {
     fn by_hand(
         own: &Bound<'_, PyAny>,
         participants: Vec<Bound<'_, PyAny>>,
+        together: Vec<Bound<'_, PyAny>>,
         verdicts: &Bound<'_, PyDict>,
     ) -> PyResult<Self> {
         let participants = participants.iter().map(participant_id).collect::<PyResult<_>>()?;
@@ -39,7 +40,7 @@ impl Verdicts {
             };
             received.push((participant_id(&participant)?, verdict));
         }
-        let made = ordain::Verdicts::by_hand(participant_id(own)?, participants, received);
+        let made = ordain::Verdicts::by_hand(participant_id(own)?, participants, &shards(&together)?, received);
         or_raise(own.py(), made.map_err(Error::argument)).map(Self)
     }
 
@@ -55,6 +56,10 @@ impl Verdicts {
 
 fn participant_id(value: &Bound<'_, PyAny>) -> PyResult<NodeId> {
     number(value, "participant").map(NodeId::new)
+}
+
+fn shards(together: &[Bound<'_, PyAny>]) -> PyResult<Vec<NodeId>> {
+    together.iter().map(|id| number(id, "a shard in together").map(NodeId::new)).collect()
 }
 
 /// The classes of `ordain._database`.
@@ -202,17 +207,18 @@ pub(crate) fn _serve(
     together: Vec<Bound<'_, PyAny>>,
     together_since_ns: &Bound<'_, PyAny>,
     trust_through: &Bound<'_, PyAny>,
+    speculate: bool,
     host: Py<PyAny>,
 ) -> PyResult<()> {
     let py = servers.py();
-    let together = together.iter().map(|id| number(id, "a shard in together").map(NodeId::new));
     let options = Options {
         participant: number(participant, "participant")?,
         replica,
         keep_results: keep_results.map(|seconds| span_of_seconds(py, Some(seconds))).transpose()?,
-        together: together.collect::<PyResult<_>>()?,
+        together: shards(&together)?,
         together_since: Timestamp::new(number(together_since_ns, "together_since_ns")?),
         trust_through: OrderNo::new(number(trust_through, "trust_through")?),
+        speculate,
     };
     let connector = connector(servers, &key, None)?;
     let mut host = PyHost { host, exit: None };

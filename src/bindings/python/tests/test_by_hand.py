@@ -59,7 +59,28 @@ def test_verdicts_follow_the_rules_of_a_replica():
         call.verdict_of(4)
 
 
-@pytest.mark.parametrize("wrong", [{"participants": []}, {"participant": 2}, {"verdicts": {2: b""}}])
+def test_shards_that_commit_together_have_their_own_rules():
+    def call_of(together):
+        return ordain.Call.of(participants=[1, 2, 3], participant=2, verdicts={1: b"120", 3: b""}, together=together)
+
+    call = call_of([1, 2, 3])
+    assert call.verdict_of(1) == b"120"
+    with pytest.raises(ordain.InvalidArgumentError, match="at most 800"):
+        call.give_verdict(bytes(801))
+    call.give_verdict(bytes(800))
+    with pytest.raises(ordain.InvalidArgumentError, match="name participant 3 before 2"):
+        call.verdict_of(3)
+    with pytest.raises(ordain.InvalidArgumentError, match="add it to `together`"):
+        call_of([2, 3]).verdict_of(1)
+    # This call names no other shard of the list, so it is committed alone.
+    alone = call_of([2, 4])
+    alone.give_verdict(bytes(1024))
+    assert alone.verdict_of(3) == b""
+
+
+@pytest.mark.parametrize(
+    "wrong", [{"participants": []}, {"participant": 2}, {"verdicts": {2: b""}}, {"together": [2, 3]}]
+)
 def test_an_impossible_call_is_refused(wrong):
     with pytest.raises(ordain.InvalidArgumentError, match="participant"):
         ordain.Call.of(**wrong)

@@ -1,5 +1,5 @@
 //! What differs between databases. The default methods are standard SQL, for a database that is not known.
-use ordain::Transaction;
+use ordain::{Transaction, TrialStart};
 
 use super::faults::Exception;
 use super::host::{Host, Row, Sql, Statement};
@@ -27,13 +27,22 @@ pub(super) enum Run {
     Again,
 }
 
+/// What a check knows of the call's transaction.
+#[derive(PartialEq, Eq)]
+pub(super) enum Checked {
+    StillOpen,
+    /// The function may have rolled it back.
+    MayHaveEnded,
+}
+
 pub(super) enum Undo {
     Done,
-    /// The call had no savepoint of its own, so the whole transaction must be rolled back.
+    /// A return to a savepoint is not enough, so the whole transaction must be rolled back.
     NeedsRollback,
 }
 
 /// The steps of a transaction are `begin`, then for each call `savepoint` and `keep` or `undo`, then `commit`.
+/// A trial has `begin_trial` after `begin`, and `keep_tentatively` in place of `keep`.
 pub(super) trait Dialect {
     fn layout(&self) -> Layout {
         Layout { key_type: "BIGINT", insert: "INSERT", search: IdSearch::Index }
@@ -83,8 +92,8 @@ pub(super) trait Dialect {
     }
 
     /// Fails if the call could not be committed. It can still be undone afterwards.
-    fn check(&mut self, _host: &mut dyn Host) -> Sql<()> {
-        Ok(())
+    fn check(&mut self, _host: &mut dyn Host) -> Sql<Checked> {
+        Ok(Checked::MayHaveEnded)
     }
 
     /// Fails if a commit could fail after `check` has passed. Shards that commit together cannot risk that.
@@ -102,6 +111,29 @@ pub(super) trait Dialect {
         host.run(ROLL_BACK)?;
         host.run(RELEASE)?;
         Ok(Undo::Done)
+    }
+
+    /// Begins a trial in a transaction that has no calls yet.
+    fn begin_trial(&mut self, _host: &mut dyn Host) -> Sql<TrialStart> {
+        let reason =
+            "its database is neither SQLite nor PostgreSQL 12 or later, so a rollback may not undo all effects";
+        Ok(TrialStart::Unsupported(reason.to_owned()))
+    }
+
+    /// Both `check` and `keep`.
+    fn keep_tentatively(&mut self, host: &mut dyn Host) -> Sql<Kept> {
+        self.check(host)?;
+        self.keep(host)
+    }
+
+    /// Undoes all calls of a trial. After `Undo::Done`, the transaction is as `begin` has left it.
+    fn undo_trial(&mut self, _host: &mut dyn Host) -> Sql<Undo> {
+        Ok(Undo::NeedsRollback)
+    }
+
+    /// Rolls back a transaction that has only taken the lock.
+    fn unlock(&mut self, host: &mut dyn Host) -> Sql<()> {
+        host.rollback()
     }
 
     /// Rolls back the whole transaction, which may have ended already.

@@ -11,8 +11,8 @@
 //! | `keys`, `filter` | for SQLite: how an id is found in those tables |
 //! | `fresh` | how another connection waits until they are up to date |
 //! | `dialect`, `sqlite`, `postgres` | what differs between databases |
-//! | `statements`, `sequences` | for PostgreSQL: which calls may share a transaction; undoing its sequences |
-//! | `session`, `settings`, `plans` | for PostgreSQL: what a call leaves on the connection; what a migration outdates |
+//! | `own_commits` | why a call cannot share its commit |
+//! | `statements` | for PostgreSQL: what a statement may leave besides rows |
 
 mod dialect;
 mod faults;
@@ -20,12 +20,9 @@ mod filter;
 mod fresh;
 mod host;
 mod keys;
-mod plans;
+mod own_commits;
 mod postgres;
 mod rows;
-mod sequences;
-mod session;
-mod settings;
 mod sqlite;
 mod statements;
 mod store;
@@ -68,6 +65,8 @@ pub struct Options {
     pub together_since: Timestamp,
     /// The last call whose result is not compared.
     pub trust_through: OrderNo,
+    /// Whether the shards that commit together vote on many calls at once.
+    pub speculate: bool,
 }
 
 /// Warns once of each hazard in the schema, also of those that a migration brings.
@@ -127,6 +126,7 @@ fn run(connector: &Connector, cursor: CursorId, options: &Options, host: &mut dy
         .service_with_watcher(cursor, store, warn_at_once)?
         .keep_results(options.keep_results.unwrap_or(ordain::KEEP_RESULTS))
         .trust_through(options.trust_through)
+        .speculate(options.speculate)
         .together(&options.together, options.together_since)?;
     let mut inspector = Inspector { reported: BTreeSet::new(), may_have_changed: true, not_before: clock::monotonic() };
     loop {

@@ -1,14 +1,17 @@
 //! SQLite. A commit costs many calls' time, and little lasts for a transaction, so calls share one.
 //!
 //! The exception is a deferred foreign key, which SQLite checks only at a commit. A call that may have broken one is
-//! committed at once.
+//! committed at once. In a trial, the tables with such keys are searched instead.
 use std::collections::BTreeSet;
 
+use ordain::TrialStart;
+
 use super::dialect::{
-    Dialect, Kept, RELEASE, ROLL_BACK, SAVEPOINT, Undo, misuse, not_deterministic, require_lock, rolled_back,
+    Checked, Dialect, Kept, RELEASE, ROLL_BACK, SAVEPOINT, Undo, misuse, not_deterministic, require_lock, rolled_back,
 };
 use super::faults::Exception;
 use super::host::{Host, Row, Sql, Statement};
+use super::own_commits::{OwnCommits, Reason};
 use super::streak::Streak;
 use super::tables::{IdSearch, Layout};
 
@@ -50,6 +53,9 @@ pub(super) struct Sqlite {
     /// The calls without one share a savepoint, only so that its loss shows if the function has committed.
     has_shared_savepoint: bool,
     are_counters_reset: bool,
+    /// Whether the journal is off, without which nothing can be rolled back. No call can change this either.
+    lacks_journal: bool,
+    own_commits: OwnCommits,
 }
 
 impl Sqlite {
@@ -65,6 +71,14 @@ impl Sqlite {
         if self.has_shared_savepoint {
             self.has_shared_savepoint = false;
             host.run(RELEASE).map_err(|error| misuse(error).fatal())?;
+        }
+        Ok(())
+    }
+
+    /// SQLite checks deferred foreign keys only at a commit, so this looks for rows that would fail it.
+    fn check_keys(&self, host: &mut dyn Host) -> Sql<()> {
+        if host.query(BROKEN_KEYS)?.iter().any(|row| !self.broken_before.contains(row)) {
+            return Err(Exception::found("FOREIGN KEY constraint failed"));
         }
         Ok(())
     }
@@ -108,6 +122,7 @@ impl Dialect for Sqlite {
     fn recover(&mut self, host: &mut dyn Host) -> Sql<()> {
         host.run("CREATE TABLE IF NOT EXISTS ordain_counters (zero INTEGER PRIMARY KEY)")?;
         self.enforces_keys = is_on(host, "PRAGMA foreign_keys")?;
+        self.lacks_journal = host.value("PRAGMA journal_mode")?.as_deref() == Some("off");
         if self.defers_keys(host)? {
             self.broken_before = host.query(BROKEN_KEYS)?.into_iter().collect();
         }
@@ -140,7 +155,7 @@ impl Dialect for Sqlite {
         for [name] in host.rows("SELECT name FROM pragma_database_list WHERE name NOT IN ('main', 'temp')")? {
             hazards.push(format!("a crash may commit the attached database `{name}` without the rest; only read it"));
         }
-        if host.value("PRAGMA journal_mode")?.as_deref() == Some("off") {
+        if self.lacks_journal {
             hazards.push("with journal_mode = OFF a failed call cannot be undone; use journal_mode = WAL".into());
         }
         Ok(hazards)
@@ -189,18 +204,42 @@ impl Dialect for Sqlite {
         Ok(())
     }
 
-    fn check(&mut self, host: &mut dyn Host) -> Sql<()> {
+    fn check(&mut self, host: &mut dyn Host) -> Sql<Checked> {
         self.streak.end();
         // This fails if the function has left a statement running, as a commit would.
         host.run("SAVEPOINT ordain_check")?;
-        if !self.defers_keys(host)? {
-            return Ok(());
+        if self.defers_keys(host)? {
+            self.check_keys(host)?;
         }
-        // SQLite checks deferred foreign keys only at a commit, so look for rows that would fail it.
-        if host.query(BROKEN_KEYS)?.iter().any(|row| !self.broken_before.contains(row)) {
-            return Err(Exception::found("FOREIGN KEY constraint failed"));
+        Ok(Checked::MayHaveEnded)
+    }
+
+    fn begin_trial(&mut self, _host: &mut dyn Host) -> Sql<TrialStart> {
+        if self.lacks_journal {
+            let reason = "with journal_mode = OFF, SQLite cannot roll back; use journal_mode = WAL";
+            return Ok(TrialStart::Unsupported(reason.to_owned()));
         }
-        Ok(())
+        // No call of a trial extends the streak, so each gets a savepoint of its own.
+        self.streak.end();
+        Ok(TrialStart::Begun)
+    }
+
+    fn keep_tentatively(&mut self, host: &mut dyn Host) -> Sql<Kept> {
+        let mut kept = Kept::Shared;
+        if self.defers_keys(host)? {
+            self.check_keys(host)?;
+            // The pragma lasts until the transaction ends.
+            if is_on(host, "PRAGMA defer_foreign_keys")? {
+                kept = Kept::Last;
+            }
+        }
+        // This fails if the transaction was rolled back, or if a statement is still running, as a commit would.
+        host.run(RELEASE)?;
+        Ok(kept)
+    }
+
+    fn unlock(&mut self, host: &mut dyn Host) -> Sql<()> {
+        self.abandon(host)
     }
 
     fn require_exact_checks(&self) -> Sql<()> {
@@ -218,6 +257,9 @@ impl Dialect for Sqlite {
 
     fn keep(&mut self, host: &mut dyn Host) -> Sql<Kept> {
         if self.defers_keys(host)? {
+            if self.has_deferred_key {
+                self.own_commits.note(&Reason::DeferredKey);
+            }
             // SQLite checks deferred foreign keys only at a commit.
             return Ok(Kept::IfItCommits);
         }

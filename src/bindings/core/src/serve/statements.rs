@@ -2,46 +2,26 @@
 //!
 //! The server cannot be asked: it lists no settings that an application has invented. A wrong "may" costs only a
 //! commit, so words count even inside literals and comments.
+use super::own_commits::Reason;
 
 /// How a statement begins that only reads or writes rows.
 const VERBS: [&str; 7] = ["select", "insert", "update", "delete", "merge", "with", "values"];
-/// Words by which such a statement, or the body of a stored function, can do more.
-const STATEFUL_WORDS: [&str; 22] = [
-    "alter",
-    "constraints",
-    "create",
-    "cursor",
-    "deallocate",
-    "drop",
-    "execute",
-    "listen",
-    "local",
-    "notify",
-    "prepare",
-    "refcursor",
-    "reset",
-    "role",
-    "search_path",
-    "set_config",
-    "setval",
-    "temp",
-    "temporary",
-    "truncate",
-    "xmax",
-    "xmin",
-];
-/// How the names of the server's own stateful functions begin: locks, large objects and transaction ids.
-const STATEFUL_PREFIXES: [&str; 3] = ["pg_", "lo_", "txid_"];
-
-/// A `SET` that begins a statement of a stored function, as a regular expression of PostgreSQL.
-///
-/// It spells out the semicolon: a text that has one is not prepared, and each batch's survey takes milliseconds to plan.
-pub(super) const SET_COMMAND: &str = "(^|[[.semicolon.]]|[[:<:]](begin|else|loop|then))[[:space:]]*set[[:space:]]";
+/// Words by which such a statement can do more.
+const STATEFUL_WORDS: [&str; 9] =
+    ["refcursor", "set_config", "setval", "temp", "temporary", "ts_rewrite", "ts_stat", "xmax", "xmin"];
+/// How the names of the server's own stateful functions begin: for locks, large objects and transaction ids, and to run
+/// a query that is given as text.
+const STATEFUL_PREFIXES: [&str; 4] = ["pg_", "lo_", "txid_", "query_to_"];
 
 const SETS_UNKNOWN_SETTING: &str = "set_config with a computed name may last until this replica restarts; \
      pass true as its last argument";
 const READS_UNSET_SETTING: &str = "current_setting(NAME, true) is not deterministic: it gives '' once a call \
      has set NAME, but NULL after a restart; write nullif(current_setting(NAME, true), '')";
+const DRAWS_FOR_ROWS: &str = "random() in a statement that reads a table, as in ORDER BY random(), is not \
+     deterministic: rows get their numbers in the order in which they are stored, so replicas may differ; pass a value \
+     from the call, such as its id, and use ORDER BY md5(key || value)";
+const SAMPLES_ROWS: &str = "TABLESAMPLE is not deterministic: it picks rows by where they are stored, so replicas may \
+     differ; pass a value from the call, such as its id, and use ORDER BY md5(key || value) with a LIMIT";
 
 /// What a language has seen of one run of the function.
 #[non_exhaustive]
@@ -61,8 +41,12 @@ impl Statements {
         Self { texts, are_all, is_transaction_sound }
     }
 
-    pub(super) fn effects(&self) -> Effects {
-        if self.are_all && self.texts.iter().all(|text| is_about_rows(text)) { Effects::Rows } else { Effects::Any }
+    /// Why they may have done more than change rows, apart from the schema's own code.
+    pub(super) fn reason_for_commit(&self) -> Option<Reason> {
+        if !self.are_all {
+            return Some(Reason::Unseen);
+        }
+        self.texts.iter().find_map(|text| beyond_rows(text)).map(Reason::Statement)
     }
 }
 
@@ -80,8 +64,20 @@ pub(super) fn hazards_of(code: &str) -> impl Iterator<Item = &'static str> {
     let code = code.to_ascii_lowercase();
     // A `true` anywhere is taken for the last argument of `set_config`, with which a setting ends at the commit.
     let sets_unknown_setting = !code.contains("true") && names_in_set_config(&code).any(|name| name.is_none());
-    let sets = sets_unknown_setting.then_some(SETS_UNKNOWN_SETTING);
-    sets.into_iter().chain(reads_unset_setting(&code).then_some(READS_UNSET_SETTING))
+    let hazards = [
+        (sets_unknown_setting, SETS_UNKNOWN_SETTING),
+        (reads_unset_setting(&code), READS_UNSET_SETTING),
+        (draws_for_rows(&code), DRAWS_FOR_ROWS),
+        (code.contains("tablesample"), SAMPLES_ROWS),
+    ];
+    hazards.into_iter().filter(|(is_found, _)| *is_found).map(|(_, warning)| warning)
+}
+
+/// The seed makes `random()` give the same numbers at all replicas, but not to the same rows.
+fn draws_for_rows(code: &str) -> bool {
+    let calls = |name| code.split(name).skip(1).any(|rest| rest.trim_start().starts_with('('));
+    let draws = uses_random(code) && (calls("random") || calls("random_normal"));
+    draws && identifiers(code).any(|word| ["from", "update", "merge", "table"].contains(&word))
 }
 
 fn reads_unset_setting(code: &str) -> bool {
@@ -93,7 +89,12 @@ fn words(code: &str) -> impl Iterator<Item = &str> {
     code.split(|letter: char| !letter.is_alphanumeric() && !"_.$".contains(letter)).filter(|word| !word.is_empty())
 }
 
-/// The same, without the schemas in front of names.
+/// The keywords and names in some code. Each part of a qualified name counts by itself.
+pub(super) fn identifiers(code: &str) -> impl Iterator<Item = &str> {
+    code.split(|letter: char| !letter.is_alphanumeric() && letter != '_').filter(|word| !word.is_empty())
+}
+
+/// The [`words`] of some code, without the schemas in front of names.
 pub(super) fn unqualified_words(code: &str) -> impl Iterator<Item = &str> {
     words(code).filter_map(|word| word.rsplit('.').next())
 }
@@ -156,24 +157,32 @@ pub(super) fn preparation<'a>(source: &'a str, name: &str) -> &'a str {
 /// Whether a statement only reads or writes rows, unless the schema's own code does more.
 #[must_use]
 pub fn is_about_rows(statement: &str) -> bool {
+    beyond_rows(statement).is_none()
+}
+
+/// The word or sign by which a statement may do more than read or write rows.
+fn beyond_rows(statement: &str) -> Option<String> {
     let text = statement.trim().trim_end_matches(';').to_ascii_lowercase();
     // It may be several statements, and only the first one's verb is checked below.
     if text.contains(';') {
-        return false;
+        return Some(";".to_owned());
     }
-    // After a leading comment the first word is empty, so no word of a comment is taken for the verb.
-    let mut words = text.split(|letter: char| !letter.is_alphanumeric() && letter != '_');
-    let verb = words.next().unwrap_or_default();
-    VERBS.contains(&verb) && !words.any(is_stateful)
+    let verb = identifiers(&text).next().unwrap_or_default();
+    // No word of a leading comment must be taken for the verb.
+    if !text.starts_with(verb) {
+        return Some(text.chars().take(2).collect());
+    }
+    if !VERBS.contains(&verb) {
+        return Some(verb.to_owned());
+    }
+    stateful_word(&text).map(String::from)
 }
 
-fn is_stateful(word: &str) -> bool {
-    STATEFUL_WORDS.contains(&word) || STATEFUL_PREFIXES.iter().any(|prefix| word.starts_with(prefix))
-}
-
-/// The words that `is_stateful` accepts, as a regular expression of PostgreSQL.
-pub(super) fn stateful_pattern() -> String {
-    format!("[[:<:]](({})[[:>:]]|{})", STATEFUL_WORDS.join("|"), STATEFUL_PREFIXES.join("|"))
+/// The first word by which a query or an expression, in lower case, may do more than read or write rows.
+pub(super) fn stateful_word(code: &str) -> Option<&str> {
+    // The name of the server's own schema shows nothing. What follows it is checked like any other word.
+    let mut words = identifiers(code).filter(|word| *word != "pg_catalog");
+    words.find(|word| STATEFUL_WORDS.contains(word) || STATEFUL_PREFIXES.iter().any(|prefix| word.starts_with(prefix)))
 }
 
 #[cfg(test)]
@@ -194,10 +203,13 @@ mod tests {
             ("SET app.tenant = 1", Effects::Any),
             ("SELECT nullif(current_setting('app.tenant', true), '')", Effects::Rows),
             ("CALL close_the_day()", Effects::Any),
+            ("SELECT role, pg_catalog.lower(local) FROM users", Effects::Rows),
+            ("SELECT pg_catalog.pg_advisory_lock(1)", Effects::Any),
+            ("SELECT query_to_xml(%s, true, true, '')", Effects::Any),
         ];
         for (statement, effects) in cases {
             let statements = Statements::new(vec!["SELECT 1".into(), statement.into()], true, true);
-            assert_eq!(statements.effects(), effects, "{statement}");
+            assert_eq!(statements.reason_for_commit().is_none(), effects == Effects::Rows, "{statement}");
         }
     }
 
@@ -217,6 +229,21 @@ mod tests {
         ];
         for (code, names, hazards) in cases {
             assert_eq!(invented_settings(code), names, "{code}");
+            assert_eq!(hazards_of(code).collect::<Vec<_>>(), hazards, "{code}");
+        }
+    }
+
+    #[test]
+    fn a_choice_that_depends_on_where_rows_are_stored_is_warned_of() {
+        let cases: [(&str, &[&str]); 6] = [
+            ("SELECT name FROM couriers ORDER BY RANDOM () LIMIT 1", &[DRAWS_FOR_ROWS]),
+            ("UPDATE tickets SET lot = random_normal()", &[DRAWS_FOR_ROWS]),
+            ("DELETE FROM log WHERE pg_catalog.random() < 0.1", &[DRAWS_FOR_ROWS]),
+            ("SELECT * FROM log TABLESAMPLE BERNOULLI (1) REPEATABLE (7)", &[SAMPLES_ROWS]),
+            ("INSERT INTO drawn VALUES (random())", &[]),
+            ("SELECT random FROM drawn", &[]),
+        ];
+        for (code, hazards) in cases {
             assert_eq!(hazards_of(code).collect::<Vec<_>>(), hazards, "{code}");
         }
     }

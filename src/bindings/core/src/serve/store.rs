@@ -1,10 +1,13 @@
 //! The [`Store`] on an SQL connection.
 //!
 //! **Invariants.** Every commit has the bookmark and records of exactly the calls whose effects it has. A call shares its
-//! transaction with earlier ones only if the [`Dialect`] says that it cannot tell.
-use ordain::{BatchLost, Bookmark, Call, Commit, Failure, OrderNo, Record, Store, StoreError, StoredId, Timestamp};
+//! transaction with earlier ones only if the [`Dialect`] says that it cannot tell. Nothing is committed during a trial.
+use ordain::{
+    BatchLost, Bookmark, Call, Commit, Failure, OrderNo, Record, Store, StoreError, StoredId, Tentative, Timestamp,
+    TrialStart,
+};
 
-use super::dialect::{Dialect, Kept, Run, Undo, Unknown, misuse, rolled_back};
+use super::dialect::{Checked, Dialect, Kept, Run, Undo, Unknown, misuse, rolled_back};
 use super::faults::Exception;
 use super::host::{Host, Sql, Statement, columns, parse};
 use super::postgres::Postgres;
@@ -16,6 +19,8 @@ enum State {
     Closed,
     /// A query may have opened one.
     Reading,
+    /// It has locked the bookmark for a trial that was refused or undone. The calls that follow can use it.
+    Unused,
     /// It has locked the bookmark, and takes further calls.
     Open,
     /// It must be committed, with these statements, before another call runs. If none does, the batch's commit will do.
@@ -27,7 +32,10 @@ pub(super) struct SqlStore<'h> {
     dialect: Box<dyn Dialect>,
     tables: Tables,
     state: State,
+    is_in_trial: bool,
     expiry: Expiry,
+    /// The call for which the function has run last.
+    running: OrderNo,
     /// Whether the function's last run has ended with an error of SQLite.
     has_sqlite_error: bool,
     /// The last call that was kept in the open transaction.
@@ -76,7 +84,9 @@ impl<'h> SqlStore<'h> {
             dialect,
             tables,
             state: State::Closed,
+            is_in_trial: false,
             expiry: Expiry::Done,
+            running: OrderNo::default(),
             has_sqlite_error: false,
             last_kept: None,
             commit_after: None,
@@ -86,6 +96,7 @@ impl<'h> SqlStore<'h> {
     /// Runs the user's function, and tells the two meanings of SQLite's "full" apart: this replica's disk is full, or a
     /// table has used its last `AUTOINCREMENT` id.
     pub(super) fn apply(&mut self, call: &mut Call<'_>) -> Result<Vec<u8>, Failure> {
+        self.running = call.order;
         let mut applied = self.run_until_it_counts(call).map_err(Failure::Store)?;
         if let Err(exception) = &mut applied
             && exception.says_sqlite_is_full()
@@ -142,17 +153,29 @@ impl<'h> SqlStore<'h> {
     }
 
     pub(super) fn hazards(&mut self) -> Sql<Vec<String>> {
-        self.note_reading();
+        self.note_reading()?;
         self.dialect.hazards(self.host)
     }
 
-    fn note_reading(&mut self) {
+    fn note_reading(&mut self) -> Sql<()> {
+        self.unlock_if_unused()?;
         assert!(matches!(self.state, State::Closed | State::Reading), "the store is read only between commits");
         self.state = State::Reading;
+        Ok(())
     }
 
-    /// Ends the transaction of a query, so that an idle replica holds up no maintenance.
+    /// The lock has marked the bookmark as open, which no commit may store.
+    fn unlock_if_unused(&mut self) -> Sql<()> {
+        if matches!(self.state, State::Unused) {
+            self.dialect.unlock(self.host)?;
+            self.state = State::Reading;
+        }
+        Ok(())
+    }
+
+    /// Ends a transaction without calls, so that an idle replica holds up no maintenance.
     pub(super) fn end_reading(&mut self) -> Sql<()> {
+        self.unlock_if_unused()?;
         if matches!(self.state, State::Reading) {
             // A rollback would make psycopg forget its prepared statements.
             self.host.commit()?;
@@ -165,9 +188,12 @@ impl<'h> SqlStore<'h> {
     fn begin(&mut self) -> Sql<()> {
         let before = std::mem::replace(&mut self.state, State::Open);
         match before {
-            State::Open => return Ok(()),
+            State::Open | State::Unused => return Ok(()),
             State::Closed | State::Reading => self.dialect.begin(self.host, &self.tables.lock())?,
-            State::MustCommit(writes) => self.dialect.commit_and_begin(self.host, writes, &self.tables.lock())?,
+            State::MustCommit(writes) => {
+                assert!(!self.is_in_trial, "no call follows the last one of a trial");
+                self.dialect.commit_and_begin(self.host, writes, &self.tables.lock())?;
+            }
         }
         self.last_kept = None;
         Ok(())
@@ -178,7 +204,22 @@ impl<'h> SqlStore<'h> {
     #[inline(always)]
     fn commit_before_next_call(&mut self, so_far: &Commit<'_>) {
         self.state = State::MustCommit(self.tables.writes(so_far));
-        self.tables.note_written(so_far);
+        self.note_written(so_far);
+    }
+
+    fn note_written(&mut self, commit: &Commit<'_>) {
+        self.tables.note_written(commit);
+        if commit.records.last().is_some_and(|(_, record)| self.must_commit_after(record.order())) {
+            self.commit_after = None;
+        }
+    }
+
+    /// Whether a commit must protect this call, because last time a later one has rolled back their transaction.
+    ///
+    /// A trial may keep other calls than it did before, so any call from `commit_after` on counts. Until a commit
+    /// passes that number, each further loss therefore lowers it, and losses cannot repeat for ever.
+    fn must_commit_after(&self, order: OrderNo) -> bool {
+        self.commit_after.is_some_and(|last_kept| order >= last_kept)
     }
 
     /// Whether SQLite itself may have rolled back the transaction, as `ON CONFLICT ROLLBACK` does. Either the user's
@@ -200,18 +241,27 @@ impl<'h> SqlStore<'h> {
     /// If earlier calls are undone with it, this returns `BatchLost`, which makes the replica replay them. The replay
     /// commits after the last of them (`commit_after`), so that the failing call cannot undo them again.
     fn roll_back_for_replay(&mut self) -> Result<(), StoreError> {
+        self.roll_back()?;
+        if let Some(last_kept) = self.last_kept.take() {
+            self.commit_after = Some(last_kept);
+            self.is_in_trial = false;
+            return Err(BatchLost.into());
+        }
+        // A trial that has kept no call has lost nothing, so it goes on in a new transaction.
+        if std::mem::take(&mut self.is_in_trial) && self.begin_trial()? != TrialStart::Begun {
+            return Err(BatchLost.into());
+        }
+        Ok(())
+    }
+
+    fn roll_back(&mut self) -> Result<(), StoreError> {
         self.dialect.abandon(self.host).map_err(|error| self.explain(&error))?;
         self.state = State::Reading;
         // The rollback restores the bookmark that was last written, unless the function has committed.
         if self.tables.read_bookmark(self.host)?.as_ref() != Some(&self.tables.bookmark) {
             return Err(misuse("a call cannot be undone").into());
         }
-        self.end_reading()?;
-        if let Some(last_kept) = self.last_kept.take() {
-            self.commit_after = Some(last_kept);
-            return Err(BatchLost.into());
-        }
-        Ok(())
+        Ok(self.end_reading()?)
     }
 }
 
@@ -234,17 +284,21 @@ impl Store for SqlStore<'_> {
     }
 
     fn check(&mut self) -> Result<(), Failure> {
-        self.dialect.check(self.host)?;
-        Ok(self.require_open()?)
+        if self.dialect.check(self.host)? == Checked::MayHaveEnded {
+            self.require_open()?;
+        }
+        Ok(())
     }
 
     /// Accepts the changes of the call that has just succeeded, and decides when they are committed. `so_far` has the
     /// bookmark and the records up to this call.
     fn keep_call(&mut self, so_far: &Commit<'_>) -> Result<(), Failure> {
+        assert!(!self.is_in_trial, "the calls of a trial are kept tentatively");
         let order = so_far.records.last().map(|(_, record)| record.order());
         match self.dialect.keep(self.host)? {
-            // This is a replay, and last time the next call rolled back the transaction. A commit protects this call.
-            Kept::Shared if order == self.commit_after => self.commit_before_next_call(so_far),
+            Kept::Shared if order.is_some_and(|order| self.must_commit_after(order)) => {
+                self.commit_before_next_call(so_far)
+            }
             // The next call may run in the same transaction.
             Kept::Shared => self.last_kept = order,
             // This call may have left state in the transaction, which the next call must not see.
@@ -253,7 +307,7 @@ impl Store for SqlStore<'_> {
             Kept::IfItCommits => {
                 self.require_open()?;
                 self.dialect.commit(self.host, self.tables.writes(so_far))?;
-                self.tables.note_written(so_far);
+                self.note_written(so_far);
                 self.state = State::Closed;
             }
         }
@@ -270,6 +324,45 @@ impl Store for SqlStore<'_> {
             Err(_) if self.may_conflict_have_rolled_back()? => self.roll_back_for_replay(),
             Err(error) => Err(self.explain(&error).into()),
         }
+    }
+
+    fn begin_trial(&mut self) -> Result<TrialStart, StoreError> {
+        assert!(!matches!(self.state, State::MustCommit(_)), "a trial begins after a commit");
+        self.begin()?;
+        assert!(self.last_kept.is_none(), "a trial begins after a commit");
+        let start = self.dialect.begin_trial(self.host)?;
+        self.is_in_trial = start == TrialStart::Begun;
+        if !self.is_in_trial {
+            self.state = State::Unused;
+        }
+        Ok(start)
+    }
+
+    fn keep_tentatively(&mut self) -> Result<Tentative, Failure> {
+        let is_last = match self.dialect.keep_tentatively(self.host)? {
+            Kept::Shared => self.must_commit_after(self.running),
+            Kept::Last => true,
+            Kept::IfItCommits => return Ok(Tentative::NeedsOwnCommit),
+        };
+        self.last_kept = Some(self.running);
+        if is_last {
+            self.state = State::MustCommit(Vec::new());
+            return Ok(Tentative::KeptAsLast);
+        }
+        Ok(Tentative::Kept)
+    }
+
+    fn roll_back_trial(&mut self) -> Result<(), StoreError> {
+        self.is_in_trial = false;
+        self.last_kept = None;
+        match self.dialect.undo_trial(self.host) {
+            // The decided calls usually run again at once, and so need not wait for a new transaction.
+            Ok(Undo::Done) => self.state = State::Unused,
+            Ok(Undo::NeedsRollback) => self.roll_back()?,
+            Err(error) if error.is_local() => return Err(error.into()),
+            Err(error) => return Err(self.explain(&error).into()),
+        }
+        Ok(())
     }
 
     fn test_write(&mut self) -> Result<(), StoreError> {
@@ -293,19 +386,20 @@ impl Store for SqlStore<'_> {
         writes.extend(self.tables.move_keys());
         writes.extend(self.tables.writes(commit));
         self.dialect.commit(self.host, writes)?;
-        self.tables.note_written(commit);
+        self.note_written(commit);
         self.state = State::Closed;
+        self.is_in_trial = false;
         Ok(())
     }
 
     fn find(&mut self, order: OrderNo) -> Result<Option<Record>, StoreError> {
-        self.note_reading();
+        self.note_reading()?;
         let rows = self.dialect.look_up(self.host, &self.tables.record_query(order.get()))?;
         rows.concat().first().map(|text| text.parse()).transpose()
     }
 
     fn find_ids(&mut self, keys: &[i64]) -> Result<Vec<StoredId>, StoreError> {
-        self.note_reading();
+        self.note_reading()?;
         let mut found = Vec::new();
         for query in self.tables.id_queries(self.host, keys)? {
             for row in self.dialect.look_up(self.host, &query)? {

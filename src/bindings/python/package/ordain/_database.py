@@ -178,10 +178,12 @@ class Psycopg(Database):
 
             return watched_method
 
-        # A class of the program's own might add statements.
-        if not base.__module__.startswith("psycopg"):
+        own = next((kind for kind in getattr(base, "__mro__", ()) if kind.__module__.startswith("psycopg")), None)
+        if own is None:
             return base
-        return type(base.__name__, (base,), {"execute": watch(base.execute), "executemany": watch(base.executemany)})
+        watcher = type(own.__name__, (own,), {"execute": watch(own.execute), "executemany": watch(own.executemany)})
+        # A subclass, such as Django's, may add or change statements. So they are noted where it passes them on.
+        return watcher if own is base else type(base.__name__, (base, watcher), {})
 
     def text_of_query(self, query: Any, parameters: object) -> str | None:
         if isinstance(query, self.psycopg.sql.Composable):

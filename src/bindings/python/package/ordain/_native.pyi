@@ -297,7 +297,9 @@ class _Wait:
 @final
 class _Verdicts:
     @staticmethod
-    def by_hand(own: int, participants: list[int], verdicts: dict[int, bytes | Exception]) -> _Verdicts: ...
+    def by_hand(
+        own: int, participants: list[int], together: list[int], verdicts: dict[int, bytes | Exception]
+    ) -> _Verdicts: ...
     def give(self, verdict: bytes) -> None: ...
     def of(self, participant: int) -> bytes | None: ...
 
@@ -311,5 +313,6 @@ def _serve(
     together: list[int],
     together_since_ns: int,
     trust_through: int,
+    speculate: bool,
     host: object,
 ) -> None: ...

@@ -62,11 +62,15 @@ class Call:
         participants: Iterable[int] = (1,),
         participant: int | None = None,
         verdicts: Mapping[int, bytes | Exception] | None = None,
+        together: Iterable[int] = (),
     ) -> "Call":
         """Makes a call by hand, to test a function without a cluster.
 
         The function runs at `participant`, by default the first. `verdicts` has those of the others, or an exception
         for one that has failed. The id is random by default, and each part has `order` as its number.
+
+        Give `together` the list that you give to `serve`. Shards that commit together have stricter rules for their
+        verdicts, and the call then refuses what a replica would refuse.
         """
         ids = list(participants)
         if not ids:
@@ -74,7 +78,7 @@ class Call:
         own = ids[0] if participant is None else participant
         parts = tuple(Part(named, order, ()) for named in ids)
         transaction = _MadeByHand(tx or uuid4(), order, ts_ns, sender, bytes(memoryview(data)), parts)
-        return cls(transaction, _Verdicts.by_hand(own, ids, dict(verdicts or {})))
+        return cls(transaction, _Verdicts.by_hand(own, ids, list(together), dict(verdicts or {})))
 
     @property
     def tx(self) -> UUID:
@@ -181,6 +185,7 @@ def serve(
     together: Iterable[int] = (),
     together_since_ns: int = 0,
     trust_through: int = 0,
+    speculate: bool = False,
 ) -> None:
     """Runs one replica of a participant, until `stop` is set or an exception says why it cannot go on.
 
@@ -192,11 +197,12 @@ def serve(
 
     In SQLite, a function that catches the error of `INSERT OR ROLLBACK` has rolled back, which it must not do. A
     deferred foreign key is slow there: each call gets its own commit, and shards that commit together scan the key's
-    table for each call. On PostgreSQL, calls share a commit only with psycopg 3, while they and the stored functions
-    only read and write rows, and there is no deferred constraint or temporary table. Only such calls use the driver's
-    prepared statements. Other calls still share the sync to disk. A temporary table that your program has left empty is
-    emptied after each call. The replica warns of what is not deterministic in the schema, or cannot be rolled back,
-    such as a default from the clock or an unlogged table.
+    table for each call. On PostgreSQL, calls share a commit only with psycopg 3, while their statements and the stored
+    functions that these can run only read and write rows, and there is no temporary table. Only such calls use the
+    driver's prepared statements. Other calls still share the sync to disk, and the replica logs once why they need
+    their own commits. A temporary table that your program has left empty is emptied after each call. The replica warns
+    of what is not deterministic in the schema, or cannot be rolled back, such as a default from the clock or an
+    unlogged table.
 
     `replica` is this replica's name. Results are stored for `keep_results` seconds, by default for seven days.
 
@@ -204,16 +210,22 @@ def serve(
     calls before begin with that at the timestamp `together_since_ns`. All their replicas need the same two values.
     Shards that have committed a call together stay partners: a replica whose list lacks one of them stops.
 
+    With `speculate`, shards that commit together run many calls before they vote, which is several times as fast. The
+    function may then see the effects of calls that another shard will decline. Such a run never counts, but it must
+    end. Upgrade all replicas, fresh readers and the `ordain` command to 0.1.5 before you turn this on.
+
     `trust_through` is an order number up to which this replica's results are not compared with its peers'. The
     database keeps it.
     """
     if not callable(function):
         raise TypeError(f"function must be callable, not {type(function).__name__}")
-    shards = list(together)
+    if not isinstance(speculate, bool):
+        raise TypeError(f"speculate must be True or False, not {type(speculate).__name__}")
+    options = keep_results, list(together), together_since_ns, trust_through, speculate
     database = database_of(db)
     host = _Host(database, function, stop)
     try:
-        _native._serve(servers, key, participant, replica, keep_results, shards, together_since_ns, trust_through, host)
+        _native._serve(servers, key, participant, replica, *options, host)
     except StoreError as error:
         raise error from host.cause
     finally:

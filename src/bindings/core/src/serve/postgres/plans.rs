@@ -6,10 +6,10 @@
 //! **How a migration shows.** Each batch compares a hash of the schema, since another connection may have changed it.
 //! Within a batch that would be too slow, so the connection's count of changed catalog rows tells when to look. That
 //! count also shows a migration that was undone.
-use super::dialect::{RELEASE, ROLL_BACK, Run, SAVEPOINT};
-use super::faults::Exception;
-use super::host::{Host, Sql};
-use super::statements::Effects;
+use crate::serve::dialect::{RELEASE, ROLL_BACK, Run, SAVEPOINT};
+use crate::serve::faults::Exception;
+use crate::serve::host::{Host, Sql};
+use crate::serve::statements::Effects;
 
 /// It leaves out what is temporary, and does not change when a function is compiled again.
 pub(super) const SCHEMA_HASH: &str = "concat_ws(' ', \
@@ -28,6 +28,9 @@ pub(super) const SCHEMA_HASH: &str = "concat_ws(' ', \
          ) AS code WHERE oid >= 16384), \
        (SELECT sum(hashoid(oid) # hashname(typname) # hashtext(concat(typdefault))) \
          FROM pg_type WHERE oid >= 16384 AND typtype IN ('d', 'e', 'r')), \
+       (SELECT sum(hashoid(objid) # hashoid(refobjid)::int8 << 1) FROM pg_depend \
+         WHERE refclassid = 'pg_proc'::regclass AND refobjid >= 16384), \
+       (SELECT sum(hashoid(inhrelid) # hashoid(inhparent)::int8 << 1) FROM pg_inherits), \
        (SELECT sum(hashoid(oid) # hashname(enumlabel)) FROM pg_enum), \
        (SELECT sum(hashoid(oid) # hashname(nspname)) FROM pg_namespace WHERE nspname NOT LIKE 'pg%temp%'))";
 /// On a server that does not count, it differs each time.
@@ -35,8 +38,8 @@ pub(super) const CATALOG_CHANGES: &str = "(SELECT CASE WHEN current_setting('tra
        THEN sum(pg_stat_get_xact_tuples_inserted(changed) + pg_stat_get_xact_tuples_updated(changed) \
          + pg_stat_get_xact_tuples_deleted(changed))::text \
        ELSE clock_timestamp()::text END \
-     FROM unnest('{pg_attrdef,pg_attribute,pg_constraint,pg_enum,pg_namespace,pg_policy,pg_proc,pg_rewrite,\
-       pg_trigger,pg_type}'::regclass[]) AS changed)";
+     FROM unnest('{pg_attrdef,pg_attribute,pg_constraint,pg_depend,pg_enum,pg_inherits,pg_namespace,pg_policy,\
+       pg_proc,pg_rewrite,pg_trigger,pg_type}'::regclass[]) AS changed)";
 /// The functions that copy a column's type. A schema with an `ordain_progress` of its own belongs to another replica.
 const USES_COLUMN_TYPE: &str = "pg_proc.oid >= 16384 AND prosrc ~* '%[[:space:]]*type' AND pronamespace NOT IN ( \
      SELECT relnamespace FROM pg_class WHERE relname = 'ordain_progress' AND oid <> 'ordain_progress'::regclass)";
@@ -68,6 +71,8 @@ pub(super) struct Plans {
     has_functions: bool,
     /// Whether some function copies a column's type.
     has_cached_column_types: bool,
+    /// Whether the open batch has had such functions compiled again, which a rollback would undo.
+    has_recompiled_in_batch: bool,
     /// Whether the last run was only about rows, and so has left its plans.
     has_last_run_left_plans: bool,
     /// Whether the running call has been undone for its stale plans. That is done once.
@@ -85,6 +90,7 @@ impl Plans {
             has_prepared,
             has_functions: false,
             has_cached_column_types: false,
+            has_recompiled_in_batch: false,
             has_last_run_left_plans: false,
             are_renewed_for_call: false,
             types_cached_by_other_roles: Vec::new(),
@@ -93,6 +99,7 @@ impl Plans {
 
     pub(super) fn on_begin(&mut self, schema_hash: &str, catalog_changes: String) {
         self.catalog_changes = catalog_changes;
+        self.has_recompiled_in_batch = false;
         if schema_hash != self.schema_hash {
             self.state = State::Stale;
         }
@@ -118,6 +125,13 @@ impl Plans {
     pub(super) const fn on_lost_batch(&mut self) {
         self.state = State::Stale;
         self.are_renewed_for_call = false;
+    }
+
+    /// Calls that have only changed rows are rolled back, so their plans still hold.
+    pub(super) const fn on_rows_rolled_back(&mut self) {
+        if self.has_recompiled_in_batch {
+            self.state = State::Stale;
+        }
     }
 
     /// A plan keeps a constant such as a date as it was read under the settings of its first use. So a call that may
@@ -185,8 +199,8 @@ impl Plans {
     }
 
     /// Drops the plans unless they are fresh. Also has the functions that use `column%TYPE` compiled again, since they
-    /// cache the column's type. No call has run since the savepoint.
-    pub(super) fn refresh(&mut self, host: &mut dyn Host) -> Sql<Schema> {
+    /// cache the column's type. No call has run since the savepoint, which `remember_modes` must follow.
+    pub(super) fn refresh(&mut self, host: &mut dyn Host, remember_modes: &str) -> Sql<Schema> {
         let state = std::mem::replace(&mut self.state, State::Fresh);
         if state == State::Fresh {
             return Ok(Schema::Same);
@@ -209,8 +223,11 @@ impl Plans {
             ))?
             .concat();
         self.has_cached_column_types = !steps.is_empty();
+        self.has_recompiled_in_batch |= self.has_cached_column_types;
         // The rollback undoes nothing. It makes any psycopg forget its statements, as the last step does for JDBC.
-        steps.extend(["DISCARD PLANS", RELEASE, SAVEPOINT, ROLL_BACK, "DEALLOCATE ALL"].map(String::from));
+        steps.extend(
+            ["DISCARD PLANS", RELEASE, SAVEPOINT, ROLL_BACK, remember_modes, "DEALLOCATE ALL"].map(String::from),
+        );
         host.run(&steps.join("; "))?;
         self.catalog_changes = read(host, CATALOG_CHANGES)?;
         Ok(schema)

@@ -4,9 +4,9 @@
 //! **Why not `DISCARD ALL`.** It cannot run in a transaction, and would also drop what the program has set up.
 use ordain::Transaction;
 
-use super::host::{Host, Sql};
 use super::settings::Settings;
-use super::statements::{preparation, uses_random};
+use crate::serve::host::{Host, Sql};
+use crate::serve::statements::{preparation, uses_random};
 
 /// For each advisory lock that the program holds, the end of a function's name and its arguments.
 const LOCKS: &str = "SELECT concat(CASE WHEN mode = 'ShareLock' THEN '_shared' END, CASE objsubid \
@@ -92,12 +92,21 @@ impl Session {
         Ok(session)
     }
 
-    /// Notes what this code of a call or of the schema needs.
+    /// Notes what this statement needs.
     pub(super) fn learn(&mut self, code: &str) {
         self.settings.learn(code);
-        if self.seeding == Seeding::Off && uses_random(code) {
-            self.seeding = Seeding::Missed;
+        if self.is_unseeded() && uses_random(code) {
+            self.note_random();
         }
+    }
+
+    pub(super) fn is_unseeded(&self) -> bool {
+        self.seeding == Seeding::Off
+    }
+
+    /// Notes that a run without a seed may have drawn from `random()`.
+    pub(super) fn note_random(&mut self) {
+        self.seeding = Seeding::Missed;
     }
 
     /// Whether the last run has lacked something that [`Self::before_run`] now provides.

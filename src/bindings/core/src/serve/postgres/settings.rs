@@ -4,8 +4,8 @@
 //! application has invented, so those could not be set again. Their names are learned from the code that sets them.
 use std::collections::BTreeSet;
 
-use super::host::{Host, Sql};
-use super::statements::{invented_settings, unqualified_words};
+use crate::serve::host::{Host, Sql};
+use crate::serve::statements::{invented_settings, unqualified_words};
 
 const INVENTED_MAX: usize = 256;
 
@@ -59,10 +59,18 @@ impl Settings {
         })
     }
 
-    pub(super) fn read_extensions(&mut self, host: &mut dyn Host, schema_code: &[String]) -> Sql<()> {
+    /// Returns the names of the extensions' functions that may have side effects.
+    pub(super) fn read_extensions(&mut self, host: &mut dyn Host) -> Sql<&BTreeSet<String>> {
         self.extensions = host.query(EXTENSIONS)?.concat().into_iter().collect();
+        Ok(&self.extensions)
+    }
+
+    /// Notes what the schema's own code may set, by itself or through an extension.
+    pub(super) fn learn_schema(&mut self, schema_code: &[String]) {
         self.schema_calls_extension = schema_code.iter().any(|code| self.names_extension(code));
-        Ok(())
+        for code in schema_code {
+            self.learn(code);
+        }
     }
 
     /// Whether these statements may call an extension's function that changes a setting, also through the schema.

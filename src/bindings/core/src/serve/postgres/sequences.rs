@@ -7,8 +7,8 @@
 //! hexadecimal. Unlike an oid, it is the same in a copy from `pg_dump`.
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::faults::Exception;
-use super::host::{Host, Sql, parse};
+use crate::serve::faults::Exception;
+use crate::serve::host::{Host, Sql, parse};
 use crate::shared::warnings;
 
 /// Forgets `currval`, `lastval` and cached numbers, which a restart would lose.
@@ -23,6 +23,10 @@ const LIST: &str = "SELECT encode(textsend(name), 'hex'), name, seqrelid, pg_seq
      WHERE CASE WHEN space NOT LIKE 'pg_temp%' AND has_schema_privilege(space::regnamespace, 'USAGE') \
        THEN has_sequence_privilege(seqrelid, 'SELECT') AND has_sequence_privilege(seqrelid, 'UPDATE') \
          AND coalesce(to_regclass(space || '.ordain_progress') = 'ordain_progress'::regclass, true) END";
+/// The sequences that calls may draw from, by any role. The second test leaves out those of other replicas.
+const OWN: &str = "SELECT oid, oid::regclass::text AS name FROM pg_class \
+     WHERE oid >= 16384 AND relkind = 'S' AND relpersistence <> 't' AND relnamespace NOT IN ( \
+       SELECT relnamespace FROM pg_class WHERE relname = 'ordain_progress' AND oid <> 'ordain_progress'::regclass)";
 /// How many transactions ago the positions were stored. A copy from `pg_dump` builds its indexes after all rows.
 const AGE_OF_POSITIONS: &str = "(SELECT min(age(written)) FROM (SELECT xmin FROM ordain_state \
      UNION ALL SELECT xmin FROM pg_index WHERE indrelid = 'ordain_state'::regclass) AS writes (written))";
@@ -37,6 +41,7 @@ struct Position {
     is_called: bool,
 }
 
+#[derive(Clone)]
 struct Sequence {
     /// Qualified, and quoted for SQL.
     name: String,
@@ -47,7 +52,7 @@ struct Sequence {
 }
 
 /// The sequences that this replica may set, by their names in hexadecimal.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Sequences(BTreeMap<String, Sequence>);
 
 impl Sequences {
@@ -88,6 +93,17 @@ impl Sequences {
         count.parse() == Ok(self.0.len())
     }
 
+    /// The name of a sequence that calls may draw from, but that this replica may not set.
+    pub(super) fn find_unsettable(&self, host: &mut dyn Host) -> Sql<Option<String>> {
+        let settable: BTreeSet<_> = self.0.values().map(|sequence| sequence.oid).collect();
+        for [oid, name] in host.rows(OWN)? {
+            if !settable.contains(&parse(&oid)?) {
+                return Ok(Some(name));
+            }
+        }
+        Ok(None)
+    }
+
     /// A query for [`Self::advance`]. It is cheaper than [`Self::read`], and enough after a call that only drew numbers.
     pub(super) fn last_values_query(&self) -> String {
         let values: Vec<_> = self.0.values().map(|it| format!("pg_sequence_last_value({})", it.oid)).collect();
@@ -123,6 +139,29 @@ impl Sequences {
                 host.query(&format!("SELECT {set}"))?;
             }
         }
+        Ok(())
+    }
+
+    /// Sets back what several calls have moved, once they are rolled back. `self` has the positions after the last of
+    /// them, and `before` those before the first. `shared` is as for [`Self::undo_others`].
+    pub(super) fn rewind_to(&mut self, host: &mut dyn Host, before: &Self, shared: &mut BTreeSet<String>) -> Sql<()> {
+        let mut now = Self::read_if(host, !before.is_empty())?;
+        let mut statements = Vec::new();
+        for (key, sequence) in &mut now.0 {
+            let Some(before) = before.0.get(key).filter(|before| before.file == sequence.file) else { continue };
+            // A call may have renamed, dropped or restarted it. Its last known position then says nothing.
+            let last_known = self.0.get(key).filter(|known| known.file == sequence.file);
+            let has_other_moved_it = last_known.is_some_and(|known| known.position != sequence.position);
+            if sequence.position != before.position && !has_other_moved_it {
+                statements.push(format!("SELECT {}", sequence.setval(before.position)));
+                sequence.position = before.position;
+            }
+        }
+        if !statements.is_empty() {
+            host.query(&format!("{}; {FORGET_NUMBERS}; SELECT 1", statements.join("; ")))?;
+        }
+        now.undo_others(host, before, shared)?;
+        *self = now;
         Ok(())
     }
 

@@ -1,28 +1,55 @@
 //! PostgreSQL. Much lasts until the commit there: `SET LOCAL`, temporary tables, cursors, deferred constraints, and the
 //! ban on an enum's new value. But a commit for each call would halve the rate.
 //!
-//! So calls share a transaction only while their [statements](super::statements) and the schema can leave nothing but
-//! rows. Otherwise each is committed before the next runs, and the batch's last commit syncs them all.
-//! Such a call is also followed by a reset of [the session](super::session), and uses no prepared statement: it may
+//! So calls share a transaction only while their [statements](super::statements), and the schema's code that those
+//! [reach](reach), can leave nothing but rows and [deferred checks](constraints). Otherwise each is
+//! committed before the next runs, and the batch's last commit syncs them all.
+//! Such a call is also followed by a reset of [the session](session), and uses no prepared statement: it may
 //! have changed what a name means.
 //!
 //! Round trips take most of the time, so a step sends its statements together. During a [streak](super::streak), calls
 //! about rows share the savepoint with which their batch begins, and the library sends nothing between them.
+//!
+//! **Invariant.** Calls share only a batch's first transaction. A replica that loses its batch takes all earlier commits
+//! for durable, and those amid a batch are not.
+//!
+//! | file | job |
+//! |---|---|
+//! | `bodies`, `reach` | what stored functions may do; which of the schema's code a statement can run |
+//! | `constraints` | checking deferred constraints after each call |
+//! | `sequences` | undoing what calls have drawn |
+//! | `session`, `settings` | what a call leaves on the connection |
+//! | `plans` | what a migration outdates |
+
+mod bodies;
+mod constraints;
+mod plans;
+mod reach;
+mod sequences;
+mod session;
+mod settings;
+
 use std::collections::BTreeSet;
 
-use ordain::Transaction;
+use ordain::{Transaction, TrialStart};
 
-use super::dialect::{Dialect, Kept, RELEASE, ROLL_BACK, Run, SAVEPOINT, Undo, not_deterministic, require_lock};
+use self::constraints::{CHECK_CONSTRAINTS, Deferred, INITIAL_MODES, TRIGGER_CHANGES, remember_modes};
+use self::plans::{CATALOG_CHANGES, Plans, SCHEMA_HASH, Schema};
+use self::reach::{SCHEMA_CODE, SchemaCode};
+use self::sequences::{COUNT_UNLESS_CACHED, FORGET_NUMBERS, Sequences};
+use self::session::Session;
+use super::dialect::{
+    Checked, Dialect, Kept, RELEASE, ROLL_BACK, Run, SAVEPOINT, Undo, not_deterministic, require_lock,
+};
 use super::faults::Exception;
 use super::host::{Host, Row, Sql, Statement, columns};
-use super::plans::{CATALOG_CHANGES, Plans, SCHEMA_HASH, Schema};
-use super::sequences::{COUNT_UNLESS_CACHED, FORGET_NUMBERS, Sequences};
-use super::session::Session;
-use super::statements::{Effects, SET_COMMAND, Statements, hazards_of, reads_drawn_numbers, stateful_pattern};
+use super::own_commits::{OwnCommits, Reason};
+use super::statements::{Effects, Statements, hazards_of, reads_drawn_numbers};
 use super::streak::Streak;
 use super::tables::OPEN;
 
-const CHECK_CONSTRAINTS: &str = "SET CONSTRAINTS ALL IMMEDIATE";
+const BEGIN_TRIAL: &str = "SAVEPOINT ordain_trial";
+const UNDO_TRIAL: &str = "ROLLBACK TO SAVEPOINT ordain_trial; RELEASE SAVEPOINT ordain_trial";
 /// A cursor `WITH HOLD` would run its query at the commit, and outlast the call.
 const CLOSE_CURSORS: &str = "CLOSE ALL";
 const BOOKMARK: &str = "(SELECT bookmark FROM ordain_progress WHERE participant >= 0)";
@@ -30,22 +57,9 @@ const ANY_SEQUENCE: &str = "(SELECT 1 FROM pg_sequence LIMIT 1)";
 const CLOCKS_AND_DICE: &str = "(?i)[[:<:]](current_(?:timestamp|time|date)[[:>:]]|localtime(?:stamp)?[[:>:]]\
      |(?:now|(?:clock|statement|transaction)_timestamp|timeofday|random|gen_random_[a-z]+\
      |uuid_generate_v[14][a-z]*|uuidv[47]|txid_current|pg_current_xact_id)(?= *[(]))";
-/// The schema's expressions and functions. Oids below 16384 are PostgreSQL's own.
-const SCHEMA_CODE: &str = "( \
-       SELECT format('the default of `%s.%I`', adrelid::regclass, attname), pg_get_expr(adbin, adrelid) \
-         FROM pg_attrdef JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum) \
-       UNION ALL SELECT format('function `%I`', proname), concat_ws(' ', pg_get_expr(proargdefaults, 0), \
-           CASE WHEN prosrc = '' THEN pg_get_functiondef(oid) ELSE prosrc END) \
-         FROM pg_proc WHERE oid >= 16384 AND probin IS NULL \
-       UNION ALL SELECT format('the view or a rule of `%s`', ev_class::regclass), pg_get_ruledef(oid) FROM pg_rewrite \
-         WHERE oid >= 16384 \
-       UNION ALL SELECT format('policy `%I`', polname), \
-           concat_ws(' ', pg_get_expr(polqual, polrelid), pg_get_expr(polwithcheck, polrelid)) FROM pg_policy \
-       UNION ALL SELECT format('trigger `%I`', tgname), pg_get_triggerdef(oid) FROM pg_trigger WHERE NOT tgisinternal \
-       UNION ALL SELECT format('domain `%I`', typname), typdefault FROM pg_type WHERE oid >= 16384 \
-       UNION ALL SELECT format('constraint `%I`', conname), pg_get_constraintdef(oid) FROM pg_constraint \
-         WHERE oid >= 16384 AND contype = 'c' \
-     ) AS parts (place, code)";
+/// A commit may empty or drop what is temporary.
+const ANY_TEMPORARY: &str =
+    "(SELECT 1 FROM pg_class WHERE pg_my_temp_schema() <> 0 AND relnamespace = pg_my_temp_schema() LIMIT 1)";
 const NOT_UNDONE: &str = "SELECT format(warning, oid::regclass) FROM (SELECT oid, CASE \
        WHEN relkind = 'r' AND relpersistence = 'u' \
          THEN 'a crash empties the unlogged table `%s` at one replica only, so use ALTER TABLE ... SET LOGGED' \
@@ -56,25 +70,6 @@ const NOT_UNDONE: &str = "SELECT format(warning, oid::regclass) FROM (SELECT oid
        WHEN NOT (has_sequence_privilege(oid, 'SELECT') AND has_sequence_privilege(oid, 'UPDATE')) \
          THEN 'numbers from sequence `%s` cannot be undone, so grant this replica SELECT and UPDATE on it' \
      END AS warning FROM pg_class WHERE oid >= 16384) AS found WHERE warning IS NOT NULL";
-
-/// Finds a row if a statement about rows could leave or meet other state: by a deferred constraint, a temporary table
-/// that a commit empties, or a stored function such as a trigger.
-///
-/// `concat` hides the column from the planner, which would try the pattern on each value in its statistics. That takes
-/// over a millisecond, and each batch that follows a `DISCARD PLANS` plans this query anew.
-fn stateful_schema_query() -> String {
-    // Objects that users create have oids from 16384 on.
-    format!(
-        "SELECT 1 FROM pg_constraint WHERE oid >= 16384 AND condeferred \
-         UNION ALL SELECT 1 FROM pg_class WHERE pg_my_temp_schema() <> 0 AND relnamespace = pg_my_temp_schema() \
-         UNION ALL SELECT 1 FROM pg_proc JOIN pg_language ON pg_language.oid = prolang \
-           WHERE pg_proc.oid >= 16384 AND lanname NOT IN ('c', 'internal') AND (lanname NOT IN ('sql', 'plpgsql') \
-             OR prosrc = '' OR 'refcursor'::regtype = ANY (proargtypes) \
-             OR regexp_replace(prosrc, '--.*', '', 'gn') ~* '{SET_COMMAND}' OR concat(prosrc) ~* '{}') \
-         LIMIT 1",
-        stateful_pattern()
-    )
-}
 
 /// New tables in an earlier schema of the path would hide the bookmark, and every call would be applied again.
 fn refuse_hidden_bookmark(host: &mut dyn Host, participant: u32) -> Sql<()> {
@@ -95,41 +90,74 @@ fn refuse_hidden_bookmark(host: &mut dyn Host, participant: u32) -> Sql<()> {
 enum Savepoint {
     /// Nothing. Each call that is kept sets a new one.
     OfCall,
-    /// Nothing yet, but calls may share it. Only a batch's first transaction begins so: a replica that loses its batch
-    /// takes all earlier commits for durable.
+    /// Nothing yet, but calls may share it. Only a batch's first transaction begins so.
     Shareable,
     /// All calls of the batch.
     Shared,
 }
 
+/// What is known of the function's last run.
+struct LastRun {
+    /// Why it may have left more than rows, by itself or through the schema's code.
+    reason_for_commit: Option<Reason>,
+    /// Whether its statements have named code of the schema that may do so.
+    has_named_stateful_code: bool,
+    /// Whether the transaction is surely open, and no error has aborted it.
+    is_transaction_sound: bool,
+}
+
+impl LastRun {
+    const fn effects(&self) -> Effects {
+        if self.reason_for_commit.is_some() { Effects::Any } else { Effects::Rows }
+    }
+}
+
+/// What holds for the open batch.
+#[derive(Default)]
+struct Batch {
+    /// Why none of its further calls can share a commit.
+    reason_for_commits: Option<Reason>,
+    deferred: Deferred,
+    /// Whether a kept call has left the constraints in an imitation of their initial modes.
+    are_modes_imitated: bool,
+    /// The value of `TRIGGER_CHANGES` at its beginning.
+    trigger_changes: String,
+    /// Whether all sequences can be set back, and none has a cache. Only then may its calls share a savepoint.
+    has_plain_sequences: bool,
+    /// The sequences at the beginning of its first transaction, for as long as that is open.
+    first_sequences: Option<Sequences>,
+}
+
 pub(super) struct Postgres {
     streak: Streak,
     savepoint: Savepoint,
+    /// The statement that follows each new savepoint, and each return to one. See [`remember_modes`].
+    remember_modes: String,
     session: Session,
     plans: Plans,
+    code: SchemaCode,
     /// As they were at the savepoint.
     sequences: Sequences,
     stored_sequences: String,
     /// The sequences that number another program's rows.
     shared_sequences: BTreeSet<String>,
-    /// What the schema's own code may leave. Each batch asks anew, since another connection may have changed it.
-    schema_effects: Effects,
-    /// Whether that code uses `currval` or `lastval`.
-    schema_reads_currval: bool,
-    /// What the function's last run may have left, with the schema's code.
-    effects: Effects,
+    /// Each batch asks anew, since another connection may have changed the schema.
+    batch: Batch,
+    last_run: LastRun,
     /// The query with which a batch begins.
     survey_query: String,
     hazards_of_calls: BTreeSet<&'static str>,
+    own_commits: OwnCommits,
 }
 
 /// The state of the database at the beginning of a batch.
 struct Survey {
     /// Whether the locking `UPDATE` has found its row.
     has_lock: bool,
-    /// What triggers and other parts of the schema may leave after a statement that itself changes only rows.
-    schema_effects: Effects,
-    /// The values of `COUNT_UNLESS_CACHED`, `SCHEMA_HASH` and `CATALOG_CHANGES`.
+    has_temporary: bool,
+    /// The values of `INITIAL_MODES`, `TRIGGER_CHANGES`, `COUNT_UNLESS_CACHED`, `SCHEMA_HASH` and `CATALOG_CHANGES`.
+    initial_modes: String,
+    trigger_changes: String,
     sequence_count: String,
     schema_hash: String,
     catalog_changes: String,
@@ -148,35 +176,100 @@ impl Postgres {
         Ok(Self {
             streak: Streak::default(),
             savepoint: Savepoint::OfCall,
+            remember_modes: String::new(),
             plans: Plans::new(session.has_prepared()),
             session,
+            code: SchemaCode::default(),
             sequences: Sequences::default(),
             stored_sequences: String::new(),
             shared_sequences: BTreeSet::new(),
-            schema_effects: Effects::Any,
-            schema_reads_currval: false,
-            effects: Effects::Any,
+            batch: Batch::default(),
+            last_run: LastRun {
+                reason_for_commit: Some(Reason::Unseen),
+                has_named_stateful_code: false,
+                is_transaction_sound: false,
+            },
             survey_query: format!(
-                "SELECT {BOOKMARK} AS bookmark, ({}) AS stateful, {COUNT_UNLESS_CACHED} AS sequences, \
-                 {SCHEMA_HASH} AS hash, {CATALOG_CHANGES} AS changes",
-                stateful_schema_query()
+                "SELECT {BOOKMARK} AS bookmark, {ANY_TEMPORARY} AS temporary, {INITIAL_MODES} AS modes, \
+                 {TRIGGER_CHANGES} AS triggers, {COUNT_UNLESS_CACHED} AS sequences, {SCHEMA_HASH} AS hash, \
+                 {CATALOG_CHANGES} AS changes"
             ),
             hazards_of_calls: BTreeSet::new(),
+            own_commits: OwnCommits::default(),
         })
     }
 
     /// Reads, in one round trip, what a batch must know before its first call.
     fn survey(&self, host: &mut dyn Host) -> Sql<Survey> {
-        let [bookmark, stateful, sequence_count, schema_hash, catalog_changes] = one_row(host, &self.survey_query)?;
+        let [bookmark, temporary, initial_modes, trigger_changes, sequence_count, schema_hash, catalog_changes] =
+            one_row(host, &self.survey_query)?;
         Ok(Survey {
             // The locking `UPDATE` puts this prefix before the stored bookmark.
             has_lock: bookmark.starts_with(OPEN),
-            // The column is empty unless something in the schema, such as a trigger, may change more than rows.
-            schema_effects: if stateful.is_empty() { Effects::Rows } else { Effects::Any },
+            has_temporary: !temporary.is_empty(),
+            initial_modes,
+            trigger_changes,
             sequence_count,
             schema_hash,
             catalog_changes,
         })
+    }
+
+    /// The statements that set the next call's savepoint.
+    fn new_savepoint(&self) -> String {
+        format!("{SAVEPOINT}; {}", self.remember_modes)
+    }
+
+    /// Prepares for the first call of a batch's first transaction.
+    const fn expect_first_call(&mut self) {
+        // If calls share one savepoint, a failure undoes them all, and they must draw the same values when they run
+        // again. Deferred constraints need a round trip after each call anyway.
+        let may_share = self.batch.has_plain_sequences && !self.batch.deferred.has_any();
+        self.savepoint = if may_share { Savepoint::Shareable } else { Savepoint::OfCall };
+    }
+
+    /// Why calls that were kept would draw other values from a sequence if they were rolled back and ran again.
+    fn why_no_rerun(&self, host: &mut dyn Host) -> Sql<Option<String>> {
+        if let Some(name) = self.shared_sequences.first() {
+            return Ok(Some(format!(
+                "sequence `{name}` cannot be set back, because it has numbered rows outside the function; insert rows \
+                 only through calls"
+            )));
+        }
+        if self.batch.has_plain_sequences {
+            return Ok(None);
+        }
+        let unsettable = self.sequences.find_unsettable(host)?;
+        Ok(unsettable.map(|name| {
+            format!(
+                "sequence `{name}` cannot be set back; grant this replica SELECT and UPDATE on it, and USAGE on its schema"
+            )
+        }))
+    }
+
+    /// Why the schema's deferred constraints need a commit after each call.
+    fn reason_in_constraints(&self, host: &mut dyn Host) -> Sql<Option<Reason>> {
+        Ok(match &self.batch.deferred {
+            Deferred::None => None,
+            Deferred::Inimitable(name) => Some(Reason::Constraint(name.clone())),
+            // A migration that meets the imitated modes makes the earlier calls run again.
+            Deferred::Imitate(_) => self.why_no_rerun(host)?.map(Reason::NoRerun),
+        })
+    }
+
+    /// Whether the last run may have made a constraint, which the imitated modes would have deferred by mistake.
+    fn has_met_imitated_modes(&self, host: &mut dyn Host) -> Sql<bool> {
+        if !self.batch.are_modes_imitated || self.last_run.effects() == Effects::Rows {
+            return Ok(false);
+        }
+        let [trigger_changes] = one_row(host, &format!("SELECT {TRIGGER_CHANGES}"))?;
+        Ok(trigger_changes != self.batch.trigger_changes)
+    }
+
+    /// Sets the sequences back to where they were before the batch, whose calls have just been rolled back.
+    fn rewind_batch(&mut self, host: &mut dyn Host) -> Sql<()> {
+        let Some(first) = &self.batch.first_sequences else { return Ok(()) };
+        self.sequences.rewind_to(host, first, &mut self.shared_sequences)
     }
 
     /// The statement that stores the sequences' positions, with the bookmark for which they hold.
@@ -205,17 +298,24 @@ impl Postgres {
     /// Runs `statements`, takes the lock, and sets the first call's savepoint.
     fn lock_after(&mut self, host: &mut dyn Host, mut statements: Vec<String>, lock: &Statement) -> Sql<()> {
         // Some drivers give only the last statement's result, so a query tells whether the lock has changed its row.
-        statements.push(format!("{}; {SAVEPOINT}; SELECT {BOOKMARK}", lock.inlined()));
+        statements.push(format!("{}; {}; SELECT {BOOKMARK}", lock.inlined(), self.new_savepoint()));
         let bookmark = host.value(&statements.join("; "))?;
         require_lock(bookmark.is_some_and(|bookmark| bookmark.starts_with(OPEN)))
     }
 
+    /// Keeps a call that has only changed rows. Checks its deferred constraints, and sets the next call's savepoint.
     fn keep_rows(&mut self, host: &mut dyn Host) -> Sql<()> {
+        let savepoint = self.new_savepoint();
+        let statements = match &self.batch.deferred {
+            // A failed check comes before the release, so the call can still be undone.
+            Deferred::Imitate(modes) => format!("{CHECK_CONSTRAINTS}; {RELEASE}; {modes}; {savepoint}"),
+            Deferred::None | Deferred::Inimitable(_) => format!("{RELEASE}; {savepoint}"),
+        };
         if self.sequences.is_empty() {
-            return host.run_savepoint_command(&format!("{RELEASE}; {SAVEPOINT}"));
+            return host.run_savepoint_command(&statements);
         }
         let query = self.sequences.last_values_query();
-        let last_values = host.value(&format!("{RELEASE}; {SAVEPOINT}; {FORGET_NUMBERS}; {query}"))?;
+        let last_values = host.value(&format!("{statements}; {FORGET_NUMBERS}; {query}"))?;
         self.sequences.advance(&last_values.unwrap_or_default())
     }
 
@@ -226,8 +326,8 @@ impl Postgres {
         let steps = [CHECK_CONSTRAINTS, &self.session.settings.restore(), CLOSE_CURSORS, RELEASE, FORGET_NUMBERS];
         let found = self.reset_session_after(host, &steps.join("; "))?;
         self.plans.on_kept(found.catalog_changes);
-        // The call may have been a migration, so the schema's own code may now do anything.
-        self.schema_effects = Effects::Any;
+        // The call may have been a migration, after which the survey no longer holds.
+        self.batch.reason_for_commits = Some(Reason::EarlierCall);
         // Its savepoint is released, so the call can no longer be undone alone, and an error here is fatal.
         self.sequences = Sequences::read_if(host, found.has_sequences).map_err(Exception::fatal)?;
         Ok(())
@@ -252,30 +352,51 @@ impl Postgres {
 
     /// Notes what the schema's own code needs of the session.
     fn learn_schema(&mut self, host: &mut dyn Host) -> Sql<()> {
-        let schema_code = host.query(&format!("SELECT code FROM {SCHEMA_CODE} WHERE code IS NOT NULL"))?.concat();
-        self.session.settings.read_extensions(host, &schema_code)?;
-        self.schema_reads_currval = schema_code.iter().any(|code| reads_drawn_numbers(code));
-        for code in &schema_code {
-            self.session.learn(code);
-        }
+        let extensions = self.session.settings.read_extensions(host)?;
+        self.code = SchemaCode::read(host, extensions)?;
+        self.session.settings.learn_schema(&self.code.sources);
         Ok(())
+    }
+
+    /// Whether the driver may use prepared statements in the next run. It stops by itself at a statement that is not
+    /// about rows, but cannot know what the schema's code does.
+    const fn may_prepare(&self) -> bool {
+        self.batch.reason_for_commits.is_none() && !self.last_run.has_named_stateful_code
     }
 
     /// Notes what the statements of a run may have changed, what they need of the session, and their hazards.
     #[inline(always)]
     fn note_statements(&mut self, host: &mut dyn Host, statements: &Statements) -> Sql<()> {
-        let calls_extension = self.session.settings.may_call_extension(&statements.texts);
-        // The statements' text does not show what a trigger or an extension's function does besides changing rows.
-        let text_shows_all = self.schema_effects == Effects::Rows && !calls_extension;
-        self.effects = if text_shows_all { statements.effects() } else { Effects::Any };
-        if calls_extension {
+        let texts = &statements.texts;
+        let stateful_code = self.code.stateful.place_reached_by(texts);
+        let reason_for_commit = statements
+            .reason_for_commit()
+            .or_else(|| stateful_code.map(|place| Reason::Code(place.to_owned())))
+            .or_else(|| self.batch.reason_for_commits.clone());
+        self.last_run = LastRun {
+            reason_for_commit,
+            has_named_stateful_code: stateful_code.is_some(),
+            is_transaction_sound: statements.is_transaction_sound,
+        };
+        if self.last_run.effects() == Effects::Any && self.session.settings.may_call_extension(texts) {
             self.session.settings.learn_loaded(host)?;
         }
-        for text in &statements.texts {
+        if self.session.is_unseeded() && self.may_schema_have_drawn(texts) {
+            self.session.note_random();
+        }
+        for text in texts {
             self.session.learn(text);
             self.hazards_of_calls.extend(hazards_of(text));
         }
         Ok(())
+    }
+
+    /// Whether the schema's code may have used `random()` in the run that has just ended.
+    fn may_schema_have_drawn(&self, statements: &[String]) -> bool {
+        match self.last_run.effects() {
+            Effects::Rows => self.code.random.place_reached_by(statements).is_some(),
+            Effects::Any => self.code.mentions_random,
+        }
     }
 
     /// Whether the run that has just ended could tell if earlier calls have drawn numbers since [`FORGET_NUMBERS`].
@@ -283,8 +404,8 @@ impl Postgres {
         if self.sequences.is_empty() {
             return false;
         }
-        self.effects == Effects::Any
-            || self.schema_reads_currval
+        self.last_run.effects() == Effects::Any
+            || self.code.drawn_numbers.place_reached_by(statements).is_some()
             || statements.iter().any(|text| reads_drawn_numbers(text))
     }
 }
@@ -295,6 +416,7 @@ fn one_row<const N: usize>(host: &mut dyn Host, query: &str) -> Sql<[String; N]>
 
 impl Dialect for Postgres {
     fn recover(&mut self, host: &mut dyn Host) -> Sql<()> {
+        self.remember_modes = remember_modes(host)?;
         // The sequences' stored positions count only for the bookmark with which they were stored. Release 0.1.2 moves
         // the bookmark without them, so they are too old after that release has run.
         let stored = format!("SELECT sequences FROM ordain_state WHERE sequences_at = {BOOKMARK}");
@@ -313,7 +435,8 @@ impl Dialect for Postgres {
         for [place, source] in host.rows(&format!("SELECT * FROM ({sources}) AS found WHERE source IS NOT NULL"))? {
             hazards.push(not_deterministic(&place, &source));
         }
-        let about_settings = format!("SELECT * FROM {SCHEMA_CODE} WHERE code ~* 'current_setting|set_config'");
+        let about_settings =
+            format!("SELECT place, code FROM {SCHEMA_CODE} WHERE code ~* 'current_setting|set_config'");
         for [place, code] in host.rows(&about_settings)? {
             hazards.extend(hazards_of(&code).map(|hazard| format!("in {place}, {hazard}")));
         }
@@ -328,25 +451,33 @@ impl Dialect for Postgres {
     /// Begins a batch's transaction. Runs `lock`, which locks out other replicas on this database, and sets the first
     /// savepoint. Then catches up with what other connections have done to the schema and the SQL sequences.
     fn begin(&mut self, host: &mut dyn Host, lock: &Statement) -> Sql<()> {
-        host.run(&format!("{}; {SAVEPOINT}", lock.inlined()))?;
-        let Survey { has_lock, schema_effects, sequence_count, schema_hash, catalog_changes } = self.survey(host)?;
-        require_lock(has_lock)?;
-        self.schema_effects = schema_effects;
-        self.plans.on_begin(&schema_hash, catalog_changes);
+        host.run(&format!("{}; {}", lock.inlined(), self.new_savepoint()))?;
+        let survey = self.survey(host)?;
+        require_lock(survey.has_lock)?;
+        self.plans.on_begin(&survey.schema_hash, survey.catalog_changes);
 
         // SQL sequences must give the same values at all replicas, so set back what other connections have drawn.
-        let before = std::mem::replace(&mut self.sequences, Sequences::read_if(host, sequence_count != "0")?);
+        let before = std::mem::replace(&mut self.sequences, Sequences::read_if(host, survey.sequence_count != "0")?);
         self.sequences.undo_others(host, &before, &mut self.shared_sequences)?;
 
-        // If calls share one savepoint, a failure undoes them all, and they must draw the same values when they run
-        // again. So each call needs its own savepoint if a sequence cannot be set back, or another program uses one.
-        let can_run_again = self.sequences.can_rewind_all(&sequence_count) && self.shared_sequences.is_empty();
-        self.savepoint = if can_run_again { Savepoint::Shareable } else { Savepoint::OfCall };
         if self.sequences.text() != self.stored_sequences {
             // Another connection has made or moved a sequence. Recovery from a crash restores the stored positions, so
             // the new ones are committed before any call runs. The transaction then begins again, with the lock.
             self.commit_sequences(host, lock)?;
         }
+
+        self.batch = Batch {
+            reason_for_commits: None,
+            deferred: Deferred::read(host, &survey.initial_modes)?,
+            are_modes_imitated: false,
+            trigger_changes: survey.trigger_changes,
+            has_plain_sequences: self.sequences.can_rewind_all(&survey.sequence_count)
+                && self.shared_sequences.is_empty(),
+            first_sequences: Some(self.sequences.clone()),
+        };
+        self.batch.reason_for_commits =
+            if survey.has_temporary { Some(Reason::TemporaryTable) } else { self.reason_in_constraints(host)? };
+        self.expect_first_call();
         Ok(())
     }
 
@@ -367,11 +498,11 @@ impl Dialect for Postgres {
     }
 
     fn before_run(&mut self, host: &mut dyn Host, call: &Transaction<'_>) -> Sql<()> {
-        if self.plans.refresh(host)? == Schema::New {
+        if self.plans.refresh(host, &self.remember_modes)? == Schema::New {
             self.learn_schema(host)?;
         }
         self.session.before_run(host, call)?;
-        host.allow_prepared(self.schema_effects == Effects::Rows)
+        host.allow_prepared(self.may_prepare())
     }
 
     /// Decides whether the run of the user's function counts. It is undone and repeated if its result may depend on
@@ -380,35 +511,52 @@ impl Dialect for Postgres {
     /// - It is the first to use `random()` or some custom setting (`has_learned`). Only the next run has a seed, or the
     ///   setting's initial value on record.
     /// - It may have read, by `currval` or `lastval`, a sequence value that an earlier call has drawn.
-    /// - It may have used outdated query plans.
+    /// - It may have used outdated query plans, or prepared statements after a stored function has changed the schema.
+    /// - It has made a constraint while the modes were imitated.
     fn after_run(&mut self, host: &mut dyn Host, raised: Option<&Exception>) -> Sql<Run> {
+        let could_prepare = self.may_prepare();
         let statements = host.statements()?;
         self.note_statements(host, &statements)?;
         let may_have_read_currval = self.may_have_read_currval(&statements.texts);
         // The streak counts the calls in a row that needed no savepoint of their own. These cases may need one. For
         // example, if the function has caught an error of the database, the release of its savepoint fails the call.
-        if self.effects == Effects::Any || may_have_read_currval || !statements.is_transaction_sound {
+        if self.last_run.effects() == Effects::Any || may_have_read_currval || !statements.is_transaction_sound {
             self.streak.end();
         }
         // `currval` is not cleared between calls that share a savepoint.
         let may_have_read_others = may_have_read_currval && self.savepoint == Savepoint::Shared;
-        let so_far = if self.session.has_learned() || may_have_read_others { Run::Again } else { Run::Counts };
-        self.plans.after_run(host, so_far, self.effects, raised)
+        let has_prepared_wrongly = could_prepare && self.last_run.has_named_stateful_code;
+        let has_wrong_modes = match self.has_met_imitated_modes(host) {
+            // An error of the call has aborted the transaction. `undo` follows, and asks again.
+            Err(error) if !error.is_local() => false,
+            answer => answer?,
+        };
+        let must_repeat = self.session.has_learned() || may_have_read_others || has_prepared_wrongly || has_wrong_modes;
+        let so_far = if must_repeat { Run::Again } else { Run::Counts };
+        self.plans.after_run(host, so_far, self.last_run.effects(), raised)
     }
 
-    fn check(&mut self, host: &mut dyn Host) -> Sql<()> {
+    /// What this does to the constraints' modes ends in `keep` or `undo`.
+    fn check(&mut self, host: &mut dyn Host) -> Sql<Checked> {
         self.streak.end();
-        // The library reads its bookmark next, whatever role or path the call has set.
-        host.query(&format!("{CHECK_CONSTRAINTS}; {}", self.session.settings.restore()))?;
-        Ok(())
+        if self.last_run.effects() == Effects::Any || !self.last_run.is_transaction_sound {
+            // The library reads its bookmark next, whatever role or path the call has set.
+            host.query(&format!("{CHECK_CONSTRAINTS}; {}", self.session.settings.restore()))?;
+            return Ok(Checked::MayHaveEnded);
+        }
+        if self.batch.deferred.has_any() {
+            host.run_savepoint_command(CHECK_CONSTRAINTS)?;
+        }
+        Ok(Checked::StillOpen)
     }
 
     /// Accepts the changes of a call that has succeeded. The result is about the transaction, not the savepoint: with
     /// `Kept::Shared` the next call may run in the same transaction, and with `Kept::Last` a commit must come first.
     fn keep(&mut self, host: &mut dyn Host) -> Sql<Kept> {
-        if self.effects == Effects::Any {
+        if let Some(reason) = self.last_run.reason_for_commit.clone() {
             // The call may have left state that only a commit ends, such as a `SET LOCAL`.
             self.keep_with_unknown_effects(host)?;
+            self.own_commits.note(&reason);
             self.savepoint = Savepoint::OfCall;
             return Ok(Kept::Last);
         }
@@ -421,6 +569,7 @@ impl Dialect for Postgres {
             // This releases the savepoint, and sets a new one for the next call.
             self.keep_rows(host)?;
             self.savepoint = Savepoint::OfCall;
+            self.batch.are_modes_imitated = self.batch.deferred.has_any();
         }
         self.streak.extend();
         Ok(Kept::Shared)
@@ -428,11 +577,12 @@ impl Dialect for Postgres {
 
     fn undo(&mut self, host: &mut dyn Host) -> Sql<Undo> {
         self.streak.end();
-        if self.effects == Effects::Rows {
-            host.run_savepoint_command(ROLL_BACK)?;
+        let roll_back = format!("{ROLL_BACK}; {}", self.remember_modes);
+        if self.last_run.effects() == Effects::Rows {
+            host.run_savepoint_command(&roll_back)?;
         } else {
             // A rollback ends no advisory lock, and drops no prepared statement.
-            let found = self.reset_session_after(host, ROLL_BACK)?;
+            let found = self.reset_session_after(host, &roll_back)?;
             self.plans.on_undone(found.catalog_changes);
         }
         if !self.sequences.is_empty() {
@@ -442,10 +592,53 @@ impl Dialect for Postgres {
         if self.savepoint == Savepoint::Shared {
             // The return to the savepoint has undone the batch's earlier calls too, so they must run again.
             self.streak.note_lost_batch();
-            self.plans.on_lost_batch();
+            return Ok(Undo::NeedsRollback);
+        }
+        if self.has_met_imitated_modes(host)? {
+            // Only a new transaction has the true modes.
             return Ok(Undo::NeedsRollback);
         }
         Ok(Undo::Done)
+    }
+
+    fn begin_trial(&mut self, host: &mut dyn Host) -> Sql<TrialStart> {
+        if let Some(reason) = self.why_no_rerun(host)? {
+            return Ok(TrialStart::Unsupported(reason));
+        }
+        let Self { remember_modes, .. } = &*self;
+        host.run_savepoint_command(&format!("{RELEASE}; {BEGIN_TRIAL}; {remember_modes}; {}", self.new_savepoint()))?;
+        Ok(TrialStart::Begun)
+    }
+
+    /// `keep` checks all that `check` does.
+    fn keep_tentatively(&mut self, host: &mut dyn Host) -> Sql<Kept> {
+        self.keep(host)
+    }
+
+    fn undo_trial(&mut self, host: &mut dyn Host) -> Sql<Undo> {
+        if self.batch.reason_for_commits == Some(Reason::EarlierCall) {
+            // The last call may have been a migration, so the driver must forget its statements.
+            return Ok(Undo::NeedsRollback);
+        }
+        self.end_calls(host)?;
+        host.run_savepoint_command(&format!("{UNDO_TRIAL}; {}", self.new_savepoint()))?;
+        self.rewind_batch(host)?;
+        self.plans.on_rows_rolled_back();
+        self.batch.are_modes_imitated = false;
+        self.batch.has_plain_sequences &= self.shared_sequences.is_empty();
+        self.expect_first_call();
+        Ok(Undo::Done)
+    }
+
+    fn unlock(&mut self, host: &mut dyn Host) -> Sql<()> {
+        // An ordinary rollback would make psycopg forget its prepared statements.
+        host.run_savepoint_command("ROLLBACK AND CHAIN")
+    }
+
+    fn abandon(&mut self, host: &mut dyn Host) -> Sql<()> {
+        host.rollback()?;
+        self.plans.on_lost_batch();
+        self.rewind_batch(host)
     }
 
     fn end_calls(&mut self, host: &mut dyn Host) -> Sql<()> {
@@ -469,6 +662,10 @@ impl Dialect for Postgres {
         self.end_calls(host)?;
         let mut writes: Vec<_> = writes.iter().map(Statement::inlined).collect();
         writes.extend(self.store_sequences());
+        // No further call of this batch shares its transaction, so none can lose earlier calls.
+        self.batch.reason_for_commits = Some(Reason::EarlierCall);
+        self.batch.are_modes_imitated = false;
+        self.batch.first_sequences = None;
         // This commit need not wait for the disk: the batch's last one syncs it too.
         writes.push("SET LOCAL synchronous_commit = off; COMMIT AND CHAIN".into());
         self.lock_after(host, writes, lock)

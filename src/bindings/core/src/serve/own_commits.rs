@@ -1,0 +1,69 @@
+//! Why a call cannot share its commit with the next one, and the warning that says so once.
+use std::collections::HashSet;
+use std::mem::{Discriminant, discriminant};
+
+use crate::shared::warnings;
+
+/// How many calls may need a commit for their own statements before that is reported. A few migrations are no news.
+const STATEMENTS_TOLERATED: u32 = 100;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Reason {
+    /// The driver has not shown all statements of the call.
+    Unseen,
+    /// A statement has this word.
+    Statement(String),
+    /// The call may run the schema's code at this place.
+    Code(String),
+    TemporaryTable,
+    /// This initially immediate constraint cannot be named alone.
+    Constraint(String),
+    /// There are deferred constraints, and calls could not run again, as this text explains.
+    NoRerun(String),
+    /// SQLite has a deferred foreign key.
+    DeferredKey,
+    /// An earlier call of the batch has needed a commit, and may have changed the schema.
+    EarlierCall,
+}
+
+impl Reason {
+    fn text(&self) -> Option<String> {
+        Some(match self {
+            Self::Unseen => "the library cannot see all their statements; use `execute` of psycopg 3, or PostgreSQL's \
+                             own JDBC driver"
+                .to_owned(),
+            Self::Statement(word) => format!("a statement with `{word}` may do more than change rows"),
+            Self::Code(place) => format!("they may run {place}, which may do more than change rows"),
+            Self::TemporaryTable => "the connection has a temporary table or sequence; use an ordinary one".to_owned(),
+            Self::Constraint(name) => format!(
+                "the constraint `{name}` has the name of a deferred one, or is in a schema that this replica may not \
+                 use; rename it, or grant USAGE on the schema"
+            ),
+            Self::NoRerun(why) => format!("the schema has deferred constraints, and {why}"),
+            Self::DeferredKey => {
+                "SQLite checks a deferred foreign key only at a commit; use an immediate one".to_owned()
+            }
+            Self::EarlierCall => return None,
+        })
+    }
+}
+
+/// Reports each kind of reason once.
+#[derive(Default)]
+pub(super) struct OwnCommits {
+    reported: HashSet<Discriminant<Reason>>,
+    for_statements: u32,
+}
+
+impl OwnCommits {
+    pub(super) fn note(&mut self, reason: &Reason) {
+        if matches!(reason, Reason::Statement(_)) && self.for_statements < STATEMENTS_TOLERATED {
+            self.for_statements += 1;
+            return;
+        }
+        let is_new = self.reported.insert(discriminant(reason));
+        if is_new && let Some(text) = reason.text() {
+            warnings::push(&format!("some calls are slower than they could be, and cannot share a commit: {text}"));
+        }
+    }
+}
