@@ -20,6 +20,12 @@ pub enum OmittedTerm {
     /// Cluster time never starts below the order's last timestamp.
     #[doc(hidden)]
     WayBack,
+    /// The waits for wall clocks begin only once the servers are members.
+    #[doc(hidden)]
+    WaitSideBySide,
+    /// A wait that is over ends before the members' wall clocks have arrived.
+    #[doc(hidden)]
+    ListenFirst,
 }
 
 /// Which part, if any, is left out.

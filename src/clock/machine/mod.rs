@@ -81,9 +81,13 @@ pub struct Clock {
     not_before: Timestamp,
     /// What this server makes of its own wall clock.
     wall_trust: WallTrust,
-    /// How long a start waits for doubted wall clocks at most, and since when it has.
+    /// How long a start waits for doubted wall clocks at most, and whether it has had to.
     sync_wait: Span,
-    awaits_sync_since: Option<Reading>,
+    has_awaited_sync: bool,
+    /// When a majority first was in touch. Every wait for wall clocks counts from then.
+    in_touch_since: Option<Reading>,
+    /// When this server first could have started cluster time.
+    listens_since: Option<Reading>,
     /// How much faster than its oscillator this server lets cluster time run as the reference.
     correction: Correction,
     /// When this server last told its peers its wall clock.
@@ -119,7 +123,9 @@ impl Clock {
             not_before: Timestamp::default(),
             wall_trust: WallTrust::Trusted,
             sync_wait: Span::default(),
-            awaits_sync_since: None,
+            has_awaited_sync: false,
+            in_touch_since: None,
+            listens_since: None,
             correction: Correction::default(),
             wall_told_at: None,
             counters: Counters::default(),

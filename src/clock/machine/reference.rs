@@ -221,7 +221,7 @@ impl Clock {
         // Continue a time that may have been used already: the last trusted time plus the time since, or else this
         // clock's own untrusted time, or else the servers' shared guess. Without any, ask the wall clocks.
         let in_use = self.safe(here).or(self.cluster(here)).or(self.guessed(here));
-        let Some(at) = in_use.or_else(|| self.starting_time(now, here.since(since))) else { return };
+        let Some(at) = in_use.or_else(|| self.starting_time(now)) else { return };
         self.correction = Correction::default();
         self.counters.steps += u64::from(self.line.is_some());
         self.line = Some(Line::through(here, at, 0));
@@ -275,7 +275,7 @@ impl Clock {
         // A lower member that is heard may itself hear nobody, and so never guess. Each gets only a head start.
         let wait = Span::new(self.fresh_for().get() * (1 + HEAD_START_PERIODS * lower.count() as u64));
         if waited >= wait && !self.has_time() {
-            self.guess = self.starting_time(now, waited).map(|time| (time, here));
+            self.guess = self.starting_time(now).map(|time| (time, here));
         }
     }
 

@@ -10,6 +10,7 @@ use ordain_wire::clock::{Wall, WallTrust};
 
 use super::{Clock, Now, Role, UNTRUSTED_INTERVAL};
 use crate::line::{Line, SLEW_MAX_PPB};
+use crate::mutations::OmittedTerm;
 use crate::peer::PeerWall;
 use crate::start::{self, Patience, Start};
 use crate::wall_clocks::{Missing, WallClocks};
@@ -22,6 +23,8 @@ const VALID_FOR: Span = Span::secs(5);
 const TRANSIT_MAX: Span = Span::millis(500);
 /// How long a start waits for further servers while the known wall clocks disagree.
 const PATIENCE: Span = Span::secs(10);
+/// How long the wall clocks of servers that have just become members may take to arrive, over a long and lossy link.
+const LISTEN_FOR: Span = Span::millis(500);
 
 impl Clock {
     /// Records whether a peer's release shares its wall clock, as its latest datagram shows.
@@ -49,7 +52,17 @@ impl Clock {
     #[doc(hidden)]
     #[must_use]
     pub const fn has_awaited_sync(&self) -> bool {
-        self.awaits_sync_since.is_some()
+        self.has_awaited_sync
+    }
+
+    /// Records that a majority is in touch, although its servers may not be members yet. The waits for wall clocks
+    /// then pass while those wait for one more server.
+    #[doc(hidden)]
+    pub fn note_majority_in_touch(&mut self, here: Reading) {
+        if self.settings.mutation().is(OmittedTerm::WaitSideBySide) {
+            return;
+        }
+        self.in_touch_since.get_or_insert(here);
     }
 
     /// This host's wall clock and the peers to send it to, if that is due. Call it after each turn.
@@ -115,15 +128,14 @@ impl Clock {
     }
 
     /// The time at which to start cluster time, or `None` to wait for more wall clocks, or for better ones.
-    /// Records when a wait for better ones begins.
-    pub(super) fn starting_time(&mut self, now: Now, waited: Span) -> Option<Timestamp> {
+    /// Records whether it has waited for better ones.
+    pub(super) fn starting_time(&mut self, now: Now) -> Option<Timestamp> {
         let here = now.here;
+        let waited = self.poll_wait(here);
         let missing = self.missing_wall_clocks(here, waited);
         let clocks = self.wall_clocks(now);
         let majority_time = clocks.start(missing)?;
-        // The wait counts from when a majority is in touch, since a time service needs the network too.
-        let since = self.awaits_sync_since.unwrap_or(here);
-        let patience = if here.since(since) < self.sync_wait { Patience::Left } else { Patience::Over };
+        let patience = if waited < self.sync_wait { Patience::Left } else { Patience::Over };
         match start::judge(&clocks, majority_time, self.not_before, patience, self.settings.mutation()) {
             // `judge` may choose a time before the order's last timestamp, `not_before`. Every server must then run its
             // timestamps at half speed until cluster time has caught up (R-PACE), which an older release cannot do.
@@ -131,10 +143,22 @@ impl Clock {
             Start::At(time) if self.hears_older_release(here) => Some(time.max(self.not_before)),
             Start::At(time) => Some(time),
             Start::AwaitSync => {
-                self.awaits_sync_since = Some(since);
+                self.has_awaited_sync = true;
                 None
             }
         }
+    }
+
+    /// How long the start has waited for wall clocks. That counts from when a majority was in touch, and not from the
+    /// boot, since a time service needs the network too.
+    fn poll_wait(&mut self, here: Reading) -> Span {
+        let in_touch_since = *self.in_touch_since.get_or_insert(here);
+        let listened = here.since(*self.listens_since.get_or_insert(here));
+        if self.settings.mutation().is(OmittedTerm::ListenFirst) {
+            return here.since(in_touch_since);
+        }
+        // Only members tell their wall clocks. So even if the wait is long over, the one good clock may be on its way.
+        if listened < LISTEN_FOR { listened } else { here.since(in_touch_since) }
     }
 
     /// What a start that has `waited` so long can expect of the wall clocks that are not known yet.

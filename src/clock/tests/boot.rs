@@ -71,6 +71,71 @@ fn hosts_without_a_time_service_start_after_the_wait() {
     assert!(starts_right(&world), "{:?}", ahead_ms(&world));
 }
 
+/// Server 3 stays away after a power cut, so the others are in touch for `wait_ms` before they become members.
+fn wait_for_one_more(world: &mut World, wait_ms: u64) {
+    world.servers[2].asleep = Some(world.now);
+    for index in 0..2 {
+        let here = world.here(index, world.now);
+        let server = &mut world.servers[index];
+        server.clock.set_member(Incarnation::new(server.inc), false);
+        server.clock.note_majority_in_touch(here);
+    }
+    world.run(wait_ms * MS);
+    assert_eq!(ahead_ms(world), None);
+    for server in &mut world.servers {
+        server.clock.set_member(Incarnation::new(server.inc), true);
+    }
+}
+
+#[test]
+fn the_waits_for_clocks_pass_during_the_wait_for_one_more_server() {
+    // Clocks that disagree also wait 10 s for the missing one.
+    for (second_ahead_ns, wait_ms) in [(0, WAIT_MS), (HOURS_NS, 10_000)] {
+        for (mutation, has_started) in [(Mutation::NONE, true), (Mutation::new(OmittedTerm::WaitSideBySide), false)] {
+            let mut world = booted(3, 0, mutation);
+            world.servers[1].wall.ahead_ns = second_ahead_ns;
+            wait_for_one_more(&mut world, wait_ms);
+            world.run(1_000 * MS);
+            assert_eq!(starts_right(&world), has_started, "{second_ahead_ns} ns ahead: {:?}", ahead_ms(&world));
+        }
+    }
+}
+
+#[test]
+fn the_wait_for_synchronised_clocks_passes_during_that_for_a_missing_clock() {
+    let mut world = booted(3, 0, Mutation::NONE);
+    world.servers[1].wall.ahead_ns = HOURS_NS;
+    world.servers[2].asleep = Some(world.now);
+    world.run(9_900 * MS);
+    assert_eq!(ahead_ms(&world), None);
+    world.run(600 * MS);
+    assert!(starts_right(&world), "{:?}", ahead_ms(&world));
+}
+
+#[test]
+fn a_short_wait_for_one_more_server_leaves_the_rest_of_the_wait_for_clocks() {
+    let mut world = booted(3, 0, Mutation::NONE);
+    wait_for_one_more(&mut world, 1_000);
+    world.run((WAIT_MS - 1_100) * MS);
+    assert_eq!(ahead_ms(&world), None);
+    world.run(500 * MS);
+    assert!(starts_right(&world), "{:?}", ahead_ms(&world));
+}
+
+#[test]
+fn the_synchronised_clock_of_a_server_that_comes_after_the_wait_is_heard() {
+    for (mutation, is_right) in [(Mutation::NONE, true), (Mutation::new(OmittedTerm::ListenFirst), false)] {
+        let mut world = booted(3, HOURS_NS, mutation);
+        synchronise(&mut world.servers[2]);
+        wait_for_one_more(&mut world, 2 * WAIT_MS);
+        // It is far away, so it is the last to learn that all are members.
+        world.run(200 * MS);
+        world.wake(2, world.servers[2].inc);
+        world.run(1_000 * MS);
+        assert_eq!(starts_right(&world), is_right, "{:?}", ahead_ms(&world));
+    }
+}
+
 #[test]
 fn one_synchronised_clock_outweighs_doubted_ones_that_are_ahead() {
     let mut world = booted(3, HOURS_NS, Mutation::NONE);

@@ -498,6 +498,13 @@ impl Order {
         if let Some(again) = self.clock.rests_until(now) {
             return again;
         }
+        if !self.clock.is_known() {
+            // The clock hears only members. It would not begin its waits until heirs had waited for one more server.
+            let local = Now { local: now.local, heard: now.local, ..Now::default() };
+            if self.replica.hears_majority_with_heirs(local) {
+                self.clock.note_majority_in_touch(now);
+            }
+        }
         // Cluster time must not start behind the order's timestamps, as it could after a restart of all servers.
         self.clock.not_before(self.replica.hlc().max(self.replica.ledger().time()));
         let again =

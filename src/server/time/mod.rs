@@ -233,6 +233,11 @@ impl Timekeeper {
         self.clock.set_wall_trust(boot.trust());
     }
 
+    /// Lets the waits for wall clocks begin, before the servers are members.
+    pub(super) fn note_majority_in_touch(&mut self, now: EngineNow) {
+        self.clock.note_majority_in_touch(self.faults.reading(now.oscillator));
+    }
+
     /// Ends the doubt about the wall clock once that is synchronised. It matters only until cluster time is known.
     fn poll_boot_doubt(&mut self, now: Reading) {
         if self.known || self.boot.trust() == WallTrust::Trusted {

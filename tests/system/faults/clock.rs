@@ -300,6 +300,25 @@ fn a_wait_for_the_clocks_is_named_and_one_synchronised_host_that_agrees_ends_it(
     assert_stamp_is_right(&cluster, 2);
 }
 
+#[ignore = "long"]
+#[test]
+fn the_wait_for_the_clocks_passes_while_a_bare_majority_waits_for_one_more() {
+    let mut cluster = Cluster::start_with(3, &["journal.on=true", "journal.patience=15s", "clock.sync_wait=15s"]);
+    assert_stamp_is_right(&cluster, 1);
+    cluster.kill_all();
+    for id in [1, 2] {
+        cluster.spawn(id, &[&UNSYNCHRONISED[..], &["clock.test.wall_offset=2h"]].concat());
+    }
+    cluster.wait_log(1, "a bare majority of the servers goes on");
+    cluster.wait_log(1, "ready: instance");
+    // A busy server may not even notice a wait that is over at once.
+    let log = cluster.log(1);
+    if let Some((_, rest)) = log.split_once("cluster time has begun after a wait of ") {
+        let seconds: f64 = rest.split(' ').next().unwrap().parse().unwrap();
+        assert!(seconds < 14.0, "the whole wait for the clocks came afterwards:\n{log}");
+    }
+}
+
 #[test]
 fn a_host_without_a_time_service_starts_after_the_wait_and_says_so() {
     let mut cluster = Cluster::prepare(1, &["clock.sync_wait=1s"]);

@@ -79,6 +79,14 @@ impl<W: Copy> Replica<W> {
         self.state.heirs.heard(now.heard, self.timeouts().recent())
     }
 
+    /// Whether this process and those that it hears are a majority of members or heirs.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hears_majority_with_heirs(&self, now: Now) -> bool {
+        let heard = self.members_heard(now) | self.heirs_heard(now);
+        self.is_named_or_heir() && self.quorum.is_majority(heard.with(self.quorum.me()))
+    }
+
     /// Sets an heir's timers anew once a round trip is known. Until then it has assumed the longest.
     pub(crate) fn rearm_heir(&mut self, now: LocalTime) {
         if self.is_heir() && self.fence() != 0 {
