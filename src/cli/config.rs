@@ -9,9 +9,9 @@ use ordain_server::config::schema::find;
 use ordain_server::config::server_list::{LOOKUP_TIMEOUT, mixed_families, names};
 use ordain_server::config::value::{Kind, literal, quoted};
 use ordain_server::config::{Config, environment};
-use ordain_server::startup::listen_addresses::is_here;
-use ordain_server::startup::preflight;
-use ordain_types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW};
+use ordain_server::startup::listen_addresses::{is_here, translation_advice};
+use ordain_server::startup::{LastRun, preflight};
+use ordain_types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, ServerSet, WINDOW};
 use serde_json::{Value as Json, json};
 
 use crate::error::{Error, Status};
@@ -22,12 +22,13 @@ use crate::out;
 const EXAMPLES: &str = "Examples:
   ordain config check d/ordain.toml
   ordain config show d/ordain.toml --set wire.payload=1400";
-const CHECK_EXAMPLE: &str = "Example:
+const CHECK_EXAMPLE: &str = "Examples:
   ordain config check d/ordain.toml
+  ordain config check --id 2
 
-It tests this host's memory, ports, disk space, journal, archive directory and permissions, even while the server \
-runs, and exits with the status that `serve` would. It does not know the resource limits of a systemd unit, and does \
-not attach AF_XDP.";
+It tests this host's addresses, memory, ports, disk space, journal, archive directory and permissions, and the number \
+of servers, even while the server runs. It exits with the status that `serve` would. On a host that has no server, it \
+checks only the file, and says so. It does not know the resource limits of a systemd unit, and does not attach AF_XDP.";
 const SHOW_EXAMPLES: &str = "Examples:
   ordain config show d/ordain.toml
   ordain config show d/ordain.toml --set ledger.profile=laptop --json";
@@ -44,7 +45,7 @@ pub struct Args {
 enum What {
     /// Check that a configuration and its key are valid, and that this host's server would start
     #[command(after_help = CHECK_EXAMPLE)]
-    Check(File),
+    Check(Check),
     /// Print every setting in effect, with its unit and where it comes from
     #[command(after_help = SHOW_EXAMPLES)]
     Show(Show),
@@ -70,6 +71,15 @@ impl File {
 }
 
 #[derive(Debug, clap::Args)]
+struct Check {
+    #[command(flatten)]
+    file: File,
+    /// The server that is to start on this host [default: those that run here, or whose address this host has]
+    #[arg(long, value_name = "N")]
+    id: Option<u8>,
+}
+
+#[derive(Debug, clap::Args)]
 struct Show {
     #[command(flatten)]
     file: File,
@@ -84,12 +94,12 @@ struct Show {
 /// What is wrong with the file or its key.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     match &args.what {
-        What::Check(file) => check(file),
+        What::Check(Check { file, id }) => check(file, *id),
         What::Show(Show { file, json }) => show(file, *json),
     }
 }
 
-fn check(file: &File) -> Result<ExitCode, Error> {
+fn check(file: &File, id: Option<u8>) -> Result<ExitCode, Error> {
     let path = file.path()?;
     let config = match Config::load(&path, &environment::overrides(&file.set)) {
         Ok(config) => config,
@@ -105,8 +115,12 @@ fn check(file: &File) -> Result<ExitCode, Error> {
     };
     // Reading the key checks it.
     config.cluster_key()?;
-    let here = check_hosts(&config)?;
+    let hosts = check_hosts(&config)?;
     check_directories(&config)?;
+    let here = match id {
+        Some(_) => ServerSet::of(config.whoami(id)?),
+        None => servers_to_check(&config, hosts)?,
+    };
     for id in here {
         check_start(&config, id)?;
         check_archive(&config, id)?;
@@ -121,6 +135,49 @@ fn check(file: &File) -> Result<ExitCode, Error> {
     let journal = if config.settings().journal.on { ", journal on" } else { "" };
     out::line(format_args!("{}: ok: {servers} server{plural}, auth {auth}{journal}", path.display()))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Where the servers' hosts lead, as seen from this one.
+#[derive(Clone, Copy)]
+struct Hosts {
+    /// The servers whose address this host has.
+    here: ServerSet,
+    /// The servers whose host has any address.
+    resolved: ServerSet,
+}
+
+/// The servers that are meant to start on this host. Addresses alone cannot tell, since they may be what is wrong with
+/// the file, or be translated.
+fn servers_to_check(config: &Config, hosts: Hosts) -> Result<ServerSet, Error> {
+    let path = config.path().display();
+    let listed = ServerSet::all(config.servers().len());
+    let running = preflight::running_here(config);
+    if let Some(id) = (running - listed).into_iter().next() {
+        return Err(Error::usage(format!(
+            "{path}: server {id} runs on this host, but is not listed. A restart cannot change the number of servers: put \
+             the list of servers back, or resize the cluster with `ordain restore --lossless`"
+        )));
+    }
+    let present = running | hosts.here;
+    if !present.is_empty() {
+        return Ok(present);
+    }
+    // A container's name has no address while it is stopped, so a check beside it cannot try its start.
+    let can_be_tried = if config.listens_at_all_addresses() { listed } else { hosts.resolved };
+    let have_run = can_be_tried.filter(|id| LastRun::of(config, id).is_some());
+    if !have_run.is_empty() {
+        return Ok(have_run);
+    }
+    if config.listens_at_all_addresses() {
+        out::note(format_args!("ordain: {path}: this host is checked as server 1; name another with --id N"));
+        return Ok(ServerSet::of(ServerId::default()));
+    }
+    out::warning(format_args!(
+        "ordain: warning: {path}: this host has no server's address, so no server can start here, and only the file was \
+         checked. {}",
+        translation_advice(config)
+    ));
+    Ok(ServerSet::EMPTY)
 }
 
 /// Fails with the text and the status with which the start of a server on this host would.
@@ -167,8 +224,8 @@ fn check_directories(config: &Config) -> Result<(), Error> {
 }
 
 /// Resolves the hosts, as a server here would. A name without an address is not an error: it may have one elsewhere,
-/// or later. Returns the servers whose address this host has.
-fn check_hosts(config: &Config) -> Result<Vec<ServerId>, Error> {
+/// or later.
+fn check_hosts(config: &Config) -> Result<Hosts, Error> {
     let path = config.path().display();
     let mut names = names(config.servers(), |server| server.peer_port);
     for (server, found) in config.servers().iter().zip(names.all(LOOKUP_TIMEOUT)) {
@@ -189,11 +246,11 @@ fn check_hosts(config: &Config) -> Result<Vec<ServerId>, Error> {
             Ok(_) => {}
         }
     }
-    let ids = config.servers().iter().map(|server| server.id);
-    let here = ids.filter(|id| names.known(id.index()).iter().copied().any(is_here)).collect();
+    let resolved = ServerSet::all(config.servers().len()).filter(|id| !names.known(id.index()).is_empty());
+    let here = resolved.filter(|id| names.known(id.index()).iter().copied().any(is_here));
     match mixed_families(&names) {
         Some(text) => Err(Error::usage(format!("{path}: {text}"))),
-        None => Ok(here),
+        None => Ok(Hosts { here, resolved }),
     }
 }
 

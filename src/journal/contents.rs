@@ -1,6 +1,7 @@
 //! Sums up the records of a journal, without replaying them.
 
 use ordain_os::simulated::Fix;
+use ordain_protocol::configuration::Configuration;
 use ordain_protocol::journal::record::{Kind, Record};
 use ordain_types::{Epoch, Instance, OrderNo, Timestamp};
 use ordain_wire::frame::FrameView;
@@ -10,6 +11,8 @@ use ordain_wire::snapshot::{Row, rows};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Contents {
     pub instance: Option<Instance>,
+    /// How many servers that instance has.
+    pub servers: Option<usize>,
     /// The latest epoch that was installed.
     pub epoch: Option<Epoch>,
     /// The last order number in the checkpoint's ledger.
@@ -74,6 +77,7 @@ impl Contents {
                 }
                 Row::Configuration(configuration) => {
                     self.instance = Some(configuration.instance);
+                    self.servers = Configuration::from_body(&configuration).map(|installed| installed.servers());
                     self.epoch = self.epoch.max(Some(configuration.epoch));
                 }
                 _ => {}

@@ -206,7 +206,8 @@ pub enum ConfigFault {
         servers: usize,
     },
     /// No host in the file is this one.
-    #[error("{}: no [[server]] has an address of this host; say which one runs here with --id N, or correct its host", .0.display())]
+    #[error("{}: no [[server]] has an address of this host; say which one runs here with --id N, or correct its host. \
+             Behind address translation (NAT), it takes both --id N and the setting listen = \"all\"", .0.display())]
     NotHere(PathBuf),
     /// Several servers in the file have an address of this host.
     #[error("{}: servers {ids} all have addresses of this host; say which one to run with --id N", .path.display())]

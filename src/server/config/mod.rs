@@ -49,7 +49,7 @@ use ordain_types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW};
 use ordain_wire::auth::ClusterKey;
 
 use self::error::{ConfigFault, Faults};
-use self::schema::{Auth, SETTINGS, Scope, Settings, find};
+use self::schema::{Auth, OwnAddresses, SETTINGS, Scope, Settings, find};
 use self::server_list::Server;
 use self::value::{Kind, Value};
 use crate::host::permissions::explain_public;
@@ -181,6 +181,12 @@ impl Config {
     /// If there is no such server, or not exactly one here.
     pub fn whoami(&self, id: Option<u8>) -> Result<ServerId, Faults> {
         server_list::whoami(&self.path, &self.servers, id)
+    }
+
+    /// Whether servers listen at all addresses of their machines. A server's `host` then need not be one of them.
+    #[must_use]
+    pub fn listens_at_all_addresses(&self) -> bool {
+        self.settings.cluster.listen == OwnAddresses::All
     }
 
     /// Resolves a path from the file. Relative paths start at the file's directory.

@@ -121,6 +121,16 @@ choice! {
 }
 
 choice! {
+    /// The addresses at which a server listens for servers and clients.
+    OwnAddresses {
+        /// Those of its `host`.
+        Host = "host",
+        /// All that its machine has.
+        All = "all",
+    }
+}
+
+choice! {
     /// Who decides that servers with empty state directories begin an order.
     Bootstrap {
         /// They do, unless one finds a trace of an earlier order.
@@ -332,6 +342,9 @@ settings! {
         /// With `manual`, a server whose `state_dir` is empty begins a new order only after `ordain new-instance`, so
         /// unmounted disks cannot restart the numbering. `auto` needs no such step.
         bootstrap: Bootstrap = "auto", Local, Kind::Choice(Bootstrap::WORDS);
+        /// Where a server listens. `host`: at the addresses of its `host`. `all`: at all addresses of its machine. Choose
+        /// `all` if `host` is a public address that the network translates (NAT), as clouds do.
+        listen: OwnAddresses = "host", Local, Kind::Choice(OwnAddresses::WORDS);
         /// How long a server keeps running after SIGTERM if the others are no majority without it. Its service manager
         /// must wait 90 s longer than that.
         stay: Span = "30s", Local, Kind::Duration { min: 30 * SECOND, max: 86_400 * SECOND };

@@ -2,9 +2,10 @@
 //!
 //! **The rule.** A server listens at every address of its name, because other hosts may pick any of them. If the name
 //! leads only to the loopback here although it is meant for others, it does not show where they ask. The server then
-//! listens at all addresses of the host.
+//! listens at all addresses of the host. So it does with `listen = "all"`, for a host behind address translation.
 //! **Why not always all.** That would open the ports on networks that the operator has not named, and servers on one
 //! host could not have the same port at different addresses.
+//! **Why not whenever the address is missing.** It may be mistyped, another host's, or not up yet.
 //! **Limits**: `ADDRESSES_MAX` addresses of a name. **Not here**: sockets (`engine::net`).
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -36,26 +37,76 @@ pub(crate) fn addresses(
     id: ServerId,
     peers: &[Option<SocketAddr>],
 ) -> Result<Vec<OwnAddress>, StartError> {
-    let host = &config.server(id).host;
-    find(config.server(id), peers).map_err(|error| {
-        let is_name = !host.contains('%') && host.parse::<IpAddr>().is_err();
-        let what = match &error {
-            StartError::Socket(SocketError::NotHere { address }) if is_name => {
-                format!("server {id}: its name {host} leads to {}, which this host does not have", address.ip())
-            }
-            other => other.to_string(),
-        };
-        match config.whoami(None).ok().filter(|other| *other != id) {
-            Some(other) => {
-                let text = format!(
-                    "this is the host of server {other}, not of server {id}: use `--id {other}` or ordain@{other} here ({what})"
-                );
-                StartError::Elsewhere { text, is_name, is_anothers: true }
-            }
-            None if is_name => StartError::Elsewhere { text: what, is_name, is_anothers: false },
-            None => error,
+    let server = config.server(id);
+    if !config.listens_at_all_addresses() {
+        return find(server, peers).map_err(|error| explain(config, id, error));
+    }
+    // A host that has only another server's address is not behind a translation, but has got the wrong id.
+    if let Some(other) = other_server_here(config, id) {
+        return Err(wrong_host(server, other, &format!("this host does not have {}", server.host)));
+    }
+    let own: Vec<_> = wildcards(server.peer_port).map(|address| OwnAddress { address, is_here: true }).collect();
+    if own.is_empty() {
+        return Err(SocketError::NotHere { address: with_port(NOWHERE, server.peer_port) }.into());
+    }
+    Ok(own)
+}
+
+/// The way out for a host whose address in the configuration is translated to another.
+#[must_use]
+pub fn translation_advice(config: &Config) -> String {
+    format!(
+        "If a public address is translated to this host's private one (NAT), as in a cloud, put the line \
+         `listen = \"all\"` at the top of {}",
+        config.path().display()
+    )
+}
+
+fn is_name(host: &str) -> bool {
+    !host.contains('%') && host.parse::<IpAddr>().is_err()
+}
+
+/// The only server whose address this host has, unless that is server `id`.
+fn other_server_here(config: &Config, id: ServerId) -> Option<ServerId> {
+    config.whoami(None).ok().filter(|other| *other != id)
+}
+
+fn wrong_host(server: &Server, other: ServerId, cause: &str) -> StartError {
+    let id = server.id;
+    let text = format!(
+        "this is the host of server {other}, not of server {id}: use `--id {other}` or ordain@{other} here ({cause})"
+    );
+    StartError::Elsewhere { text, is_name: is_name(&server.host), is_anothers: true }
+}
+
+/// Adds the likely cause and its fix to the error of a server that has no address to listen at.
+fn explain(config: &Config, id: ServerId, error: StartError) -> StartError {
+    let server = config.server(id);
+    let is_name = is_name(&server.host);
+    let missing = match &error {
+        StartError::Socket(SocketError::NotHere { address }) => Some(address.ip()),
+        _ => None,
+    };
+    let cause = match missing {
+        Some(ip) if is_name => {
+            format!("server {id}: its name {} leads to {ip}, which this host does not have", server.host)
         }
-    })
+        _ => error.to_string(),
+    };
+    if let Some(other) = other_server_here(config, id) {
+        return wrong_host(server, other, &cause);
+    }
+    if missing.is_some() {
+        let text = format!("{cause}. {}", translation_advice(config));
+        return StartError::Elsewhere { text, is_name, is_anothers: false };
+    }
+    if is_name { StartError::Elsewhere { text: cause, is_name, is_anothers: false } } else { error }
+}
+
+/// The addresses that stand for all of this host, in each family that it has.
+fn wildcards(port: u16) -> impl Iterator<Item = SocketAddr> {
+    let families = [IpAddr::from(Ipv4Addr::UNSPECIFIED), Ipv6Addr::UNSPECIFIED.into()];
+    families.into_iter().map(move |any| SocketAddr::new(any, port)).filter(|any| is_here(*any))
 }
 
 /// Resolves a server's host to the addresses to listen at, those of this host first. Fails if this host has none.
@@ -68,8 +119,7 @@ fn find(server: &Server, peers: &[Option<SocketAddr>]) -> Result<Vec<OwnAddress>
             "server {id}: its host {host} leads to {loopback} here, which other hosts cannot reach (Debian writes so into \
              /etc/hosts): it listens on all addresses of this host instead"
         );
-        let all = [IpAddr::from(Ipv4Addr::UNSPECIFIED), Ipv6Addr::UNSPECIFIED.into()];
-        found = all.map(|any| SocketAddr::new(any, *peer_port)).into_iter().filter(|any| is_here(*any)).collect();
+        found = wildcards(*peer_port).collect();
     }
     let mut own: Vec<_> = found.iter().map(|&address| OwnAddress { address, is_here: is_here(address) }).collect();
     own.sort_by_key(|own| !own.is_here);

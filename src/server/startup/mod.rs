@@ -78,6 +78,7 @@ mod sizing;
 pub mod socket_buffers;
 
 // The commands prepare a start with these.
+pub use self::service::LastRun;
 pub use crate::host::{instance_file, lineage_file, memory_check, permissions};
 
 /// Maximum number of events queued for the log.

@@ -14,10 +14,10 @@ use ordain_engine::waker::Sleeper;
 use ordain_journal::space::nearest;
 use ordain_keys::keyring::Keyring;
 use ordain_os::net::{Socket, SocketError, SocketOptions};
-use ordain_types::ServerId;
+use ordain_types::{Instance, SERVERS_MAX, ServerId, ServerSet};
 
 use super::listen_addresses;
-use super::service::Service;
+use super::service::{LastRun, Service};
 use super::sizing::{Plan, shares};
 use super::{StartError, recovery};
 use crate::config::{Config, directories};
@@ -25,6 +25,12 @@ use crate::host::addresses::{NOWHERE, with_port};
 use crate::host::instance_file::{InstanceFile, Remembered};
 use crate::host::{memory_check, permissions};
 use crate::key_rotation::revocations::Revocations;
+
+/// The servers of this cluster that run on this host, whether or not the configuration still lists them here.
+#[must_use]
+pub fn running_here(config: &Config) -> ServerSet {
+    ServerSet::all(SERVERS_MAX).filter(|id| Service::of(config, id).runs_here())
+}
 
 /// Returns the warnings, or the error with which the start would fail.
 pub fn check(config: &Config, id: ServerId) -> Result<Vec<String>, StartError> {
@@ -130,8 +136,8 @@ fn archive_capacity(dir: &Path) -> io::Result<u64> {
     Ok(capacity)
 }
 
-/// Tries to bind each port that the running server does not hold, and returns the warnings. A port in use is no error:
-/// its holder may be this very server, started with another `state_dir`.
+/// Tries to bind each port that the running server does not hold, and returns the warnings. A port in use is only a
+/// warning if its holder may be this very server.
 fn ports(plan: &Plan<'_>, own: SocketAddr, service: &Service) -> Result<Vec<String>, StartError> {
     let server = plan.config.server(plan.id);
     let mut warnings = Vec::new();
@@ -144,7 +150,7 @@ fn ports(plan: &Plan<'_>, own: SocketAddr, service: &Service) -> Result<Vec<Stri
             bound = bind();
         }
         match bound {
-            Err(busy @ SocketError::InUse { .. }) => warnings.push(busy.to_string()),
+            Err(busy @ SocketError::InUse { .. }) if !service.is_port_taken(port) => warnings.push(busy.to_string()),
             other => other?,
         }
     }
@@ -160,10 +166,28 @@ fn files(plan: &Plan<'_>, keyring: &Keyring) -> Result<Vec<String>, StartError> 
     let keyring = &mut keyring.clone();
     let (_, outdated) = Revocations::recall(plan.config, plan.id, keyring)?;
     let before = InstanceFile::peek(&plan.config.state_dir(plan.id), plan.id, keyring)?;
+    check_server_count(plan, before.instance)?;
     let settings = plan.settings(0, 0, &before)?;
     let mut warnings = recovery::preflight(plan, &settings, keyring)?;
     warnings.extend(outdated);
     Ok(warnings)
+}
+
+/// Fails if the server has been in its `instance` with another number of servers. A journal shows that too, but it cannot
+/// be read while the server runs, and may be off.
+fn check_server_count(plan: &Plan<'_>, instance: Instance) -> Result<(), StartError> {
+    let Some(last_run) = LastRun::of(plan.config, plan.id) else { return Ok(()) };
+    // A process that was started with a wrong number has joined nothing, so its number does not count.
+    if instance == Instance::NONE || last_run.instance != instance {
+        return Ok(());
+    }
+    let configured = plan.config.servers().len();
+    let Some(found) = last_run.servers.filter(|found| *found != configured) else { return Ok(()) };
+    let text = format!(
+        "it belongs to a cluster of {found} servers, and {configured} are configured. A restart cannot change that \
+         number: put the list of servers back, or resize the cluster with `ordain restore --lossless`"
+    );
+    Err(StartError::Journal { text, is_transient: false, is_denied: false })
 }
 
 #[cfg(test)]

@@ -108,6 +108,8 @@ pub(super) fn preflight(plan: &Plan<'_>, settings: &Settings, keyring: &Keyring)
     }
     match recovery.dry_run(settings, &mut warnings) {
         Err(problem) if plan.journal().on => return Err(refusal(&problem)),
+        // With the journal off the process would run, but without its saved state, and it could never join.
+        Err(problem @ JournalError::Servers { .. }) => return Err(refusal(&problem)),
         Err(problem) => warnings.push(problem.to_string()),
         Ok(()) => {}
     }
@@ -265,6 +267,14 @@ impl<'a> Recovery<'a> {
             Err(problem) => Some(problem),
             Ok(()) => known.missing(&journal).map(|_| JournalError::Missing { dir: self.dir.clone() }),
         };
+        // A start replays only a journal without a problem, and notices its number of servers then.
+        let configured = self.plan.config.servers().len();
+        if problem.is_none()
+            && let Some(found) = journal.found().checkpoint.and_then(|contents| contents.servers)
+            && found != configured
+        {
+            return Err(JournalError::Servers { dir: self.dir.clone(), found, configured });
+        }
         warnings.extend(problem.map(|problem| self.message(&problem, None)));
         Ok(*journal.found())
     }

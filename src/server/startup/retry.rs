@@ -101,8 +101,9 @@ fn retry_of(error: &StartError) -> Option<Retry> {
             let timeout = if *is_anothers { ANOTHERS_NAME_TIMEOUT } else { NETWORK_TIMEOUT };
             Some(network(timeout, format!("{error}; or the name is not up to date yet")))
         }
-        StartError::Elsewhere { .. } if is_managed() => {
-            Some(network(ANOTHERS_ADDRESS_TIMEOUT, format!("{error}; or the network is not up yet")))
+        StartError::Elsewhere { is_anothers, .. } if is_managed() => {
+            let timeout = if *is_anothers { ANOTHERS_ADDRESS_TIMEOUT } else { NETWORK_TIMEOUT };
+            Some(network(timeout, format!("{error}; or the network is not up yet")))
         }
         _ => None,
     }

@@ -166,6 +166,48 @@ fn link_local_addresses_work_with_their_zone() {
 }
 
 #[test]
+fn servers_behind_address_translation_need_one_line_in_the_shared_file() {
+    on_routed(|net| {
+        router(
+            "nft add table ip cloud
+             nft 'add chain ip cloud inbound { type nat hook prerouting priority -100 ; }'
+             nft 'add chain ip cloud outbound { type nat hook postrouting priority 100 ; }'
+             for n in 1 2 3; do
+               nft add rule ip cloud inbound ip daddr 198.51.100.$n dnat to 10.7.$n.2
+               nft add rule ip cloud outbound ip saddr 10.7.$n.2 snat to 198.51.100.$n
+             done",
+        );
+        let cluster = net.start(|n| format!("198.51.100.{n}"), &[&METRICS[..], &["listen=all"]].concat());
+        net.wait_well(CLIENT);
+        net.assert_serves(CLIENT, &ordain);
+        for id in cluster.ids() {
+            wait_status(&cluster, id, |server| server["metrics"]["order"]["clock_distrust"] == 0);
+        }
+        assert_metrics(net, &cluster, 2, "198.51.100.2");
+
+        let without_line = std::fs::read_to_string(cluster.config()).unwrap();
+        std::fs::write(cluster.config(), format!("listen = \"all\"\n{without_line}")).unwrap();
+        let run = |args: &str| {
+            let mut command = ordain();
+            command.args(args.split(' ')).arg("--config").arg(cluster.config());
+            let output = net.on(2, &command).output().unwrap();
+            (output.status.code(), String::from_utf8(output.stderr).unwrap())
+        };
+        let (code, said) = run("config check");
+        assert_eq!(code, Some(0), "{said}");
+        for (args, words) in [
+            ("config check --set listen=host", "put the line `listen = \"all\"`"),
+            ("serve --id 2 --set listen=host", "put the line `listen = \"all\"`"),
+            ("serve", "both --id N and the setting listen"),
+            ("serve --id 2 --set server.3.host=10.7.2.2", "this is the host of server 3"),
+        ] {
+            let (code, said) = run(args);
+            assert!(code == Some(2) && said.contains(words), "{args}: {code:?}: {said}");
+        }
+    });
+}
+
+#[test]
 fn hosts_that_cannot_work_are_refused_with_cause_and_fix() {
     on_routed(|net| {
         net.name(1, |n| if n == 3 { "fd07:3::2".to_owned() } else { format!("10.7.{n}.2") });

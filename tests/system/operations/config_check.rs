@@ -4,11 +4,13 @@ use std::net::UdpSocket;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
+use ordain_server::config::template;
+
 use crate::support::disk::with_disks;
-use crate::support::network::run;
+use crate::support::network::{in_own_network, run};
 use crate::support::outage::{SMALL, journal_dir, prepare_durable, start_durable, wait_all_durable};
-use crate::support::status::text;
-use crate::support::{Cluster, ordain};
+use crate::support::status::{metric, text};
+use crate::support::{Cluster, ordain, wait_until};
 
 /// Checks with more settings, separated by spaces, and returns what is on stderr.
 #[track_caller]
@@ -39,8 +41,10 @@ fn what_a_running_server_holds_counts_as_free_and_the_rest_is_checked() {
         expect(&cluster, "engine.path=af_xdp", 2, "loopback");
         let busy = UdpSocket::bind("127.0.0.1:0").unwrap();
         let address = busy.local_addr().unwrap();
-        expect(&cluster, &format!("server.1.peer_port={}", address.port()), 0, &address.to_string());
+        let busy_port = format!("server.1.peer_port={}", address.port());
+        expect(&cluster, &busy_port, 69, &address.to_string());
         assert!(cluster.terminate(1).success());
+        expect(&cluster, &busy_port, 69, &address.to_string());
     });
 }
 
@@ -89,5 +93,80 @@ fn root_checks_the_permissions_of_the_servers_user() {
         assert_eq!(expect(&cluster, "archive.size=1MiB archive.dir=new", 0, ""), "");
         expect(&cluster, "archive.size=1TiB archive.dir=new", 0, "lower archive.size");
         expect(&cluster, "archive.size=1MiB archive.dir=new journal.dir=new", 2, "a directory of its own");
+    });
+}
+
+/// Checks the cluster's file as it is.
+#[track_caller]
+fn expect_of_file(cluster: &Cluster, more: &[&str], code: i32, words: &str) {
+    let output = ordain().args(["config", "check"]).arg(cluster.config()).args(more).output().unwrap();
+    let said = text(&output.stderr);
+    assert!(output.status.code() == Some(code) && said.contains(words), "{}: {said}", output.status);
+}
+
+/// Rewrites the file with so many servers, at the cluster's ports and those that follow.
+fn list_servers(cluster: &Cluster, count: usize, settings: &[&str]) {
+    let entries = template::entries(&vec!["127.0.0.1".to_owned(); count], cluster.peer_address(1).port()).unwrap();
+    let settings: Vec<_> = settings.iter().map(|setting| setting.split_once('=').unwrap()).collect();
+    fs::write(cluster.config(), template::render(&entries, &settings)).unwrap();
+}
+
+#[test]
+fn another_number_of_servers_is_found_whether_the_server_runs_or_not() {
+    for journal in ["journal.on=true", "journal.on=false"] {
+        let settings = [&SMALL[..], &[journal]].concat();
+        let mut cluster = Cluster::start_with(3, &settings);
+        wait_until("server 1 to show that it is a member", || metric(&cluster, 1, "member") == 1);
+        let assert_only_three_pass = |cluster: &Cluster| {
+            for count in [1, 5] {
+                list_servers(cluster, count, &settings);
+                expect_of_file(cluster, &["--id", "1"], 2, &format!("of 3 servers, and {count} are configured"));
+                expect_of_file(cluster, &[], 2, "resize the cluster");
+            }
+            list_servers(cluster, 3, &settings);
+            expect_of_file(cluster, &[], 0, "");
+        };
+        assert_only_three_pass(&cluster);
+        list_servers(&cluster, 1, &settings);
+        expect_of_file(&cluster, &[], 2, "server 2 runs on this host, but is not listed");
+        list_servers(&cluster, 3, &settings);
+        cluster.kill_all();
+        assert_only_three_pass(&cluster);
+    }
+}
+
+#[test]
+fn a_start_with_another_number_of_servers_misleads_no_later_check() {
+    for journal in ["journal.on=true", "journal.on=false"] {
+        let settings = [&SMALL[..], &[journal]].concat();
+        let mut cluster = Cluster::start_with(1, &settings);
+        assert!(cluster.terminate(1).success());
+        list_servers(&cluster, 3, &settings);
+        cluster.spawn(1, &[]);
+        cluster.wait_log(1, "of 1 servers, and 3 are configured");
+        cluster.kill(1);
+        // Only the saved state knows the number now.
+        expect_of_file(&cluster, &["--id", "1"], 2, "of 1 servers, and 3 are configured");
+        list_servers(&cluster, 1, &settings);
+        expect_of_file(&cluster, &[], 0, "");
+    }
+}
+
+#[test]
+fn an_address_that_the_servers_host_does_not_have_is_found() {
+    in_own_network(|_| {
+        let mut cluster = Cluster::prepare(1, &SMALL);
+        let public = ["--set", "server.1.host=198.51.100.1"];
+        let fix = "`listen = \"all\"`";
+        // Nothing shows yet that this host is meant to run a server.
+        expect_of_file(&cluster, &public, 0, "no server can start here");
+        expect_of_file(&cluster, &[&public[..], &["--id", "1"]].concat(), 2, fix);
+        expect_of_file(&cluster, &[&public[..], &["--set", "listen=all"]].concat(), 0, "checked as server 1");
+        cluster.spawn(1, &[]);
+        cluster.wait_log(1, "ready: instance");
+        expect_of_file(&cluster, &public, 2, fix);
+        assert!(cluster.terminate(1).success());
+        expect_of_file(&cluster, &public, 2, fix);
+        expect_of_file(&cluster, &[&public[..], &["--set", "listen=all"]].concat(), 0, "");
     });
 }
