@@ -464,6 +464,12 @@ pub enum Fix {
     HeedOwnFiles,
     /// No server gets the first state from an old file.
     ExpireSuccessorFile,
+    /// A parent's server is retired if the successor's server with its id runs elsewhere.
+    RetireReplacedServer,
+    /// A parent's server is retired if the successor has its id at another host.
+    RetireMovedServer,
+    /// A parent's server is retired if the operator says so.
+    RetireOnRequest,
 }
 
 impl Fix {

@@ -12,12 +12,14 @@ use ordain_journal::backup::Header;
 use ordain_keys::keyring::{KeyId, Keyring};
 use ordain_keys::{Identity, LOCAL};
 use ordain_os::clock;
+use ordain_os::resolver::resolve_all;
 use ordain_server::config::{Config, server_list};
 use ordain_server::key_rotation::revocations::Revoked;
 use ordain_server::startup::holding::Holding;
+use ordain_server::startup::listen_addresses::is_here;
 use ordain_types::{Instance, SERVERS_MAX, ServerId, ServerSet};
 
-use crate::error::Error;
+use crate::error::{Error, refused};
 use crate::notices::Notices;
 use crate::resources::side_by_side;
 use crate::rules::Running;
@@ -87,9 +89,20 @@ impl Site {
         let place = |id: ServerId| Place {
             address: self.addresses[id.index()],
             host: self.config.server(id).host.clone(),
+            is_elsewhere: self.is_elsewhere(id),
             state_dir: self.config.state_dir(id),
         };
         ServerSet::all(self.servers()).into_iter().map(place).collect()
+    }
+
+    /// Whether a server's host is known not to be this one.
+    fn is_elsewhere(&self, id: ServerId) -> bool {
+        if self.config.listens_at_all_addresses() || self.addresses[id.index()].ip().is_unspecified() {
+            return false;
+        }
+        // A name may have several addresses, of which this host needs only one.
+        let server = self.config.server(id);
+        resolve_all(&server.host, server.client_port).is_ok_and(|found| !found.into_iter().any(is_here))
     }
 
     /// The servers that answer at the configured addresses, and at those in these files.
@@ -130,6 +143,23 @@ impl Site {
         let is_own =
             |id| id == ServerId::default() || self.config.state_dir(id) != self.config.state_dir(ServerId::default());
         ServerSet::all(SERVERS_MAX).filter(|id| is_own(id) && may_exist(&self.config.state_dir(id)))
+    }
+
+    /// The servers whose state directories here belong to an instance. Fails if there is none.
+    pub(crate) fn servers_with_state(&self) -> Result<ServerSet, Error> {
+        let mut found = ServerSet::EMPTY;
+        for id in self.local_ids() {
+            if !Holding::of(&self.config, id)?.instances().is_empty() {
+                found = found.with(id);
+            }
+        }
+        if found.is_empty() {
+            return Err(refused(format!(
+                "no server has anything to retire in {}; mount its disk, and use the configuration that it ran with",
+                self.config.settings().cluster.state_dir.display()
+            )));
+        }
+        Ok(found)
     }
 
     /// What this host holds of all servers, also of those that have only a journal here.

@@ -186,7 +186,7 @@
 //! | S169 | a server turns deaf during a change | R-LEAD | `scenarios` |
 //! | S170 | all servers go on from survivors or a backup, as another number, or from a snapshot of their disks | R-LANDMARK | `world::disasters` |
 //! | S171 | a restore is given old copies, unreadable files, a hole, or a backup that was cut off | R-CUT | `world::disasters` |
-//! | S172 | a successor has ordered, and is installed again | R-INSTALL | `world::disasters` |
+//! | S172 | a successor has ordered, and is installed again, or on the hosts of a lost site | R-INSTALL | `world::disasters` |
 //! | S210 | a request is in the order behind one of its sender that the ledger has refused | R-TURN | `mutations` |
 //! | S211 | a program goes on sending before it has seen a failure | R-RESUME | `mutations` |
 //! | S220 | a promise, or an entry of another stream, lies within a run | R-RUN | `scenarios`, `mutations` |

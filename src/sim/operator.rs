@@ -9,12 +9,12 @@ use ordain_journal::{Journal, Lineage};
 use ordain_os::simulated;
 use ordain_protocol::restore::RecoveredState;
 use ordain_recovery::archives::{Archives, Origin};
-use ordain_recovery::rules::Request;
 use ordain_recovery::rules::choice::{Backup, Configured, choose};
-use ordain_recovery::rules::install::{Evidence, Place, Receipt, Step, Target};
+use ordain_recovery::rules::install::{Evidence, Intent, Place, Receipt, Step, Target};
 use ordain_recovery::rules::parent::Parent;
 use ordain_recovery::rules::plan::{Approved, Host, Plan};
 use ordain_recovery::rules::sources::{Journals, Newest};
+use ordain_recovery::rules::{Request, Running};
 use ordain_recovery::{Error, Notices};
 use ordain_server::startup::holding::Holding;
 use ordain_server::startup::lineage_file::LineageFile;
@@ -149,7 +149,7 @@ impl Restore<'_> {
     }
 }
 
-/// One call of `ordain install-successor`, while no server runs.
+/// One call of `ordain install-successor`.
 #[derive(Clone)]
 pub(crate) struct Install {
     pub(crate) targets: Vec<StateDir>,
@@ -159,6 +159,11 @@ pub(crate) struct Install {
     pub(crate) addresses: Vec<SocketAddr>,
     /// How old the file is.
     pub(crate) age: Span,
+    /// The servers that answer.
+    pub(crate) running: Vec<Running>,
+    /// The targets have run at this address, and their host has none of `addresses`.
+    pub(crate) other_site: Option<String>,
+    pub(crate) intent: Intent,
 }
 
 impl Install {
@@ -166,7 +171,15 @@ impl Install {
     pub(crate) fn at_once(file: &Restored) -> Self {
         let addresses = file.header.servers.clone();
         let targets = ServerSet::all(addresses.len()).into_iter().map(StateDir::empty).collect();
-        Self { targets, others: Vec::new(), addresses, age: Span::default() }
+        Self {
+            targets,
+            others: Vec::new(),
+            addresses,
+            age: Span::default(),
+            running: Vec::new(),
+            other_site: None,
+            intent: Intent::Install,
+        }
     }
 
     /// Returns the journals' disks.
@@ -174,11 +187,17 @@ impl Install {
         let holdings = holdings(&[&self.targets[..], &self.others].concat())?;
         let mut targets = Vec::new();
         for (dir, holding) in self.targets.iter().zip(&holdings) {
-            targets.push(Target { id: dir.id, holding, receipt: dir.receipt.clone() });
+            targets.push(Target {
+                id: dir.id,
+                holding,
+                receipt: dir.receipt.clone(),
+                last_host: self.other_site.clone(),
+            });
         }
         let mut places = Vec::new();
         for (id, address) in ServerSet::all(self.addresses.len()).into_iter().zip(self.addresses) {
-            places.push(Place { address, host: address.ip().to_string(), state_dir: path_of(id) });
+            let is_elsewhere = self.other_site.is_some();
+            places.push(Place { address, host: address.ip().to_string(), is_elsewhere, state_dir: path_of(id) });
         }
         let evidence = Evidence {
             file: Path::new("successor"),
@@ -187,8 +206,9 @@ impl Install {
             places: &places,
             targets,
             holdings: &holdings,
-            running: &[],
+            running: &self.running,
             confirmed: &[],
+            intent: self.intent,
         };
         let steps = evidence.steps()?;
         let mut disks = Vec::new();

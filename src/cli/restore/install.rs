@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use ordain_protocol::restore::RecoveredState;
 use ordain_recovery::backup::file;
 use ordain_recovery::restore::install::{Install, Installed};
-use ordain_recovery::rules::install::Step;
+use ordain_recovery::rules::install::{Intent, Step};
 use ordain_types::Instance;
 
 use super::site;
@@ -20,16 +20,21 @@ use crate::out;
 const HELP: &str = "Examples:
   ordain install-successor successor --id 2
   ssh host-2 ordain install-successor - --id 2 < successor
+  ordain install-successor successor --retire
 
 Run this on each host, with the file that `ordain restore --out` has written, and then start the server. If \
-there is a directory FILE.needed, copy it along: it has the archive files that cursors need. A server that the \
-configuration no longer lists is retired. Old journals are moved to aside-TIME in journal.dir; nothing is deleted.
+there is a directory FILE.needed, copy it along: it has the archive files that cursors need. Old journals are moved to \
+aside-TIME in journal.dir; nothing is deleted.
+
+On a host that you give up, add --retire, so that its server never goes on with the old order. That works with the old \
+configuration, at any time, and without a network. A server is also retired if the new configuration no longer lists \
+it, or has given its id to another host.
 
 You may interrupt and repeat it. Once the successor has begun, a server that lacks its state fetches that from the \
 others, which must run. Before that, the file is valid for an hour, and can be installed once for each server. A \
 receipt of each install stays in the state directory, beside the configuration, and in FILE.installed.
 
-Exit status: 0 the server is ready to start; 1 a server is still running, or installing could assign an order number \
+Exit status: 0 the server is ready to start, or retired; 1 a server is still running, or installing could assign an order number \
 twice; 2 usage, or not confirmed; 77 permission.";
 
 #[derive(Debug, clap::Args)]
@@ -41,6 +46,9 @@ pub(crate) struct Args {
     server: OneServer,
     #[command(flatten)]
     confirmed: Confirmed,
+    /// Give up this host: its server gets no place in the successor, and never joins the parent again
+    #[arg(long)]
+    retire: bool,
 }
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode, Error> {
@@ -53,7 +61,8 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, Error> {
         )));
     }
     let confirmed = &args.confirmed.yes;
-    complete(Install { site: &site, id: args.server.id, confirmed, header: &header, file: &args.file }, own)?;
+    let intent = if args.retire { Intent::Retire } else { Intent::Install };
+    complete(Install { site: &site, id: args.server.id, confirmed, header: &header, file: &args.file, intent }, own)?;
     Ok(Status::Done.into())
 }
 
@@ -74,7 +83,7 @@ pub(super) fn lines(installed: &[Installed], instance: Instance) -> String {
             Step::Fetch => {
                 format!("server {id} is ready to start in instance {instance}, whose state it fetches from the others")
             }
-            Step::Retire => format!("server {id} is retired"),
+            Step::Retire => format!("server {id} is retired on this host"),
         };
         text.extend(moved.iter().map(|to| format!("; its old journal is in {}", to.display())));
         text.push('\n');

@@ -13,7 +13,7 @@ use ordain_server::config::Config;
 use ordain_server::key_rotation::revocations::Revoked;
 use ordain_server::startup::holding::{Holding, Location, unfinished_path};
 use ordain_server::startup::instance_file::Remembered;
-use ordain_server::startup::preflight;
+use ordain_server::startup::{LastRun, preflight};
 use ordain_types::{Instance, ServerId, ServerSet};
 
 use super::receipts::Receipts;
@@ -26,7 +26,7 @@ use crate::paths::is_same_path;
 use crate::resources::side_by_side;
 use crate::rules::Running;
 use crate::rules::inherited::InheritedArchives;
-use crate::rules::install::{Evidence, Step, Target};
+use crate::rules::install::{Evidence, Intent, Step, Target};
 use crate::rules::left_behind::LeftBehind;
 use crate::site::Site;
 
@@ -40,6 +40,7 @@ pub struct Install<'a> {
     pub confirmed: &'a [Instance],
     pub header: &'a Header,
     pub file: &'a Path,
+    pub intent: Intent,
 }
 
 /// What an install would do.
@@ -82,10 +83,10 @@ impl<'a> Install<'a> {
     /// `file_state` is the ledger that was read from the file.
     pub fn plan(self, file_state: RecoveredState) -> Result<Plan<'a>, Error> {
         let site = self.site;
-        if file_state.servers() != site.servers() {
+        if self.intent == Intent::Install && file_state.servers() != site.servers() {
             return Err(misused(format!(
                 "the file is installed with a configuration of its {} servers, and this has {}; copy the new \
-                 configuration here first, also to a host that you give up",
+                 configuration here first, or add --retire if you give up this host",
                 file_state.servers(),
                 site.servers()
             )));
@@ -103,7 +104,9 @@ impl<'a> Install<'a> {
         if gives_first_state || gives_up_something {
             self.check_later_journals(holdings, file_state.ledger(), gives_first_state)?;
         }
-        self.warn(file_state.ledger(), gives_first_state);
+        if self.intent == Intent::Install {
+            self.warn(file_state.ledger(), gives_first_state);
+        }
         let mut first_state = None;
         if gives_first_state {
             let inherited = self.inherited(&file_state)?;
@@ -123,14 +126,15 @@ impl<'a> Install<'a> {
     ) -> Result<Vec<(Stopped<'a>, Step)>, Error> {
         let mut targets = Vec::new();
         for Stopped { id, holding, .. } in &stopped {
-            targets.push(Target { id: *id, holding, receipt: self.receipts(*id).find() });
+            let last_host = LastRun::of(&self.site.config, *id).and_then(|last_run| last_run.host);
+            targets.push(Target { id: *id, holding, receipt: self.receipts(*id).find(), last_host });
         }
         // An old file gives no first state, since it may have been installed elsewhere meanwhile. The file that an
         // unfinished restore keeps in a state directory has never left this host, so its age does not matter.
         let age = if self.is_unfinished() { None } else { Some(clock::realtime().since(self.header.written)) };
-        let Self { file, header, confirmed, .. } = *self;
+        let Self { file, header, confirmed, intent, .. } = *self;
         let places = &self.site.places();
-        let steps = Evidence { file, header, age, places, targets, holdings, running, confirmed }.steps()?;
+        let steps = Evidence { file, header, age, places, targets, holdings, running, confirmed, intent }.steps()?;
         Ok(stopped.into_iter().zip(steps).collect())
     }
 
@@ -190,10 +194,14 @@ impl<'a> Install<'a> {
     /// Locks the servers that are meant. On one host these include the parent's that the successor does without.
     pub(super) fn lock(&self) -> Result<Vec<Stopped<'a>>, Error> {
         let site = self.site;
-        let successor_ids = ServerSet::all(site.servers());
+        let successor_ids = match self.intent {
+            Intent::Install => ServerSet::all(site.servers()),
+            Intent::Retire => ServerSet::EMPTY,
+        };
         let retired = site.local_ids() - successor_ids;
         let selected_retired = retired.filter(|id| self.id.is_none_or(|given| given == id.id()));
         let ids = match self.id {
+            None if self.intent == Intent::Retire => site.servers_with_state()?,
             None if site.is_one_host() => successor_ids | selected_retired,
             // `--id` names a retired server, which the configuration no longer lists.
             Some(_) if !selected_retired.is_empty() => selected_retired,

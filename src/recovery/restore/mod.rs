@@ -23,6 +23,7 @@ use crate::backup::file::{self, Draft};
 use crate::error::{Error, misused};
 use crate::paths::{is_same_path, quoted};
 use crate::rules::Request;
+use crate::rules::install::Intent;
 use crate::rules::parent::Parent;
 use crate::rules::plan::{Approved, Host, Plan};
 use crate::site::Site;
@@ -189,7 +190,14 @@ impl Restore<'_> {
 
     #[must_use]
     pub fn install<'a>(&'a self, header: &'a Header, file: &'a Path) -> Install<'a> {
-        Install { site: self.site, id: self.id, confirmed: self.request.confirmed, header, file }
+        Install {
+            site: self.site,
+            id: self.id,
+            confirmed: self.request.confirmed,
+            header,
+            file,
+            intent: Intent::Install,
+        }
     }
 
     /// The command that installs a file, with this one's configuration.

@@ -2,12 +2,14 @@
 //!
 //! | a server | gets |
 //! |---|---|
+//! | is not in the configuration any more, or the operator gives up its host | retired |
+//! | is the parent's, and its id now belongs to another host | retired |
 //! | has its vote in the successor | nothing but what an interrupted install has left out |
 //! | has never had it, and nothing shows that it has begun | the first state, which is a vote |
 //! | any other, if a majority of the others has the state | no state: it fetches theirs |
-//! | is not in the configuration any more | retired: it belongs to the successor, so it never joins the parent again |
 //!
-//! Any other is refused. **Invariants**: each server of a successor gets the first state at most once, at the address in the
+//! Any other is refused. A retired server belongs to the successor and has no state, so it never joins the parent again.
+//! **Invariants**: each server of a successor gets the first state at most once, at the address in the
 //! file. A file that cannot be read may show an earlier install. Where no file and no server shows one, the age of the
 //! successor's file is the last guard.
 
@@ -37,7 +39,16 @@ pub enum Step {
     First,
     /// It gets no state, and fetches that of the others.
     Fetch,
-    /// The configuration no longer lists it.
+    /// The successor does without it, or has another host in its place.
+    Retire,
+}
+
+/// What the operator wants of the servers of this host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Intent {
+    /// They go on in the successor, unless the evidence shows that they have no place in it.
+    Install,
+    /// They are given up.
     Retire,
 }
 
@@ -47,6 +58,8 @@ pub struct Place {
     /// It is unspecified if the name has no address.
     pub address: SocketAddr,
     pub host: String,
+    /// The address is known, and the server could not listen at it on this host.
+    pub is_elsewhere: bool,
     pub state_dir: PathBuf,
 }
 
@@ -64,6 +77,8 @@ pub struct Target<'a, S> {
     pub id: ServerId,
     pub holding: &'a Holding<S>,
     pub receipt: Receipt,
+    /// Its `host` when it last ran, if that is known.
+    pub last_host: Option<String>,
 }
 
 impl<S> Target<'_, S> {
@@ -95,6 +110,7 @@ pub struct Evidence<'a, S> {
     pub running: &'a [Running],
     /// The instances that have ended.
     pub confirmed: &'a [Instance],
+    pub intent: Intent,
 }
 
 /// Why a server must not get the first state.
@@ -108,6 +124,12 @@ impl<S: Storage> Evidence<'_, S> {
     /// The step of each target.
     pub fn steps(&self) -> Result<Vec<Step>, Error> {
         let instance = self.header.instance;
+        match self.intent {
+            Intent::Retire if Fix::RetireOnRequest.is_undone() => {}
+            // Nothing gets a vote, so it does not matter which servers run.
+            Intent::Retire => return self.targets.iter().map(|target| self.retire(target)).collect(),
+            Intent::Install => {}
+        }
         if !self.has_begun() {
             self.check_given_up_are_silent()?;
         }
@@ -115,6 +137,10 @@ impl<S: Storage> Evidence<'_, S> {
         let mut steps = Vec::new();
         for target in &self.targets {
             let id = target.id;
+            if self.is_replaced(target) {
+                steps.push(Step::Retire);
+                continue;
+            }
             if self.answer_of(id).is_some() {
                 return Err(refused(format!(
                     "server {id} of instance {instance} runs at its address, with another state_dir or on another host"
@@ -124,10 +150,56 @@ impl<S: Storage> Evidence<'_, S> {
                 Ok(step) => steps.push(step),
                 // A majority has the state, so a server that may have voted fetches it, and needs no first state.
                 Err(_) if can_fetch => steps.push(Step::Fetch),
+                Err(objection) if target.holding.instances().contains(&self.header.parent) => {
+                    let fix = "If you give up this host instead, add --retire";
+                    return Err(self.refusal(id, objection).advise(fix));
+                }
                 Err(objection) => return Err(self.refusal(id, objection)),
             }
         }
         Ok(steps)
+    }
+
+    /// The step of a server that the operator gives up.
+    fn retire(&self, target: &Target<'_, S>) -> Result<Step, Error> {
+        let Target { id, holding, .. } = target;
+        let instance = self.header.instance;
+        if holding.has_vote_in(instance) {
+            return Err(refused(format!(
+                "server {id} has the state of the successor, instance {instance}, and --retire is for servers of its parent. \
+                 To give up this host, replace it as the manual describes, and erase its disks"
+            )));
+        }
+        // The parent's state may lie in another directory, and would then be taken for retired.
+        if holding.instances().is_empty() {
+            return Err(refused(format!(
+                "server {id} has nothing to retire in {}; mount its disk, and use the id and the configuration that it ran with",
+                holding.state_dir.display()
+            )));
+        }
+        Ok(Step::Retire)
+    }
+
+    /// Whether another host has taken the place of this server, as after the loss of a site.
+    fn is_replaced(&self, target: &Target<'_, S>) -> bool {
+        let Target { id, holding, last_host, .. } = target;
+        let Some(place) = self.places.get(id.index()) else { return false };
+        if holding.instances().is_empty() || holding.has_vote_in(self.header.instance) {
+            return false;
+        }
+        // This state directory is locked, so the process that answers has another.
+        let mut runs_elsewhere = self.answer_of(*id).is_some();
+        if Fix::RetireReplacedServer.is_undone() {
+            runs_elsewhere = false;
+        }
+        // A missing address alone proves nothing: the command may run in a container beside the server's. Nor does a new
+        // address alone, which this host may have got.
+        let has_other_host = last_host.as_ref().is_some_and(|last| !last.eq_ignore_ascii_case(&place.host));
+        let mut has_moved = place.is_elsewhere && has_other_host;
+        if Fix::RetireMovedServer.is_undone() {
+            has_moved = false;
+        }
+        runs_elsewhere || has_moved
     }
 
     fn all(&self) -> ServerSet {
@@ -148,7 +220,9 @@ impl<S: Storage> Evidence<'_, S> {
 
     /// Whether a server will have the successor's state after this install, without fetching it.
     fn has_state(&self, id: ServerId) -> bool {
-        if let Some(target) = self.targets.iter().find(|target| target.id == id) {
+        if let Some(target) = self.targets.iter().find(|target| target.id == id)
+            && !self.is_replaced(target)
+        {
             return self.step_alone(target).is_ok();
         }
         let state_dir = &self.places[id.index()].state_dir;

@@ -1,6 +1,7 @@
 //! Backups, restores and resizes, by the commands of `docs/operate/recovery.md`.
 
 mod histories;
+mod lost_site;
 mod mistakes;
 mod random_operator;
 mod repeats;

@@ -3,8 +3,8 @@ use ordain_archive::holdings::Numbers;
 use ordain_archive::{Loose, Memory as ArchiveDisk};
 use ordain_journal::memory::{Loss, Memory};
 use ordain_os::simulated::Fix;
-use ordain_recovery::rules::install::Receipt;
-use ordain_recovery::rules::{Point, Request};
+use ordain_recovery::rules::install::{Intent, Receipt};
+use ordain_recovery::rules::{Point, Request, Running};
 use ordain_types::{Instance, Mutated, OrderNo, Span};
 use ordain_wire::transaction::TRANSACTION_MAX;
 
@@ -309,4 +309,57 @@ fn s172_at_another_site() {
 #[test]
 fn s172_nothing_is_left_but_the_age_of_the_file() {
     second_install(Fix::ExpireSuccessorFile, "may have ordered since", |install, _| install.age = Span::secs(3_601));
+}
+
+/// A successor has ordered at another site. The parent's hosts come back, get its file, and are started.
+/// `sign` adds the one thing that shows that they have no place in the successor.
+fn lost_site(fix: Fix, sign: impl Fn(&mut Install, Instance)) {
+    let broken = without(fix, |world| {
+        let old_hosts = world.stop()?;
+        let parent = world.instance;
+        let file = world.must_restore(&Restore { state_dirs: old_hosts.clone(), ..Restore::default() })?;
+        world.start_successor(&file)?;
+        world.order_more()?;
+        world.stop()?;
+
+        let mut install = Install { targets: old_hosts.clone(), ..Install::at_once(&file) };
+        sign(&mut install, file.header.instance);
+        let disks = match install.run(&file, &mut world.rng) {
+            Ok(disks) => disks,
+            Err(_) => {
+                world.instance = parent;
+                old_hosts.into_iter().map(|host| host.journal).collect()
+            }
+        };
+        world.start_all(disks)?;
+        world.pause(2_000 * MS..2_001 * MS)?;
+        let has_order = world.servers.iter().any(|server| server.roles.ledger().last_order().get() > 0);
+        hold!(!has_order, "I7", "the lost site goes on with an order of its own");
+        Ok(())
+    });
+    assert!(matches!(broken.rule, "I7" | "I30"), "{broken:?}");
+}
+
+#[test]
+fn s172_a_lost_site_hears_the_successor() {
+    lost_site(Fix::RetireReplacedServer, |install, instance| {
+        for at in &install.addresses {
+            install.running.push(Running { at: *at, instance, has_begun: true, has_state: true });
+        }
+    });
+}
+
+#[test]
+fn s172_a_lost_site_is_cut_off_and_does_not_have_the_new_addresses() {
+    for age in [Span::default(), Span::secs(86_400)] {
+        lost_site(Fix::RetireMovedServer, |install, _| {
+            install.other_site = Some("old-site".to_owned());
+            install.age = age;
+        });
+    }
+}
+
+#[test]
+fn s172_only_the_operator_knows_that_a_site_was_lost() {
+    lost_site(Fix::RetireOnRequest, |install, _| install.intent = Intent::Retire);
 }
