@@ -13,6 +13,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain, server: "2"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainrolledback
               summary: A client of server 2 has seen a transaction that the order lacks.
               description: The disks were rolled back. Stop the Tx hosts, and reconcile the participants.
   - name: a healthy cluster raises nothing
@@ -47,6 +48,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainwallclockwrong
               summary: The wall clock of server 1 is off by more than a second.
               description: Check the time service on its host.
       - {eval_time: 8m, alertname: OrdainWallClockWrong}
@@ -55,8 +57,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainclustertimewrong
               summary: Cluster time or the timestamps differ from most hosts' wall clocks by more than a second.
-              description: Timestamps may not be the time of day. `ordain status` says how far they are off, and what to do.
+              description: >-
+                Timestamps may not be the time of day. `ordain status` says how far they are off, and what to do.
 
   - name: two of three servers die
     interval: 5s
@@ -74,6 +78,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaindoesnotorder
               summary: None of the scraped servers accepts requests.
               description: Run `ordain status --config FILE --check`. It names the cause and the fix.
       - eval_time: 2m
@@ -81,10 +86,12 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, instance: b}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainserverdown
               summary: The server at b cannot be scraped.
               description: It may still be running. Check with `ordain status`, and stop no other server meanwhile.
           - exp_labels: {severity: warning, job: ordain, instance: c}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainserverdown
               summary: The server at c cannot be scraped.
               description: It may still be running. Check with `ordain status`, and stop no other server meanwhile.
 
@@ -99,6 +106,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainnotscraped
               summary: No server can be scraped, so the state of the cluster is unknown.
               description: Run `ordain status --config FILE --check`. If all is well, check the metrics ports.
 
@@ -124,6 +132,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1", peer: "2"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainonewaylink
               summary: Datagrams from server 1 do not reach server 2.
               description: The fault is one-way. Check the routes to server 2, its firewall and its CPU.
       - eval_time: 11m
@@ -131,6 +140,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainclocknottrusted
               summary: Cluster time is not trusted at server 1.
               description: The order is still correct, but the failure timeout is doubled. The log gives the cause.
       - eval_time: 11m
@@ -138,6 +148,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainnotredundant
               summary: Server 1 reports that it is not safe to stop a server.
               description: A server may be down, slow or catching up. `ordain status` names the cause.
       - eval_time: 11m
@@ -145,6 +156,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain, server: "1", state: lost}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainorderlost
               summary: Server 1 reports that a majority has lost its state.
               description: Do not stop any server yet. `ordain status` shows whether the other servers agree.
       - eval_time: 11m
@@ -152,6 +164,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainrefuses
               summary: Server 1 refuses 100 requests a second.
               description: That server's log gives the cause and the fix.
       - eval_time: 11m
@@ -159,6 +172,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaindropsdatagrams
               summary: The kernel drops datagrams for server 1.
               description: Raise net.core.rmem_max and engine.socket_buffer, or give the server more CPU time.
       - eval_time: 11m
@@ -166,6 +180,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainchangesoften
               summary: There were 120 epoch changes in ten minutes.
               description: A server is flapping. The pane `epochs` of `ordain top` shows when and why.
 
@@ -196,6 +211,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainparticipantidsnearlimit
               summary: Clients use 85% of the participant ids.
               description: Raise ledger.participants before requests are refused.
       - {eval_time: 2m, alertname: OrdainPrincipalIdsNearLimit}
@@ -204,6 +220,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainprincipalidsnearlimit
               summary: One principal uses 85% of its participant ids.
               description: Raise ledger.participants or ledger.participants_share before requests are refused.
       - {eval_time: 2m, alertname: OrdainSessionsNearLimit}
@@ -212,6 +229,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainsessionsnearlimit
               summary: Clients use 85% of the sessions.
               description: Raise ledger.sessions before requests are refused.
       - {eval_time: 2m, alertname: OrdainPrincipalSessionsNearLimit}
@@ -220,6 +238,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainprincipalsessionsnearlimit
               summary: One principal uses 85% of its sessions.
               description: Raise ledger.sessions_per_key before requests are refused.
       - {eval_time: 2m, alertname: OrdainRetentionShort}
@@ -228,6 +247,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainretentionshort
               summary: Records are kept for only 15 s.
               description: "`ordain status` names the setting to raise. No archive works, so late retries may fail."
       - {eval_time: 2m, alertname: OrdainDiskStalls}
@@ -236,6 +256,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaindiskstalls
               summary: The disk of server 1 accepts no writes.
               description: Ordering needs the disk only for a journal. Keep the server running, and check the disk.
       - {eval_time: 2m, alertname: OrdainSecondProcess}
@@ -244,6 +265,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, peer: "3", address: "10.0.0.9:7100"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainsecondprocess
               summary: A second process at 10.0.0.9:7100 claims to be server 3.
               description: It cannot join. Give it its own id, or its own key if it belongs to another cluster.
       - {eval_time: 2m, alertname: OrdainInstancesDiffer}
@@ -252,8 +274,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaininstancesdiffer
               summary: The servers belong to 2 instances of the order.
-              description: Do not stop any server yet. One may belong to another cluster; `ordain status` shows which.
+              description: >-
+                Do not stop any server yet. Run `ordain status`, and check that each cluster has its own labels.
 
   - name: a replica stops, and is repaired
     interval: 1m
@@ -270,9 +294,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain, participant: "7", replica: b}
             exp_annotations:
-              summary: Replica b of participant 7 has stopped.
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainreplicastopped
+              summary: Replica b of participant 7 has stopped or was overruled.
               description: >-
-                Its log says why. Fix that and start it again, from a copy of a peer's database if its data differs.
+                Its log says why. Fix that. If it has stopped, start it again, from a peer's data if its own differs.
       - {eval_time: 8m, alertname: OrdainReplicaStopped}
 
   - name: one service stands still for a moment, and another for minutes while a server restarts
@@ -288,6 +313,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain, participant: "2"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainservicestandsstill
               summary: Service 2 stands still, so its calls get no results.
               description: Run `ordain participant list`. It names the shard or replica that the service waits for.
       - {eval_time: 5m, alertname: OrdainServiceStandsStill}
@@ -310,14 +336,16 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, participant: "7"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainbacklognearquota
               summary: Participant 7 has used 85% of its quota.
               description: Let it catch up. `ordain status` says whether its quota or the archives are the limit.
       - {eval_time: 4m, alertname: OrdainBacklogged}
-      - eval_time: 5m
+      - eval_time: 6m
         alertname: OrdainBacklogged
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain, participant: "7"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainbacklogged
               summary: Transactions that name participant 7 are refused.
               description: Its backlog is full. Start it, raise its quota, or remove it if it is gone for good.
       - {eval_time: 5m, alertname: OrdainParticipantLags}
@@ -326,6 +354,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, participant: "7"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainparticipantlags
               summary: Participant 7 is 7m 0s behind.
               description: Check that it runs, and that it acknowledges what it has applied.
 
@@ -342,6 +371,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, participant: all}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainbacklognearquota
               summary: The reader of the whole order has used 100% of its quota.
               description: Let it catch up. `ordain status` says whether its quota or the archives are the limit.
       - eval_time: 3m
@@ -349,6 +379,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain, participant: all}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainbacklogged
               summary: The reader of the whole order makes the servers refuse transactions.
               description: Its backlog is full. Start it, raise its quota, or remove it if it is gone for good.
       - eval_time: 3m
@@ -356,6 +387,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, participant: all}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainparticipantlags
               summary: The reader of the whole order is 7m 0s behind.
               description: Check that it runs, and that it acknowledges what it has applied.
 
@@ -371,6 +403,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, participant: "7", cursor: b}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainparticipantlags
               summary: Participant 7 (cursor b) is 10m 0s behind.
               description: Check that it runs, and that it acknowledges what it has applied.
       - {eval_time: 19m, alertname: OrdainCursorDropped}
@@ -379,6 +412,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaincursordropped
               summary: A cursor was dropped, so a replica or an export may miss transactions.
               description: The servers' logs name it. Start its reader, and add the cursor again.
       - {eval_time: 40m, alertname: OrdainCursorDropped}
@@ -398,6 +432,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchivenotredundant
               summary: Less than a majority of the archives has all that cursors need.
               description: Erase no server. `ordain status` names the archives that have it.
       - eval_time: 20m
@@ -405,6 +440,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchiveshortened
               summary: The archive of server 1 has lost files before its size or age was reached.
               description: Its disk is nearly full, or somebody has deleted them. Its log says which.
       - eval_time: 20m
@@ -412,6 +448,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchiveunreadable
               summary: Server 1 cannot read a file of its archive.
               description: Its log names the file. Check the owner and the mode.
 
@@ -431,6 +468,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchivesstalled
               summary: No archive has kept up for 30 s, so senders go on, and will leave a hole.
               description: Check the disks of archive.dir on all servers.
       - eval_time: 16m
@@ -438,6 +476,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain, first: "5000000001"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchivehole
               summary: All archives lack the numbers 5000000001 to 5000070000.
               description: >-
                 No restore can pass that hole. Take a new backup and silence this alert, or copy files that have the
@@ -462,6 +501,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchivelacksneeded
               summary: A cursor needs transactions that no archive has.
               description: Turn the archives on again, or copy their files into archive.dir.
       - {eval_time: 4m, alertname: OrdainArchiveFilling}
@@ -473,6 +513,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainretentionshort
               summary: Records are kept for only 1 s.
               description: "`ordain status` names the setting to raise. No archive works, so late retries may fail."
       - eval_time: 9m
@@ -480,6 +521,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchivefilling
               summary: Cursors need 60% of the archive of server 1.
               description: >-
                 Let the oldest cursor of `ordain participant list` catch up, or remove it, or raise archive.size.
@@ -488,6 +530,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchivestopped
               summary: The archive of server 1 stores nothing.
               description: Its log and `ordain status` say why. Without a majority of archives, backlogs fill up.
       - eval_time: 20m
@@ -495,6 +538,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchivedamaged
               summary: Server 1 has found a damaged file in its archive.
               description: It fetches the transactions if another archive has them. Check its disk.
 
@@ -522,6 +566,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaindiskcostsvote
               summary: Server 1 has lost its vote to its disk.
               description: >-
                 Keep all servers running, and fix the disk; then restart a server whose journal has failed,
@@ -533,6 +578,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainpowercutnotsurvived
               summary: A power cut of all servers would lose the order.
               description: A majority needs current journals. `ordain status` shows which servers have none.
       - {eval_time: 1m, alertname: OrdainHeirWaits}
@@ -541,6 +587,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "2"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainheirwaits
               summary: Server 2 has read the order from its disk, and waits for the others.
               description: Do not run `ordain new-instance`. Start the servers that `ordain status` names.
 
@@ -558,10 +605,12 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainhostrefusessends
               summary: The host of server 1 refuses to send its datagrams.
               description: The server's log names the cause and the fix, such as a firewall rule or a route.
           - exp_labels: {severity: warning, job: ordain, server: "2"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainhostrefusessends
               summary: The host of server 2 refuses to send its datagrams.
               description: The server's log names the cause and the fix, such as a firewall rule or a route.
 
@@ -572,11 +621,12 @@ tests:
       - {series: 'ordain_journal_unsynced_seconds{job="ordain",server="1"}', values: "0x6 2 0x16 3x36"}
     alert_rule_test:
       - {eval_time: 2m, alertname: OrdainDiskSlow}
-      - eval_time: 4m
+      - eval_time: 5m
         alertname: OrdainDiskSlow
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaindiskslow
               summary: Server 1 votes late, since its disk is slow.
               description: Keep all servers running, and fix the disk.
 
@@ -597,6 +647,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainkeysdiffer
               summary: The servers differ in keys or revocations.
               description: Copy the newest key file to every host, and reload. `ordain status` names the servers.
       - {eval_time: 20m, alertname: OrdainRightsDiffer}
@@ -605,6 +656,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, right: act}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainrightsdiffer
               summary: The servers differ in act.allowed.
               description: Copy the newest configuration to every host, and reload. `ordain status` names the servers.
       - {eval_time: 20m, alertname: OrdainOutcomesDiffer}
@@ -613,6 +665,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainoutcomesdiffer
               summary: Replicas of a participant gave different outcomes.
               description: Stop the wrong replica, and rebuild it from a peer. `ordain status` names the participant.
       - {eval_time: 20m, alertname: OrdainKeyFileRefused}
@@ -621,6 +674,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "2"}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainkeyfilerefused
               summary: The key file of server 2 is invalid or out of date.
               description: Its log says why. Copy the newest key file there, and reload.
 
@@ -639,6 +693,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainservermissing
               summary: Prometheus finds only 2 of the cluster's servers.
               description: Look for a pod that is pending or gone, and stop no other server meanwhile.
       - eval_time: 12m
@@ -646,5 +701,145 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: ordain}
             exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainnotscraped
               summary: No server can be scraped, so the state of the cluster is unknown.
               description: Run `ordain status --config FILE --check`. If all is well, check the metrics ports.
+
+  - name: with scrapes once a minute, lasting faults fire, even if one scrape is missed
+    interval: 1m
+    input_series:
+      - {series: 'ordain_stamped_total{job="ordain",server="1"}', values: "0+60000x7 _ 540000+60000x5"}
+      - {series: 'ordain_refused_total{job="ordain",server="1"}', values: "0+60000x7 _ 540000+60000x5"}
+      - {series: 'ordain_turned_away_total{job="ordain",server="1"}', values: "0x7 _ 0x5"}
+      - {series: 'ordain_kernel_drops_total{job="ordain",server="1"}', values: "0+60x7 _ 540+60x5"}
+      - {series: 'ordain_journal_state{job="ordain",server="1"}', values: "1x7 _ 1x5"}
+      - {series: 'ordain_journal_unsynced_seconds{job="ordain",server="1"}', values: "3x7 _ 3x5"}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing", server="1"})
+        eval_time: 9m50s
+        exp_samples:
+          - {labels: '{alertname="OrdainRefuses"}', value: 1}
+          - {labels: '{alertname="OrdainDropsDatagrams"}', value: 1}
+          - {labels: '{alertname="OrdainDiskSlow"}', value: 1}
+
+  - name: with scrapes once a minute, what only one scrape sees fires nothing
+    interval: 1m
+    input_series:
+      - {series: 'up{job="ordain",instance="a"}', values: "1x30"}
+      - {series: 'up{job="ordain",instance="b"}', values: "1x5 0 1x23"}
+      - {series: 'ordain_servers{job="ordain",server="1"}', values: "2x30"}
+      - {series: 'ordain_safe_to_stop{job="ordain",server="1"}', values: "1x5 0 1x23"}
+      - {series: 'ordain_kernel_drops_total{job="ordain",server="1"}', values: "0x5 900x24"}
+      - {series: 'ordain_journal_state{job="ordain",server="1"}', values: "1x5 3 1x23"}
+      - {series: 'ordain_journal_unsynced_seconds{job="ordain",server="1"}', values: "0x5 9 0x23"}
+      - {series: 'ordain_backlog_full{job="ordain",server="1",participant="7"}', values: "0x5 1 0x23"}
+      - {series: 'ordain_peer_send_errno{job="ordain",server="1"}', values: "0x5 1 0x23"}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{alertstate="firing"}[30m])', eval_time: 30m}
+
+  - name: scrapes every two minutes are too rare
+    interval: 2m
+    input_series:
+      - {series: 'up{job="ordain",instance="a"}', values: "1x15"}
+      - {series: 'up{job="node",instance="a"}', values: "1x15"}
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: OrdainScrapedTooRarely
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain}
+            exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainscrapedtoorarely
+              summary: Prometheus scrapes the servers less than once a minute, so some alerts cannot fire.
+              description: Set scrape_interval to 1m or less for this job.
+
+  - name: a new target has found damage before its first scrape
+    interval: 1m
+    input_series:
+      - {series: 'ordain_archive_damaged_total{job="ordain",server="1"}', values: "1x70"}
+    promql_expr_test:
+      - {expr: 'count(ALERTS{alertname="OrdainArchiveDamaged"})', eval_time: 5m, exp_samples: [{value: 1}]}
+      - {expr: 'count(ALERTS{alertname="OrdainArchiveDamaged"})', eval_time: 65m}
+
+  - name: targets gain the label cluster
+    interval: 1m
+    input_series:
+      - {series: 'up{job="ordain",instance="a"}', values: "1x4 stale"}
+      - {series: 'up{job="ordain",cluster="production",instance="a"}', values: "_x5 1x10"}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: OrdainNotScraped}
+
+  - name: no job finds any server
+    interval: 1m
+    input_series:
+      - {series: 'up{job="node",instance="a"}', values: "1x5"}
+    promql_expr_test:
+      - expr: group by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{labels: '{alertname="OrdainNotScraped", job="ordain"}', value: 1}]
+
+  - name: two clusters differ in the label cluster; one stops ordering, and later vanishes
+    interval: 1m
+    input_series:
+      - {series: 'up{job="ordain",cluster="production",instance="a"}', values: "1x19 stale"}
+      - {series: 'up{job="ordain",cluster="staging",instance="b"}', values: "1x30"}
+      - {series: 'ordain_orders{job="ordain",cluster="production",instance="a"}', values: "1x9 0x9 stale"}
+      - {series: 'ordain_orders{job="ordain",cluster="staging",instance="b"}', values: "1x30"}
+      - {series: 'ordain_servers{job="ordain",cluster="production",instance="a"}', values: "1x19 stale"}
+      - {series: 'ordain_servers{job="ordain",cluster="staging",instance="b"}', values: "1x30"}
+      - {series: 'ordain_keyring_digest{job="ordain",cluster="production",instance="a"}', values: "5x19 stale"}
+      - {series: 'ordain_keyring_digest{job="ordain",cluster="staging",instance="b"}', values: "6x30"}
+      - {series: 'ordain_info{job="ordain",cluster="production",instance="a",order_instance="a"}', values: "1x19 stale"}
+      - {series: 'ordain_info{job="ordain",cluster="staging",instance="b",order_instance="b"}', values: "1x30"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 9m}
+      - expr: group by (alertname, job, cluster, namespace) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="OrdainDoesNotOrder",job="ordain",cluster="production"}', value: 1}]
+      - expr: group by (alertname, job, cluster, namespace) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="OrdainNotScraped",job="ordain",cluster="production"}', value: 1}]
+
+  - name: two clusters differ in their jobs; one stops ordering, and later vanishes
+    interval: 1m
+    input_series:
+      - {series: 'up{job="ordain-production",instance="a"}', values: "1x19 stale"}
+      - {series: 'up{job="ordain-staging",instance="b"}', values: "1x30"}
+      - {series: 'ordain_orders{job="ordain-production",instance="a"}', values: "1x9 0x9 stale"}
+      - {series: 'ordain_orders{job="ordain-staging",instance="b"}', values: "1x30"}
+      - {series: 'ordain_servers{job="ordain-production",instance="a"}', values: "1x19 stale"}
+      - {series: 'ordain_servers{job="ordain-staging",instance="b"}', values: "1x30"}
+      - {series: 'ordain_keyring_digest{job="ordain-production",instance="a"}', values: "5x19 stale"}
+      - {series: 'ordain_keyring_digest{job="ordain-staging",instance="b"}', values: "6x30"}
+      - {series: 'ordain_info{job="ordain-production",instance="a",order_instance="a"}', values: "1x19 stale"}
+      - {series: 'ordain_info{job="ordain-staging",instance="b",order_instance="b"}', values: "1x30"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 9m}
+      - expr: group by (alertname, job, cluster, namespace) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="OrdainDoesNotOrder",job="ordain-production"}', value: 1}]
+      - expr: group by (alertname, job, cluster, namespace) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="OrdainNotScraped",job="ordain-production"}', value: 1}]
+
+  - name: two clusters differ in their namespaces, in a job for all pods; one stops ordering, and later vanishes
+    interval: 1m
+    input_series:
+      - {series: 'up{job="pods",namespace="production",instance="web"}', values: "1x10 0x10 1x10"}
+      - {series: 'up{job="pods",namespace="production",instance="a"}', values: "1x19 stale"}
+      - {series: 'up{job="pods",namespace="staging",instance="b"}', values: "1x30"}
+      - {series: 'ordain_orders{job="pods",namespace="production",instance="a"}', values: "1x9 0x9 stale"}
+      - {series: 'ordain_orders{job="pods",namespace="staging",instance="b"}', values: "1x30"}
+      - {series: 'ordain_servers{job="pods",namespace="production",instance="a"}', values: "1x19 stale"}
+      - {series: 'ordain_servers{job="pods",namespace="staging",instance="b"}', values: "1x30"}
+      - {series: 'ordain_keyring_digest{job="pods",namespace="production",instance="a"}', values: "5x19 stale"}
+      - {series: 'ordain_keyring_digest{job="pods",namespace="staging",instance="b"}', values: "6x30"}
+      - {series: 'ordain_info{job="pods",namespace="production",instance="a",order_instance="a"}', values: "1x19 stale"}
+      - {series: 'ordain_info{job="pods",namespace="staging",instance="b",order_instance="b"}', values: "1x30"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 9m}
+      - expr: group by (alertname, job, cluster, namespace) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="OrdainDoesNotOrder",job="pods",namespace="production"}', value: 1}]
+      - expr: group by (alertname, job, cluster, namespace) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="OrdainNotScraped",job="pods",namespace="production"}', value: 1}]

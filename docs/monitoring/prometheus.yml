@@ -1,5 +1,6 @@
 # Scrapes the three servers that `ordain init d` describes, started with `--set metrics.port=9464`.
 # On separate hosts, use the same port on each, and set `metrics.listen = "host"` in ordain.toml.
+# For another cluster, add its targets with a label `cluster` of their own. Any scrape_interval up to 1m works.
 global:
   scrape_interval: 1s
   evaluation_interval: 5s
@@ -9,3 +10,4 @@ scrape_configs:
   - job_name: ordain
     static_configs:
       - targets: ["127.0.0.1:9464", "127.0.0.1:9465", "127.0.0.1:9466"]
+        labels: {cluster: production}

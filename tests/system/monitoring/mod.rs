@@ -7,4 +7,5 @@ mod journald;
 mod latency_logs;
 mod prometheus_and_alerts;
 mod status;
+mod status_and_log;
 mod top;

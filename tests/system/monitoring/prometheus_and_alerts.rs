@@ -1,229 +1,26 @@
-//! A cluster watched as its operators do: status from any host, a health check, the log, Prometheus with alerts and
-//! dashboard.
+//! The shipped alerts and dashboard, in a Prometheus that scrapes once a minute and watches several clusters.
 //!
 //! **Limits**: needs `promtool` and `prometheus` (Debian: `prometheus`); without them a test reports that it did not
 //! run.
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write as _;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use ordain::types::Refusal;
-use ordain::wire::client::ToClient;
-use ordain::wire::status::{Look, STATE_HEAD_LEN};
 use serde_json::Value;
 
 use crate::support::keys::expect;
-use crate::support::probes::{check, get, metrics_port, status, wait_check};
-use crate::support::status::{metric, text};
-use crate::support::{Cluster, RawClient, Reply, Running, STEADY, ordain, wait_for, wait_until};
+use crate::support::probes::{get, metrics_port};
+use crate::support::status::text;
+use crate::support::{Cluster, Running, STEADY, ordain, wait_for, wait_until};
 use crate::untested::not_tested;
 
-/// The configuration is enough to see all servers, also on other hosts. As they are killed one by one, the check says
-/// what is missing, and the last server logs it once, with advice.
-#[ignore = "long"]
-#[test]
-fn remote_status_shows_every_server_and_a_lost_majority_is_reported_once() {
-    let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
-    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
-    assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
-    wait_until("a healthy cluster", || {
-        let looks = [false, true].map(|is_remote| check(&cluster, is_remote));
-        looks.iter().all(|(code, line)| *code == 0 && line.starts_with("orders; any one server"))
-    });
-    let lines = wait_for("all to have delivered", || {
-        let output = status(&cluster, &["--json"], true);
-        let lines: Vec<Value> = text(&output.stdout).lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-        (lines.len() == 3 && lines.iter().all(|line| line["n_ordered"] == 1 && line["state"] == "member"))
-            .then_some(lines)
-    });
-    let version = text(&ordain().arg("--version").output().unwrap().stdout);
-    for (id, line) in (1..).zip(&lines) {
-        let commit = line["commit"].as_str().unwrap_or("unknown");
-        assert!(version.ends_with(&format!(", commit {commit}\n")), "{commit}: {version}");
-        assert_eq!(
-            (&line["id"], &line["told_by"], &line["file"]),
-            (&Value::from(id), &Value::from("server"), &Value::Null)
-        );
-        assert_eq!((&line["state"], &line["running"]), (&Value::from("member"), &Value::from(true)));
-        assert_eq!(line["instance"], client.instance.to_string());
-        assert_eq!(line["peers"].as_array().unwrap().len(), 2);
-    }
-    let page = wait_for("the page of a healthy cluster", || {
-        Some(text(&status(&cluster, &[], true).stdout)).filter(|page| page.starts_with("orders; any one server"))
-    });
-    assert_eq!(page.lines().count(), 7, "{page}");
-    assert!(page.lines().all(|line| line.len() <= 80), "{page}");
-
-    cluster.kill(2);
-    wait_check(&cluster, false, 1, &["server 2 was killed"]);
-    wait_check(&cluster, true, 1, &["server 2 is down"]);
-    cluster.kill(3);
-    wait_check(&cluster, false, 69, &["server 2 was killed, server 3 was killed"]);
-    wait_check(&cluster, true, 69, &["server 2 is down", "server 3 is down"]);
-    cluster.wait_log(1, "orders nothing");
-    // Refusals for the same reason add no line of their own.
-    for request in 2..300 {
-        assert_no_quorum(&mut client, &cluster, request);
-    }
-    // After a stall of its own, a server gives its peers time again, and admits requests that it can never finish.
-    cluster.signal(1, "-TERM");
-    cluster.wait_log(1, "server 1 stays for now");
-    let code = cluster.terminate(1).code();
-    assert_eq!(code, Some(if metric(&cluster, 1, "under_way") == 0 { 0 } else { 69 }));
-    let log = cluster.log(1);
-    let (running, _) = log.split_once("ERROR this server ends although").expect(&log);
-    let errors: Vec<&str> = running.lines().filter(|line| line.contains("ERROR")).collect();
-    let [error] = &errors[..] else { panic!("one line of error, not:\n{log}") };
-    assert!(error.contains("servers 2, 3") && error.contains("start them again"), "{error}");
-}
-
-#[track_caller]
-fn assert_no_quorum(client: &mut RawClient, cluster: &Cluster, request: u64) {
-    let said = client.ask(cluster.client_address(1), request, request, &[9], 0);
-    assert_eq!(said, Reply::Refused { why: Refusal::NoQuorum, is_final: false, detail: 0 });
-}
-
-/// Once most servers have lost their state, no log may promise that they will catch up or take requests again.
-#[ignore = "long"]
-#[test]
-fn a_lost_instance_is_reported_once_and_nothing_is_promised_after_it() {
-    let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
-    let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
-    assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
-    for id in [2, 3] {
-        cluster.kill(id);
-    }
-    cluster.wait_log(1, "orders nothing");
-    for id in [2, 3] {
-        cluster.spawn(id, &[]);
-    }
-    for id in 1..=3 {
-        cluster.wait_log(id, " is lost: ");
-    }
-    let page = || text(&status(&cluster, &[], false).stdout);
-    wait_until("status to say it", || page().starts_with("does not order: the memory of instance"));
-    for id in 1..=3 {
-        assert_eq!(cluster.terminate(id).code(), Some(0));
-        let log = cluster.log(id);
-        let (_, after) = log.split_once(" is lost: ").unwrap();
-        let promises = ["takes requests", "caught up", "is lost: "];
-        assert!(!promises.iter().any(|words| after.contains(words)), "server {id}: {log}");
-    }
-}
-
-/// A user with the wrong key gets no reply, and the error names the key as a possible cause.
-#[ignore = "long"]
-#[test]
-fn a_wrong_key_is_suggested_when_no_server_answers() {
-    let cluster = Cluster::start_with(1, &["ledger.profile=laptop"]);
-    let other = cluster.config().with_file_name("other.key");
-    fs::write(&other, "5".repeat(64)).unwrap();
-    fs::set_permissions(&other, fs::Permissions::from_mode(0o600)).unwrap();
-    let key = format!("key={}", other.display());
-    let output = status(&cluster, &["--set", &key], true);
-    let reported = text(&output.stderr);
-    assert!(
-        output.status.code() == Some(1) && reported.contains("whether the cluster key here is theirs"),
-        "{reported}"
-    );
-    let output = status(&cluster, &["--check", "--set", &key], true);
-    let line = text(&output.stdout);
-    assert!(output.status.code() == Some(69) && line.contains("whether the cluster key here is theirs"), "{line}");
-}
-
-/// A live view exits when its terminal closes, even if SIGHUP is ignored, because nobody could quit it any more.
-#[test]
-fn a_live_view_ends_when_its_terminal_has_gone() {
-    let cluster = Cluster::start_with(1, &["ledger.profile=laptop"]);
-    let near = |name: &str| cluster.config().with_file_name(name);
-    let top = format!("{} top --config {}", env!("CARGO_BIN_EXE_ordain"), cluster.config().display());
-    // The shell outlives its terminal if it ignores the signal, and keeps the exit status.
-    for (at, words) in ["exec ", "trap '' HUP; "].into_iter().enumerate() {
-        let screen = near(&format!("screen-{at}"));
-        let ended = near(&format!("ended-{at}"));
-        let line = format!("stty rows 24 cols 80; {words}{top}; echo $? > {}", ended.display());
-        let mut terminal = Command::new("script");
-        terminal.args(["--quiet", "--flush", "--command", &line]).arg(&screen).env("SHELL", "/bin/sh");
-        let mut terminal = terminal.stdin(Stdio::piped()).stdout(Stdio::null()).spawn().unwrap();
-        let drawn = || fs::read(&screen).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains("latency"));
-        wait_until("it to draw", drawn);
-        assert!(!processes_of(&top).is_empty());
-        terminal.kill().unwrap();
-        terminal.wait().unwrap();
-        wait_until("it to end", || processes_of(&top).is_empty());
-        if at == 1 {
-            let status =
-                wait_for("its exit status", || fs::read_to_string(&ended).ok().filter(|status| status.ends_with('\n')));
-            assert_eq!(status.trim(), "0");
-        }
-    }
-}
-
-/// The running processes with this command line.
-fn processes_of(line: &str) -> Vec<PathBuf> {
-    let is_it = |path: &PathBuf| {
-        let words = fs::read(path.join("cmdline")).unwrap_or_default();
-        String::from_utf8_lossy(&words).replace('\0', " ").trim_end() == line
-    };
-    fs::read_dir("/proc").unwrap().flatten().map(|entry| entry.path()).filter(is_it).collect()
-}
-
-/// Losing and regaining a majority are each logged once. (The second server is paused; the third is not there at
-/// first.)
-#[ignore = "long"]
-#[test]
-fn a_majority_that_comes_back_is_reported_too() {
-    let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
-    for id in [2, 3] {
-        cluster.stop(id);
-    }
-    cluster.wait_log(1, "orders nothing");
-    wait_check(&cluster, false, 69, &["server 2 stands still"]);
-    let page = text(&status(&cluster, &["--details"], false).stdout);
-    assert!(page.contains("server 2 of 3: stands still") && page.contains("server 1 of 3: running"), "{page}");
-    for id in [2, 3] {
-        cluster.signal(id, "-CONT");
-    }
-    cluster.wait_log(1, "in touch with a majority again");
-    wait_until("a healthy cluster", || check(&cluster, false).0 == 0);
-    let said = |cluster: &Cluster| cluster.log(1).matches("orders nothing").count();
-    assert_eq!(said(&cluster), 1, "{}", cluster.log(1));
-    cluster.terminate(1);
-}
-
-/// Only a holder of the cluster key gets a server's status, and the reply is never longer than the request.
-#[test]
-fn only_an_operator_is_told_and_no_more_than_was_asked() {
-    let cluster = Cluster::start(1);
-    let ask = |client: &mut RawClient, room: usize| {
-        let question = client.seal(|body| Look { nonce: 7, room }.put(body).unwrap());
-        client.send(cluster.client_address(1), &question);
-        let mut reported = None;
-        // Each question is sent once, so that no late reply passes for that of the next.
-        let receive = || {
-            client.receive(|_, message| {
-                if let ToClient::State(state) = message {
-                    assert_eq!((state.nonce, state.server, state.servers), (7, 1, 1));
-                    reported = Some(STATE_HEAD_LEN + state.figures.len());
-                }
-            })
-        };
-        wait_until("a reply", receive);
-        reported
-    };
-    let mut operator = RawClient::new(&cluster, "local");
-    for room in [STATE_HEAD_LEN, 100, 400, 1_300] {
-        let reported = ask(&mut operator, room).unwrap();
-        assert!(reported <= room, "{reported} bytes for a question of {room}");
-    }
-    assert!(ask(&mut operator, 1_300).unwrap() > 300);
-    assert_eq!(ask(&mut operator, STATE_HEAD_LEN - 1), None);
-    let mut client = RawClient::new(&cluster, "billing-7");
-    client.send(cluster.client_address(1), &client.seal(|body| Look { nonce: 7, room: 1_300 }.put(body).unwrap()));
-    assert!(!client.receive(|_, _| ()), "a client learns nothing of other clients' load");
-}
+const ALERTS: &str = include_str!("../../../docs/monitoring/alerts.yml");
+const ALERT_TESTS: &str = include_str!("../../../docs/monitoring/alerts-test.yml");
+const DASHBOARD: &str = include_str!("../../../docs/monitoring/dashboard.json");
+const RUNBOOK: &str = include_str!("../../../docs/operate/alerts.md");
+const INSTALLED_RUNBOOK: &str = "/usr/share/doc/ordain/operate/alerts.md";
 
 /// Runs a test if Prometheus and its tool are there.
 fn with_prometheus(test: impl FnOnce()) {
@@ -255,69 +52,188 @@ fn promtool(words: &[&str], stdin: &str) {
     assert!(!words.contains(&"metrics") || said.is_empty(), "promtool {words:?}: {said}");
 }
 
-/// What a scrape gives is clean by Prometheus' own tool, the alerts fire when they should and not otherwise, and every
-/// query of the dashboard has an answer once a real Prometheus has watched a load.
+/// Each alert's name, and the rest of its rule.
+fn alerts() -> Vec<(&'static str, &'static str)> {
+    ALERTS.split("- alert: ").skip(1).map(|rule| rule.split_once('\n').unwrap()).collect()
+}
+
+/// The dashboard's queries, each with its options.
+fn targets() -> Vec<Value> {
+    let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
+    let panels = dashboard["panels"].as_array().unwrap();
+    panels.iter().flat_map(|panel| panel["targets"].as_array().unwrap()).cloned().collect()
+}
+
 #[ignore = "long"]
 #[test]
-fn prometheus_takes_the_metrics_and_every_query_of_the_dashboard_has_an_answer() {
-    let base = 9_464;
-    let cluster =
-        Cluster::start_with(3, &["ledger.profile=laptop", STEADY, &format!("metrics.port={}", port_of_metrics(base))]);
-    let port = metrics_port(&cluster, 1);
-    expect(&cluster, "participant add 4000000000", 0, "is registered");
-    let (code, page) =
-        wait_for("its backlog", || get(port, "/metrics").filter(|(_, page)| page.contains("4000000000\"}")));
-    assert!(code == 200 && page.contains("ordain_orders{server=\"1\"} 1\n"), "{code}: {page}");
-    assert_eq!((get(port, "/").unwrap().0, metrics_port(&cluster, 3)), (404, port + 2));
+fn alerts_fire_when_they_should_and_not_otherwise() {
     with_prometheus(|| {
-        promtool(&["check", "metrics"], &page);
         promtool(&["check", "rules", "alerts.yml"], "");
         promtool(&["test", "rules", "alerts-test.yml"], "");
+    });
+}
+
+#[test]
+fn each_alert_has_a_test_and_links_to_its_section_of_the_manual() {
+    for (name, rule) in alerts() {
+        let link = format!("runbook_url: file://{INSTALLED_RUNBOOK}#{}\n", name.to_lowercase());
+        assert!(rule.contains(&link), "{name} needs {link}");
+        assert!(ALERT_TESTS.contains(&link), "no test makes {name} fire");
+    }
+    let sections: BTreeSet<_> = RUNBOOK.lines().filter_map(|line| line.strip_prefix("### ")).collect();
+    assert_eq!(sections, alerts().into_iter().map(|(name, _)| name).collect());
+}
+
+#[test]
+fn no_alert_mixes_clusters_or_needs_more_than_one_scrape_a_minute() {
+    for (name, rule) in alerts() {
+        let lines = rule.lines().filter(|line| !line.trim_start().starts_with('#'));
+        let expression: String = lines.take_while(|line| line.trim() != "labels:").collect();
+        for keyword in [" by (", " on ("] {
+            for rest in expression.split(keyword).skip(1) {
+                // A target's own labels tell it apart too, and `on ()` asks whether there is any cluster.
+                let is_of_one_cluster = ["job, cluster, namespace", "job, instance", ")"];
+                assert!(is_of_one_cluster.iter().any(|labels| rest.starts_with(labels)), "{name}: {keyword}{rest}");
+            }
+        }
+        for rest in expression.split('[').skip(1) {
+            // A rate needs two samples, and one scrape may fail. Brackets also occur in regular expressions.
+            let range = rest.split(']').next().unwrap();
+            let is_long_in_minutes = range.strip_suffix('m').is_some_and(|count| count.parse::<u32>().unwrap() >= 3);
+            assert!(is_long_in_minutes || range.ends_with(['h', 'd', '.']), "{name}: [{range}]");
+        }
+    }
+}
+
+#[test]
+fn each_query_of_the_dashboard_selects_one_cluster_and_allows_for_the_scrape_interval() {
+    for target in targets() {
+        let query = target["expr"].as_str().unwrap();
+        let selectors = query.matches(r#"{job="$job", cluster="$cluster", namespace="$namespace"}"#).count();
+        assert_eq!(selectors, query.matches("ordain_").count(), "{query}");
+        assert_eq!(query.matches('[').count(), query.matches("[$__rate_interval]").count(), "{query}");
+        // Grafana makes the range four times this step. Without it, Grafana assumes a scrape every 15 s.
+        assert_eq!(target["interval"], "$scrape_interval", "{query}");
+    }
+}
+
+/// A real Prometheus with the shipped configuration.
+struct Prometheus {
+    port: u16,
+    _process: Running,
+    _dir: tempfile::TempDir,
+}
+
+impl Prometheus {
+    /// Scrapes three servers from `production` on, and one at `staging`, as one job.
+    fn start(port: u16, production: u16, staging: u16) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let config = fs::read_to_string(monitoring().join("prometheus.yml")).unwrap();
         let rules = monitoring().join("alerts.yml").display().to_string();
         let mut config = config.replace("- alerts.yml", &format!("- {rules}"));
-        for at in 0..3 {
-            config = config.replace(&format!(":{}\"", 9_464 + at), &format!(":{}\"", port + at));
+        for index in 0..3 {
+            config = config.replace(&format!(":{}\"", 9_464 + index), &format!(":{}\"", production + index));
         }
+        config += &format!("      - targets: [\"127.0.0.1:{staging}\"]\n        labels: {{cluster: staging}}\n");
         fs::write(dir.path().join("prometheus.yml"), config).unwrap();
-        let own = port + 3;
-        let mut prometheus = Command::new("prometheus");
-        prometheus.arg(format!("--web.listen-address=127.0.0.1:{own}")).current_dir(dir.path());
-        prometheus.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data", "--log.level=error"]);
-        let _prometheus = Running(prometheus.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+        let mut command = Command::new("prometheus");
+        command.arg(format!("--web.listen-address=127.0.0.1:{port}")).current_dir(dir.path());
+        command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data", "--log.level=error"]);
+        let process = Running(command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
+        Self { port, _process: process, _dir: dir }
+    }
+
+    /// The data of an answer; none while Prometheus starts.
+    fn ask(&self, path: &str, query: &str) -> Option<Value> {
+        let encoded: String = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
+        let (_, body) = get(self.port, &format!("/api/v1/{path}{encoded}"))?;
+        let mut answer: Value = serde_json::from_str(&body).ok()?;
+        assert_eq!(answer["status"], "success", "{query}: {answer}");
+        Some(answer["data"].take())
+    }
+
+    /// The first value of a query; none if there is no series or no numeric value.
+    fn value_of(&self, query: &str) -> Option<f64> {
+        let data = self.ask("query?query=", query)?;
+        let mut values = data["result"].as_array()?.iter().filter_map(|series| series["value"][1].as_str());
+        values.find_map(|value| value.parse().ok().filter(|value: &f64| value.is_finite()))
+    }
+}
+
+/// Fills in the dashboard's variables, as Grafana does. A label that no target has is empty.
+fn for_cluster(query: &str, cluster: &str) -> String {
+    let values = [("$job", "ordain"), ("$cluster", cluster), ("$namespace", ""), ("$__rate_interval", "20s")];
+    values.iter().fold(query.to_owned(), |query, (variable, value)| query.replace(variable, value))
+}
+
+/// The choices that the dashboard offers for one of its variables.
+fn choices(prometheus: &Prometheus, name: &str) -> Value {
+    let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
+    let variable = dashboard["templating"]["list"].as_array().unwrap().iter().find(|it| it["name"] == name).unwrap();
+    let query = variable["query"]["query"].as_str().unwrap();
+    let selector = query.strip_prefix("label_values(").unwrap().strip_suffix(&format!(", {name})")).unwrap();
+    prometheus.ask(&format!("label/{name}/values?match[]="), &for_cluster(selector, "production")).unwrap()
+}
+
+/// The metrics that the alerts read, and that a server neither shows nor describes.
+fn unknown_metrics(page: &str) -> BTreeSet<&'static str> {
+    let words = ALERTS.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+    let is_known = |name: &str| page.contains(&format!("# TYPE {name} "));
+    words.filter(|word| word.starts_with("ordain_") && !is_known(word)).collect()
+}
+
+#[ignore = "long"]
+#[test]
+fn a_real_prometheus_answers_every_query_of_the_dashboard_and_pages_for_one_of_two_clusters() {
+    let port = free_ports_for_metrics();
+    let with_metrics = |servers, port: u16| {
+        let metrics = format!("metrics.port={port}");
+        Cluster::start_with(servers, &["ledger.profile=laptop", STEADY, "journal.on=true", &metrics])
+    };
+    let mut production = with_metrics(3, port);
+    let _staging = with_metrics(1, port + 3);
+    expect(&production, "participant add 4000000000", 0, "is registered");
+    let (code, page) =
+        wait_for("its backlog", || get(port, "/metrics").filter(|(_, page)| page.contains("4000000000\"}")));
+    assert!(code == 200 && page.contains("ordain_orders{server=\"1\"} 1\n"), "{code}: {page}");
+    assert_eq!((get(port, "/").unwrap().0, metrics_port(&production, 3)), (404, port + 2));
+    // These two exist only during their fault.
+    assert_eq!(unknown_metrics(&page), BTreeSet::from(["ordain_second_process", "ordain_standstill_seconds"]));
+    with_prometheus(|| {
+        promtool(&["check", "metrics"], &page);
+        let prometheus = Prometheus::start(port + 4, port, port + 3);
         let mut load = ordain();
-        load.args(["load", "--rate", "500", "--duration", "600s", "--config"]).arg(cluster.config());
+        load.args(["load", "--rate", "500", "--duration", "600s", "--config"]).arg(production.config());
         let _load = Running(load.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap());
-        let dashboard: Value =
-            serde_json::from_str(&fs::read_to_string(monitoring().join("dashboard.json")).unwrap()).unwrap();
-        let panels = dashboard["panels"].as_array().unwrap();
-        let targets = panels.iter().flat_map(|panel| panel["targets"].as_array().unwrap());
-        let mut asked = 0;
-        for query in targets.map(|target| target["expr"].as_str().unwrap()) {
-            let query = query.replace("$job", "ordain").replace("$__rate_interval", "5s");
-            wait_for(&format!("an answer to {query}"), || value_of(own, &query));
-            asked += 1;
+        wait_until("all servers to be scraped", || prometheus.value_of("count(ordain:up == 1)") == Some(4.0));
+
+        assert_eq!(choices(&prometheus, "job"), serde_json::json!(["ordain"]));
+        assert_eq!(choices(&prometheus, "cluster"), serde_json::json!(["production", "staging"]));
+        assert_eq!(choices(&prometheus, "namespace"), serde_json::json!([]));
+        assert!(targets().len() >= 20, "only {} queries", targets().len());
+        for target in targets() {
+            let query = target["expr"].as_str().unwrap();
+            wait_for(&format!("an answer to {query}"), || prometheus.value_of(&for_cluster(query, "production")));
+            assert_eq!(prometheus.value_of(&for_cluster(query, "another")), None, "{query}");
         }
-        let instance = crate::support::status::of(&cluster, 1)["instance"].to_string();
-        assert_eq!(value_of(own, &format!("count(ordain_info{{order_instance={instance}}})")), Some(3.0));
-        assert!(asked >= 20, "only {asked} queries");
-        assert!(value_of(own, "ALERTS{alertstate=\"firing\"}").is_none(), "a healthy cluster wakes nobody");
+        let instance = crate::support::status::of(&production, 1)["instance"].to_string();
+        assert_eq!(prometheus.value_of(&format!("count(ordain_info{{order_instance={instance}}})")), Some(3.0));
+        assert_eq!(prometheus.value_of(r#"ALERTS{alertstate="firing"}"#), None, "healthy clusters wake nobody");
+
+        production.kill(2);
+        production.kill(3);
+        let outage = r#"ALERTS{alertname="OrdainDoesNotOrder", alertstate="firing", cluster="production"}"#;
+        wait_for("the outage to page", || prometheus.value_of(outage));
+        assert_eq!(prometheus.value_of(r#"ALERTS{severity="critical", cluster!="production"}"#), None);
+        let rules = prometheus.ask("rules", "").unwrap();
+        for rule in rules["groups"][0]["rules"].as_array().unwrap() {
+            assert_eq!(rule["health"], "ok", "{rule}");
+        }
     });
 }
 
-/// The first value that Prometheus has for a query; none if there is no series or no numeric value.
-fn value_of(port: u16, query: &str) -> Option<f64> {
-    let encoded: String = query.bytes().map(|byte| format!("%{byte:02x}")).collect();
-    let (_, body) = get(port, &format!("/api/v1/query?query={encoded}"))?;
-    let answer: Value = serde_json::from_str(&body).ok()?;
-    assert_eq!(answer["status"], "success", "{query}: {answer}");
-    let series = answer["data"]["result"].as_array()?;
-    series.iter().find_map(|series| series["value"][1].as_str()?.parse().ok().filter(|value: &f64| value.is_finite()))
-}
-
-/// A port for the metrics of the first server, such that the next three are free too.
-fn port_of_metrics(from: u16) -> u16 {
+/// The first of five free ports in a row: for four servers, and for Prometheus.
+fn free_ports_for_metrics() -> u16 {
     let is_free = |port: u16| std::net::TcpListener::bind(("127.0.0.1", port)).is_ok();
-    (from..from + 400).step_by(4).find(|port| (*port..*port + 4).all(is_free)).expect("four free ports in a row")
+    (9_500..9_900).step_by(5).find(|port| (*port..*port + 5).all(is_free)).expect("five free ports in a row")
 }
