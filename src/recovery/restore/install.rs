@@ -135,7 +135,24 @@ impl<'a> Install<'a> {
         let Self { file, header, confirmed, intent, .. } = *self;
         let places = &self.site.places();
         let steps = Evidence { file, header, age, places, targets, holdings, running, confirmed, intent }.steps()?;
-        Ok(stopped.into_iter().zip(steps).collect())
+        let servers: Vec<_> = stopped.into_iter().zip(steps).collect();
+        if intent == Intent::Install {
+            self.explain_replaced(&servers);
+        }
+        Ok(servers)
+    }
+
+    /// Says why a server is retired although the configuration lists it, since the operator may expect it to start.
+    fn explain_replaced(&self, servers: &[(Stopped<'_>, Step)]) {
+        let listed = ServerSet::all(self.site.servers());
+        for (server, _) in servers.iter().filter(|(server, step)| *step == Step::Retire && listed.contains(server.id)) {
+            let id = server.id;
+            self.site.notices.note(format_args!(
+                "the successor has another server {id}, at {}, so the one in {} is given up",
+                self.site.config.server(id).host,
+                server.holding.state_dir.display()
+            ));
+        }
     }
 
     /// Warns if a journal of this host goes beyond the successor's cut, or fails if the restore has promised no loss.
