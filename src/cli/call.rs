@@ -5,7 +5,8 @@
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
-use ordain_client::tx_host::{CallError, Options};
+use ordain_client::OutcomeError;
+use ordain_client::tx_host::{Ask, CallError, Options};
 use ordain_os::poll::interruptible;
 use ordain_types::{NodeId, TxId};
 
@@ -71,11 +72,18 @@ fn call(request: &Request, tx: TxId, ids: &[NodeId], data: &[u8]) -> Result<Vec<
     let interrupt = Interrupt::catch()?;
     SIGNALS.get_or_init(|| interrupt);
     let is_interrupted = || SIGNALS.get().is_some_and(Interrupt::is_set);
-    interruptible(is_interrupted, || client.call_with(token, tx, ids, data)).map_err(|error| match error {
+    let ask = Ask { tx, participants: ids, depth: 0, user: 0 };
+    let sent = interruptible(is_interrupted, || client.call_ask(&ask, data, Some(token)));
+    // With one participant it is clear who has declined.
+    let declined_by = sent.as_ref().ok().and_then(|sent| sent.declined_by).filter(|_| ids.len() > 1);
+    sent.map_err(CallError::Send).and_then(|sent| sent.into_result()).map_err(|error| match error {
         _ if is_interrupted() => {
             Error::unreachable(with_retry("interrupted, but the transaction may be applied", request, tx, token))
         }
         CallError::Send(error) => explained(error, request, tx, Some(token)),
+        CallError::Outcome(OutcomeError::Declined(text)) if let Some(shard) = declined_by => {
+            Error::no(format!("the call was declined: {text} (by participant {shard})"))
+        }
         CallError::Outcome(error) => without_outcome(error, request, tx, token),
         _ => Error::no(error),
     })

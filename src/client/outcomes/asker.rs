@@ -14,7 +14,7 @@ use ordain_wire::data::relay::{Asker, Relay, Subject, Verb};
 use super::error::OutcomeError;
 use super::id_map::IdMap;
 use super::limits::{OPEN_MAX, PAUSE_MIN};
-use super::pieces::Pieces;
+use super::pieces::{Answer, Pieces};
 use super::responder::EXPIRED;
 use super::tags::Tags;
 use super::ticket::Ticket;
@@ -121,7 +121,7 @@ pub(crate) struct Questions {
     /// The questions that have yet to leave, oldest first, and when the others are repeated.
     new: VecDeque<u32>,
     timers: BTreeSet<(LocalTime, u32)>,
-    pub(crate) ended: BTreeMap<u32, Result<Vec<u8>, OutcomeError>>,
+    pub(crate) ended: BTreeMap<u32, Answer>,
     last_id: u32,
     servers: usize,
     /// The server that brought the last outcome.
@@ -235,8 +235,8 @@ impl Questions {
             open.pieces = pieces;
         }
         // `take` gives the result only if all its pieces have come.
-        if let Some(result) = open.pieces.take() {
-            self.end(id, result);
+        if let Some(answer) = open.pieces.take() {
+            self.end(id, answer);
             return Ok(id);
         }
         self.calls.insert(order, id);
@@ -280,15 +280,15 @@ impl Questions {
         }
     }
 
-    fn end(&mut self, id: u32, result: Result<Vec<u8>, OutcomeError>) {
+    fn end(&mut self, id: u32, answer: Answer) {
         self.close(id);
-        self.ended.insert(id, result);
+        self.ended.insert(id, answer);
     }
 
     /// Ends a question as if its time had run out.
     pub(crate) fn expire(&mut self, id: u32) {
         if let Some(error) = self.open.get(&id).map(|open| open.why_late()) {
-            self.end(id, Err(error));
+            self.end(id, error.into());
         }
     }
 
@@ -297,7 +297,7 @@ impl Questions {
         self.new.clear();
         self.calls.clear();
         for id in std::mem::take(&mut self.open).into_keys() {
-            self.ended.insert(id, Err(error()));
+            self.ended.insert(id, error().into());
         }
     }
 
@@ -331,25 +331,25 @@ impl Questions {
         match reply.verb {
             Verb::Outcome | Verb::Piece => {
                 open.pieces.add(reply);
-                let Some(result) = open.pieces.take() else { return };
+                let Some(answer) = open.pieces.take() else { return };
                 let took = now.since(open.asked.unwrap_or(now));
                 self.note_wait(took);
                 self.preferred = from.index();
-                self.end(id, result);
+                self.end(id, answer);
             }
             Verb::Forbidden => {
                 open.forbidden.insert(from);
                 if open.forbidden.len() >= majority {
-                    self.end(id, Err(OutcomeError::Forbidden));
+                    self.end(id, OutcomeError::Forbidden.into());
                 }
             }
             Verb::Lost => {
                 open.lost.insert(from);
                 if open.lost.len() >= majority {
-                    self.end(id, Err(OutcomeError::Lost));
+                    self.end(id, OutcomeError::Lost.into());
                 }
             }
-            EXPIRED => self.end(id, Err(OutcomeError::Expired)),
+            EXPIRED => self.end(id, OutcomeError::Expired.into()),
             // A responder may still come, so the question stays open.
             _ => open.unattended.insert(from),
         }

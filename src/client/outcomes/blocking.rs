@@ -10,7 +10,7 @@ use ordain_types::{Instance, LocalTime, NodeId, SERVERS_MAX, ServerSet, Span, Ti
 use ordain_wire::client::ToClient;
 
 use super::error::OutcomeError;
-use super::responder::Question;
+use super::responder::{Question, Reply};
 use super::sides::Sides;
 use super::ticket::Ticket;
 use crate::channel::CLEAR_TTL;
@@ -106,7 +106,7 @@ impl Outcomes {
 
     /// The id and result of a question that has ended. It does no I/O.
     pub fn next_outcome(&mut self) -> Option<(u32, Result<Vec<u8>, OutcomeError>)> {
-        self.sides.questions.ended.pop_first()
+        self.sides.questions.ended.pop_first().map(|(id, answer)| (id, answer.outcome))
     }
 
     /// Gives an outcome to those who wait for it, and keeps it in memory for a while. It does not block. Store the
@@ -145,8 +145,12 @@ impl Outcomes {
     /// Gives an outcome or a failure, which the next [`Outcomes::poll`] sends.
     #[doc(hidden)]
     pub fn queue(&mut self, ticket: &Ticket, number: u8, outcome: Result<&[u8], &str>) -> Result<(), OutcomeError> {
+        self.queue_reply(ticket, number, Reply { outcome, declined_by: None })
+    }
+
+    pub(crate) fn queue_reply(&mut self, ticket: &Ticket, number: u8, reply: Reply<'_>) -> Result<(), OutcomeError> {
         let responder = self.sides.responder.as_mut().ok_or(OutcomeError::NoParticipant)?;
-        responder.give(clock::monotonic(), ticket, number, outcome, &mut self.sides.outbox)
+        responder.give(clock::monotonic(), ticket, number, reply, &mut self.sides.outbox)
     }
 
     /// Fails for as long as a majority of the servers refuses this responder.
@@ -184,7 +188,7 @@ impl Outcomes {
     /// The result of one question, if that has ended.
     #[doc(hidden)]
     pub fn take(&mut self, id: u32) -> Option<Result<Vec<u8>, OutcomeError>> {
-        self.sides.questions.ended.remove(&id)
+        self.sides.questions.ended.remove(&id).map(|answer| answer.outcome)
     }
 
     /// Whether [`Outcomes::take`] has a result.

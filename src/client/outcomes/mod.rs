@@ -20,9 +20,9 @@ pub(crate) mod decline;
 pub(crate) mod error;
 pub(crate) mod id_map;
 mod limits;
-mod pieces;
+pub(crate) mod pieces;
 mod recent;
-mod responder;
+pub(crate) mod responder;
 pub(crate) mod sides;
 mod tags;
 #[cfg(test)]

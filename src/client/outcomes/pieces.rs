@@ -1,8 +1,23 @@
 //! Joins the pieces of an outcome, which come in any order and from any replica.
+use ordain_types::NodeId;
 use ordain_wire::data::relay::{Piece, Relay, Verb};
 
 use super::decline;
 use super::error::OutcomeError;
+
+/// How a question has ended.
+#[derive(Debug)]
+pub(crate) struct Answer {
+    pub(crate) outcome: Result<Vec<u8>, OutcomeError>,
+    /// For a decline: the shard that has declined, if the responder has named it.
+    pub(crate) declined_by: Option<NodeId>,
+}
+
+impl From<OutcomeError> for Answer {
+    fn from(error: OutcomeError) -> Self {
+        Self { outcome: Err(error), declined_by: None }
+    }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Pieces {
@@ -41,18 +56,17 @@ impl Pieces {
     }
 
     /// The outcome, if it is whole.
-    pub(super) fn take(&mut self) -> Option<Result<Vec<u8>, OutcomeError>> {
+    pub(super) fn take(&mut self) -> Option<Answer> {
         if !self.is_whole {
             return None;
         }
-        let Self { is_failure, bytes, .. } = std::mem::take(self);
+        let Self { is_failure, bytes, identity, .. } = std::mem::take(self);
         if !is_failure {
-            return Some(Ok(bytes));
+            return Some(Answer { outcome: Ok(bytes), declined_by: None });
         }
         let reason = String::from_utf8_lossy(&bytes);
-        Some(Err(match decline::text_of(&reason) {
-            Some(text) => OutcomeError::Declined(text.to_owned()),
-            None => OutcomeError::Failed(reason.into()),
-        }))
+        let Some(text) = decline::text_of(&reason) else { return Some(OutcomeError::Failed(reason.into()).into()) };
+        let declined_by = identity.and_then(|(digest, _)| Piece::decliner_in(digest, &bytes));
+        Some(Answer { outcome: Err(OutcomeError::Declined(text.to_owned())), declined_by })
     }
 }

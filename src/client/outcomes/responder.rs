@@ -34,6 +34,15 @@ pub struct Question {
     pub number: u8,
 }
 
+/// What a responder gives.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Reply<'a> {
+    /// An `Err` is the text of a failure.
+    pub(crate) outcome: Result<&'a [u8], &'a str>,
+    /// For a decline: the shard that has declined, if that is known.
+    pub(crate) declined_by: Option<NodeId>,
+}
+
 #[derive(Debug)]
 struct Waiter {
     server: ServerId,
@@ -47,6 +56,7 @@ struct Given {
     ticket: Ticket,
     bytes: Vec<u8>,
     is_failure: bool,
+    declined_by: Option<NodeId>,
     /// It has answered a question.
     is_sent: bool,
 }
@@ -67,6 +77,7 @@ impl Given {
             return;
         }
         for piece in Piece::split(&self.bytes, self.is_failure) {
+            let piece = self.declined_by.map_or(piece, |shard| piece.declined_by(shard));
             outbox.push(server, Relay { verb: Verb::Piece, subject, asker, bytes: piece.write(&mut [0; BYTES_MAX]) });
         }
     }
@@ -113,15 +124,16 @@ impl Responder {
         self.instance.is_none_or(|own| own == instance)
     }
 
-    /// Keeps an outcome, and sends it to those who wait for it. An `Err` in `outcome` is the text of a failure.
+    /// Keeps an outcome, and sends it to those who wait for it.
     pub(super) fn give(
         &mut self,
         now: LocalTime,
         ticket: &Ticket,
         number: u8,
-        outcome: Result<&[u8], &str>,
+        reply: Reply<'_>,
         outbox: &mut Outbox,
     ) -> Result<(), OutcomeError> {
+        let Reply { outcome, declined_by } = reply;
         let is_failure = outcome.is_err();
         let outcome = outcome.unwrap_or_else(|text| &text.as_bytes()[..text.floor_char_boundary(OUTCOME_MAX)]);
         ticket.check_names(self.id)?;
@@ -134,7 +146,8 @@ impl Responder {
             let is_same = given.bytes == outcome && given.is_failure == is_failure;
             return if is_same { Ok(()) } else { Err(OutcomeError::Changed) };
         }
-        let mut given = Given { ticket: ticket.clone(), bytes: outcome.to_vec(), is_failure, is_sent: false };
+        let mut given =
+            Given { ticket: ticket.clone(), bytes: outcome.to_vec(), is_failure, declined_by, is_sent: false };
         self.questions.remove(&Question { order: ticket.landmark.order, number });
         self.publish(now, key, &mut given, outbox);
         self.given.insert(key, given);

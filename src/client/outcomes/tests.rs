@@ -48,7 +48,8 @@ fn pass_in(
 }
 
 fn give(responder: &mut Sides, now: LocalTime, order: u64, outcome: Result<&[u8], &str>) {
-    responder.responder.as_mut().unwrap().give(now, &ticket(order), 0, outcome, &mut responder.outbox).unwrap();
+    let reply = super::responder::Reply { outcome, declined_by: None };
+    responder.responder.as_mut().unwrap().give(now, &ticket(order), 0, reply, &mut responder.outbox).unwrap();
 }
 
 fn call(caller: &mut Sides, now: LocalTime, order: u64) -> u32 {
@@ -82,7 +83,7 @@ fn results_come_unasked_before_or_after_their_places_and_a_lost_one_is_asked_for
     let early = call(&mut caller, at(3), 11);
     assert_eq!(pass(at(30), (&mut caller, 1), &mut responder, |_| true), [Verb::Ask]);
     pass(at(30), (&mut responder, 0), &mut caller, |_| true);
-    let results = [late, early, lost].map(|id| caller.questions.ended.remove(&id).unwrap().unwrap()[0]);
+    let results = [late, early, lost].map(|id| caller.questions.ended.remove(&id).unwrap().outcome.unwrap()[0]);
     assert_eq!(results, [10, 11, 12]);
 }
 
@@ -100,7 +101,7 @@ fn a_responder_forgets_its_outcomes_when_it_follows_a_restore() {
     pass_in(RESTORED, at(100), (&mut caller, 1), &mut responder, |_| true);
     give(&mut responder, at(100), 1, Ok(b"new"));
     pass_in(RESTORED, at(100), (&mut responder, 0), &mut caller, |_| true);
-    assert_eq!(caller.questions.ended[&id].as_ref().unwrap(), b"new");
+    assert_eq!(caller.questions.ended[&id].outcome.as_ref().unwrap(), b"new");
 }
 
 #[test]
@@ -163,7 +164,7 @@ fn only_a_question_about_an_old_transaction_is_told_that_its_outcome_has_expired
         side.tell_expired(question, Timestamp::new(OLD_CALL), &mut responder.outbox);
     }
     pass(at(1), (&mut responder, 1), &mut caller, |_| true);
-    assert!(matches!(caller.questions.ended.remove(&old), Some(Err(OutcomeError::Expired))));
+    assert!(matches!(caller.questions.ended.remove(&old).unwrap().outcome, Err(OutcomeError::Expired)));
     assert!(caller.questions.ended.is_empty());
 }
 
@@ -191,7 +192,9 @@ fn the_pieces_of_replicas_that_differ_are_never_joined() {
         pass(at(ms), (&mut caller, 1), &mut replicas[replica], |_| true);
         assert_eq!(pass(at(ms), (&mut replicas[replica], 0), &mut caller, arrives), [Verb::Piece; 5]);
     }
-    assert!(matches!(&caller.questions.ended[&id], Err(OutcomeError::Failed(text)) if *text == "é".repeat(512)));
+    assert!(
+        matches!(&caller.questions.ended[&id].outcome, Err(OutcomeError::Failed(text)) if *text == "é".repeat(512))
+    );
 }
 
 #[test]

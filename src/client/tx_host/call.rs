@@ -15,6 +15,7 @@ use super::open_calls::{Call, Ended, WaitFor};
 use super::place::{Place, Sent};
 use super::send_error::SendError;
 use crate::outcomes::error::OutcomeError;
+use crate::outcomes::pieces::Answer;
 use crate::outcomes::sides::Sides;
 use crate::retry_token::RetryToken;
 use crate::sans_io::types::{Ask, Handle};
@@ -219,7 +220,7 @@ impl Client {
         let Some(sides) = self.sides.as_deref_mut() else { return };
         let results = &mut self.results;
         sides.questions.poll(now, &mut sides.outbox);
-        while let Some((id, outcome)) = sides.questions.ended.pop_first() {
+        while let Some((id, Answer { outcome, declined_by })) = sides.questions.ended.pop_first() {
             let Some(ended) = results.calls.asked.remove(&id) else { continue };
             let call = results.calls.all.get_mut(&ended.sent.handle);
             let next = match (call, &ended.sent.result, outcome) {
@@ -240,7 +241,7 @@ impl Client {
                 results.undecided.keep(sent.tx, token);
             }
             results.calls.all.remove(&sent.handle);
-            results.finish(Sent { outcome: Some(outcome), ended: now, ..sent });
+            results.finish(Sent { outcome: Some(outcome), declined_by, ended: now, ..sent });
         }
     }
 

@@ -84,7 +84,7 @@ impl Place {
 /// Declares [`Done`] and [`Sent`], which differ only in their errors. A type parameter would break programs that name a
 /// method of `Done` by its path.
 macro_rules! request_result {
-    ($(#[$attribute:meta])* $name:ident, $error:ty $(, $(#[$doc:meta])* $field:ident: $type:ty)?) => {
+    ($(#[$attribute:meta])* $name:ident, $error:ty $(, $(#[$doc:meta])* $field:ident: $type:ty)*) => {
         $(#[$attribute])*
         #[derive(Debug)]
         pub struct $name {
@@ -116,7 +116,7 @@ macro_rules! request_result {
             pub ended: LocalTime,
             /// How often it was sent.
             pub attempts: u32,
-            $($(#[$doc])* pub $field: $type,)?
+            $($(#[$doc])* pub $field: $type,)*
             pub(super) traced: Outcome,
         }
 
@@ -179,7 +179,10 @@ request_result! {
     #[non_exhaustive]
     Sent, SendError,
     /// For a [call](crate::Client::try_call) that has a place: its result, or why that did not come.
-    outcome: Option<Result<Vec<u8>, OutcomeError>>
+    outcome: Option<Result<Vec<u8>, OutcomeError>>,
+    /// For a call that was declined: the shard whose function has declined it. `None` if the replica that has answered
+    /// is older than 0.1.5, or if only some of the call's participants commit together.
+    declined_by: Option<NodeId>
 }
 
 impl Sent {
@@ -209,6 +212,7 @@ impl Sent {
             ended: now,
             attempts: done.attempts,
             outcome: None,
+            declined_by: None,
             traced: done.end.outcome(),
         }
     }

@@ -61,7 +61,8 @@ pub struct Piece<'a> {
     pub index: u8,
     /// Bytes of the whole outcome.
     pub total: u16,
-    /// A hash of the whole outcome, so that the pieces of replicas that differ are never joined.
+    /// A hash of the whole outcome, so that the pieces of replicas that differ are never joined. That of a decline may
+    /// also [name the shard](Piece::declined_by) that has declined.
     pub digest: u64,
     /// [`Piece::LEN`] bytes, or fewer in the last piece.
     pub bytes: &'a [u8],
@@ -80,11 +81,32 @@ impl<'a> Piece<'a> {
 
     /// The pieces of an outcome of at most [`OUTCOME_MAX`] bytes.
     pub fn split(outcome: &'a [u8], is_failure: bool) -> impl Iterator<Item = Self> {
-        let digest = siphasher::sip::SipHasher13::new_with_keys(is_failure.into(), 0).hash(outcome);
+        let digest = Self::digest_of(outcome, is_failure);
         let total = u16::try_from(outcome.len()).unwrap_or(u16::MAX);
         // An empty outcome has one empty piece.
         let chunks = outcome.chunks(Self::LEN).chain(outcome.is_empty().then_some(outcome));
         chunks.zip(0..).map(move |(bytes, index)| Self { is_failure, index, total, digest, bytes })
+    }
+
+    fn digest_of(outcome: &[u8], is_failure: bool) -> u64 {
+        siphasher::sip::SipHasher13::new_with_keys(is_failure.into(), 0).hash(outcome)
+    }
+
+    /// This piece of a decline, with the shard that has declined. The shard travels in the digest, which older askers
+    /// only compare between pieces. Anywhere else they would refuse it, or take it for a part of the text.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn declined_by(self, shard: NodeId) -> Self {
+        Self { digest: self.digest ^ (shard.get() as u64 + 1), ..self }
+    }
+
+    /// The shard that the `digest` of a decline's pieces names, if any. `reason` is the whole outcome.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn decliner_in(digest: u64, reason: &[u8]) -> Option<NodeId> {
+        let is_failure = true;
+        let shard = (digest ^ Self::digest_of(reason, is_failure)).checked_sub(1)?;
+        u32::try_from(shard).ok().map(NodeId::new)
     }
 
     /// Writes it as the bytes of a RELAY.
@@ -238,6 +260,15 @@ mod tests {
             }
         }
         assert!(Relay::read(&[11; Relay::FIXED_LEN]).is_err() && Relay::read(&[1; Relay::FIXED_LEN - 1]).is_err());
+    }
+
+    #[test]
+    fn the_digest_of_a_decline_can_name_any_shard() {
+        let piece = Piece::split(b"no", true).next().unwrap();
+        assert_eq!(Piece::decliner_in(piece.digest, b"no"), None);
+        for shard in [0, 7, u32::MAX].map(NodeId::new) {
+            assert_eq!(Piece::decliner_in(piece.declined_by(shard).digest, b"no"), Some(shard));
+        }
     }
 
     #[test]
