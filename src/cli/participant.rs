@@ -5,7 +5,9 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use ordain_client::{CursorOptions, FailCallError, Registry, RegistryError, SendError, ServeError, SubscriptionError};
+use ordain_client::{
+    CallFailed, CursorOptions, FailCallError, Registry, RegistryError, SendError, ServeError, SubscriptionError,
+};
 use ordain_os::clock;
 use ordain_server::config::units::{self, Measure};
 use ordain_stats::backlogs::{Lag, size};
@@ -292,14 +294,21 @@ fn fail(service: NodeId, seq: ParticipantSeq, reason: &str, at: &At) -> Result<(
     // This read checks the key's right, and the instance. In another instance, the number may be that of another call.
     let mut reader = at.expected.reader(&cluster, config.as_ref(), None, at.timeout)?;
     let (batch, _) = reader.read(Lookup::Participant(service, seq), 1)?;
-    cluster.with_instance(reader.instance()).fail_call(service, seq, reason, at.timeout)?;
+    let failed = cluster.with_instance(reader.instance()).fail_call(service, seq, reason, at.timeout)?;
     if let Some(call) = batch.iter().find(|call| call.seq == seq) {
         let mut line = Vec::new();
         let as_json = false;
         out::transaction::write_line(&call.view, as_json, &mut line);
         out::text(String::from_utf8_lossy(&line))?;
     }
-    Ok(out::line(format_args!("call {seq} of participant {service} has failed; restart the replicas that hang"))?)
+    out::line(format_args!("call {seq} of participant {service} has failed; restart the replicas that hang"))?;
+    if failed == CallFailed::UnlessTried {
+        out::line(format_args!(
+            "An earlier call of several shards is still undecided. If a replica speculates, it may have run both calls \
+             already, and its vote would then count. Run this command again after the restart to make sure."
+        ))?;
+    }
+    Ok(())
 }
 
 /// Fails if `--cursor` was not given, although the participant has cursors and all of them have names.

@@ -60,9 +60,9 @@ pub use self::random::seed;
 pub use self::retry_token::{RetryToken, RetryTokenError};
 pub use self::sans_io::{Ask, Choice, Handle, Proof, SubmitError};
 pub use self::service::{
-    BatchLost, Call, Commit, Difference, FailCallError, Failure, FreshError, FreshReader, FreshStep, FreshWait,
-    KEEP_RESULTS, Record, ServeError, Service, Store, StoreError, StoredId, Tentative, TrialStart, VerdictError,
-    Verdicts,
+    BatchLost, Call, CallFailed, Commit, Difference, FailCallError, Failure, FreshError, FreshReader, FreshStep,
+    FreshWait, KEEP_RESULTS, Record, ServeError, Service, Store, StoreError, StoredId, Tentative, TrialStart,
+    VerdictError, Verdicts,
 };
 pub use self::subscription::{
     AsyncSubscription, Batch, Bookmark, BookmarkError, Position, Subscription, SubscriptionError, Transaction,

@@ -39,6 +39,8 @@ pub struct Host {
     pub suspend: Option<fn(LocalTime)>,
     /// Gives each socket a port of its own. Without it, all share `received` and `sent`.
     pub ports: Option<Ports>,
+    /// A service's replica on it behaves as one of 0.1.3 or 0.1.4, which cannot read windows.
+    pub predates_windows: bool,
 }
 
 /// A datagram, with the address of its other end.
@@ -153,6 +155,12 @@ pub(crate) fn with<T>(call: impl FnOnce(&mut Host) -> T) -> Option<T> {
 #[must_use]
 pub fn is_running() -> bool {
     with(|_| ()).is_some()
+}
+
+/// Whether this thread runs on a simulated host with [`Host::predates_windows`].
+#[must_use]
+pub fn predates_windows() -> bool {
+    with(|host| host.predates_windows).unwrap_or(false)
 }
 
 /// The next random seed of a simulated host.
@@ -406,6 +414,58 @@ pub enum Fix {
     ReadEarlierVerdicts,
     /// The verdicts in votes do not change the stored hash of a request.
     KeepVerdictsOutOfIds,
+    /// A window has only calls that name the same shards.
+    KeepWindowToShards,
+    /// A window is void if its shard has voted on its first call.
+    VoidLaterWindow,
+    /// A round ends after a call whose outcome a shard has assumed wrongly.
+    CheckAssumptions,
+    /// A round ends before a call for which a shard has assumed another verdict.
+    CheckAssumedVerdicts,
+    /// A round ends before a call that the operator has failed.
+    EndRoundAtVeto,
+    /// A round does not begin at a call for which a shard was given up.
+    EndRoundAtWitness,
+    /// A round's vote replaces a veto on a call to one shard.
+    ReplaceLocalVeto,
+    /// A trial is committed only if it agrees with the votes.
+    CompareTrial,
+    /// A trial is committed only if it has assumed the verdicts that count.
+    CompareTrialVerdicts,
+    /// A trial is rolled back if its round takes long.
+    EndTrial,
+    /// A trial assumes the declines in the latest windows.
+    AssumeDeclines,
+    /// A trial ends before a call that repeats an id.
+    EndTrialAtRepeat,
+    /// A trial ends before a call at which the function fails.
+    EndTrialAtFailure,
+    /// A replica whose store keeps no position among the votes stops before a round.
+    RequireStoredVotes,
+    /// A replica sends windows only to shards whose marked yes it has committed.
+    AwaitMarks,
+    /// A store that has committed a marked call is closed to older releases.
+    StoreMark,
+    /// After a marked call, the resume points of older releases are not used.
+    DistrustOlderCheckpoints,
+    /// A restart amid a round reads the votes from before that round.
+    ResumeBeforeRound,
+    /// A reader takes only the first entries of a round whose beginning it may have missed.
+    SkipUnreadRound,
+    /// The operator's commands read the whole round that covers their call.
+    ObserveWholeRound,
+    /// The operator is told if a window may still overrule a veto.
+    ReportProvisionalVeto,
+    /// A call that has a no stops waiting for a silent shard.
+    GiveUpSilentShard,
+    /// A replica waits only once for a silent shard.
+    RememberSilentShard,
+    /// A replica reports it if a peer has declined a call that succeeds here.
+    ReportOverruled,
+    /// A replica runs a call that a peer has declined, to see whether it agrees.
+    CheckPeersDecline,
+    /// A replica votes before it commits while a peer may not be waiting for it.
+    VoteFirstWhenLate,
     /// A replica doubts only if its store can write.
     TestWrite,
     /// Shards that commit together wait for each other's votes.

@@ -8,11 +8,13 @@ use std::sync::{Arc, Mutex};
 use ordain_types::{Instance, NodeId, OrderNo, Span, Timestamp};
 
 use super::error::ServeError;
+use super::settings::Settings;
 use super::store::{Record, Store};
 use crate::io_thread::lock;
 use crate::outcomes::blocking::Outcomes;
 use crate::outcomes::decline;
 use crate::outcomes::error::OutcomeError;
+use crate::outcomes::responder::Reply;
 use crate::outcomes::ticket::Ticket;
 use crate::subscription::batch::Transaction;
 
@@ -151,8 +153,8 @@ impl Answers {
         }
     }
 
-    pub(super) fn give(&mut self, record: &Record) -> Result<(), OutcomeError> {
-        self.outcomes.queue(&record.ticket, RESULT, record.result())?;
+    pub(super) fn give(&mut self, settings: &Settings, record: &Record) -> Result<(), OutcomeError> {
+        give_result(&mut self.outcomes, settings, record)?;
         give_verdict(&mut self.outcomes, record)
     }
 
@@ -168,11 +170,16 @@ impl Answers {
 
     /// Gives the new outcomes, and answers the questions about those that `outcomes` no longer has in memory. A
     /// question about a later call is dropped, and its asker repeats it.
-    pub(super) fn answer(&mut self, store: &mut dyn Store, through: Through) -> Result<(), ServeError> {
+    pub(super) fn answer(
+        &mut self,
+        settings: &Settings,
+        store: &mut dyn Store,
+        through: Through,
+    ) -> Result<(), ServeError> {
         while self.committed.front().is_some_and(|record| record.order() <= through.results)
             && let Some(record) = self.committed.pop_front()
         {
-            self.give(&record)?;
+            self.give(settings, &record)?;
             lock(&self.unsettled).records.push_back(record);
         }
         self.give_verdicts_ahead(through.verdicts)?;
@@ -186,7 +193,7 @@ impl Answers {
             {
                 self.outcomes.queue(ticket, VERDICT, Ok(verdict))?;
             } else if matches!(question.number, RESULT | VERDICT) && question.order <= last_order {
-                self.answer_from_store(store, question, through.expired)?;
+                self.answer_from_store(settings, store, question, through.expired)?;
             }
         }
         self.outcomes.flush();
@@ -196,20 +203,34 @@ impl Answers {
     /// Answers with the stored record of the call. `expired` is the time up to which a missing result has expired.
     fn answer_from_store(
         &mut self,
+        settings: &Settings,
         store: &mut dyn Store,
         question: crate::outcomes::Question,
         expired: Timestamp,
     ) -> Result<(), ServeError> {
         match store.find(question.order)? {
-            Some(record) => {
-                let outcome = if question.number == RESULT { record.result() } else { record.verdict() };
-                self.outcomes.queue(&record.ticket, question.number, outcome)?;
-            }
+            Some(record) if question.number == RESULT => give_result(&mut self.outcomes, settings, &record)?,
+            Some(record) => self.outcomes.queue(&record.ticket, VERDICT, record.verdict())?,
             None if question.number == RESULT => self.outcomes.tell_expired(question, expired),
             None => {}
         }
         Ok(())
     }
+}
+
+pub(super) fn give_result(outcomes: &mut Outcomes, settings: &Settings, record: &Record) -> Result<(), OutcomeError> {
+    let reply = Reply { outcome: record.result(), declined_by: decliner_of(settings, record) };
+    outcomes.queue_reply(&record.ticket, RESULT, reply)
+}
+
+/// The shard that has declined a call, as far as its record tells.
+fn decliner_of(settings: &Settings, record: &Record) -> Option<NodeId> {
+    if !record.is_declined() {
+        return None;
+    }
+    let is_partner = |id: &NodeId| *id != settings.service && settings.together.shards.contains(id);
+    let may_be_partners_decline = record.ticket.participants.iter().any(is_partner);
+    if may_be_partners_decline { record.declined_by } else { Some(settings.service) }
 }
 
 fn give_verdict(outcomes: &mut Outcomes, record: &Record) -> Result<(), OutcomeError> {

@@ -33,6 +33,12 @@ pub(super) enum Effect {
 }
 
 impl Effect {
+    /// That of a result or a decline of this replica's own function.
+    pub(super) fn of(record: &Record, id: Option<&StoredId>) -> Self {
+        let digest = digest(record, id);
+        if record.is_declined() { Self::Declined(digest) } else { Self::Applied(digest) }
+    }
+
     const fn digest(&self) -> Option<Digest> {
         match self {
             Self::Applied(digest) | Self::Answered(digest) | Self::Declined(digest) => Some(*digest),
@@ -138,7 +144,9 @@ impl Audit {
         }
         // After a start, the yes may begin with calls whose results have expired. Then the sums cannot be compared.
         let is_whole = self.unsettled[0].0.seq == successes.first;
-        match difference(sum, successes.digest) {
+        let has_decline = self.unsettled.range(..count).any(|(_, effect)| matches!(effect, Effect::Declined(_)));
+        let other_outputs = if has_decline { Difference::OtherResultsOrDeclines } else { Difference::OtherResults };
+        match difference(sum, successes.digest, other_outputs) {
             _ if Fix::CompareDigests.is_undone() => Ok(()),
             Some(how) if is_whole => Err(ServeError::Differs { order: self.unsettled[count - 1].0.order, how }),
             _ => Ok(()),
@@ -167,16 +175,16 @@ impl Audit {
             last = *call;
             sum = sum.plus(digest);
         }
-        Some(Body::Yes { first: first.seq, last, digest: sum, verdict: None })
+        Some(Body::Yes { first: first.seq, last, digest: sum, verdict: None, is_marked: false })
     }
 }
 
-fn difference(own: Digest, voted: Digest) -> Option<Difference> {
+fn difference(own: Digest, voted: Digest, other_outputs: Difference) -> Option<Difference> {
     // This comes first, since it would explain other results too.
     if own.inputs.zip(voted.inputs).is_some_and(|(own, voted)| own != voted) {
         return Some(Difference::OtherVerdicts);
     }
-    (own.outputs != voted.outputs).then_some(Difference::OtherResults)
+    (own.outputs != voted.outputs).then_some(other_outputs)
 }
 
 /// Fails if this replica has applied a call that a no-vote rejects.

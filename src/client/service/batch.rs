@@ -6,9 +6,10 @@ use ordain_types::{NodeId, OrderNo, ParticipantSeq, Span, Timestamp, TxId};
 use ordain_wire::history::Landmark;
 
 use super::error::ServeError;
-use super::settings::Progress;
+use super::settings::{Progress, RoundPosition};
 use super::store::{Commit, Failure, Record, Store, StoreError, StoredId};
-use super::vote::{hash, put_words};
+use super::tally::Vote;
+use super::vote::{CallNo, hash, put_words};
 use crate::subscription::batch::{Batch, Transaction};
 use crate::subscription::bookmark::Bookmark;
 use crate::subscription::error::SubscriptionError;
@@ -120,6 +121,18 @@ impl Originals {
         Ok(originals)
     }
 
+    /// Adds what `earlier` knows about the calls that still wait to be applied.
+    pub(super) fn carry_over<'a>(&mut self, earlier: &Self, waiting: impl Iterator<Item = Transaction<'a>>) {
+        for call in waiting {
+            if let Some(original) = earlier.get(call.tx) {
+                self.insert(call.tx, original);
+            }
+            if !earlier.shared_keys.is_empty() && earlier.is_shared(key_of(&call)) {
+                self.shared_keys.insert(key_of(&call));
+            }
+        }
+    }
+
     pub(super) fn insert(&mut self, tx: TxId, id: StoredId) {
         self.by_id.insert(tx, id);
     }
@@ -206,6 +219,24 @@ impl OpenBatch {
         self.votes_text = vote_progress.to_string();
     }
 
+    /// R-MARK and R-WHOLE-ROUND: lets the next commit store where `call` leaves the store among the rounds. `vote` is
+    /// the service's vote on that call, which is about to be added.
+    pub(super) fn note_round(&mut self, call: CallNo, vote: &Vote, has_succeeded: bool) {
+        let previous = CallNo::from(self.progress.bookmark);
+        let Some(position) = &mut self.progress.votes else { return };
+        let was_amid_round = position.rounds.is_some_and(|rounds| rounds.is_amid_round);
+        let is_marked_success = vote.is_marked && has_succeeded && !Fix::StoreMark.is_undone();
+        let whole_through = match (was_amid_round, vote.continues_round) {
+            (false, true) => previous,
+            (true, false) => call,
+            (false, false) if is_marked_success && position.rounds.is_none() => call,
+            _ => return,
+        };
+        let first_marked = position.rounds.map_or(call.seq, |rounds| rounds.first_marked);
+        position.rounds = Some(RoundPosition { first_marked, whole_through, is_amid_round: vote.continues_round });
+        self.votes_text = position.to_string();
+    }
+
     /// Lets the next commit store up to which vote the store has been compared.
     pub(super) fn note_compared(&mut self, compared: ParticipantSeq) {
         let Some(position) = self.progress.votes.as_mut().filter(|position| position.compared != compared) else {
@@ -251,8 +282,8 @@ impl OpenBatch {
         }
     }
 
-    /// Finishes a call that has no effects.
-    pub(super) fn add_rejected(&mut self, call: &Transaction<'_>, record: Record, id: Option<StoredId>) {
+    /// Finishes a call that has no effects, or whose effects the store has kept in a trial.
+    pub(super) fn add(&mut self, call: &Transaction<'_>, record: Record, id: Option<StoredId>) {
         self.is_open = true;
         self.records.push((call.ts, record));
         self.progress.bookmark = call.bookmark();
@@ -305,6 +336,9 @@ impl OpenBatch {
             store.commit(&Commit { expire_before, ..self.so_far() })?;
             self.is_open = false;
             self.ids.clear();
+            if !self.progress.keeps_votes && self.progress.votes.is_some() {
+                self.progress.keeps_votes = !store.votes()?.is_empty();
+            }
         }
         Ok(std::mem::take(&mut self.records))
     }

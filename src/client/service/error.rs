@@ -24,6 +24,8 @@ pub enum Difference {
     OtherResults,
     /// It has read another verdict of some shard than the replica which voted first.
     OtherVerdicts,
+    /// Like [`Difference::OtherResults`], and it has declined one of the compared calls. Perhaps only that text differs.
+    OtherResultsOrDeclines,
 }
 
 /// Why a replica has stopped. Its store has the state of its last commit, once what is open has been rolled back.
@@ -114,6 +116,13 @@ fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference
             "up to transaction {order}, it has read other verdicts than the replica that voted first, so the shard \
              that gives them has a replica that differs, or has failed a call after its verdict; repair that shard \
              first. Then {REBUILD}. {TRUST}"
+        ),
+        Difference::OtherResultsOrDeclines => write!(
+            f,
+            "its results or declines up to transaction {order} are not those of the replica that voted first. A \
+             reworded decline is enough for that. If only such a text was changed, the data is intact: give all \
+             replicas the new text, and start this one with `trust_through` set to {order}, or to the last order number \
+             at which the old text was in use. Otherwise make the function deterministic, and {REBUILD}. {TRUST}"
         ),
         Difference::OtherResults => write!(
             f,

@@ -8,9 +8,10 @@
 //! | `start`, `search` | checks the store, adds the cursors, and finds the first vote to read |
 //! | `replica` | the loop |
 //! | `attempt` | takes one call to its end: runs the function, doubts, and waits for other shards |
+//! | `speculation` | tries many calls at once, for one vote on them all |
 //! | `batch` | what is committed, and which earlier calls are repeated |
 //! | `answers`, `presence` | results and verdicts; listening during a long call |
-//! | `vote`, `tally`, `audit` | without I/O: the messages, what they decide, and whether this replica agrees |
+//! | `vote`, `window`, `tally`, `audit` | without I/O: the messages, what they decide, and whether this replica agrees |
 //! | `voter`, `peers` | reads and sends the messages; lists the other replicas |
 //! | `veto`, `standstill` | the operator's no; what a service that stands still waits for |
 //! | `fresh` | lets another process wait until a replica's store is up to date |
@@ -30,6 +31,7 @@ mod presence;
 mod replica;
 mod search;
 mod settings;
+mod speculation;
 mod standstill;
 mod start;
 mod store;
@@ -40,12 +42,13 @@ mod together;
 mod veto;
 mod vote;
 mod voter;
+mod window;
 
 use ordain_os::clock;
 use ordain_types::{NodeId, OrderNo, Span, Timestamp};
 use ordain_wire::data::cursor::CursorId;
 
-use self::attempt::Program;
+use self::attempt::run::Program;
 pub use self::call::{Call, VerdictError, Verdicts};
 pub use self::error::{Difference, ServeError};
 pub use self::fresh::{FreshError, FreshReader, FreshStep, FreshWait};
@@ -54,7 +57,7 @@ use self::replica::Replica;
 use self::settings::{Progress, Settings};
 pub use self::store::{BatchLost, Commit, Failure, Record, Store, StoreError, StoredId, Tentative, TrialStart};
 use self::together::Together;
-pub use self::veto::FailCallError;
+pub use self::veto::{CallFailed, FailCallError};
 use crate::connector::Connector;
 use crate::query::registry::RegistryError;
 

@@ -1,4 +1,5 @@
-//! What the cursors tell of a service's other replicas, and the cursor by which this one reports its stop.
+//! What the cursors tell of a service's other replicas, and the cursor by which this one reports that it has
+//! stopped or was overruled.
 use ordain_os::clock;
 use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, NodeId, ParticipantSeq, Span};
@@ -13,7 +14,9 @@ use crate::query::registry::{CursorOptions, Registry, RegistryError};
 /// How often a replica that has work lists the cursors.
 const LIST_EVERY: Span = Span::secs(1);
 /// How long a replica whose calls keep failing relies on having found no further peer.
-const ALONE_FOR: Span = Span::millis(100);
+pub(super) const ALONE_FOR: Span = Span::millis(100);
+/// How long a replica stays reported after a peer has declined a call that succeeds here.
+const OVERRULED_FOR: Span = Span::secs(60);
 /// How long a replica that stops tries to report that.
 const REPORT_WAIT: Span = Span::secs(5);
 
@@ -62,6 +65,9 @@ pub(super) struct Peers {
     pub(super) is_reported: bool,
     /// The last call that it had settled when a listing showed no such report.
     settled_at_last_check: Option<ParticipantSeq>,
+    overruled_until: LocalTime,
+    /// When it may next try to report that it was overruled.
+    report_at: LocalTime,
     last_timeout: Option<Timeout>,
     /// A cursor without votes that has moved between two listings.
     moved_without_votes: Option<CursorId>,
@@ -90,6 +96,8 @@ impl Peers {
             are_votes_stuck: false,
             is_reported: false,
             settled_at_last_check: None,
+            overruled_until: LocalTime::default(),
+            report_at: LocalTime::default(),
             last_timeout: None,
             moved_without_votes: None,
             has_warned_of_move: false,
@@ -212,6 +220,32 @@ impl Peers {
         if is_listed && !self.is_reported {
             self.settled_at_last_check = Some(settled);
         }
+        Ok(())
+    }
+
+    /// R-DECLINE: notes that a peer has declined a call that succeeds here.
+    pub(super) fn note_overruled(&mut self) {
+        if Fix::ReportOverruled.is_undone() {
+            return;
+        }
+        self.overruled_until = clock::monotonic().plus(OVERRULED_FOR);
+    }
+
+    pub(super) fn was_lately_overruled(&self) -> bool {
+        clock::monotonic() < self.overruled_until
+    }
+
+    /// Makes `ordain status --check` fail, as after a stop. The replica goes on, or only the declining peer would be
+    /// left.
+    pub(super) fn report_overruled(&mut self) -> Result<(), ServeError> {
+        if self.is_reported || clock::monotonic() < self.report_at {
+            return Ok(());
+        }
+        let added = or_later(self.registry.add_cursor(votes::stopped_cursor(self.own), CursorOptions::default()))?;
+        self.is_reported = added.is_some();
+        self.report_at = clock::monotonic().plus(LIST_EVERY);
+        // The attempt may have taken effect even without an answer, so a later listing must look for the report.
+        self.settled_at_last_check = None;
         Ok(())
     }
 

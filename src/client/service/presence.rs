@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use ordain_os::{clock, poll, simulated};
 use ordain_types::{LocalTime, ParticipantSeq, Span};
 
-use super::answers::{RESULT, Unsettled};
+use super::answers::{Unsettled, give_result};
 use super::settings::Settings;
 use crate::io_thread::{IoThread, lock, must_end};
 use crate::outcomes::blocking::Outcomes;
@@ -61,7 +61,7 @@ impl Presence {
     }
 }
 
-fn answer(responder: &mut Outcomes, unsettled: &Unsettled) -> Result<(), OutcomeError> {
+fn answer(settings: &Settings, responder: &mut Outcomes, unsettled: &Unsettled) -> Result<(), OutcomeError> {
     let instance = lock(unsettled).instance;
     responder.answer_only(instance);
     responder.poll(Span::default())?;
@@ -73,7 +73,7 @@ fn answer(responder: &mut Outcomes, unsettled: &Unsettled) -> Result<(), Outcome
         }
         let records = &given.records;
         if let Ok(index) = records.binary_search_by_key(&question.order, |record| record.order()) {
-            responder.queue(&records[index].ticket, RESULT, records[index].result())?;
+            give_result(responder, settings, &records[index])?;
         }
     }
     responder.flush();
@@ -107,7 +107,7 @@ fn watch(settings: &Settings, activity: &Activity, unsettled: &Unsettled, woken:
         }
         let until = now.plus(LOOK_EVERY);
         if let Some(responder) = &mut stand_in {
-            answer(responder, unsettled).map_err(io::Error::other)?;
+            answer(settings, responder, unsettled).map_err(io::Error::other)?;
             poll::any_readable([woken.as_fd(), responder.as_fd()], until.min(responder.due()))?;
         } else {
             poll::readable(woken.as_fd(), until)?;

@@ -7,6 +7,7 @@ use ordain_wire::command::BacklogState;
 use ordain_wire::data::votes;
 
 use super::error::ServeError;
+use super::settings::CheckpointFilter;
 use super::vote::{CallNo, Checkpoint, Message, YES_MAX};
 use crate::connector::Connector;
 use crate::subscription::blocking::Subscription;
@@ -35,6 +36,7 @@ pub(super) struct Search {
     last: ParticipantSeq,
     /// The reader needs the votes on the calls after this one.
     applied: CallNo,
+    filter: CheckpointFilter,
     /// The number before the first message that has come.
     retained_after: Option<ParticipantSeq>,
     has_seen_vote: bool,
@@ -47,6 +49,7 @@ impl Search {
         cursor: &BacklogState,
         after: ParticipantSeq,
         applied: CallNo,
+        filter: CheckpointFilter,
     ) -> Result<Self, ServeError> {
         Ok(Self {
             subscription: read_retained(&connector, cursor.id, after)?,
@@ -55,6 +58,7 @@ impl Search {
             began_after: after,
             last: cursor.last,
             applied,
+            filter,
             retained_after: None,
             has_seen_vote: false,
         })
@@ -72,9 +76,13 @@ impl Search {
                 return Ok(Some(Checkpoint::default()));
             }
             let is_own = |message: &Message| votes::sequence_of(message.service) == Some(self.sequence);
-            let Some(Message { checkpoint, author, .. }) = Message::of(&transaction).filter(is_own) else { continue };
+            let Some(message) = Message::of(&transaction).filter(is_own) else { continue };
             // The operator's messages have no replica's name, and do not show that the service has voted.
-            self.has_seen_vote |= !author.replica.is_empty();
+            self.has_seen_vote |= !message.author.replica.is_empty();
+            if !self.filter.admits_that_of(&message) {
+                continue;
+            }
+            let checkpoint = message.checkpoint;
             let Checkpoint { read: last_message_read, voted: last_call_voted, .. } = checkpoint;
             // All messages after the checkpoint must still be there, and its author can have read only earlier ones.
             let is_readable = (retained_after..transaction.seq).contains(&last_message_read);

@@ -221,7 +221,7 @@ impl Start {
 
     /// Begins to search the votes for the checkpoint from which this replica goes on.
     fn begin_search(&self, settings: &Settings, membership: Box<Membership>) -> Result<Next, ServeError> {
-        let applied = self.progress.bookmark.into();
+        let applied = self.progress.resume_point(self.progress.bookmark.into());
         let cursor = &membership.cursor;
         let after = match (self.recheck, self.progress.votes) {
             _ if Fix::CompareCopiedStore.is_undone() => cursor.acked,
@@ -229,7 +229,8 @@ impl Start {
             (Recheck::SinceLastCommit, Some(position)) => position.compared.min(cursor.acked),
             _ => cursor.acked,
         };
-        let search = Search::open(settings.connector_to(self.instance), cursor, after, applied)?;
+        let filter = self.progress.checkpoint_filter();
+        let search = Search::open(settings.connector_to(self.instance), cursor, after, applied, filter)?;
         Ok(Next::Now(Step::Search(membership, Box::new(search))))
     }
 
@@ -259,6 +260,7 @@ impl Start {
             together_at: Timestamp::default(),
             compared: cursor.acked,
             basis: Bookmark::START,
+            rounds: None,
         });
         let membership =
             Membership { instance: self.instance, cursor, joined_at, peers, ids_after: position.ids_after };
@@ -293,13 +295,16 @@ impl Start {
         mut calls: Box<Subscription>,
     ) -> Result<Next, ServeError> {
         let applied = CallNo::from(self.progress.bookmark);
+        // The checkpoint may lie amid a round that the store has whole. The replica cannot decide that round again.
+        let whole_rounds_through = self.progress.rounds().map(|rounds| rounds.whole_through.order);
+        let skipped_through = checkpoint.mentioned.max(whole_rounds_through.unwrap_or_default());
         while calls.position().seq < applied.seq {
             // A batch has at most as many calls as one yes vote can cover.
             let batch = calls.next_batch(YES_MAX, Span::default())?;
             if batch.is_empty() {
                 return Ok(Next::Later(Step::Recall(membership, checkpoint, calls)));
             }
-            self.recall_batch(store, &mut membership, &batch, checkpoint.mentioned, applied.seq)?;
+            self.recall_batch(store, &mut membership, &batch, skipped_through, applied.seq)?;
         }
         // If no call was read again, the audit still has the starting point from `search`, which lacks an order number.
         // So an audit with nothing to compare is replaced by one that starts exactly after `applied`.
@@ -310,14 +315,14 @@ impl Start {
     /// Adds the batch's calls up to `last_applied` to the audit, which will compare their stored results with the
     /// votes. Also notes if the store lacks the transaction id of the last applied call.
     ///
-    /// The replica will read the votes only from a checkpoint on. `last_mentioned` is the newest call on which a
-    /// message before that checkpoint has remarked, for example with another shard's vote.
+    /// The replica will read the votes only from a checkpoint on. The calls up to `skipped_through` may depend on a
+    /// message before that checkpoint, such as another shard's vote.
     fn recall_batch(
         &mut self,
         store: &mut dyn Store,
         membership: &mut Membership,
         batch: &Batch,
-        last_mentioned: OrderNo,
+        skipped_through: OrderNo,
         last_applied: ParticipantSeq,
     ) -> Result<(), ServeError> {
         let ids = find_ids(store, batch)?;
@@ -327,8 +332,8 @@ impl Start {
             if id.is_none() && call.seq == last_applied {
                 self.note_missing_ids(membership, call.order);
             }
-            // Up to `last_mentioned`, the replica may never read some of a call's votes, so it skips the record.
-            let record = if call.order > last_mentioned { store.find(call.order)? } else { None };
+            // Up to `skipped_through`, the replica may never read some of a call's votes, so it skips the record.
+            let record = if call.order > skipped_through { store.find(call.order)? } else { None };
             match record {
                 Some(record) => {
                     let own_id = id.filter(|id| id.order == call.order);

@@ -1,16 +1,20 @@
 //! What a replica stores, and the trait of its store.
 //!
 //! **Format.** A record's text is `r1 TICKET RESULT [VERDICT]`. A result or verdict is `+` and its bytes in hexadecimal,
-//! and a failure or decline is `!` and those of its reason.
+//! and a failure or decline is `!` and those of its reason. A decline among shards that commit together has
+//! [`DECLINED_BY`] and the id of the shard in place of a verdict.
 use std::error::Error;
 use std::fmt;
 use std::str::FromStr;
 
-use ordain_types::{OrderNo, Timestamp};
+use ordain_types::{NodeId, OrderNo, Timestamp};
 
 use crate::outcomes::decline;
 use crate::outcomes::ticket::Ticket;
 use crate::subscription::bookmark::Bookmark;
+
+/// Older releases take this for a verdict. So it is stored only if no participant would ask for one.
+const DECLINED_BY: &str = "ordain.DeclinedBy: ";
 
 /// Any error of a [`Store`]. It stops the replica.
 pub type StoreError = Box<dyn Error + Send + Sync>;
@@ -251,9 +255,15 @@ pub struct Record {
     pub(super) ticket: Ticket,
     pub(super) result: Result<Vec<u8>, String>,
     pub(super) verdict: Option<Vec<u8>>,
+    /// The shard that has declined the call, if all its participants commit together. It then has no verdict.
+    pub(super) declined_by: Option<NodeId>,
 }
 
 impl Record {
+    pub(super) const fn new(ticket: Ticket, result: Result<Vec<u8>, String>, verdict: Option<Vec<u8>>) -> Self {
+        Self { ticket, result, verdict, declined_by: None }
+    }
+
     /// The transaction's order number, by which [`Store::find`] looks it up.
     #[must_use]
     pub const fn order(&self) -> OrderNo {
@@ -288,8 +298,20 @@ impl Record {
             _ => return None,
         };
         let verdict = words.next().map_or(Some(None), |word| bytes(word.strip_prefix('+')?).map(Some))?;
-        words.next().is_none().then_some(Self { ticket, result, verdict })
+        let mut record = Self::new(ticket, result, verdict);
+        if record.is_declined()
+            && let Some(shard) = record.verdict.as_deref().and_then(decliner_in)
+        {
+            record.verdict = None;
+            record.declined_by = Some(shard);
+        }
+        words.next().is_none().then_some(record)
     }
+}
+
+fn decliner_in(verdict: &[u8]) -> Option<NodeId> {
+    let id = str::from_utf8(verdict).ok()?.strip_prefix(DECLINED_BY)?;
+    id.parse().ok().map(NodeId::new)
 }
 
 fn bytes(digits: &str) -> Option<Vec<u8>> {
@@ -301,7 +323,9 @@ impl fmt::Display for Record {
         // `Record::parse` reads this: the ticket, the result, and the verdict if there is one. The last two are in
         // hexadecimal, after `+` for a value or `!` for the reason of a failure.
         write!(f, "r1 {}", self.ticket)?;
-        for outcome in [self.result()].into_iter().chain(self.verdict.as_deref().map(Ok)) {
+        let decliner = self.declined_by.map(|shard| format!("{DECLINED_BY}{shard}"));
+        let verdict = self.verdict.as_deref().or(decliner.as_deref().map(str::as_bytes));
+        for outcome in [self.result()].into_iter().chain(verdict.map(Ok)) {
             f.write_str(if outcome.is_ok() { " +" } else { " !" })?;
             outcome.unwrap_or_else(str::as_bytes).iter().try_for_each(|byte| write!(f, "{byte:02x}"))?;
         }
@@ -333,6 +357,9 @@ mod tests {
             assert_eq!((record.order().get(), record.result(), record.verdict()), (3, result, verdict));
             assert_eq!(record.to_string(), format!("r1 {ticket} {rest}"));
         }
+        let declined = Record::new(ticket.parse().unwrap(), Err(decline::reason_of("no")), None);
+        let declined = Record { declined_by: Some(NodeId::new(7)), ..declined };
+        assert_eq!(declined.to_string().parse::<Record>().unwrap(), declined);
         for rest in ["", "+0", "+0g", "é", "!ff", "+ !", "+ + +"] {
             assert!(format!("r1 {ticket} {rest}").parse::<Record>().is_err(), "{rest}");
         }

@@ -21,7 +21,7 @@ const fn digest(sum: u64) -> Digest {
 }
 
 const fn yes(first: u64, last: u64, sum: u64) -> Body {
-    Body::Yes { first: call(first).seq, last: call(last), digest: digest(sum), verdict: None }
+    Body::Yes { first: call(first).seq, last: call(last), digest: digest(sum), verdict: None, is_marked: false }
 }
 
 fn no(number: u64, rejection: &Rejection) -> Body {
@@ -151,8 +151,13 @@ fn a_replica_settles_what_it_agrees_with_and_names_each_difference() {
     assert_eq!(settle(alone([yes(1, 1, 3)])), Ok(Some(yes(2, 2, 4))));
     assert_eq!(settle(alone([yes(1, 2, 7), veto(3)])), Ok(None));
     assert_eq!(settle(alone([yes(1, 2, 8)])), Err(Difference::OtherResults));
-    let after =
-        |inputs| Body::Yes { first: call(1).seq, last: call(2), digest: Digest { outputs: 7, inputs }, verdict: None };
+    let after = |inputs| Body::Yes {
+        first: call(1).seq,
+        last: call(2),
+        digest: Digest { outputs: 7, inputs },
+        verdict: None,
+        is_marked: false,
+    };
     assert_eq!(settle(alone([after(Some(1))])), Err(Difference::OtherVerdicts));
     assert_eq!(settle(alone([after(None), veto(3)])), Ok(None));
     assert_eq!(settle(alone([veto(1)])), Err(Difference::AppliedFailedCall));

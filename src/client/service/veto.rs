@@ -3,14 +3,16 @@ use std::error::Error;
 use std::fmt;
 
 use ordain_os::clock;
-use ordain_types::{LocalTime, NodeId, OrderNo, ParticipantSeq, Span};
+use ordain_os::simulated::Fix;
+use ordain_types::{LocalTime, NodeId, ParticipantSeq, Span};
 use ordain_wire::command::BacklogState;
 use ordain_wire::data::votes;
 
 use super::answers::RESULT;
 use super::error::ServeError;
 use super::search::{Search, read_retained};
-use super::tally::{Decision, Tally};
+use super::settings::CheckpointFilter;
+use super::tally::{Decision, Source, Tally};
 use super::vote::{Author, Body, CallNo, Checkpoint, Message, YES_MAX};
 use super::voter::random_id;
 use crate::connector::Connector;
@@ -85,8 +87,24 @@ pub(super) fn time_left(deadline: LocalTime) -> Result<Span, FailCallError> {
     if left == Span::default() { Err(FailCallError::Timeout) } else { Ok(left) }
 }
 
+/// How surely [`Connector::fail_call`] has failed a call.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CallFailed {
+    /// It will never take effect.
+    ForGood,
+    /// The call names only this service, and an earlier call of several shards has no vote yet. If a replica has tried
+    /// both, its window may still come, and would then count (R-ROUND).
+    UnlessTried,
+}
+
 /// Reads a service's votes as a replica would that stands right before a call.
 pub(super) struct Observer {
+    connector: Connector,
+    service: NodeId,
+    cursor: BacklogState,
+    /// A replica has acknowledged the calls up to this one, so every round that begins by then also ends by then.
+    acknowledged: ParticipantSeq,
     votes: Subscription,
     pub(super) tally: Tally,
     before: CallNo,
@@ -99,11 +117,12 @@ impl Observer {
         connector: &Connector,
         service: NodeId,
         cursor: &BacklogState,
+        acknowledged: ParticipantSeq,
         call: CallNo,
         deadline: LocalTime,
     ) -> Result<Self, FailCallError> {
-        let before = CallNo { seq: ParticipantSeq::new(call.seq.get() - 1), order: OrderNo::new(call.order.get() - 1) };
-        let mut search = Search::open(connector.clone(), cursor, cursor.acked, before)?;
+        let before = call.before();
+        let mut search = Search::open(connector.clone(), cursor, cursor.acked, before, CheckpointFilter::default())?;
         let mut found = search.poll(Span::default())?;
         let checkpoint = loop {
             match found {
@@ -113,22 +132,65 @@ impl Observer {
         };
         let start = Position::new(connector.instance, checkpoint.read);
         let votes = connector.subscribe(Some(cursor.id), start.into()).map_err(ServeError::from)?;
-        Ok(Self { votes, tally: Tally::new(service, checkpoint), before, deadline })
+        let mut tally = Tally::new(service, checkpoint);
+        tally.forget_through(before);
+        Ok(Self {
+            connector: connector.clone(),
+            service,
+            cursor: *cursor,
+            acknowledged,
+            votes,
+            tally,
+            before,
+            deadline,
+        })
     }
 
     /// Reads until the call is decided, or through the message `last`.
     pub(super) fn decision(&mut self, call: CallNo, last: ParticipantSeq) -> Result<Decision, FailCallError> {
         loop {
             let decision = self.tally.decision(call);
-            if self.tally.state().read >= last || !matches!(decision, Decision::Open | Decision::Awaits(_)) {
+            // A window may follow a veto, and overrule it.
+            let is_vetoed = self.tally.own_vote(call).is_some_and(|(_, vote)| vote.source == Source::Operator);
+            let may_change = is_vetoed || matches!(decision, Decision::Open | Decision::Awaits(_));
+            if self.tally.state().read >= last || !may_change {
                 return Ok(decision);
             }
-            let batch = self.votes.next_batch(YES_MAX, time_left(self.deadline)?).map_err(ServeError::from)?;
-            for transaction in batch.iter() {
-                self.tally.add(transaction.bookmark(), Message::of(&transaction).as_ref());
-            }
-            self.tally.forget_through(self.before);
+            self.read_on(call)?;
         }
+    }
+
+    /// Reads the next messages. If they show that `call` may lie amid a round, it begins again before that round.
+    fn read_on(&mut self, call: CallNo) -> Result<(), FailCallError> {
+        let batch = self.votes.next_batch(YES_MAX, time_left(self.deadline)?).map_err(ServeError::from)?;
+        for transaction in batch.iter() {
+            self.tally.add(transaction.bookmark(), Message::of(&transaction).as_ref());
+            if let Some(first) = self.tally.unread_round_over(call)
+                && first.seq > self.acknowledged
+                && !Fix::ObserveWholeRound.is_undone()
+            {
+                *self =
+                    Self::open(&self.connector, self.service, &self.cursor, self.acknowledged, first, self.deadline)?;
+                return Ok(());
+            }
+        }
+        self.tally.forget_through(self.before);
+        Ok(())
+    }
+
+    /// Whether a window that has yet to come could cover `call`. It would begin at an earlier call of several shards.
+    fn may_window_cover(&self, call: CallNo) -> Result<bool, FailCallError> {
+        // A window has no more calls than a yes.
+        let out_of_reach = ParticipantSeq::new(call.seq.get().saturating_sub(YES_MAX as u64));
+        let voted = self.tally.state().voted.max(self.acknowledged).max(out_of_reach);
+        let mut calls = read_retained(&self.connector, self.service, voted)?;
+        while calls.position().seq < call.before().seq {
+            let batch = calls.next_batch(YES_MAX, time_left(self.deadline)?).map_err(ServeError::from)?;
+            if batch.iter().any(|earlier| earlier.seq < call.seq && earlier.parts().len() > 1) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 }
 
@@ -142,13 +204,13 @@ impl Connector {
         seq: ParticipantSeq,
         reason: &str,
         timeout: Span,
-    ) -> Result<(), FailCallError> {
+    ) -> Result<CallFailed, FailCallError> {
         let deadline = clock::monotonic().plus(timeout);
         let vote_sequence = votes::sequence_of(service).ok_or(FailCallError::NoVotes)?;
         let mut registry = Registry::from(self.reader(timeout).map_err(RegistryError::Query)?);
         let vote_cursor = furthest_voter(&mut registry, vote_sequence)?;
         // A replica adds its own cursor before that for the votes, so the service has a cursor by now.
-        check_has_reached(&mut registry, service, seq)?;
+        let acknowledged = last_acknowledged_before(&mut registry, service, seq)?;
 
         // Read the call itself, for its order number and its participants.
         let connector = self.clone().with_instance(registry.instance());
@@ -161,7 +223,7 @@ impl Connector {
         let call = CallNo::from(transaction.bookmark());
 
         // Veto the call if the votes so far leave it open. A vote may still come first, so read on afterwards.
-        let mut observer = Observer::open(&connector, service, &vote_cursor, call, deadline)?;
+        let mut observer = Observer::open(&connector, service, &vote_cursor, acknowledged, call, deadline)?;
         let mut decision = observer.decision(call, vote_cursor.last)?;
         if decision == Decision::Open {
             // A replica that hangs in a later call may have answered this one, without a vote so far.
@@ -186,7 +248,11 @@ impl Connector {
             }
         }
         match decision {
-            Decision::No(_) => Ok(()),
+            Decision::No(_) if Fix::ReportProvisionalVeto.is_undone() => Ok(CallFailed::ForGood),
+            Decision::No(_) if transaction.parts().len() == 1 && observer.may_window_cover(call)? => {
+                Ok(CallFailed::UnlessTried)
+            }
+            Decision::No(_) => Ok(CallFailed::ForGood),
             Decision::Awaits(shard) => Err(FailCallError::Awaits(shard)),
             Decision::Yes(_) | Decision::Unvoted => Err(FailCallError::Succeeded),
             // A restore has lost the veto.
@@ -213,13 +279,22 @@ fn veto(service: NodeId, call: CallNo, transaction: &Transaction<'_>, checkpoint
     }
 }
 
-/// Fails unless the service's cursors show that its sequence has a number `seq`.
-fn check_has_reached(registry: &mut Registry, service: NodeId, seq: ParticipantSeq) -> Result<(), FailCallError> {
+/// The last call before `seq` at which the cursor of a replica stands. Fails unless the service's cursors show that its
+/// sequence has a number `seq`.
+fn last_acknowledged_before(
+    registry: &mut Registry,
+    service: NodeId,
+    seq: ParticipantSeq,
+) -> Result<ParticipantSeq, FailCallError> {
     let replicas = registry.cursors_of(service)?;
     if seq.get() == 0 || replicas.iter().all(|state| state.last < seq) {
         return Err(FailCallError::NoSuchCall);
     }
-    Ok(())
+    // Any other cursor, such as a subscriber's, may stand amid a round.
+    let voters = votes::sequence_of(service).map_or(Ok(Vec::new()), |sequence| registry.cursors_of(sequence))?;
+    let does_vote = |state: &&BacklogState| voters.iter().any(|it| Some(it.cursor) == votes::vote_cursor(state.cursor));
+    let positions = replicas.iter().filter(does_vote).map(|state| state.acked);
+    Ok(positions.filter(|acked| *acked < seq).max().unwrap_or_default())
 }
 
 /// Returns the message's number in `sequence`.

@@ -1,8 +1,10 @@
 //! The messages of a vote sequence, and their bytes. `docs/reference/vote-format.md` has the layout.
+use ordain_os::simulated::predates_windows;
 use ordain_types::{NodeId, OrderNo, ParticipantSeq, Timestamp};
 use ordain_wire::data::relay::OUTCOME_MAX;
 use ordain_wire::data::votes::{self, MAGIC};
 
+use super::window::Window;
 use crate::subscription::batch::Transaction;
 use crate::subscription::bookmark::Bookmark;
 
@@ -13,6 +15,10 @@ pub(super) const PIECE_MAX: usize = 800;
 pub(super) const VERDICT_MAX: usize = 800;
 /// The most calls that one yes covers.
 pub(super) const YES_MAX: usize = 1_000;
+/// R-MARK: the byte after the first sum of a marked yes.
+const MARK: u8 = 2;
+/// The upper half of the number of every process that reads windows.
+const READS_WINDOWS: u64 = 0x7769_6e64;
 
 /// The first 64 bits of a BLAKE3 hash.
 pub(super) fn hash(bytes: &[u8]) -> u64 {
@@ -55,6 +61,16 @@ pub(super) struct CallNo {
     pub(super) order: OrderNo,
 }
 
+impl CallNo {
+    /// The numbers right before this call's. They need not be those of one call.
+    pub(super) const fn before(self) -> Self {
+        Self {
+            seq: ParticipantSeq::new(self.seq.get().saturating_sub(1)),
+            order: OrderNo::new(self.order.get().saturating_sub(1)),
+        }
+    }
+}
+
 impl From<Bookmark> for CallNo {
     fn from(bookmark: Bookmark) -> Self {
         Self { seq: bookmark.position().seq, order: bookmark.landmark.order }
@@ -72,6 +88,11 @@ pub(super) struct Digest {
 
 impl Digest {
     pub(super) const EMPTY: Self = Self { outputs: 0, inputs: Some(0) };
+
+    /// That of calls in a window, which read no verdict that their votes do not show.
+    pub(super) const fn of_outputs(outputs: u64) -> Self {
+        Self { outputs, inputs: None }
+    }
 
     pub(super) fn plus(self, other: Self) -> Self {
         let inputs = self.inputs.zip(other.inputs).map(|(own, other)| own.wrapping_add(other));
@@ -125,15 +146,19 @@ impl Rejection {
 pub(super) enum Body {
     /// A process runs. From `since` on, it commits together with the shards that the message names.
     Hello { since: Timestamp },
-    /// These calls have these results. Only a yes to other shards, which covers one call, may have a verdict.
-    Yes { first: ParticipantSeq, last: CallNo, digest: Digest, verdict: Option<Vec<u8>> },
+    /// These calls have these results. Only a yes to other shards, which covers one call, may have a verdict, or be
+    /// marked as that of a replica which speculates (R-MARK).
+    Yes { first: ParticipantSeq, last: CallNo, digest: Digest, verdict: Option<Vec<u8>>, is_marked: bool },
+    /// The votes on the calls of a trial.
+    Window(Window),
     /// The call has no effect. The explanation is the pieces with these hashes, and then `rest`.
     No { call: CallNo, pieces: Vec<u64>, rest: Vec<u8> },
     /// The function has failed at this replica.
     Doubt { call: CallNo },
     /// A part of an explanation that is too long for one no.
     Piece { call: CallNo, bytes: Vec<u8> },
-    /// A shard has finished the call without voting, so its result stands for its vote.
+    /// A shard has finished the call without voting, so its result stands for its vote. If this goes to other shards
+    /// too, it says instead that the shard is silent, and that the call fails anyway (R-GIVE-UP).
     Witness { call: CallNo, shard: NodeId, result: Result<(), String> },
     /// The operator's no, which need not wait for the votes on earlier calls.
     Veto { call: CallNo, reason: String },
@@ -144,10 +169,25 @@ pub(super) enum Body {
 pub(super) struct Author {
     /// Its replica's name; empty for the operator.
     pub(super) replica: String,
-    /// A random number.
+    /// A random number, from [`Author::process_number`]; 0 for the operator.
     pub(super) process: u64,
     /// The number of its first message; 0 until it has read that.
     pub(super) first_message: ParticipantSeq,
+}
+
+impl Author {
+    /// The number for a new process. It also shows that the process reads windows, for which older releases' messages
+    /// have no other room.
+    pub(super) fn process_number(random: u64) -> u64 {
+        if predates_windows() {
+            return random;
+        }
+        READS_WINDOWS << 32 | random >> 32
+    }
+
+    pub(super) const fn reads_windows(&self) -> bool {
+        self.process >> 32 == READS_WINDOWS
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -209,10 +249,11 @@ impl Message {
 }
 
 impl Body {
-    /// The call that it is about, or the last of them.
-    pub(super) const fn call(&self) -> Option<CallNo> {
+    /// The call that it is about. That is the last call of a yes, and the first of a window.
+    pub(super) fn call(&self) -> Option<CallNo> {
         match self {
             Self::Hello { .. } => None,
+            Self::Window(window) => Some(window.first_call()),
             Self::Yes { last: call, .. }
             | Self::No { call, .. }
             | Self::Doubt { call }
@@ -226,6 +267,7 @@ impl Body {
         match self {
             Self::Hello { .. } => b'H',
             Self::Yes { .. } => b'Y',
+            Self::Window(_) => b'R',
             Self::No { .. } => b'N',
             Self::Doubt { .. } => b'D',
             Self::Piece { .. } => b'P',
@@ -241,10 +283,10 @@ impl Body {
         }
         match self {
             Self::Hello { since } => put_words(out, &[since.get()]),
-            Self::Yes { first, digest, verdict, .. } => {
-                put_words(out, &[first.get(), digest.outputs]);
-                out.push(digest.inputs.is_some().into());
-                put_words(out, digest.inputs.as_slice());
+            Self::Window(window) => window.encode(out),
+            Self::Yes { first, digest, verdict, is_marked, .. } => {
+                put_words(out, &[first.get()]);
+                put_digest(out, *digest, *is_marked);
                 if let Some(verdict) = verdict {
                     put_words(out, &[verdict.len() as u64]);
                     out.extend(verdict);
@@ -279,13 +321,13 @@ impl Body {
             b'Y' => {
                 let first = fields.seq()?;
                 let is_valid = call.seq.get().checked_sub(first.get())? < YES_MAX as u64;
-                let outputs = fields.word()?;
-                let inputs = if fields.byte()? == 0 { None } else { Some(fields.word()?) };
+                let (digest, is_marked) = fields.digest()?;
                 // A missing or malformed verdict must not invalidate the vote: release 0.1.3 ignores these bytes, and
                 // all releases must count the same votes.
                 let verdict = fields.counted(VERDICT_MAX).map(<[u8]>::to_vec);
-                is_valid.then_some(Self::Yes { first, last: call, digest: Digest { outputs, inputs }, verdict })
+                is_valid.then_some(Self::Yes { first, last: call, digest, verdict, is_marked })
             }
+            b'R' if !predates_windows() => Window::decode(call, fields).map(Self::Window),
             b'N' => {
                 let pieces = (0..fields.byte()?).map(|_| fields.word()).collect::<Option<_>>()?;
                 Some(Self::No { call, pieces, rest: fields.0.to_vec() })
@@ -303,6 +345,15 @@ impl Body {
     }
 }
 
+/// R-MARK: a marked digest has its first sum inverted. Releases that cannot read windows take that for another result,
+/// and stop before they commit the call.
+fn put_digest(out: &mut Vec<u8>, digest: Digest, is_marked: bool) {
+    assert!(digest.inputs.is_some() || !is_marked, "a marked yes is for a call that has just run");
+    put_words(out, &[if is_marked { !digest.outputs } else { digest.outputs }]);
+    out.push(if is_marked { MARK } else { digest.inputs.is_some().into() });
+    put_words(out, digest.inputs.as_slice());
+}
+
 fn count(len: usize) -> u8 {
     u8::try_from(len).expect("a name has at most 32 bytes, and an explanation three pieces")
 }
@@ -314,18 +365,18 @@ pub(super) fn put_words(out: &mut Vec<u8>, words: &[u64]) {
 }
 
 /// The bytes that are yet to be read.
-struct Fields<'a>(&'a [u8]);
+pub(super) struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
-    fn take(&mut self, len: usize) -> Option<&'a [u8]> {
+    pub(super) fn take(&mut self, len: usize) -> Option<&'a [u8]> {
         self.0.split_off(..len)
     }
 
-    fn byte(&mut self) -> Option<u8> {
+    pub(super) fn byte(&mut self) -> Option<u8> {
         self.0.split_off_first().copied()
     }
 
-    fn word(&mut self) -> Option<u64> {
+    pub(super) fn word(&mut self) -> Option<u64> {
         Some(u64::from_le_bytes(self.take(8)?.try_into().ok()?))
     }
 
@@ -333,6 +384,16 @@ impl<'a> Fields<'a> {
     fn counted(&mut self, most: usize) -> Option<&'a [u8]> {
         let len = usize::try_from(self.word()?).ok().filter(|len| *len <= most)?;
         self.take(len)
+    }
+
+    /// A digest, and whether it is marked.
+    fn digest(&mut self) -> Option<(Digest, bool)> {
+        let first_sum = self.word()?;
+        let flag = self.byte()?;
+        let inputs = if flag == 0 { None } else { Some(self.word()?) };
+        let is_marked = flag == MARK && !predates_windows();
+        let outputs = if is_marked { !first_sum } else { first_sum };
+        Some((Digest { outputs, inputs }, is_marked))
     }
 
     fn seq(&mut self) -> Option<ParticipantSeq> {
@@ -353,6 +414,7 @@ mod tests {
     use ordain_types::DATA_MAX;
 
     use super::*;
+    use crate::service::window::{Answer, AssumedVerdicts, ENTRIES_BYTES_MAX, Entry};
 
     const CALL: CallNo = CallNo { seq: ParticipantSeq::new(8), order: OrderNo::new(9) };
     const DIGEST: Digest = Digest { outputs: 10, inputs: Some(11) };
@@ -368,14 +430,72 @@ mod tests {
         Message { service: NodeId::new(2), shards: [1, 2].map(NodeId::new).into(), author, checkpoint, body }
     }
 
+    fn entry(seq: u64, order: u64, answer: Answer) -> Entry {
+        let call = CallNo { seq: ParticipantSeq::new(seq), order: OrderNo::new(order) };
+        Entry { call, local_digest: None, answer, assumed: AssumedVerdicts::default() }
+    }
+
+    /// It has each kind of entry, and the last fills the remaining space.
+    fn full_window() -> Window {
+        let assumed = AssumedVerdicts::of(&[1, 2].map(NodeId::new), |_| Some(b"120"));
+        let yes = |verdict, is_kept| Answer::Yes { digest: 12, verdict, is_kept };
+        let mut entries = vec![
+            entry(8, 9, yes(None, true)),
+            Entry { local_digest: Some(13), assumed, ..entry(300, 70_000, yes(Some(b"120".to_vec()), false)) },
+            entry(301, 70_001, Answer::Abstention),
+        ];
+        let mut used = entries[0].encoded_len(None);
+        for pair in entries.windows(2) {
+            used += pair[1].encoded_len(Some(pair[0].call));
+        }
+        entries.push(entry(302, 70_002, Answer::Decline("x".repeat(ENTRIES_BYTES_MAX - used - 4))));
+        Window { capacity: 40, entries }
+    }
+
+    #[test]
+    fn a_window_has_the_documented_layout() {
+        let yes = Answer::Yes { digest: 10, verdict: Some(b"120".to_vec()), is_kept: true };
+        let decline = Entry { local_digest: Some(11), ..entry(11, 209, Answer::Decline("no".to_owned())) };
+        let mut bytes = Vec::new();
+        Body::Window(Window { capacity: 40, entries: vec![entry(8, 9, yes), decline] }).encode(&mut bytes);
+        let mut expected = vec![b'R'];
+        put_words(&mut expected, &[8, 9]);
+        expected.extend([40, 2, 4, 1]);
+        put_words(&mut expected, &[10]);
+        expected.extend(b"\x03120\x0a\xc8\x01\x02");
+        put_words(&mut expected, &[11]);
+        expected.extend(b"\x02no");
+        assert_eq!(bytes, expected);
+    }
+
+    #[test]
+    fn a_marked_digest_has_its_first_sum_inverted() {
+        let mut bytes = Vec::new();
+        put_digest(&mut bytes, DIGEST, true);
+        assert_eq!(bytes, [&(!10_u64).to_le_bytes()[..], &[2], &11_u64.to_le_bytes()].concat());
+    }
+
     #[test]
     fn the_longest_messages_fit_a_transaction_and_no_part_is_taken_for_the_whole() {
         for body in [
             Body::Hello { since: Timestamp::new(7) },
-            Body::Yes { first: CALL.seq, last: CALL, digest: DIGEST, verdict: Some(vec![7; VERDICT_MAX]) },
-            Body::Yes { first: CALL.seq, last: CALL, digest: DIGEST, verdict: Some(Vec::new()) },
-            Body::Yes { first: CALL.seq, last: CALL, digest: Digest { inputs: None, ..DIGEST }, verdict: None },
+            Body::Yes {
+                first: CALL.seq,
+                last: CALL,
+                digest: DIGEST,
+                verdict: Some(vec![7; VERDICT_MAX]),
+                is_marked: true,
+            },
+            Body::Yes { first: CALL.seq, last: CALL, digest: DIGEST, verdict: Some(Vec::new()), is_marked: false },
+            Body::Yes {
+                first: CALL.seq,
+                last: CALL,
+                digest: Digest { inputs: None, ..DIGEST },
+                verdict: None,
+                is_marked: false,
+            },
             Body::No { call: CALL, pieces: vec![1, 2], rest: vec![7; PIECE_MAX] },
+            Body::Window(full_window()),
             Body::Doubt { call: CALL },
             Body::Piece { call: CALL, bytes: vec![7; PIECE_MAX] },
             Body::Witness { call: CALL, shard: NodeId::new(1), result: Err("x".repeat(PIECE_MAX)) },
@@ -399,7 +519,13 @@ mod tests {
         put_words(&mut expected, &[8, 9, 7, 10]);
         expected.push(1);
         put_words(&mut expected, &[11]);
-        let yes = |verdict| Body::Yes { first: ParticipantSeq::new(7), last: CALL, digest: DIGEST, verdict };
+        let yes = |verdict| Body::Yes {
+            first: ParticipantSeq::new(7),
+            last: CALL,
+            digest: DIGEST,
+            verdict,
+            is_marked: false,
+        };
         assert_eq!(message("a", yes(None)).encode(), expected);
         put_words(&mut expected, &[3]);
         expected.extend(b"120");

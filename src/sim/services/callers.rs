@@ -1,7 +1,9 @@
 //! The programs of callers, and of the operator who fails a call.
 use std::error::Error;
 
-use ordain_client::{Ask, CallError, Client, Connector, FailCallError, Options, OutcomeError, WaitFor, split_results};
+use ordain_client::{
+    Ask, CallError, CallFailed, Client, Connector, FailCallError, Options, OutcomeError, WaitFor, split_results,
+};
 use ordain_os::poll;
 use ordain_types::{NodeId, ParticipantSeq, Span, TxId};
 
@@ -24,23 +26,58 @@ pub(super) fn deposit(rng: &mut fastrand::Rng, shard: NodeId) -> Transfer {
     }
 }
 
+fn draw_shards(plan: &Plan, rng: &mut fastrand::Rng) -> Vec<NodeId> {
+    let mut shards = plan.shard_ids();
+    rng.shuffle(&mut shards);
+    shards.truncate(rng.usize(1..=shards.len()));
+    shards
+}
+
+fn draw_transfer(plan: &Plan, shards: Vec<NodeId>, rng: &mut fastrand::Rng) -> Transfer {
+    let kind = match rng.u32(0..20) {
+        0 => Kind::Malformed,
+        1 => Kind::ClosedAccount,
+        2 => Kind::BreaksConstraint,
+        3 | 4 if plan.trouble == Trouble::Poison => Kind::Poison,
+        5 | 6 => Kind::Unwanted,
+        _ => Kind::Sound,
+    };
+    let has_verdicts = plan.coupling == Coupling::Together && shards.len() > 1 && rng.bool();
+    let tx = TxId::new(rng.u128(..).to_le_bytes());
+    Transfer { tx, shards, kind, amount: rng.i8(-50..80), has_verdicts }
+}
+
+/// The transfers of several callers who call at the same time, mostly to the same shards, so that windows come about.
+pub(super) fn draw_burst(plan: &Plan, rng: &mut fastrand::Rng) -> Vec<Vec<Transfer>> {
+    let mut usual = plan.shard_ids();
+    usual.truncate(rng.usize(2..=usual.len()));
+    let has_verdicts = rng.bool();
+    let mut callers = vec![Vec::new(); rng.usize(5..10)];
+    for transfers in &mut callers {
+        for _ in 0..rng.usize(1..4) {
+            rng.shuffle(&mut usual);
+            let shards = match rng.u32(0..16) {
+                0 => draw_shards(plan, rng),
+                1..5 => vec![usual[0]],
+                _ => usual.clone(),
+            };
+            let mut transfer = draw_transfer(plan, shards, rng);
+            transfer.has_verdicts &= has_verdicts;
+            // Each failure ends a window, so there must be fewer than among other calls.
+            if transfer.kind != Kind::Unwanted && rng.u32(0..3) > 0 {
+                transfer.kind = Kind::Sound;
+            }
+            transfers.push(transfer);
+        }
+    }
+    callers
+}
+
 pub(super) fn draw_transfers(plan: &Plan, rng: &mut fastrand::Rng) -> Vec<Transfer> {
     let mut transfers = Vec::new();
     for _ in 0..rng.usize(2..8) {
-        let mut shards = plan.shard_ids();
-        rng.shuffle(&mut shards);
-        shards.truncate(rng.usize(1..=shards.len()));
-        let kind = match rng.u32(0..20) {
-            0 => Kind::Malformed,
-            1 => Kind::ClosedAccount,
-            2 => Kind::BreaksConstraint,
-            3 | 4 if plan.trouble == Trouble::Poison => Kind::Poison,
-            5 | 6 => Kind::Unwanted,
-            _ => Kind::Sound,
-        };
-        let has_verdicts = plan.coupling == Coupling::Together && shards.len() > 1 && rng.bool();
-        let tx = TxId::new(rng.u128(..).to_le_bytes());
-        transfers.push(Transfer { tx, shards, kind, amount: rng.i8(-50..80), has_verdicts });
+        let shards = draw_shards(plan, rng);
+        transfers.push(draw_transfer(plan, shards, rng));
     }
     // The first transfer is repeated, unless its shards commit separately: a repeat would then need a token.
     if transfers[0].shards.len() == 1 || plan.coupling == Coupling::Together {
@@ -71,6 +108,12 @@ impl Caller {
         Ok(())
     }
 
+    /// Makes the calls without pauses.
+    pub(super) fn call_at_once(&self, transfers: &[Transfer]) -> Exit {
+        let mut client = self.connect()?;
+        transfers.iter().try_for_each(|transfer| self.call(&mut client, transfer))
+    }
+
     fn connect(&self) -> Result<Client, Box<dyn Error>> {
         let options = Options { in_flight_max: 2, participants_max: 4, ..Options::default() };
         Ok(self.connector.client(options)?)
@@ -84,6 +127,7 @@ impl Caller {
             let sent = client.run_request(&ask, &transfer.data(), None, self.wait_for);
             let place = sent.as_ref().ok().and_then(|sent| sent.result.as_ref().ok());
             let call = place.map(|place| (place.order, place.ts));
+            let declined_by = sent.as_ref().ok().and_then(|sent| sent.declined_by);
             let first = transfer.shards[0];
             let outcomes: Vec<(NodeId, Outcome)> =
                 match sent.map_err(CallError::Send).and_then(|sent| sent.into_result()) {
@@ -113,7 +157,7 @@ impl Caller {
             for (shard, outcome) in outcomes {
                 let was_durable = log.durable.contains(&(shard, call, outcome.clone()));
                 let at = log.now;
-                log.heard.push(Heard { shard, call, outcome, was_durable, at });
+                log.heard.push(Heard { shard, call, outcome, declined_by, was_durable, at });
                 log.coverage.count(if shard == first { Tried::Answer } else { Tried::LaterResult });
             }
             return Ok(());
@@ -124,7 +168,7 @@ impl Caller {
     pub(super) fn fail(&self, shard: NodeId, seq: ParticipantSeq, call: CallId) -> Exit {
         self.log.borrow_mut().vetoed.insert((shard, call));
         match self.connector.fail_call(shard, seq, "failed by the operator", Span::secs(5)) {
-            Ok(()) => {
+            Ok(CallFailed::ForGood) => {
                 let mut log = self.log.borrow_mut();
                 let at = log.now;
                 log.failed_by_veto.push(FailedByVeto { shard, call, at });
@@ -132,7 +176,7 @@ impl Caller {
                 Ok(())
             }
             Err(error @ FailCallError::NoSuchCall) => Err(error.into()),
-            Err(_) => Ok(()),
+            Ok(CallFailed::UnlessTried) | Err(_) => Ok(()),
         }
     }
 }

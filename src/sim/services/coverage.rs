@@ -11,6 +11,11 @@ pub(super) enum Tried {
     VerdictInVote,
     DeclineAlone,
     DeclineTogether,
+    TrialCommitted,
+    TrialRolledBack,
+    LocalCallInWindow,
+    StartAmidRound,
+    GiveUp,
     Mistake,
     Repeat,
     ForcedFailure,
@@ -28,6 +33,7 @@ pub(super) enum Tried {
     StopForName,
     StopForStore,
     StopForPartner,
+    StopAtMark,
     StopBeyondCut,
     FreshRead,
     FreshAfterWait,
@@ -37,7 +43,7 @@ pub(super) enum Tried {
 }
 
 /// Each with its name, and the least count in 1,000 schedules, which is at most a third of the usual one.
-const ROWS: [(Tried, &str, u64); 31] = [
+const ROWS: [(Tried, &str, u64); 37] = [
     (Tried::Answer, "answers", 6_000),
     (Tried::LaterResult, "results_of_later_shards", 100),
     (Tried::SuccessTogether, "successes_together", 600),
@@ -46,6 +52,11 @@ const ROWS: [(Tried, &str, u64); 31] = [
     (Tried::VerdictInVote, "calls_with_verdicts_in_votes", 200),
     (Tried::DeclineAlone, "declines_alone", 400),
     (Tried::DeclineTogether, "declines_together", 200),
+    (Tried::TrialCommitted, "trials_committed", 1),
+    (Tried::TrialRolledBack, "trials_rolled_back", 1),
+    (Tried::LocalCallInWindow, "windows_with_calls_to_one_shard", 1),
+    (Tried::StartAmidRound, "starts_amid_a_round", 1),
+    (Tried::GiveUp, "silent_shards_given_up", 1),
     (Tried::Mistake, "failures_by_callers", 1_400),
     (Tried::Repeat, "ids_ordered_again", 250),
     (Tried::ForcedFailure, "failures_by_faults", 200),
@@ -63,6 +74,7 @@ const ROWS: [(Tried, &str, u64); 31] = [
     (Tried::StopForName, "stops_for_a_name_in_use", 10),
     (Tried::StopForStore, "stops_for_the_store", 40),
     (Tried::StopForPartner, "stops_for_a_missing_partner", 20),
+    (Tried::StopAtMark, "stops_of_older_releases", 1),
     (Tried::StopBeyondCut, "stops_beyond_a_cut", 60),
     (Tried::FreshRead, "fresh_reads", 2_000),
     (Tried::FreshAfterWait, "fresh_reads_that_waited", 400),
@@ -72,12 +84,18 @@ const ROWS: [(Tried, &str, u64); 31] = [
 ];
 
 /// What has happened in schedules of services.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Coverage {
     /// The schedules that have passed.
     pub schedules: u64,
     counts: [u64; ROWS.len()],
+}
+
+impl Default for Coverage {
+    fn default() -> Self {
+        Self { schedules: 0, counts: [0; ROWS.len()] }
+    }
 }
 
 impl Coverage {

@@ -2,7 +2,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use ordain_client::{BatchLost, Bookmark, Commit, Failure, Record, Store, StoreError, StoredId};
+use ordain_client::{BatchLost, Bookmark, Commit, Failure, Record, Store, StoreError, StoredId, Tentative, TrialStart};
 use ordain_os::poll;
 use ordain_types::{NodeId, OrderNo, Span};
 
@@ -25,6 +25,11 @@ pub(super) struct Tables {
 }
 
 impl Tables {
+    /// Whether it has only a part of a round, by `docs/reference/vote-format.md`.
+    pub(super) fn is_amid_round(&self) -> bool {
+        self.votes.starts_with("v2 ") && self.votes.split(' ').nth(7) == Some("true")
+    }
+
     /// Adds what it does not have yet.
     fn write(&mut self, commit: &Commit<'_>) {
         let last = self.rows.last().map(|row| row.call.0).unwrap_or_default();
@@ -39,6 +44,16 @@ impl Tables {
     }
 }
 
+/// Which of the optional methods a store has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Abilities {
+    All,
+    NoTrials,
+    /// It forgets its position among the votes.
+    #[cfg(test)]
+    NoVotes,
+}
+
 /// What survives a crash.
 pub(super) type Disk = Rc<RefCell<Tables>>;
 
@@ -49,6 +64,7 @@ pub(super) struct Surroundings {
     pub(super) log: SharedLog,
     pub(super) rng: fastrand::Rng,
     pub(super) may_crash: bool,
+    pub(super) abilities: Abilities,
     pub(super) started_at: u64,
 }
 
@@ -57,6 +73,8 @@ pub(super) struct Connection {
     pub(super) crashed: Crashed,
     pub(super) open: Tables,
     savepoint: Option<Account>,
+    /// The account before the open trial.
+    before_trial: Option<Account>,
     /// It commits each call without a sync, as PostgreSQL does. Otherwise it has batches, as SQLite does.
     commits_each: bool,
     /// The function's writes fail, and so does a test.
@@ -66,7 +84,7 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) fn open(mut host: Surroundings, crashed: Crashed) -> Self {
         let open = host.disk.borrow().clone();
-        Self { commits_each: host.rng.bool(), host, crashed, open, savepoint: None, is_full: false }
+        Self { commits_each: host.rng.bool(), host, crashed, open, savepoint: None, before_trial: None, is_full: false }
     }
 
     fn is_unlucky(&mut self, one_in: u32) -> bool {
@@ -119,6 +137,23 @@ impl Connection {
         }
     }
 
+    /// Logs that the call of this row is kept.
+    fn log_kept(&self, index: usize, commit: &Commit<'_>) {
+        let Surroundings { shard, started_at, .. } = self.host;
+        let rows = self.open.rows[..=index].to_vec();
+        let instance = commit.bookmark.position().instance;
+        let mut log = self.host.log.borrow_mut();
+        let kept = Kept { shard, call: rows[index].call, instance, rows, started_at, at: log.now };
+        log.kept.push(kept);
+    }
+
+    /// Returns the account before the trial, if one was open.
+    fn end_trial(&mut self) -> Option<Account> {
+        let before = self.before_trial.take()?;
+        self.host.log.borrow_mut().open_trials -= 1;
+        Some(before)
+    }
+
     fn sync(&self) {
         let mut disk = self.host.disk.borrow_mut();
         for row in &self.open.rows[disk.rows.len()..] {
@@ -130,6 +165,7 @@ impl Connection {
 
 impl Drop for Connection {
     fn drop(&mut self) {
+        self.end_trial();
         if self.crashed.get() && self.open.rows.len() > self.host.disk.borrow().rows.len() {
             self.host.log.borrow_mut().coverage.count(Tried::LostCalls);
         }
@@ -142,6 +178,10 @@ impl Store for Connection {
     }
 
     fn votes(&mut self) -> Result<String, StoreError> {
+        #[cfg(test)]
+        if self.host.abilities == Abilities::NoVotes {
+            return Ok(String::new());
+        }
         Ok(self.open.votes.clone())
     }
 
@@ -160,6 +200,7 @@ impl Store for Connection {
     }
 
     fn keep_call(&mut self, so_far: &Commit<'_>) -> Result<(), Failure> {
+        assert!(self.before_trial.is_none(), "a trial keeps its calls only tentatively");
         self.check()?;
         self.work().map_err(Failure::Store)?;
         self.freeze_write_if_planned(Place::KeepCall).map_err(Failure::Store)?;
@@ -169,12 +210,13 @@ impl Store for Connection {
         if self.commits_each && self.host.rng.bool() {
             self.sync();
         }
-        let Surroundings { shard, started_at, .. } = self.host;
-        let call = self.open.rows.last().expect("it was just written").call;
-        let instance = so_far.bookmark.position().instance;
-        let mut log = self.host.log.borrow_mut();
-        let kept = Kept { shard, call, instance, rows: self.open.rows.clone(), started_at, at: log.now };
-        log.kept.push(kept);
+        self.log_kept(self.open.rows.len() - 1, so_far);
+        // A crash at a random time hardly ever leaves a part of a round.
+        if self.commits_each && self.open.is_amid_round() && self.is_unlucky(6) {
+            self.sync();
+            self.crashed.set(true);
+            return Err(Failure::Store("crashed".into()));
+        }
         Ok(())
     }
 
@@ -182,6 +224,7 @@ impl Store for Connection {
         self.open.account = self.savepoint.take().expect("a call has begun");
         if !self.commits_each && self.is_unlucky(40) {
             self.open.clone_from(&self.host.disk.borrow());
+            self.end_trial();
             self.host.log.borrow_mut().coverage.count(Tried::LostBatch);
             return Err(Box::new(BatchLost));
         }
@@ -194,18 +237,58 @@ impl Store for Connection {
 
     fn commit(&mut self, commit: &Commit<'_>) -> Result<(), StoreError> {
         assert!(self.savepoint.is_none(), "no effects are committed that wait for a decision");
+        let first_new = self.open.rows.len();
         self.write(commit);
+        if self.end_trial().is_some() {
+            self.host.log.borrow_mut().coverage.count(Tried::TrialCommitted);
+            for index in (first_new..self.open.rows.len()).filter(|index| self.open.rows[*index].outcome.is_ok()) {
+                self.log_kept(index, commit);
+            }
+        }
         self.work()?;
         self.freeze_write_if_planned(Place::Commit)?;
         self.sync();
         self.work()
     }
 
+    fn begin_trial(&mut self) -> Result<TrialStart, StoreError> {
+        assert!(self.before_trial.is_none() && self.savepoint.is_none(), "a trial begins between calls");
+        assert_eq!(self.open.rows.len(), self.host.disk.borrow().rows.len(), "a trial begins after a commit");
+        if self.host.abilities == Abilities::NoTrials {
+            return Ok(TrialStart::Unsupported("a sequence cannot be set back".to_owned()));
+        }
+        self.before_trial = Some(self.open.account);
+        self.host.log.borrow_mut().open_trials += 1;
+        Ok(TrialStart::Begun)
+    }
+
+    fn keep_tentatively(&mut self) -> Result<Tentative, Failure> {
+        assert!(self.before_trial.is_some(), "a trial is open");
+        self.check()?;
+        if self.commits_each && self.is_unlucky(30) {
+            return Ok(Tentative::NeedsOwnCommit);
+        }
+        self.savepoint.take().expect("a call has begun");
+        Ok(if self.is_unlucky(30) { Tentative::KeptAsLast } else { Tentative::Kept })
+    }
+
+    fn roll_back_trial(&mut self) -> Result<(), StoreError> {
+        assert!(self.savepoint.is_none(), "a trial ends between calls");
+        let before = self.end_trial().expect("a trial is open");
+        if before != self.open.account {
+            self.host.log.borrow_mut().coverage.count(Tried::TrialRolledBack);
+        }
+        self.open.account = before;
+        Ok(())
+    }
+
     fn find(&mut self, order: OrderNo) -> Result<Option<Record>, StoreError> {
+        assert!(self.before_trial.is_none(), "a store is read only between commits");
         self.host.disk.borrow().rows.iter().find(|row| row.call.0 == order).map(|row| row.record.parse()).transpose()
     }
 
     fn find_ids(&mut self, keys: &[i64]) -> Result<Vec<StoredId>, StoreError> {
+        assert!(self.before_trial.is_none(), "a store is read only between commits");
         self.freeze_if_planned(Place::FindIds)?;
         Ok(self.host.disk.borrow().ids.iter().filter(|id| keys.contains(&id.key)).copied().collect())
     }

@@ -39,6 +39,7 @@ pub(super) struct Heard {
     pub(super) shard: NodeId,
     pub(super) call: CallId,
     pub(super) outcome: Outcome,
+    pub(super) declined_by: Option<NodeId>,
     pub(super) was_durable: bool,
     pub(super) at: u64,
 }
@@ -96,6 +97,8 @@ pub(super) struct Log {
     /// The datagrams that replicas have sent while their databases had a lost call.
     pub(super) sent_with_lost_call: Vec<Rc<[u8]>>,
     pub(super) heard: Vec<Heard>,
+    /// How many databases have a trial open.
+    pub(super) open_trials: usize,
     /// The outcomes that a database has synced.
     pub(super) durable: BTreeSet<(NodeId, CallId, Outcome)>,
     /// The calls at which a faulty replica has raised.

@@ -13,6 +13,17 @@ pub(super) enum Coupling {
     Together,
 }
 
+/// Which replicas of shards that commit together have the option `speculate`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Speculation {
+    None,
+    All,
+    /// Each start draws the option, and whether the store can roll back a trial.
+    Mixed,
+    /// The last replica of each shard is at times of a release that cannot read windows. All others speculate.
+    BesideOlder,
+}
+
 /// What goes wrong at the replicas, apart from crashes and callers' mistakes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trouble {
@@ -50,6 +61,7 @@ pub(super) struct Plan {
     pub(super) shards: u32,
     pub(super) replicas: usize,
     pub(super) coupling: Coupling,
+    pub(super) speculation: Speculation,
     pub(super) trouble: Trouble,
     /// The number in a shard's sequence at which the trouble begins.
     pub(super) trouble_from: u64,
@@ -82,6 +94,7 @@ impl Plan {
             shards: pick(rng, &[1, 2, 2, 3]),
             replicas: pick(rng, &[1, 2, 2, 3]),
             coupling: pick(rng, &[Coupling::Alone, Coupling::Together, Coupling::Together]),
+            speculation: Speculation::None,
             trouble,
             trouble_from: rng.u64(1..6),
             retention: pick(rng, &[Retention::All, Retention::Archives]),
@@ -115,7 +128,25 @@ impl Plan {
         }
         // R-LANDMARK promises less about records that are no longer retained.
         plan.has_restore = plan.retention == Retention::All && !plan.is_calm() && rng.bool();
+        if plan.coupling == Coupling::Together {
+            plan.speculation = plan.draw_speculation(rng);
+        }
         plan
+    }
+
+    fn draw_speculation(&self, rng: &mut fastrand::Rng) -> Speculation {
+        // An older replica must not be pushed past a mark with `trust_through`, which a wrong result calls for.
+        let allows_older = self.replicas > 1 && self.trouble != Trouble::WrongResult;
+        match rng.u32(0..8) {
+            0 | 1 => Speculation::None,
+            2 => Speculation::Mixed,
+            3 | 4 if allows_older => Speculation::BesideOlder,
+            _ => Speculation::All,
+        }
+    }
+
+    pub(super) fn speculates(&self) -> bool {
+        self.speculation != Speculation::None
     }
 
     /// Whether every healthy replica answers in time.

@@ -73,6 +73,11 @@ impl<T> Process<T> {
         self.running = Some(Running::new(move || program(crashed)));
     }
 
+    /// Chooses the release of the next program: today's, or one that cannot read windows.
+    pub(super) const fn set_predates_windows(&mut self, predates_windows: bool) {
+        self.host.predates_windows = predates_windows;
+    }
+
     pub(super) fn kill(&mut self) {
         self.crashed.set(true);
         self.host.suspend = None;

@@ -13,9 +13,9 @@ use ordain_wire::data::votes;
 
 use super::bank::{Kind, Transfer, failure_of};
 use super::coverage::Tried;
-use super::database::{Connection, Disk, Surroundings, Tables};
+use super::database::{Abilities, Connection, Disk, Surroundings, Tables};
 use super::log::{Place, Row};
-use super::plan::{Coupling, Plan, Retention, Trouble, pick};
+use super::plan::{Coupling, Plan, Retention, Speculation, Trouble, pick};
 use super::process::{Process, Step};
 use super::world::World;
 use crate::check::{Broken, hold};
@@ -43,6 +43,10 @@ pub(super) struct Replica {
     pub(super) health: Health,
     pub(super) trust_through: OrderNo,
     pub(super) together: Vec<NodeId>,
+    pub(super) speculates: bool,
+    pub(super) abilities: Abilities,
+    /// It is of a release that votes, but cannot read windows.
+    pub(super) predates_windows: bool,
     /// Its present or last process was started with a list that lacks a partner.
     has_forgotten_partner: bool,
     /// A script's function, in place of the bank's.
@@ -75,6 +79,9 @@ impl Replica {
             health,
             trust_through: OrderNo::default(),
             together: if plan.coupling == Coupling::Together { plan.shard_ids() } else { Vec::new() },
+            speculates: plan.speculates(),
+            abilities: Abilities::All,
+            predates_windows: plan.speculation == Speculation::BesideOlder && index == plan.replicas - 1,
             has_forgotten_partner: false,
             function: None,
             stays_stopped: false,
@@ -89,6 +96,15 @@ pub(super) fn transfer_of(call: &Transaction<'_>) -> Transfer {
     Transfer::read(call.tx, call.parts().map(|(id, _)| id), call.data)
 }
 
+/// R-MARK: whether this is how an older release stops at a marked yes, or refuses a store that has passed one.
+pub(super) fn is_refusal_of_mark(error: &ServeError) -> bool {
+    match error {
+        ServeError::Differs { how, .. } => *how == Difference::OtherResults,
+        ServeError::Store(error) => error.to_string().contains("of a later release"),
+        _ => false,
+    }
+}
+
 /// A replica's command line.
 struct Program {
     connector: Connector,
@@ -97,6 +113,7 @@ struct Program {
     health: Health,
     trust_through: OrderNo,
     together: Vec<NodeId>,
+    speculates: bool,
     function: Option<Function>,
 }
 
@@ -106,7 +123,7 @@ impl Program {
             return self.serve_without_votes(&database.host);
         }
         let service = self.connector.service(self.cursor, database)?.trust_through(self.trust_through);
-        let mut service = service.together(&self.together, Timestamp::default())?;
+        let mut service = service.together(&self.together, Timestamp::default())?.speculate(self.speculates);
         match self.function {
             Some(function) => service.serve(function),
             None => service.serve(|database, call| self.function(database, call)),
@@ -206,21 +223,29 @@ impl World {
     }
 
     fn start_replica(&mut self, index: usize) {
-        let Replica { shard, cursor, health, trust_through, function, .. } = self.replicas[index];
+        self.draw_version(index);
+        let Replica { shard, cursor, health, trust_through, function, abilities, .. } = self.replicas[index];
+        if self.replicas[index].disk.borrow().is_amid_round() {
+            self.count(Tried::StartAmidRound);
+        }
         let forgotten = self.draw_forgotten_partner(index);
         let replica = &mut self.replicas[index];
         replica.has_forgotten_partner = forgotten.is_some();
+        replica.process.set_predates_windows(replica.predates_windows);
+        let speculates = replica.speculates && !replica.predates_windows;
         let together = replica.together.iter().copied().filter(|shard| Some(*shard) != forgotten).collect();
         let warnings = Arc::clone(&replica.warnings);
         let on_warning = move |text: &str| warnings.lock().expect("there is one thread").push(text.to_owned());
         let connector = self.cluster.connector("responder").on_warning(on_warning);
-        let program = Program { connector, cursor, plan: self.plan, health, trust_through, together, function };
+        let program =
+            Program { connector, cursor, plan: self.plan, health, trust_through, together, speculates, function };
         let host = Surroundings {
             shard,
             disk: Rc::clone(&self.replicas[index].disk),
             log: Rc::clone(&self.log),
             rng: self.rng.fork(),
             may_crash: self.plan.has_crashes,
+            abilities,
             started_at: self.cluster.now,
         };
         self.replicas[index].started_at = self.cluster.now;
@@ -228,6 +253,21 @@ impl World {
             let Err(stop) = program.serve(Connection::open(host, crashed));
             stop
         });
+    }
+
+    /// Where the plan mixes them, draws the release and the options with which a replica starts.
+    fn draw_version(&mut self, index: usize) {
+        let is_last_peer = index % self.plan.replicas == self.plan.replicas - 1;
+        let may_roll_back = is_last_peer && !self.log.borrow().is_healed;
+        let replica = &mut self.replicas[index];
+        match self.plan.speculation {
+            Speculation::Mixed => {
+                replica.speculates = self.rng.u32(0..5) > 0;
+                replica.abilities = if self.rng.u32(0..8) > 0 { Abilities::All } else { Abilities::NoTrials };
+            }
+            Speculation::BesideOlder if may_roll_back && self.rng.u32(0..3) == 0 => replica.predates_windows = true,
+            _ => {}
+        }
     }
 
     /// Now and then, a replica is started with a list that lacks a shard with which its database has committed a call.
@@ -263,6 +303,16 @@ impl World {
             0 => self.replicas[index].process.pause(paused_until),
             1 => self.replicas[index].process.block_socket(&mut self.rng, blocked_until),
             _ => self.kill_replica(index),
+        }
+    }
+
+    /// Kills all replicas of a shard, for so long that the other shards give up waiting for it.
+    pub(super) fn kill_shard(&mut self) {
+        let shard = pick(&mut self.rng, &self.plan.shard_ids());
+        let back_at = self.cluster.now + self.rng.u64(600 * MS..800 * MS);
+        for replica in self.replicas.iter_mut().filter(|replica| replica.shard == shard) {
+            replica.process.kill();
+            replica.process.wake_at = back_at;
         }
     }
 
@@ -302,6 +352,10 @@ impl World {
         let cursor = replica.cursor;
         replica.last_stop = Some(error.to_string());
         let tried = match error {
+            _ if replica.predates_windows && is_refusal_of_mark(error) => {
+                replica.predates_windows = false;
+                Tried::StopAtMark
+            }
             ServeError::Differs { how: Difference::Raised(_), .. } if replica.health == Health::Raises => {
                 if self.rng.bool() {
                     replica.health = Health::Sound;
@@ -312,7 +366,9 @@ impl World {
                 self.rebuild(index);
                 Tried::StopAfterRace
             }
-            ServeError::Differs { how: Difference::OtherResults, order } if trouble == Trouble::WrongResult => {
+            ServeError::Differs { how: Difference::OtherResults | Difference::OtherResultsOrDeclines, order }
+                if trouble == Trouble::WrongResult =>
+            {
                 replica.trust_through = *order;
                 Tried::StopForResults
             }

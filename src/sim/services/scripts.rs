@@ -11,7 +11,7 @@ use super::bank::Transfer;
 use super::callers::deposit;
 use super::coverage::Tried;
 use super::log::Place;
-use super::plan::{Coupling, Plan, Retention, Trouble};
+use super::plan::{Coupling, Plan, Retention, Speculation, Trouble};
 use super::readers::Reader;
 use super::world::World;
 use crate::check::{Broken, hold};
@@ -33,6 +33,7 @@ pub(super) const fn calm_plan(replicas: usize) -> Plan {
         shards: 1,
         replicas,
         coupling: Coupling::Alone,
+        speculation: Speculation::None,
         trouble: Trouble::None,
         trouble_from: 0,
         retention: Retention::All,
@@ -50,7 +51,7 @@ fn play(seed: u64, replicas: usize, script: Script) -> Result<(), Broken> {
     play_in(world_of(seed, 1, calm_plan(replicas)), script)
 }
 
-fn play_in(mut world: World, script: impl Fn(&mut World) -> Result<(), Broken>) -> Result<(), Broken> {
+pub(super) fn play_in(mut world: World, script: impl Fn(&mut World) -> Result<(), Broken>) -> Result<(), Broken> {
     world.start_replicas()?;
     script(&mut world)?;
     world.finish()
@@ -110,7 +111,7 @@ pub(super) fn veto_last_call(world: &mut World) -> Result<(), Broken> {
 }
 
 /// Runs until a replica freezes at this place.
-fn freeze_in(world: &mut World, place: Place) -> Result<(), Broken> {
+pub(super) fn freeze_in(world: &mut World, place: Place) -> Result<(), Broken> {
     let before = world.log.borrow().freezes;
     world.log.borrow_mut().freezes_in = Some(place);
     world.run_until("the freeze", |world| world.log.borrow().freezes > before)?;

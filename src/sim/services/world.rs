@@ -7,7 +7,7 @@ use ordain_types::{NodeId, ParticipantSeq};
 use ordain_wire::data::votes;
 
 use super::bank::Transfer;
-use super::callers::{Caller, Exit, deposit, draw_transfers};
+use super::callers::{Caller, Exit, deposit, draw_burst, draw_transfers};
 use super::cluster::{Cluster, Restore};
 use super::coverage::Tried;
 use super::log::{Place, SharedLog};
@@ -153,6 +153,18 @@ impl World {
         self.add_program(move || caller.call_all(&transfers));
     }
 
+    /// Now and then, starts many callers at once, if replicas speculate.
+    fn maybe_add_burst(&mut self, one_in: u32) {
+        if !self.plan.speculates() || self.rng.u32(0..one_in) > 0 {
+            return;
+        }
+        for transfers in draw_burst(&self.plan, &mut self.rng) {
+            let principal = pick(&mut self.rng, &["shop", "till", "web"]);
+            let caller = self.caller(principal);
+            self.add_program(move || caller.call_at_once(&transfers));
+        }
+    }
+
     /// The databases that allow fresh reads. The stand-in for a released replica is left out, as it stores no bookmark.
     pub(super) fn databases(&self) -> Vec<Database> {
         let replicas = self.replicas.iter().filter(|replica| replica.health != Health::Released);
@@ -182,11 +194,17 @@ impl World {
     }
 
     fn strike_for_a_while(&mut self) -> Result<(), Broken> {
-        for _ in 0..self.rng.u32(1..12) {
+        for strike in 0..self.rng.u32(1..12) {
+            self.maybe_add_burst(if strike == 0 { 1 } else { 6 });
             let most = pick(&mut self.rng, &[10, 10, 60]);
             self.pause(most * MS)?;
             if self.plan.has_crashes && self.rng.u32(0..4) > 0 {
                 self.strike_replica();
+            }
+            if self.plan.has_crashes && self.plan.speculates() && self.rng.u32(0..24) == 0 {
+                self.kill_shard();
+                self.maybe_add_burst(1);
+                self.advance_to(self.cluster.now + 700 * MS)?;
             }
             if self.plan.has_server_faults && self.rng.u32(0..4) == 0 {
                 self.cluster.strike();
@@ -225,6 +243,11 @@ impl World {
 
     fn restore(&mut self) -> Result<(), Broken> {
         self.run_until("the servers", |world| world.cluster.is_durable())?;
+        if self.plan.speculates() {
+            // The cut then tends to fall between the windows of a round.
+            self.maybe_add_burst(2);
+            self.pause(5 * MS)?;
+        }
         let backup = self.cluster.backup();
         let most = pick(&mut self.rng, &[2, 20, 200]);
         self.pause(most * MS)?;

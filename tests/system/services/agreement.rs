@@ -18,7 +18,8 @@ fn add_cursor(cluster: &Cluster, name: &str) {
 }
 
 fn fail(cluster: &Cluster, call: u64) -> Result<(), FailCallError> {
-    Connector::from(servers(cluster, "local")).fail_call(ONE, ParticipantSeq::new(call), "poison", Span::secs(60))
+    let connector = Connector::from(servers(cluster, "local"));
+    connector.fail_call(ONE, ParticipantSeq::new(call), "poison", Span::secs(60)).map(drop)
 }
 
 fn difference(error: ServeError) -> Difference {

@@ -44,7 +44,7 @@ fn stopped_replicas(servers: &[Report]) -> Option<String> {
     let mut stopped = Vec::new();
     for lag in fullest(servers) {
         if let Some(name) = votes::stopped_replica(&lag.cursor) {
-            stopped.push(format!("replica {name} of participant {} has stopped", lag.sequence()));
+            stopped.push(format!("replica {name} of participant {} has stopped or was overruled", lag.sequence()));
         }
     }
     if stopped.is_empty() {

@@ -8,7 +8,8 @@ use ordain_os::clock;
 use ordain_os::simulated::Fix;
 use ordain_types::Span;
 
-use super::{LocalResult, Next, PEER_TIMEOUT, Run, Turn};
+use super::run::Run;
+use super::{LocalResult, Next, PEER_TIMEOUT, Turn};
 use crate::service::answers::{RESULT, VERDICT};
 use crate::service::error::{Difference, ServeError};
 use crate::service::store::Failure;

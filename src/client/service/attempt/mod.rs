@@ -11,37 +11,30 @@
 //! not vote gives a result for it within 3 s, or if the service has run without votes and such a peer's cursor stays
 //! behind.
 mod doubt;
+pub(super) mod run;
 mod shards;
-
-use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use ordain_os::clock;
 use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, NodeId, OrderNo, Span};
-use ordain_wire::data::relay::OUTCOME_MAX;
 
+use self::run::{Program, Run, Surroundings};
 use super::answers::{Answers, RESULT, VERDICT};
 use super::audit::{Audit, Effect, digest};
 use super::batch::{OpenBatch, id_of, with_verdict};
-use super::call::{Call, Received, Verdicts, check_length};
+use super::call::Received;
 use super::error::{Difference, ServeError};
 use super::settings::Settings;
+use super::speculation::Speculation;
 use super::store::{Failure, Record, Store, StoredId};
 use super::tally::{Decision, Successes};
 use super::together::Together;
-use super::vote::{Body, CallNo, Digest, Rejection, shortened};
+use super::vote::{Body, CallNo, Digest, Rejection};
 use super::voter::Voter;
-use crate::outcomes::decline;
 use crate::subscription::batch::Transaction;
 
 /// How long a replica waits for a process that may be dead.
 const PEER_TIMEOUT: Span = Span::secs(3);
-
-/// The user's store and function.
-pub(super) trait Program {
-    fn store(&mut self) -> &mut dyn Store;
-    fn run(&mut self, call: &mut Call<'_>) -> Result<Vec<u8>, Failure>;
-}
 
 /// What follows a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +49,8 @@ pub(super) enum Next {
     Pause,
     /// A commit, and then another step.
     Commit,
+    /// A trial of this call and the next ones, if that is worthwhile.
+    Speculate,
 }
 
 /// What this replica makes of a call.
@@ -110,6 +105,10 @@ pub(super) struct Attempt {
     doubted_at: Option<LocalTime>,
     has_voted: bool,
     has_witnessed: bool,
+    /// No trial has begun with it, and none was found to be pointless.
+    may_begin_trial: bool,
+    /// The replica has compared a peer's decline with its own function.
+    has_checked_decline: bool,
 }
 
 impl Attempt {
@@ -125,7 +124,28 @@ impl Attempt {
             doubted_at: None,
             has_voted: false,
             has_witnessed: false,
+            may_begin_trial: true,
+            has_checked_decline: false,
         }
+    }
+
+    pub(super) const fn number(&self) -> CallNo {
+        self.number
+    }
+
+    pub(super) fn shards(&self) -> &[NodeId] {
+        &self.shards
+    }
+
+    /// Lets the call take the ordinary path.
+    pub(super) const fn rule_out_trial(&mut self) {
+        self.may_begin_trial = false;
+    }
+
+    /// Lets another trial begin once the vote has come that has this shard's verdict.
+    pub(super) fn await_vote_before_trial(&mut self, shard: NodeId) {
+        self.local_result = LocalResult::LacksVote(shard);
+        self.may_begin_trial = true;
     }
 
     pub(super) const fn lacks_verdict(&self) -> bool {
@@ -141,19 +161,6 @@ impl Attempt {
     }
 }
 
-/// How one run of the function has ended.
-enum Run {
-    /// Its effects are neither kept nor undone.
-    Succeeded(Record),
-    /// They are undone, as in the next cases.
-    Raised(String),
-    Declined(String),
-    Lacks {
-        participant: NodeId,
-        given: Option<Vec<u8>>,
-    },
-}
-
 /// A call, and the parts of the replica that work on it.
 pub(super) struct Turn<'a> {
     pub(super) call: Transaction<'a>,
@@ -164,6 +171,10 @@ pub(super) struct Turn<'a> {
     pub(super) audit: &'a mut Audit,
     pub(super) answers: &'a mut Answers,
     pub(super) voter: Option<&'a mut Voter>,
+    /// `None` unless the replica speculates.
+    pub(super) speculation: Option<&'a mut Speculation>,
+    /// A call may have killed the previous process, so no function runs that does not have to.
+    pub(super) is_ramping_up: bool,
 }
 
 impl Turn<'_> {
@@ -175,6 +186,9 @@ impl Turn<'_> {
             None => Decision::Unvoted,
         };
         self.check_declaration(&decision)?;
+        if self.is_in_round() && !self.batch.progress.keeps_votes && !Fix::RequireStoredVotes.is_undone() {
+            return self.check_store_keeps_votes();
+        }
         match decision {
             Decision::Open => self.step_towards_vote(),
             Decision::Awaits(shard) => self.await_shard(shard),
@@ -196,7 +210,8 @@ impl Turn<'_> {
             LocalResult::Doubt(reason) => self.doubt(reason),
             LocalResult::Yes(digest, verdict) => {
                 let call = self.attempt.number;
-                self.vote(Body::Yes { first: call.seq, last: call, digest, verdict })
+                let is_marked = self.speculation.is_some() && !self.attempt.shards.is_empty();
+                self.vote(Body::Yes { first: call.seq, last: call, digest, verdict, is_marked })
             }
             // The function has turned the call down on purpose, as it must at every replica.
             LocalResult::Declines(reason) => self.vote_no(&Rejection::because(&reason)),
@@ -221,9 +236,7 @@ impl Turn<'_> {
     /// The step for a call that the votes have rejected. This replica follows them, whatever its own result is.
     #[inline(always)]
     fn step_after_no(&mut self, rejection: Rejection) -> Result<Next, ServeError> {
-        if matches!(self.attempt.local_result, LocalResult::Yes(..)) {
-            self.warn_of_decline_by_peer();
-        }
+        self.check_decline_by_peer()?;
         self.reject(rejection)
     }
 
@@ -251,55 +264,17 @@ impl Turn<'_> {
         Next::Again
     }
 
-    /// Runs the service's function after a new savepoint. Its effects stay in the open batch for `Run::Succeeded`, and
-    /// are undone for any other `Run`. A panic counts as a failure of the function.
+    /// Runs the service's function in the open batch.
     fn run_function(&mut self) -> Result<Run, ServeError> {
         assert!(self.attempt.held.is_none(), "a store has one savepoint");
         self.batch.is_open = true;
-        self.program.store().savepoint()?;
-        let ticket = self.call.ticket();
         let together = self.shards_in_force().to_vec();
         let received = if together.is_empty() { self.attempt.received.clone() } else { self.verdicts_in_votes() };
-        let verdicts = Verdicts {
-            own: self.settings.service,
-            participants: ticket.participants.to_vec(),
-            together,
-            received: received.clone(),
-            given: None,
-            missing: None,
-        };
-        let mut call = Call { transaction: self.call, received: &received, verdicts };
-        let returned = catch_unwind(AssertUnwindSafe(|| self.program.run(&mut call))).unwrap_or_else(|panic| {
-            let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref().copied());
-            Err(format!("the function panicked: {}", text.unwrap_or("without a message")).into())
-        });
-        let Verdicts { given, missing, .. } = call.verdicts;
-        match (returned, missing) {
-            (Err(Failure::Store(error)), _) => Err(error.into()),
-            // The function has asked for a verdict that has yet to come, so what it returned does not count.
-            (_, Some(participant)) => {
-                self.program.store().undo()?;
-                Ok(Run::Lacks { participant, given })
-            }
-            (Err(failure), None) if Fix::DeclineAtOnce.is_undone() => self.undo(failure).map(Run::Raised),
-            (Err(failure @ Failure::Declined(_)), None) => self.undo(failure).map(Run::Declined),
-            (Err(failure), None) => self.undo(failure).map(Run::Raised),
-            (Ok(result), None) => match check_length("result", &result, OUTCOME_MAX) {
-                Ok(()) => Ok(Run::Succeeded(Record { ticket, result: Ok(result), verdict: given })),
-                Err(reason) => self.undo(reason.into()).map(Run::Raised),
-            },
-        }
+        run::run(self.program, self.call, Surroundings { own: self.settings.service, together, received })
     }
 
-    /// Undoes a run that has failed, and returns the reason.
     fn undo(&mut self, failure: Failure) -> Result<String, ServeError> {
-        let reason = match failure {
-            Failure::Store(error) => return Err(error.into()),
-            Failure::Call(reason) => shortened(&decline::escaped(reason), OUTCOME_MAX).to_owned(),
-            Failure::Declined(text) => decline::reason_of(&text),
-        };
-        self.program.store().undo()?;
-        Ok(reason)
+        run::undo(self.program.store(), failure)
     }
 
     /// Returns the record of the call's result: the one held from an earlier run of the function, or that of a new run.
@@ -315,7 +290,7 @@ impl Turn<'_> {
             // other.
             Run::Declined(reason) if commits_alone => {
                 let verdict = self.answers.sent_verdict().cloned();
-                return Ok(Some(Record { ticket: self.call.ticket(), result: Err(reason), verdict }));
+                return Ok(Some(Record::new(self.call.ticket(), Err(reason), verdict)));
             }
             // Otherwise the other shards must drop the call too, so this replica will vote no.
             Run::Declined(reason) => self.attempt.local_result = LocalResult::Declines(reason),
@@ -369,6 +344,9 @@ impl Turn<'_> {
                 Repeat::MustApply => {}
             }
         }
+        if self.speculation.is_some() && self.attempt.may_begin_trial && !self.attempt.shards.is_empty() {
+            return Ok(Next::Speculate);
+        }
         // If another shard has voted no, the call fails at all shards.
         if let Some(rejection) = self.no_of_shard() {
             return Ok(self.adopt(LocalResult::No(rejection)));
@@ -409,13 +387,13 @@ impl Turn<'_> {
         self.attempt.shards.is_empty() && !may_pass_for_repeat && !peer_may_have_failed
     }
 
-    /// Whether a replica has announced that its function has failed on this call, or this one may have missed such
-    /// news.
+    /// Whether a replica has announced that its function has failed on this call, or may fail it without this one
+    /// hearing of that in time.
     #[inline(always)]
     fn may_have_failed_at_peer(&mut self) -> bool {
         let number = self.attempt.number;
         let voter = self.voter();
-        let may_have_failed = voter.tally.doubters(number).next().is_some() || !voter.is_in_touch();
+        let may_have_failed = voter.tally.doubters(number).next().is_some() || !voter.may_commit_at_once();
         // Only a mutation test undoes a fix.
         if Fix::HeedDoubt.is_undone() {
             return false;
@@ -428,14 +406,13 @@ impl Turn<'_> {
     }
 
     fn effect_of(&self, record: &Record) -> Effect {
-        let digest = self.digest_of(record);
-        if record.is_declined() { Effect::Declined(digest) } else { Effect::Applied(digest) }
+        Effect::of(record, Some(&self.attempt.id))
     }
 
     /// Adds the call to the batch, unless the store refuses its effects.
     fn keep(&mut self, record: Record) -> Result<(), Failure> {
         if record.is_declined() {
-            self.batch.add_rejected(&self.call, record, Some(self.attempt.id));
+            self.batch.add(&self.call, record, Some(self.attempt.id));
             return Ok(());
         }
         self.batch.keep(self.program.store(), &self.call, record, self.attempt.id)
@@ -475,6 +452,30 @@ impl Turn<'_> {
         // R-KEEP-VOTES: store which vote has decided the call, so that a later start notices if a restore has lost it.
         if let Some(deciding_vote) = voter.tally.basis(number) {
             self.batch.rest_on(deciding_vote, together_at);
+        }
+        if let Some((_, vote)) = voter.tally.own_vote(number) {
+            self.batch.note_round(number, vote, !partners.is_empty());
+        }
+        if let Some(speculation) = &mut self.speculation {
+            speculation.note_finished(number, &voter.tally);
+        }
+        Ok(())
+    }
+
+    /// Finishes a call of a trial that the votes have confirmed. The store has kept its effects already. `record` is
+    /// `None` if the trial has assumed that the call fails.
+    pub(super) fn finish_tried(&mut self, record: Option<Record>) -> Result<(), ServeError> {
+        let number = self.attempt.number;
+        match (self.voter().tally.decision(number), record) {
+            (Decision::No(rejection), _) => {
+                let next = self.reject(rejection)?;
+                assert_eq!(next, Next::Finished, "a confirmed trial has no repeat");
+            }
+            (_, Some(record)) => {
+                self.submit_to_audit(self.effect_of(&record))?;
+                self.batch.add(&self.call, record, Some(self.attempt.id));
+            }
+            (_, None) => return Err(self.differs(Difference::OtherResults)),
         }
         Ok(())
     }
@@ -530,11 +531,14 @@ impl Turn<'_> {
         self.attempt.release(self.program.store())?;
         let ticket = self.call.ticket();
         let record = match rejection.clone() {
-            Rejection::Failed { reason, verdict } => Record { ticket, result: Err(reason), verdict },
+            Rejection::Failed { reason, verdict } => {
+                let declined_by = self.decliner().filter(|_| verdict.is_none());
+                Record { declined_by, ..Record::new(ticket, Err(reason), verdict) }
+            }
             // The original's result may be in the open batch, and a store finds only what is committed. The step after
             // the commit comes here again.
             Rejection::Repeats(_) if self.batch.is_open => return Ok(Next::Commit),
-            Rejection::Repeats(original) => Record { ticket, result: self.result_of(original)?, verdict: None },
+            Rejection::Repeats(original) => self.record_of_repeat(original)?,
         };
         // Other participants may have acted on the verdict that has left, so the record must have the same.
         if self.answers.sent_verdict().is_some_and(|sent| record.verdict.as_ref() != Some(sent)) {
@@ -544,15 +548,18 @@ impl Turn<'_> {
         // id with other data is rejected as `Failed`, and a peer's vote may name an original that is unknown here.
         let is_first = self.original().is_none() && !matches!(rejection, Rejection::Repeats(_));
         self.submit_to_audit(Effect::Rejected(rejection))?;
-        self.batch.add_rejected(&self.call, record, is_first.then_some(self.attempt.id));
+        self.batch.add(&self.call, record, is_first.then_some(self.attempt.id));
         Ok(Next::Finished)
     }
 
-    fn result_of(&mut self, original: OrderNo) -> Result<Result<Vec<u8>, String>, ServeError> {
-        Ok(match self.program.store().find(original)? {
-            Some(record) => record.result,
-            None => Err(format!("this repeats transaction {original}, whose result is no longer stored")),
-        })
+    /// A repeat gets the result of its original.
+    fn record_of_repeat(&mut self, original: OrderNo) -> Result<Record, ServeError> {
+        let ticket = self.call.ticket();
+        let Some(record) = self.program.store().find(original)? else {
+            let reason = format!("this repeats transaction {original}, whose result is no longer stored");
+            return Ok(Record::new(ticket, Err(reason), None));
+        };
+        Ok(Record { ticket, verdict: None, ..record })
     }
 
     /// R-ID-ONCE: the earlier call with this id, if every replica that votes knows it.

@@ -3,11 +3,11 @@
 //! A *declaration* is a replica's `together`. A call is *split* if it takes effect at some of its shards only. A
 //! *witness* records another shard's result in place of that shard's missing vote.
 use ordain_os::clock;
-use ordain_os::simulated::Fix;
+use ordain_os::simulated::{Fix, predates_windows};
 use ordain_types::{NodeId, Span};
 
+use super::run::Run;
 use super::{Attempt, LocalResult, Next, PEER_TIMEOUT, Turn};
-use crate::outcomes::decline;
 use crate::service::answers::RESULT;
 use crate::service::batch::with_verdict;
 use crate::service::call::Received;
@@ -18,6 +18,8 @@ use crate::service::vote::{Body, Rejection};
 
 /// After this long without a shard's vote, the replica asks whether that shard has committed alone.
 const ASK_SHARD_AFTER: Span = Span::secs(1);
+/// R-GIVE-UP: how long a call that fails anyway waits for a silent shard. Its vote could only change the reason.
+const GIVE_UP_AFTER: Span = Span::secs(10);
 
 impl Turn<'_> {
     /// The shards that commit the call together. One that is decided runs as it did then, whatever this replica declares.
@@ -36,8 +38,7 @@ impl Turn<'_> {
 
     /// The verdicts of the shards that have voted so far. All replicas read the same, so the call's id need not show them.
     pub(super) fn verdicts_in_votes(&self) -> Vec<Received> {
-        let missing = || "it gives no verdict for this call; let its function call `give_verdict`".to_owned();
-        self.other_votes().iter().map(|vote| (vote.service, vote.verdict.clone().ok_or_else(missing))).collect()
+        self.voter.as_ref().map_or_else(Vec::new, |voter| voter.tally.verdicts(self.attempt.number))
     }
 
     /// Whether a shard has yet to vote whose verdict the function may read.
@@ -60,28 +61,66 @@ impl Turn<'_> {
         Ok(self.adopt(LocalResult::None))
     }
 
-    /// R-DECLINE: warns if a peer has declined a call that has succeeded here. Nobody else can notice that mistake.
-    pub(super) fn warn_of_decline_by_peer(&self) {
-        // `own_vote` is the vote that counts for this service, whichever of its replicas has sent it.
-        let Some((_, service_vote)) = self.voter.as_ref().and_then(|voter| voter.tally.own_vote(self.attempt.number))
-        else {
-            return;
-        };
-        let Err(Rejection::Failed { reason, .. }) = &service_vote.says else { return };
-        // If another shard's vote says the same, the peer may only have passed that on.
-        let is_passed_on = self.other_votes().iter().any(|vote| vote.says == service_vote.says);
-        // A decline is a no-vote only among several shards. Otherwise it is a result, which the audit compares.
-        let is_multi_shard = !service_vote.shards.is_empty();
-        if let Some(text) = decline::text_of(reason)
-            && is_multi_shard
-            && !is_passed_on
-        {
+    /// The shard that has declined the call, if all its participants commit together.
+    pub(super) fn decliner(&self) -> Option<NodeId> {
+        let (vote, _) = self.voter.as_ref()?.tally.deciding_decline(self.attempt.number)?;
+        (vote.shards.len() == self.call.parts().len()).then_some(vote.service)
+    }
+
+    /// R-DECLINE: reports it if a peer has declined a call that succeeds here. Nobody else can notice that mistake, so
+    /// the function runs for the comparison even if the decline has come first.
+    pub(super) fn check_decline_by_peer(&mut self) -> Result<(), ServeError> {
+        let Some(voter) = self.voter.as_ref().filter(|_| !self.attempt.has_checked_decline) else { return Ok(()) };
+        let Some((vote, text)) = voter.tally.deciding_decline(self.attempt.number) else { return Ok(()) };
+        if vote.service != self.settings.service || vote.author == self.settings.cursor.name() {
+            return Ok(());
+        }
+        let peer = vote.author.clone();
+        let text = text.to_owned();
+        self.attempt.has_checked_decline = true;
+        if self.succeeds_here()? {
             self.settings.warn(format_args!(
-                "transaction {} has succeeded here, but a peer has declined it first ({text}), so it has no effect. The \
-                 two differ: compare their functions and databases, and rebuild the wrong one from the other",
+                "transaction {} has succeeded here, but replica {peer} has declined it first ({text}), so it has no \
+                 effect. The two differ: compare their functions and databases, and rebuild the wrong one from the other",
                 self.call.order
             ));
+            self.voter().peers.note_overruled();
         }
+        Ok(())
+    }
+
+    /// Whether this replica's function succeeds on a call that has been declined. It leaves no further effects.
+    fn succeeds_here(&mut self) -> Result<bool, ServeError> {
+        match self.attempt.local_result {
+            LocalResult::Yes(..) => return Ok(true),
+            LocalResult::Doubt(_) | LocalResult::Declines(_) | LocalResult::No(_) => return Ok(false),
+            LocalResult::None | LocalResult::LacksVerdict(_) | LocalResult::LacksVote(_) => {}
+        }
+        if self.is_ramping_up || self.is_trusted() || Fix::CheckPeersDecline.is_undone() {
+            return Ok(false);
+        }
+        let Run::Succeeded(_) = self.run_function()? else { return Ok(false) };
+        self.program.store().undo()?;
+        Ok(true)
+    }
+
+    /// Whether the round that has decided the call has also decided the next.
+    pub(super) fn is_in_round(&self) -> bool {
+        let own_vote = self.voter.as_ref().and_then(|voter| voter.tally.own_vote(self.attempt.number));
+        own_vote.is_some_and(|(_, vote)| vote.continues_round)
+    }
+
+    /// R-WHOLE-ROUND: a store must not enter a round unless it would know that after a restart. A commit shows whether
+    /// it keeps its position among the votes.
+    pub(super) fn check_store_keeps_votes(&self) -> Result<Next, ServeError> {
+        if self.batch.is_open {
+            return Ok(Next::Commit);
+        }
+        Err(ServeError::Together(
+            "another replica of this service speculates, and this one's store cannot follow that without `Store::votes`; \
+             let it store `Commit::votes`, and start it again"
+                .to_owned(),
+        ))
     }
 
     /// R-TRUST: nothing can undo what the other participants have made of the vote, so the operator must know.
@@ -113,8 +152,48 @@ impl Turn<'_> {
             let witness = Body::Witness { call: self.attempt.number, shard, result: result.map(drop) };
             self.voter().send(witness, &[])?;
             self.attempt.has_witnessed = true;
+        } else if self.may_give_up_on(shard) {
+            self.give_up_on(shard)?;
         }
         Ok(Next::AwaitVotes)
+    }
+
+    /// R-GIVE-UP: whether the call has a no already, and has waited long enough for this shard.
+    fn may_give_up_on(&self, shard: NodeId) -> bool {
+        if Fix::GiveUpSilentShard.is_undone() || predates_windows() {
+            return false;
+        }
+        let Some(voter) = &self.voter else { return false };
+        let fails_anyway = voter.tally.deciding_no(self.attempt.number).is_some();
+        let was_given_up = voter.silent_shards.contains(&shard) && !Fix::RememberSilentShard.is_undone();
+        let has_waited = clock::monotonic().since(self.attempt.begun_at) >= GIVE_UP_AFTER;
+        fails_anyway && voter.can_send() && self.shards_in_force().contains(&shard) && (was_given_up || has_waited)
+    }
+
+    /// Orders a witness of failure in place of the shard's vote. All shards get it, so that none counts a round that
+    /// this one no longer waits for.
+    fn give_up_on(&mut self, shard: NodeId) -> Result<(), ServeError> {
+        let shards = self.shards_in_force().to_vec();
+        let result = Err(format!("participant {shard} has not voted"));
+        let witness = Body::Witness { call: self.attempt.number, shard, result };
+        self.voter().send(witness, &shards)?;
+        let is_new = self.voter().silent_shards.insert(shard);
+        if !is_new {
+            return Ok(());
+        }
+        // R-PARTNERS: only a partner cannot have committed the call alone.
+        let caveat = if self.batch.progress.notes.partners.contains(&shard) {
+            ""
+        } else {
+            ". That participant has never committed with this shard; if it runs without `together`, it may have applied \
+             those calls alone"
+        };
+        self.settings.warn(format_args!(
+            "participant {shard} has not voted on transaction {}, which fails anyway. Until it votes again, calls that \
+             have been declined or have failed do not wait for it{caveat}",
+            self.call.order
+        ));
+        Ok(())
     }
 
     /// Returns a rejection if another participant's vote lists other shards for the call than this replica does. In

@@ -70,7 +70,7 @@ impl Standstill {
         let transaction = batch.iter().find(|call| call.seq == seq).ok_or(FailCallError::NoSuchCall)?;
         let call = CallNo::from(transaction.bookmark());
 
-        let mut observer = Observer::open(connector, service, furthest, call, deadline)?;
+        let mut observer = Observer::open(connector, service, furthest, call.before().seq, call, deadline)?;
         let awaited = match observer.decision(call, furthest.last)? {
             Decision::Open => {
                 let votes = observer.tally.other_votes(call);
@@ -111,7 +111,7 @@ impl Standstill {
         }
         for service in self.suspects() {
             for name in listing.stopped(service) {
-                faults.push(format!("replica {name} of service {service} has stopped"));
+                faults.push(format!("replica {name} of service {service} has stopped or was overruled"));
             }
             if absent.contains(&service) {
                 faults.push(format!("no replica of service {service} listens"));

@@ -10,7 +10,7 @@ use super::message::Message;
 use crate::check::{Broken, hold};
 use crate::services::cluster::Ordered;
 use crate::services::process::Step;
-use crate::services::replicas::Replica;
+use crate::services::replicas::{Replica, is_refusal_of_mark};
 use crate::services::world::World;
 
 impl World {
@@ -39,7 +39,9 @@ impl World {
             && replica.started_at >= restore.boots_at
         {
             let names_cut = matches!(error, ServeError::Subscription(SubscriptionError::BeyondCut { .. }));
-            hold!(names_cut, "I51", "{cursor} has a lost call, but stops for another reason: {error}");
+            // An older release refuses the store before it looks at the bookmark.
+            let is_too_old = replica.predates_windows && is_refusal_of_mark(error);
+            hold!(names_cut || is_too_old, "I51", "{cursor} has a lost call, but stops for another reason: {error}");
         }
         Ok(())
     }

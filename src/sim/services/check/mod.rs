@@ -33,10 +33,11 @@ fn expected_of(outcome: &Outcome) -> Expected {
 /// vote out of turn does harm only if it also loses a race, which is too rare to wait for.
 fn check_turns(order: &[Ordered]) -> Result<(), Broken> {
     let mut voted = BTreeSet::new();
-    for Message { service, kind, votes_on, .. } in order.iter().filter_map(Message::of) {
+    for Message { service, kind, votes_on, window, .. } in order.iter().filter_map(Message::of) {
         let is_in_turn = kind == 'V' || (1..votes_on.start).all(|seq| voted.contains(&(service, seq)));
         hold!(is_in_turn, "I54", "shard {service} votes on its call {} before an earlier one", votes_on.start);
-        voted.extend(votes_on.map(|seq| (service, seq)));
+        let end = window.map_or(votes_on.end, |reach| reach.last_seq + 1);
+        voted.extend((votes_on.start..end).map(|seq| (service, seq)));
     }
     Ok(())
 }
@@ -58,10 +59,11 @@ fn check_kept(serial: &Serial<'_>, kept: &Kept, started_at: u64) -> Result<(), B
         let earlier = serial.order.iter().take_while(move |ordered| ordered.at < time);
         earlier.filter_map(Message::of).filter(move |message| message.service == shard)
     };
-    // A replica that has started after a doubt, or any message on the call other than a yes, must wait for a yes.
-    if let Some(Message { kind, .. }) = messages_before(started_at).find(|it| it.call == Some(order) && it.kind != 'Y')
+    // A replica that has started after a doubt, or any message on the call other than a yes or a window, must wait for a yes.
+    if let Some(Message { kind, .. }) =
+        messages_before(started_at).find(|it| it.call == Some(order) && !it.may_accept(order))
     {
-        let has_yes = !has_failed && messages_before(kept.at).any(|it| it.kind == 'Y' && it.call >= Some(order));
+        let has_yes = !has_failed && messages_before(kept.at).any(|it| it.may_accept(order));
         hold!(
             has_yes,
             "I51",
@@ -87,6 +89,7 @@ impl World {
         for tried in &serial.tried {
             self.count(*tried);
         }
+        self.count_messages(serial.order);
         self.check_databases(&serial)?;
         self.check_doubts(&serial)?;
         check_turns(serial.order)?;
@@ -127,6 +130,17 @@ impl World {
         let is_found = log.coverage.has(Tried::StopForName);
         hold!(self.plan.trouble != Trouble::Namesake || is_found, "I53", "two processes run under one name");
         Ok(())
+    }
+
+    fn count_messages(&self, order: &[Ordered]) {
+        for message in order.iter().filter_map(Message::of) {
+            if message.window.is_some_and(|reach| reach.has_local_calls) {
+                self.count(Tried::LocalCallInWindow);
+            }
+            if message.kind == 'W' && message.is_to_other_shards {
+                self.count(Tried::GiveUp);
+            }
+        }
     }
 
     /// I50: each database has the calls, results and account of the serial execution, and its peers' outcomes.
@@ -199,6 +213,17 @@ impl World {
         let is_expected = expected_of(outcome) == *expected && serial.allows_reason(*shard, *call, outcome);
         let is_right = is_expected || is_raced || serial.unknown.contains(&key);
         hold!(is_right, "I52", "call {} is answered with {outcome:?}, not {expected:?}", call.0);
+        // The shard that is named for a decline must be one whose function declines the call. Only an older
+        // replica names none.
+        let original = *serial.originals.get(call).unwrap_or(call);
+        let may_be_any_shard = is_raced || serial.unknown.contains(&key) || !serial.has_known_reasons(*shard, original);
+        if is_declined(outcome) && !may_be_any_shard {
+            let is_true = match heard.declined_by {
+                Some(decliner) => serial.declines.contains(&(decliner, original)),
+                None => self.plan.trouble == Trouble::RaisesBesideReleased,
+            };
+            hold!(is_true, "I56", "call {} is said to be declined by {:?}", call.0, heard.declined_by);
+        }
         Ok(())
     }
 
@@ -279,8 +304,9 @@ fn describe_order(order: &[Ordered]) -> String {
     let mut text = String::new();
     for ordered in order {
         let what = match Message::of(ordered) {
-            Some(Message { service, replica, kind, call, .. }) => {
-                format!("{service}{replica}:{kind}{}", call.unwrap_or_default())
+            Some(Message { service, replica, kind, call, window, .. }) => {
+                let end = window.map(|reach| format!("-{}", reach.last_order)).unwrap_or_default();
+                format!("{service}{replica}:{kind}{}{end}", call.unwrap_or_default())
             }
             None => {
                 let shards: Vec<_> = ordered.participants.iter().map(|id| id.get()).collect();

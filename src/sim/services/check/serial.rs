@@ -37,6 +37,11 @@ pub(super) struct Serial<'a> {
 }
 
 impl Serial<'_> {
+    /// Whether a call fails at this shard, and no fault may have given it another reason.
+    pub(super) fn has_known_reasons(&self, shard: NodeId, call: CallId) -> bool {
+        self.reasons.contains_key(&(shard, call))
+    }
+
     /// I56: false only for a failure whose reason is not among those that are noted for the call at this shard.
     pub(super) fn allows_reason(&self, shard: NodeId, call: CallId, outcome: &Outcome) -> bool {
         match (outcome, self.reasons.get(&(shard, call))) {
@@ -56,9 +61,19 @@ fn calls_in(order: &[Ordered]) -> impl Iterator<Item = (CallId, Transfer)> {
 }
 
 /// The calls on which a vote counts, by their shards and their numbers there.
-fn decided_in(order: &[Ordered]) -> BTreeSet<(NodeId, u64)> {
+fn decided_in(order: &[Ordered], may_have_windows: bool) -> BTreeSet<(NodeId, u64)> {
     let mut decided = BTreeSet::new();
-    for Message { service, votes_on, .. } in order.iter().filter_map(Message::of) {
+    for Message { service, kind, votes_on, is_to_other_shards, .. } in order.iter().filter_map(Message::of) {
+        if may_have_windows {
+            // A window may overrule a veto on a call to one shard.
+            if kind == 'V' && !is_to_other_shards {
+                continue;
+            }
+            // A replica votes in turn, which shows how far the round before has counted.
+            if kind != 'V' {
+                decided.extend((1..votes_on.start).map(|seq| (service, seq)));
+            }
+        }
         // The first vote on a call counts. A later one is void as a whole, even if it covers other calls too.
         let is_void = votes_on.clone().any(|seq| decided.contains(&(service, seq)));
         if !is_void {
@@ -86,7 +101,7 @@ impl World {
     fn unknown_results(&self, restore: &Restore) -> BTreeSet<(NodeId, CallId)> {
         // The databases show only what the new history has decided. If a fault was allowed to fail a call, and the vote
         // on it is not before the cut, the old history may have decided otherwise.
-        let decided = decided_in(&restore.old_order[..restore.cut]);
+        let decided = decided_in(&restore.old_order[..restore.cut], self.plan.speculates());
         // Votes name a call by its number in its shard's sequence, so the calls of each shard are counted.
         let mut last_seqs = BTreeMap::new();
         // The shards that have had such a call. A result depends on all earlier calls, so their later ones are unknown

@@ -5,7 +5,9 @@
 //! **Terms.** A *waypoint* is a checkpoint to which the cursor can move. A *namesake* is another process under this
 //! replica's name. A *hello* announces a process, and declares the shards with which it commits together.
 //! **Limits**: it reads [`READ_AHEAD`] calls ahead, and keeps [`CHECKPOINTS_MAX`] positions for its cursor.
-use std::collections::{BTreeMap, VecDeque};
+mod lateness;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::os::fd::{AsFd as _, BorrowedFd};
 
 use ordain_os::clock;
@@ -14,9 +16,10 @@ use ordain_types::{Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Span, T
 use ordain_wire::command::BacklogState;
 use ordain_wire::data::votes;
 
+use self::lateness::Lateness;
 use super::error::ServeError;
 use super::peers::Peers;
-use super::settings::Settings;
+use super::settings::{CheckpointFilter, Settings};
 use super::tally::Tally;
 use super::together::Together;
 use super::vote::{Author, Body, CallNo, Checkpoint, Message, YES_MAX};
@@ -50,6 +53,7 @@ pub(super) fn random_id() -> TxId {
 #[derive(Clone, Copy, Debug)]
 struct Waypoint {
     checkpoint: Checkpoint,
+    is_of_window_reader: bool,
     /// A replica that has settled this call needs no message before the checkpoint. `None` until this replica has
     /// settled such a call.
     usable_after_call: Option<ParticipantSeq>,
@@ -67,6 +71,9 @@ pub(super) struct Voter {
     pub(super) peers: Peers,
     /// What other processes have declared, by their service.
     pub(super) declarations: BTreeMap<NodeId, Together>,
+    /// R-GIVE-UP: the shards that it has given up waiting for, and has not heard from since.
+    pub(super) silent_shards: BTreeSet<NodeId>,
+    lateness: Lateness,
     subscription: Subscription,
     client: Client,
     instance: Instance,
@@ -122,13 +129,19 @@ impl Voter {
         let has_news = !settings.together.shards.is_empty() || ids_after > start.ids_after;
         Ok(Self {
             tally: Tally::new(settings.service, start),
+            silent_shards: BTreeSet::new(),
+            lateness: Lateness::after_joining(&peers),
             peers,
             declarations: BTreeMap::new(),
             subscription,
             client,
             instance,
             service: settings.service,
-            author: Author { replica: settings.cursor.name().to_owned(), process: seed(), ..Author::default() },
+            author: Author {
+                replica: settings.cursor.name().to_owned(),
+                process: Author::process_number(seed()),
+                ..Author::default()
+            },
             own_ids_after: ids_after,
             last_at_start: cursor.last,
             compared: start.read,
@@ -169,6 +182,11 @@ impl Voter {
         self.lost_touch_at.is_none() && clock::monotonic().since(self.read_at) < OUT_OF_TOUCH
     }
 
+    /// R-AT-ONCE: whether a peer that fails a call would first announce that, and wait for this replica's result.
+    pub(super) fn may_commit_at_once(&self) -> bool {
+        self.is_in_touch() && !self.lateness.may_be_overlooked()
+    }
+
     /// Whether an outage keeps it, and so perhaps its peers, from the votes.
     pub(super) fn is_cut_off(&self) -> bool {
         self.subscription.unserved() >= OUT_OF_TOUCH
@@ -201,6 +219,7 @@ impl Voter {
         if now.since(self.read_at) >= OUT_OF_TOUCH || self.is_cut_off() {
             self.lost_touch_at = Some(now);
         }
+        self.lateness.advance(self.read_at, now, settled, self.lost_touch_at.is_some());
         self.read_at = now;
         self.drive_client(settings, now)?;
         self.subscription.keep_up()?;
@@ -249,7 +268,10 @@ impl Voter {
         let is_of_service = message.service == self.service;
         let has_own_name = is_of_service && message.author.replica == self.author.replica;
         if is_of_service {
-            self.add_waypoint(vote_seq, message.checkpoint);
+            self.add_waypoint(vote_seq, &message);
+            self.lateness.on_message(vote_seq, &message, &self.author.replica, &self.tally);
+        } else if !message.author.replica.is_empty() {
+            self.silent_shards.remove(&message.service);
         }
         // This process has read back a message of its own.
         if has_own_name && message.author.process == self.author.process {
@@ -353,7 +375,8 @@ impl Voter {
     }
 
     /// Keeps the checkpoint of message `number` as a position to which the vote cursor may move later.
-    fn add_waypoint(&mut self, number: ParticipantSeq, checkpoint: Checkpoint) {
+    fn add_waypoint(&mut self, number: ParticipantSeq, message: &Message) {
+        let checkpoint = message.checkpoint;
         // Waypoints must rise, and an author can have read only messages before its own.
         let is_newer = self.newest_waypoint < checkpoint.read && checkpoint.read < number;
         let can_reader_begin_here = checkpoint.mentioned != Checkpoint::UNUSABLE;
@@ -365,12 +388,14 @@ impl Voter {
             self.waypoints = self.waypoints.iter().copied().step_by(2).collect();
         }
         self.newest_waypoint = checkpoint.read;
-        self.waypoints.push_back(Waypoint { checkpoint, usable_after_call: None });
+        let is_of_window_reader = message.author.reads_windows();
+        self.waypoints.push_back(Waypoint { checkpoint, is_of_window_reader, usable_after_call: None });
     }
 
     /// R-KEEP-VOTES: frees the votes that neither this replica needs after `settled`, nor a peer without a vote cursor.
     /// It does so by moving the vote cursor to a *waypoint*, a checkpoint at which a reader of the votes can begin.
-    pub(super) fn acknowledge(&mut self, settled: CallNo) -> Result<(), ServeError> {
+    pub(super) fn acknowledge(&mut self, settled: CallNo, filter: CheckpointFilter) -> Result<(), ServeError> {
+        self.waypoints.retain(|waypoint| filter.admits(waypoint.checkpoint.voted, waypoint.is_of_window_reader));
         self.mark_usable_waypoints(settled);
         let can_move = self.waypoints.front().is_some_and(|waypoint| waypoint.usable_after_call.is_some());
         if can_move && self.peers.is_stale(self.read_at) {

@@ -7,26 +7,34 @@
 //! A replica applies nothing while no server is attached, and drops its calls once it hears of a restore. It stores
 //! `trust_through`, but none beyond the calls that it has received, so that a mistyped number does not end the
 //! comparison for good (R-TRUST).
+mod hand;
+mod notices;
+mod trials;
+
 use std::os::fd::AsFd as _;
 
 use ordain_os::simulated::Fix;
 use ordain_os::{clock, poll};
 use ordain_types::{Instance, LocalTime, OrderNo, ParticipantSeq, Span};
 
+use self::hand::Hand;
+use self::notices::Notices;
 use super::answers::{Answers, Through};
-use super::attempt::{Attempt, Next, Program, Turn};
+use super::attempt::run::Program;
+use super::attempt::{Attempt, Next, Turn};
 use super::audit::{Audit, UNSETTLED_MAX};
 use super::batch::{OpenBatch, Originals};
 use super::error::ServeError;
 use super::peers::report_stop;
 use super::settings::{Progress, Settings};
+use super::speculation::Speculation;
 use super::start::{REGISTRY_WAIT, Recheck, Start, Started};
 use super::store::Store;
 use super::vote::{CallNo, YES_MAX};
 use super::voter::Voter;
 use crate::query::registry::{Registry, RegistryError};
 use crate::query::votes::{Joined, NoVotes};
-use crate::subscription::batch::{Batch, Transaction};
+use crate::subscription::batch::Transaction;
 use crate::subscription::blocking::Subscription;
 use crate::subscription::bookmark::{Bookmark, Position};
 use crate::subscription::error::SubscriptionError;
@@ -46,14 +54,6 @@ const REJOIN_EVERY: Span = Span::secs(10);
 /// The longest that a replica which ends waits for its last vote.
 const CLOSE_WAIT: Span = Span::secs(2);
 
-/// The calls that the subscription has returned, and which of them is next.
-#[derive(Debug)]
-struct Hand {
-    calls: Batch,
-    index: usize,
-    offset: usize,
-}
-
 #[derive(Debug)]
 pub(super) struct Replica {
     pub(super) settings: Settings,
@@ -68,6 +68,9 @@ pub(super) struct Replica {
     batch: OpenBatch,
     hand: Option<Hand>,
     attempt: Option<Attempt>,
+    /// `None` unless it has started, and speculates.
+    speculation: Option<Speculation>,
+    notices: Notices,
     /// The last call that was committed at the start.
     started_after: ParticipantSeq,
     /// Doubles with each batch after a start. If a call kills the process, a few restarts bring its cursor right before it.
@@ -103,6 +106,8 @@ impl Replica {
             batch: OpenBatch::after(progress),
             hand: None,
             attempt: None,
+            speculation: None,
+            notices: Notices::default(),
             started_after: ParticipantSeq::default(),
             batch_max: 1,
             yes_at: LocalTime::NEVER,
@@ -179,6 +184,7 @@ impl Replica {
         self.start = Some(Start::new(progress, self.recheck));
         self.voter = None;
         self.attempt = None;
+        self.speculation = None;
         self.answers.reset();
         let calls = self.settings.connector.subscribe_at(self.settings.cursor, self.batch.progress.bookmark)?;
         self.calls.abandon();
@@ -225,6 +231,7 @@ impl Replica {
             // A repaired store is copied next, perhaps before any call has come.
             self.note_trust(self.batch.progress.bookmark);
             self.commit(program.store())?;
+            self.start_speculation(program.store())?;
         }
         self.receive()?;
         if self.has_other_history() || self.try_join_votes()? {
@@ -297,14 +304,20 @@ impl Replica {
             kept_up = Ok(());
         }
         kept_up?;
+        let settled = self.settled();
         if let Some(voter) = &mut self.voter {
-            voter.receive(&self.settings, self.audit.settled())?;
+            voter.receive(&self.settings, settled)?;
             self.audit.settle(&voter.tally, &self.settings.together, self.settings.trust_through)?;
         }
         if self.may_answer() {
             self.answers.outcomes.poll(Span::default())?;
         }
         Ok(())
+    }
+
+    /// The last call whose votes the replica will not need again. A round is settled only as a whole.
+    fn settled(&self) -> CallNo {
+        self.batch.progress.resume_point(self.audit.settled())
     }
 
     /// A replica that does not know the votes may hold results that they have overruled.
@@ -330,7 +343,8 @@ impl Replica {
             if self.must_give_all_verdicts() { results_through.max(committed.order) } else { results_through };
         self.answers.note_settled(self.audit.settled().order);
         let expired = self.batch.expired_through(self.settings.keep_results);
-        self.answers.answer(store, Through { results: results_through, verdicts: verdicts_through, expired })
+        let through = Through { results: results_through, verdicts: verdicts_through, expired };
+        self.answers.answer(&self.settings, store, through)
     }
 
     /// Whether the current call waits for another participant's verdict. That participant may in turn be waiting for a
@@ -367,10 +381,10 @@ impl Replica {
         if self.mutation_test_ignores_restore() {
             return Ok(());
         }
-        let settled = self.audit.settled();
+        let settled = self.settled();
         self.calls.acknowledge(Position::new(self.instance, settled.seq).into())?;
         let Some(voter) = self.voter.as_mut().filter(|voter| voter.is_served()) else { return Ok(()) };
-        voter.acknowledge(settled)?;
+        voter.acknowledge(settled, self.batch.progress.checkpoint_filter())?;
         self.review_cursors(settled)
     }
 
@@ -386,6 +400,9 @@ impl Replica {
         let rejects_repeats = self.batch.progress.notes.all_store_ids;
         if rejects_repeats {
             voter.peers.warn_of_older_replica(&self.settings);
+        }
+        if voter.peers.was_lately_overruled() {
+            return voter.peers.report_overruled();
         }
         // A reported stop is over once the replica has settled a call since its start, or has none left to settle.
         let has_got_further = settled.seq > self.started_after || settled.seq >= voter.peers.last_call;
@@ -434,25 +451,36 @@ impl Replica {
         Ok(())
     }
 
-    /// Takes the next calls from the subscription, unless some are still in hand.
+    /// Takes the next calls from the subscription, unless enough are still in hand.
     fn fetch(&mut self, store: &mut dyn Store) -> Result<(), ServeError> {
         // Batches are small after a start, in case a call kills the process. Once the replica has caught up, no call is
         // left that can have killed an earlier process.
         if self.voter.as_ref().is_some_and(|voter| self.audit.settled().seq >= voter.peers.last_call) {
             self.batch_max = BATCH_MAX;
         }
-        if self.hand.is_some() {
+        // A trial must not end where the subscription happened to cut the calls, since other shards have other cuts.
+        let in_hand = self.hand.as_ref().map_or(0, Hand::len);
+        let wants_more = in_hand == 0 || (self.speculation.is_some() && in_hand < BATCH_MAX);
+        if !wants_more {
             // A replica that waits must still hear that its cursor or its order is gone.
             return Ok(self.calls.check()?);
         }
         // `batch_max` limits only how many calls are committed together. The rest stay in hand for later batches.
-        let calls = self.calls.take(BATCH_MAX)?;
-        if !calls.is_empty() {
-            // Look up the earlier calls whose ids these repeat. The subscription does not return these calls again, so
-            // an error that drops them stops the replica.
-            self.batch.originals = Originals::find(store, &calls).inspect_err(|_| self.has_stopped = true)?;
-            self.hand = Some(Hand { calls, index: 0, offset: 0 });
+        let calls = self.calls.take(BATCH_MAX - in_hand)?;
+        if calls.is_empty() {
+            return Ok(());
         }
+        // Look up the earlier calls whose ids these repeat. The subscription does not return these calls again, so an
+        // error that drops them stops the replica.
+        let mut originals = Originals::find(store, &calls).inspect_err(|_| self.has_stopped = true)?;
+        match &mut self.hand {
+            Some(hand) => {
+                originals.carry_over(&self.batch.originals, hand.iter());
+                hand.extend(&calls);
+            }
+            None => self.hand = Some(Hand::new(calls)),
+        }
+        self.batch.originals = originals;
         Ok(())
     }
 
@@ -482,10 +510,10 @@ impl Replica {
     /// Applies, commits and answers one batch of the calls in hand. Returns the number of calls committed.
     fn apply_batch(&mut self, program: &mut dyn Program) -> Result<usize, ServeError> {
         let Some(mut hand) = self.hand.take() else { return Ok(0) };
-        self.note_for_next_start(hand.calls.bookmark());
+        self.note_for_next_start(hand.bookmark());
         let begun_at = clock::monotonic();
         let ended = self.apply_calls(&mut hand, program, begun_at);
-        self.hand = Some(hand).filter(|hand| hand.index < hand.calls.len());
+        self.hand = Some(hand).filter(|hand| hand.len() > 0);
         let next_or_deferred_error = match ended {
             Err(error) if !self.may_commit_despite(&error) => return Err(Self::explain_abandoned_batch(error)),
             // Any other error is returned after the commit.
@@ -546,13 +574,19 @@ impl Replica {
     fn commit(&mut self, store: &mut dyn Store) -> Result<usize, ServeError> {
         if Fix::AnswerAfterCommit.is_undone() {
             for (_, record) in self.batch.records() {
-                self.answers.give(record)?;
+                self.answers.give(&self.settings, record)?;
             }
             self.answers.outcomes.flush();
         }
         let records = self.batch.commit(store, self.settings.keep_results)?;
         let count = records.len();
-        self.answers.committed.extend(records.into_iter().map(|(_, record)| record));
+        for (_, record) in records {
+            self.notices.on_committed(&self.settings, &record);
+            self.answers.committed.push_back(record);
+        }
+        if count > 0 && !self.batch.progress.keeps_votes {
+            self.give_up_speculation("its store does not implement `votes`");
+        }
         Ok(count)
     }
 
@@ -564,21 +598,46 @@ impl Replica {
         program: &mut dyn Program,
         begun_at: LocalTime,
     ) -> Result<Next, ServeError> {
-        while let Some((call, next_offset)) = hand.calls.at(hand.index, hand.offset) {
+        while let Some((call, after)) = hand.peek() {
             let now = clock::monotonic();
             if self.batch.records().len() >= self.batch_max || now.since(begun_at) >= BATCH_TIME {
                 break;
             }
-            let next = self.apply_call(call, program, now)?;
-            if next != Next::Finished {
-                return Ok(next);
+            let mut next = self.apply_call(call, program, now)?;
+            if next == Next::Speculate {
+                next = self.speculate(hand, program)?;
             }
-            self.attempt = None;
-            self.answers.end_call();
-            hand.index += 1;
-            hand.offset = next_offset;
+            match next {
+                Next::Finished => {
+                    self.end_call();
+                    hand.advance_to(after);
+                }
+                Next::Again => {}
+                _ => return Ok(next),
+            }
         }
         Ok(Next::Finished)
+    }
+
+    fn end_call(&mut self) {
+        self.attempt = None;
+        self.answers.end_call();
+    }
+
+    /// The parts that work on the next call. Its attempt begins `now`, unless it has begun before.
+    fn turn_on<'a>(&'a mut self, call: Transaction<'a>, program: &'a mut dyn Program, now: LocalTime) -> Turn<'a> {
+        Turn {
+            call,
+            is_ramping_up: self.is_ramping_up(),
+            attempt: self.attempt.get_or_insert_with(|| Attempt::new(&call, &self.settings.together, now)),
+            settings: &self.settings,
+            program,
+            batch: &mut self.batch,
+            audit: &mut self.audit,
+            answers: &mut self.answers,
+            voter: self.voter.as_deref_mut(),
+            speculation: self.speculation.as_mut(),
+        }
     }
 
     /// Takes one call as far as it can go. While the batch is open, it waits up to [`HOLD_MAX`] for votes.
@@ -594,17 +653,7 @@ impl Replica {
             if self.has_other_history() {
                 return Ok(Next::Pause);
             }
-            let mut turn = Turn {
-                call,
-                attempt: self.attempt.get_or_insert_with(|| Attempt::new(&call, &self.settings.together, now)),
-                settings: &self.settings,
-                program,
-                batch: &mut self.batch,
-                audit: &mut self.audit,
-                answers: &mut self.answers,
-                voter: self.voter.as_deref_mut(),
-            };
-            match turn.step()? {
+            match self.turn_on(call, program, now).step()? {
                 Next::Again => continue,
                 // Waiting with the batch open saves a sync, and a second run of the service's function.
                 Next::AwaitVotes if self.batch.is_open => {}
@@ -645,7 +694,7 @@ impl Replica {
         }
         if let Some(voter) = &self.voter {
             fds[2..].copy_from_slice(&voter.fds());
-            until = until.min(voter.due(self.audit.settled()));
+            until = until.min(voter.due(self.settled()));
         }
         poll::any_readable(fds, until)?;
         Ok(())
@@ -661,7 +710,7 @@ impl Replica {
             self.await_datagram(until.min(clock::monotonic().plus(BUSY_TICK)))?;
             self.receive()?;
         }
-        Ok(self.calls.acknowledge(Position::new(self.instance, self.audit.settled().seq).into())?)
+        Ok(self.calls.acknowledge(Position::new(self.instance, self.settled().seq).into())?)
     }
 }
 

@@ -7,13 +7,21 @@
 //! **Limits**: it keeps only what concerns the calls that its reader has not settled.
 //!
 //! Calls that a vote skips were applied before the service began to vote, and get none.
-use std::collections::{BTreeMap, BTreeSet};
+//! The one exception to the invariant is a veto on a call to one shard, which a window may overrule until the earlier
+//! calls are decided (`round`).
+mod round;
 
-use ordain_os::simulated::Fix;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use ordain_os::simulated::{Fix, predates_windows};
 use ordain_types::{NodeId, OrderNo, ParticipantSeq};
 
+use self::round::CastWindow;
+use super::call::Received;
 use super::together::mismatch;
 use super::vote::{Body, CallNo, Checkpoint, Digest, Message, PIECE_MAX, Rejection, hash};
+use crate::outcomes::decline;
 use crate::subscription::bookmark::Bookmark;
 
 /// Consecutive calls that succeed.
@@ -41,7 +49,17 @@ pub(super) enum Decision {
 pub(super) enum Source {
     Replica,
     Operator,
+    /// A replica of this service has got the shard's result.
     Witness,
+    /// R-GIVE-UP: a replica of this service has waited for the shard in vain.
+    Silence,
+}
+
+/// What has become of a vote.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Count {
+    Counted,
+    Void,
 }
 
 /// A vote that counts.
@@ -55,8 +73,40 @@ pub(super) struct Vote {
     pub(super) says: Result<Digest, Rejection>,
     /// R-VERDICT: what a yes tells the other shards.
     pub(super) verdict: Option<Vec<u8>>,
+    /// The name of the replica that has sent it.
+    pub(super) author: String,
+    /// R-MARK: it is a marked yes, or is in a window.
+    pub(super) is_marked: bool,
+    /// R-WHOLE-ROUND: the round that has decided it has also decided the next call.
+    pub(super) continues_round: bool,
+    /// It is a no only because another shard's is.
+    abstains: bool,
     /// Where it is in the vote sequence.
     position: Bookmark,
+}
+
+impl Vote {
+    const fn new(
+        service: NodeId,
+        source: Source,
+        first: ParticipantSeq,
+        says: Result<Digest, Rejection>,
+        position: Bookmark,
+    ) -> Self {
+        Self {
+            service,
+            source,
+            shards: Vec::new(),
+            first,
+            says,
+            verdict: None,
+            author: String::new(),
+            is_marked: false,
+            continues_round: false,
+            abstains: false,
+            position,
+        }
+    }
 }
 
 /// Of the votes on a call, the one with the lowest key gives the reason for a no. Among noes of one kind, that is the
@@ -67,8 +117,9 @@ fn precedence(vote: &Vote) -> (u8, ParticipantSeq) {
         Err(_) if vote.source == Source::Operator => (0, vote.position.position().seq),
         // A repeat goes before a failure, since its original may have succeeded.
         Err(Rejection::Repeats(_)) => (1, vote.position.position().seq),
-        Err(Rejection::Failed { .. }) => (2, vote.position.position().seq),
-        Ok(_) => (3, ParticipantSeq::default()),
+        Err(Rejection::Failed { .. }) if !vote.abstains => (2, vote.position.position().seq),
+        Err(Rejection::Failed { .. }) => (3, vote.position.position().seq),
+        Ok(_) => (4, ParticipantSeq::default()),
     }
 }
 
@@ -79,6 +130,10 @@ struct Remarks {
     votes: Vec<Vote>,
     doubters: BTreeSet<String>,
     pieces: BTreeMap<u64, Vec<u8>>,
+    /// The windows that begin with it, also the service's own.
+    windows: Vec<Arc<CastWindow>>,
+    /// R-GIVE-UP: the lists of shards to which one of them has reported that another is silent.
+    given_up_among: BTreeSet<Vec<NodeId>>,
 }
 
 #[derive(Debug)]
@@ -88,11 +143,22 @@ pub(super) struct Tally {
     /// The service's own votes, by their last call. Only vetoes lie beyond `state.voted`.
     own: BTreeMap<ParticipantSeq, Vote>,
     remarks: BTreeMap<OrderNo, Remarks>,
+    /// Of each shard, and of the service itself.
+    latest_windows: BTreeMap<NodeId, Arc<CastWindow>>,
+    /// About the calls up to this one, the reader may have skipped or forgotten messages.
+    unread_through: OrderNo,
 }
 
 impl Tally {
     pub(super) const fn new(service: NodeId, start: Checkpoint) -> Self {
-        Self { service, state: start, own: BTreeMap::new(), remarks: BTreeMap::new() }
+        Self {
+            service,
+            state: start,
+            own: BTreeMap::new(),
+            remarks: BTreeMap::new(),
+            latest_windows: BTreeMap::new(),
+            unread_through: start.mentioned,
+        }
     }
 
     pub(super) const fn state(&self) -> &Checkpoint {
@@ -121,23 +187,36 @@ impl Tally {
         let Some(call) = message.body.call().filter(is_possible) else { return };
         let vote = |source, says| {
             let shards = if source == Source::Replica { message.shards.clone() } else { Vec::new() };
-            Vote { service: message.service, source, shards, first: call.seq, says, verdict: None, position }
+            let author = message.author.replica.clone();
+            Vote { shards, author, ..Vote::new(message.service, source, call.seq, says, position) }
         };
+        let is_to_shards = !message.shards.is_empty();
         match &message.body {
-            Body::Yes { first, digest, verdict, .. } => {
-                self.count(call, Vote { first: *first, verdict: verdict.clone(), ..vote(Source::Replica, Ok(*digest)) })
+            Body::Yes { first, digest, verdict, is_marked, .. } => {
+                let yes = vote(Source::Replica, Ok(*digest));
+                self.count(call, Vote { first: *first, verdict: verdict.clone(), is_marked: *is_marked, ..yes });
+            }
+            Body::Window(window) if is_to_shards && is_possible(&window.last_call()) => {
+                self.count_window(position, message, window);
             }
             Body::No { pieces, rest, .. } => {
                 let rejection =
                     self.join(call, pieces, rest).unwrap_or_else(|| Rejection::because("no reason was given"));
                 self.count(call, vote(Source::Replica, Err(rejection)));
             }
-            Body::Veto { reason, .. } => self.count(call, vote(Source::Operator, Err(Rejection::because(reason)))),
+            Body::Veto { reason, .. } => {
+                self.count(call, vote(Source::Operator, Err(Rejection::because(reason))));
+            }
             // A witness reports the result of a shard that has finished the call without voting. A doubt reports that
             // the function has failed at one replica. Both are notes among the replicas of one service.
             Body::Witness { shard, result, .. } if is_own => {
                 let says = result.as_ref().map(|()| Digest::EMPTY).map_err(|reason| Rejection::because(reason));
-                self.count(call, Vote { service: *shard, ..vote(Source::Witness, says) });
+                let source = if is_to_shards { Source::Silence } else { Source::Witness };
+                self.count(call, Vote { service: *shard, ..vote(source, says) });
+            }
+            // Older releases skip another shard's witness, so it is no vote here. It only rules out a round.
+            Body::Witness { .. } if !predates_windows() => {
+                self.remarks_mut(call).given_up_among.insert(message.shards.clone());
             }
             Body::Doubt { .. } if is_own => {
                 self.remarks_mut(call).doubters.insert(message.author.replica.clone());
@@ -145,7 +224,7 @@ impl Tally {
             Body::Piece { bytes, .. } => {
                 self.remarks_mut(call).pieces.insert(hash(bytes), bytes.clone());
             }
-            Body::Hello { .. } | Body::Witness { .. } | Body::Doubt { .. } => {}
+            Body::Hello { .. } | Body::Window(_) | Body::Witness { .. } | Body::Doubt { .. } => {}
         }
     }
 
@@ -156,17 +235,16 @@ impl Tally {
     }
 
     /// Counts a vote on the calls up to `last`, unless its service has voted on one of them before (R-FIRST-VOTE).
-    fn count(&mut self, last: CallNo, vote: Vote) {
+    fn count(&mut self, last: CallNo, vote: Vote) -> Count {
         if vote.service != self.service {
-            self.count_other_shard(last, vote);
-            return;
+            return self.count_other_shard(last, vote);
         }
         let mut is_void = vote.first <= self.state.voted || self.own.range(vote.first..=last.seq).next().is_some();
         if Fix::FirstVoteCounts.is_undone() {
             is_void = false;
         }
         if is_void {
-            return;
+            return Count::Void;
         }
         // No further vote counts on the calls through `state.voted`. Only a replica's vote moves that mark here. An
         // operator's veto may come before the votes on earlier calls, and must not make those void.
@@ -174,20 +252,28 @@ impl Tally {
             self.state.voted = self.state.voted.max(last.seq);
         }
         self.own.insert(last.seq, vote);
-        // The calls that follow may have been vetoed.
+        self.pass_vetoed_calls();
+        Count::Counted
+    }
+
+    /// Moves `voted` past the calls right after it that the operator has failed ahead of their turn.
+    fn pass_vetoed_calls(&mut self) {
         while self.own.contains_key(&self.state.voted.next()) {
             self.state.voted = self.state.voted.next();
         }
     }
 
     /// Keeps another shard's vote, if it is that shard's first on this call.
-    fn count_other_shard(&mut self, call: CallNo, vote: Vote) {
+    fn count_other_shard(&mut self, call: CallNo, vote: Vote) -> Count {
         let votes = &mut self.remarks_mut(call).votes;
-        match votes.iter_mut().find(|earlier| earlier.service == vote.service) {
-            None => votes.push(vote),
-            Some(earlier) if Fix::FirstVerdictCounts.is_undone() => earlier.verdict = vote.verdict,
-            Some(_) => {}
+        let Some(earlier) = votes.iter_mut().find(|earlier| earlier.service == vote.service) else {
+            votes.push(vote);
+            return Count::Counted;
+        };
+        if Fix::FirstVerdictCounts.is_undone() {
+            earlier.verdict = vote.verdict;
         }
+        Count::Void
     }
 
     fn piece(&self, call: CallNo, hash: u64) -> Option<&Vec<u8>> {
@@ -224,13 +310,19 @@ impl Tally {
         self.remarks.get(&call.order).map_or(&[], |remarks| &remarks.votes)
     }
 
+    /// R-VERDICT: the verdicts of the shards that have voted on a call so far.
+    pub(super) fn verdicts(&self, call: CallNo) -> Vec<Received> {
+        let missing = || "it gives no verdict for this call; let its function call `give_verdict`".to_owned();
+        self.other_votes(call).iter().map(|vote| (vote.service, vote.verdict.clone().ok_or_else(missing))).collect()
+    }
+
     /// The replicas at which the function has failed.
     pub(super) fn doubters(&self, call: CallNo) -> impl Iterator<Item = &str> {
         self.remarks.get(&call.order).into_iter().flat_map(|remarks| &remarks.doubters).map(String::as_str)
     }
 
     /// The votes that decide a call, as far as they have come.
-    fn deciding<'a>(&'a self, call: CallNo, own: &'a Vote) -> impl Iterator<Item = &'a Vote> + Clone {
+    pub(super) fn deciding<'a>(&'a self, call: CallNo, own: &'a Vote) -> impl Iterator<Item = &'a Vote> + Clone {
         self.other_votes(call).iter().filter(|vote| own.shards.contains(&vote.service)).chain([own])
     }
 
@@ -239,6 +331,11 @@ impl Tally {
         let Some((last, own)) = self.own_vote(call) else {
             return if call.seq <= self.state.voted { Decision::Unvoted } else { Decision::Open };
         };
+        if own.source == Source::Operator
+            && let Some(shard) = self.shard_awaited_over(call)
+        {
+            return Decision::Awaits(shard);
+        }
         let mut votes = self.deciding(call, own);
         let mut silent = own.shards.iter().find(|shard| votes.clone().all(|vote| vote.service != **shard));
         // Only in mutation tests: decide without waiting for the other shards.
@@ -260,6 +357,19 @@ impl Tally {
             // Not reached: `votes` includes `own`, so its no was handled above.
             Err(rejection) => Decision::No(rejection.clone()),
         }
+    }
+
+    /// The vote that gives the reason if a call fails. `None` unless the service has voted, and some shard says no.
+    pub(super) fn deciding_no(&self, call: CallNo) -> Option<&Vote> {
+        let (_, own) = self.own_vote(call)?;
+        self.deciding(call, own).min_by_key(|vote| precedence(vote)).filter(|vote| vote.says.is_err())
+    }
+
+    /// The same vote and its text, if it is the decline of a shard that commits the call together with others.
+    pub(super) fn deciding_decline(&self, call: CallNo) -> Option<(&Vote, &str)> {
+        let vote = self.deciding_no(call).filter(|vote| !vote.shards.is_empty())?;
+        let Err(Rejection::Failed { reason, .. }) = &vote.says else { return None };
+        Some((vote, decline::text_of(reason)?))
     }
 
     /// R-PARTNERS: the shards that have all voted to commit a call together. Empty for any other call.
@@ -290,5 +400,7 @@ impl Tally {
         while self.remarks.first_key_value().is_some_and(|(order, _)| *order <= call.order) {
             self.remarks.pop_first();
         }
+        self.latest_windows.retain(|_, cast| cast.window.last_call().order > call.order);
+        self.unread_through = self.unread_through.max(call.order);
     }
 }

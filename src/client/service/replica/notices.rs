@@ -1,0 +1,53 @@
+//! The warnings that a replica gives only once, because their cause would bring them up with every call.
+//!
+//! **Limits**: it names [`SEPARATE_MAX`] participants that commit separately.
+use std::collections::BTreeSet;
+
+use ordain_types::NodeId;
+
+use crate::service::settings::Settings;
+use crate::service::store::Record;
+use crate::service::together::listed;
+
+const SEPARATE_MAX: usize = 64;
+
+#[derive(Debug, Default)]
+pub(super) struct Notices {
+    /// The participants that were named as committing separately.
+    separate: BTreeSet<NodeId>,
+    has_told_of_unshared_call: bool,
+}
+
+impl Notices {
+    /// Warns if a call has no effect here, and names participants that may have applied it all the same. That is what
+    /// a forgotten `together` looks like, and nothing else would show it.
+    pub(super) fn on_committed(&mut self, settings: &Settings, record: &Record) {
+        if record.result().is_ok() || self.separate.len() >= SEPARATE_MAX {
+            return;
+        }
+        let is_separate = |id: &NodeId| *id != settings.service && !settings.together.shards.contains(id);
+        let separate: Vec<_> = record.ticket.participants.iter().copied().filter(is_separate).collect();
+        if separate.iter().all(|id| self.separate.contains(id)) {
+            return;
+        }
+        let outcome = if record.is_declined() { "was declined" } else { "has failed" };
+        settings.warn(format_args!(
+            "transaction {} {outcome} here, but may have taken effect at the participants {}, which commit separately. \
+             If such calls must take effect everywhere or nowhere, list all their shards in `together`, at every \
+             replica. This is logged once for each participant",
+            record.order(),
+            listed(&separate)
+        ));
+        self.separate.extend(separate);
+    }
+
+    pub(super) fn on_unshared_call(&mut self, settings: &Settings) {
+        if !self.has_told_of_unshared_call {
+            self.has_told_of_unshared_call = true;
+            settings.warn(
+                "a call needs a database transaction of its own, so speculation gains little around such calls. This \
+                 is logged once",
+            );
+        }
+    }
+}
