@@ -5,7 +5,7 @@ import java.sql.SQLException;
 import java.util.concurrent.ThreadLocalRandom;
 import ordain.*;
 
-/** A replica for faulty_bank.py: Bank SHARD NAME URL. bank.py is the same. */
+/** A replica for faulty_bank.py: Bank SHARD NAME URL speculate|wait. bank.py is the same. */
 record Bank(long shard, String name) implements Service.Function {
     @Override
     public byte[] apply(Connection db, Service.Call call) throws SQLException {
@@ -28,7 +28,8 @@ record Bank(long shard, String name) implements Service.Function {
         var config = new Config(System.getenv("ORDAIN_SERVERS"), Path.of(System.getenv("ORDAIN_KEY")));
         var bank = new Bank(Long.parseLong(args[0]), args[1]);
         try (var db = DriverManager.getConnection("jdbc:" + args[2])) {
-            Service.serve(config, bank.shard, bank.name, db, bank, new Service.Options().withTogether(1, 2));
+            var options = new Service.Options().withTogether(1, 2).withSpeculate(args[3].equals("speculate"));
+            Service.serve(config, bank.shard, bank.name, db, bank, options);
         }
     }
 }

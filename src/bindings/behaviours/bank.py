@@ -1,4 +1,4 @@
-"""A replica for `faulty_bank.py`: bank.py SHARD NAME URL. `Bank.java` is the same."""
+"""A replica for `faulty_bank.py`: bank.py SHARD NAME URL speculate|wait. `Bank.java` is the same."""
 
 import os
 import random
@@ -9,6 +9,7 @@ from typing import Any
 import ordain
 
 SHARD, NAME, URL = int(sys.argv[1]), sys.argv[2], sys.argv[3]
+SPECULATE = sys.argv[4] == "speculate"
 
 
 def transfer(db: Any, call: ordain.Call) -> bytes:
@@ -32,4 +33,4 @@ def connect() -> Any:
 
 
 servers, key = os.environ["ORDAIN_SERVERS"], os.environ["ORDAIN_KEY"]
-ordain.serve(servers, key, SHARD, connect(), transfer, replica=NAME, together=[1, 2])
+ordain.serve(servers, key, SHARD, connect(), transfer, replica=NAME, together=[1, 2], speculate=SPECULATE)

@@ -1,6 +1,8 @@
 """Checks that a language's bank keeps its total through kills, exceptions, and a replica that lacks a table.
 
-Usage: `faulty_bank.py sqlite|postgres PROGRAM...`, with a cluster in the environment. PROGRAM is like `bank.py`.
+Usage: `faulty_bank.py sqlite|postgres speculate|wait PROGRAM...`, with a cluster in the environment. PROGRAM is like
+`bank.py`.
+
 Replicas `a` and `b` are healthy, `flaky` raises by chance, and `unmigrated` has no table `audit` until the end.
 """
 
@@ -68,7 +70,7 @@ class Replica:
         self.sql(f"CREATE TABLE audit (id {self.server.numbered}, transfer INTEGER)")
 
     def start(self) -> None:
-        command = [*sys.argv[2:], str(self.shard), self.name, self.server.url(self.database)]
+        command = [*sys.argv[3:], str(self.shard), self.name, self.server.url(self.database), sys.argv[2]]
         self.process = subprocess.Popen(command, stderr=self.log)
 
     def kill(self) -> None:

@@ -77,7 +77,7 @@ class Transfer {
                     sql.execute("PRAGMA journal_mode = WAL");
                     sql.execute("CREATE TABLE IF NOT EXISTS accounts (id INTEGER PRIMARY KEY, balance INTEGER)");
                 }
-                var options = new Service.Options().withTogether(1, 2);
+                var options = new Service.Options().withTogether(1, 2).withSpeculate(true);
                 Service.serve(config, shard, args[2], db, (open, call) -> transfer(shard, open, call), options);
             }
         } else if (args.length == 1 && args[0].equals("pay")) {

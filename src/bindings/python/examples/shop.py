@@ -62,7 +62,8 @@ match sys.argv[1:]:
         db = sqlite3.connect(f"{shard}-{name}.db")
         db.execute("PRAGMA journal_mode = WAL")
         db.execute(TABLES[int(shard)])
-        ordain.serve(*CLUSTER, int(shard), db, partial(buy, int(shard)), replica=name, together=[SEATS, WALLETS])
+        function = partial(buy, int(shard))
+        ordain.serve(*CLUSTER, int(shard), db, function, replica=name, together=[SEATS, WALLETS], speculate=True)
     case ["buy"]:
         with ordain.Client(*CLUSTER, timeout=120) as client:
             for customer, seat in map(str.split, sys.stdin):

@@ -43,7 +43,8 @@ match sys.argv[1:]:
         db = sqlite3.connect(f"{shard}-{name}.db")
         db.execute("PRAGMA journal_mode = WAL")
         db.execute("CREATE TABLE IF NOT EXISTS accounts (id INTEGER PRIMARY KEY, balance INTEGER)")
-        ordain.serve(*CLUSTER, int(shard), db, partial(transfer, int(shard)), replica=name, together=[1, 2])
+        function = partial(transfer, int(shard))
+        ordain.serve(*CLUSTER, int(shard), db, function, replica=name, together=[1, 2], speculate=True)
     case ["pay"]:
         with ordain.Client(*CLUSTER, timeout=120, in_order=True) as client:
             for reply in client.call_many(map(request, sys.stdin)):

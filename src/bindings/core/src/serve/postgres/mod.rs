@@ -659,11 +659,14 @@ impl Dialect for Postgres {
     }
 
     fn commit_and_begin(&mut self, host: &mut dyn Host, writes: Vec<Statement>, lock: &Statement) -> Sql<()> {
+        if self.batch.reason_for_commits != Some(Reason::EarlierCall) {
+            // This commit only protects calls from a rollback. The next ones may share a transaction, as in a new batch.
+            self.commit(host, writes)?;
+            return self.begin(host, lock);
+        }
         self.end_calls(host)?;
         let mut writes: Vec<_> = writes.iter().map(Statement::inlined).collect();
         writes.extend(self.store_sequences());
-        // No further call of this batch shares its transaction, so none can lose earlier calls.
-        self.batch.reason_for_commits = Some(Reason::EarlierCall);
         self.batch.are_modes_imitated = false;
         self.batch.first_sequences = None;
         // This commit need not wait for the disk: the batch's last one syncs it too.

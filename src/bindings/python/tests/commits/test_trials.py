@@ -1,0 +1,168 @@
+"""With `speculate`, a call's result shows nothing of the calls that another shard has declined."""
+
+import contextlib
+import sqlite3
+import uuid
+
+import ordain
+import pytest
+from conftest import replica, run_sql
+
+on_postgres = pytest.mark.parametrize("connect", ["postgres"], indirect=True)
+on_sqlite = pytest.mark.parametrize("connect", ["sqlite"], indirect=True)
+DRAW = "INSERT INTO numbered DEFAULT VALUES RETURNING id"
+# The other shard declines a call that ends in this comment.
+NO = " -- no"
+TREE = "CREATE TABLE tree (id integer UNIQUE, parent integer REFERENCES tree (id) DEFERRABLE INITIALLY %s)"
+CHILD_FIRST = "INSERT INTO tree VALUES (1, 2) & INSERT INTO tree VALUES (2, 1) & DELETE FROM tree"
+
+
+def partner(db, call):
+    if call.data.endswith(NO.encode()):
+        raise ordain.Declined("no")
+
+
+def create_numbered(connect, options=""):
+    db = connect(autocommit=True)
+    key = "INTEGER PRIMARY KEY AUTOINCREMENT"
+    if not isinstance(db, sqlite3.Connection):
+        key = f"integer GENERATED ALWAYS AS IDENTITY {options}"
+    db.execute(f"CREATE TABLE numbered (id {key})")
+
+
+def among_draws(odd_steps, rounds=8, gap=12, step=1):
+    """Repeats the odd steps between calls that draw consecutive numbers. A step is a call and its answer."""
+    steps = []
+    for index in range(rounds * gap):
+        steps.append((DRAW, str(1 + index * step)))
+        if index % gap == gap - 1:
+            steps += odd_steps
+    return [*steps, (DRAW, str(1 + rounds * gap * step))]
+
+
+@pytest.fixture
+def speculate(cluster, connect):
+    """Checks the steps' answers. Returns whether a call has ever run before an earlier one that was then run again."""
+
+    def speculate(steps, db=None):
+        runs = []
+
+        def function(cursor, call):
+            runs.append(call.order)
+            result = run_sql(cursor, call)
+            if call.data.endswith(b" -- refuse"):
+                raise ordain.Declined("refused")
+            return result
+
+        options = {"together": [1, 2], "speculate": True}
+        with (
+            contextlib.closing(sqlite3.connect(":memory:", check_same_thread=False)) as other,
+            replica(cluster, db or connect(), function, **options) as served,
+            replica(cluster, other, partner, 2, **options),
+            ordain.Client(*cluster.address, timeout=120, in_order=True) as client,
+        ):
+            # Replicas speculate only after they have committed a call together.
+            client.call_all(uuid.uuid4(), [1, 2], b"SELECT 1")
+            requests = ((uuid.uuid4(), [1, 2], call.encode()) for call, _ in steps)
+            replies = sorted(client.call_many(requests), key=lambda reply: reply.user)
+        assert served.result() is None
+        told = [reply.error.name if reply.error else reply.result().decode() for reply in replies]
+        assert told == [answer for _, answer in steps]
+        return runs != sorted(runs)
+
+    return speculate
+
+
+@pytest.mark.parametrize(
+    "odd_step",
+    [
+        (DRAW + NO, "declined"),
+        (f"{DRAW} -- refuse", "declined"),
+        (f"{DRAW} & CREATE TABLE more (one integer){NO}", "declined"),
+        (f"{DRAW} & INSERT INTO seen VALUES (NULL)", "failed"),
+    ],
+    ids=["declined there", "declined here", "migration", "failure"],
+)
+def test_numbers_have_no_gaps(speculate, connect, odd_step):
+    create_numbered(connect)
+    assert speculate(among_draws([odd_step, (DRAW + NO, "declined")]))
+
+
+@on_postgres
+@pytest.mark.parametrize(
+    "change",
+    [
+        "ALTER TABLE numbered ALTER id RESTART WITH 7000",
+        "SELECT setval('numbered_id_seq', 7000, false)",
+        "ALTER SEQUENCE numbered_id_seq RENAME TO other",
+    ],
+)
+def test_a_declined_change_of_a_sequence_is_taken_back(speculate, connect, caplog, change):
+    create_numbered(connect)
+    assert speculate(among_draws([(f"{DRAW} & {change} & {DRAW}{NO}", "declined")]))
+    assert "sequence" not in caplog.text
+
+
+@on_postgres
+def test_a_sequence_with_a_cache_is_set_back(speculate, connect):
+    create_numbered(connect, "(CACHE 3)")
+    assert speculate(among_draws([(DRAW + NO, "declined")], step=3))
+
+
+@on_postgres
+@pytest.mark.parametrize("odd_call", [DRAW + NO, f"{DRAW} -- refuse"])
+def test_a_decline_after_many_successes_loses_no_call(speculate, connect, odd_call):
+    create_numbered(connect)
+    speculate(among_draws([(odd_call, "declined")], rounds=2, gap=500))
+
+
+def test_a_deferred_key_fails_only_its_own_call(speculate, connect):
+    create_numbered(connect)
+    connect(autocommit=True).execute(TREE % "DEFERRED")
+    odd_steps = [(CHILD_FIRST, ""), (DRAW + NO, "declined"), ("INSERT INTO tree VALUES (5, 6)", "failed")]
+    assert speculate(among_draws(odd_steps))
+
+
+@on_postgres
+def test_a_new_constraint_has_its_own_mode_in_a_trial(speculate, connect):
+    create_numbered(connect)
+    connect(autocommit=True).execute(TREE % "DEFERRED")
+    migration = f"DROP TABLE tree & {TREE % 'IMMEDIATE'} & {CHILD_FIRST}"
+    assert speculate(among_draws([(DRAW + NO, "declined"), (migration, "failed")], rounds=4))
+
+
+@on_postgres
+def test_no_setting_reaches_the_next_call_of_a_trial(speculate, connect):
+    create_numbered(connect)
+    probe = ("SHOW work_mem", "4MB")
+    change = "SET LOCAL work_mem = '9MB'"
+    assert speculate(among_draws([(change, ""), probe, (change + NO, "declined"), probe]))
+
+
+@on_sqlite
+def test_no_pragma_reaches_the_next_call_of_a_trial(speculate, connect):
+    create_numbered(connect)
+    connect(autocommit=True).execute(TREE % "IMMEDIATE")
+    deferring = (f"PRAGMA defer_foreign_keys = ON & {CHILD_FIRST}", "")
+    assert speculate(among_draws([deferring, (CHILD_FIRST, "failed"), (DRAW + NO, "declined")]))
+
+
+@on_sqlite
+def test_a_conflict_that_rolls_back_a_trial_fails_only_its_own_call(speculate, connect):
+    create_numbered(connect)
+    conflict = ("INSERT OR ROLLBACK INTO seen VALUES (NULL)", "failed")
+    assert speculate(among_draws([conflict, (DRAW + NO, "declined"), conflict, conflict], rounds=4))
+
+
+@on_postgres
+def test_a_replica_that_cannot_set_back_a_sequence_says_so_once(speculate, connect, caplog, capfd):
+    connect(autocommit=True).execute("CREATE SEQUENCE locked; GRANT ALL ON SCHEMA public TO pg_monitor")
+    db = connect()
+    db.execute("SET ROLE pg_monitor")
+    assert not speculate([("SELECT 1", "1"), (f"SELECT 1{NO}", "declined")] * 20, db)
+    assert (caplog.text + capfd.readouterr().err).count("sequence `locked` cannot be set back") == 1
+
+
+def test_the_option_must_be_a_bool():
+    with pytest.raises(TypeError, match="speculate must be True or False"):
+        ordain.serve("127.0.0.1:1", "key", 1, None, run_sql, replica="a", speculate="no")
