@@ -434,7 +434,8 @@ public final class Service {
                 case APPLY:
                     Transaction transaction = Codec.batch(input).transactions().get(0);
                     long verdicts = input.getLong();
-                    return apply(new Call(transaction, verdicts, null));
+                    boolean logsFailure = input.getInt() == 1;
+                    return apply(new Call(transaction, verdicts, null), logsFailure);
                 case GOES_ON:
                     cause = null;
                     return returned().number(Thread.currentThread().isInterrupted() ? 0 : 1);
@@ -486,7 +487,7 @@ public final class Service {
             return new Encoder().number(RETURNED);
         }
 
-        private Encoder apply(Call call) throws SQLException {
+        private Encoder apply(Call call, boolean logsFailure) throws SQLException {
             if (postgres != null) {
                 postgres.beginRun();
             }
@@ -501,7 +502,9 @@ public final class Service {
                 return describe(declined).number(DECLINED).text(declined.getMessage());
             } catch (Exception | AssertionError | StackOverflowError | OutOfMemoryError thrown) {
                 // A caller's data can cause each of these, such as by the size of an array.
-                log(call.transaction().order(), thrown);
+                if (logsFailure) {
+                    log(call.transaction().order(), thrown);
+                }
                 cause = thrown;
                 return describe(thrown);
             } finally {

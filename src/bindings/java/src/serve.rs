@@ -6,7 +6,7 @@ use std::path::Path;
 
 use jni_sys::{JNIEnv, jobject, jvalue};
 use ordain_binding::ordain::{NodeId, OrderNo, Span, Timestamp, Transaction, Verdicts};
-use ordain_binding::serve::{Cause, Exception, Host, Options, Row, Sql, Statements, give_verdict, serve, verdict_of};
+use ordain_binding::serve::{Cause, Exception, Host, OnFailure, Options, Row, Sql, Statements, give_verdict, serve, verdict_of};
 use ordain_binding::shared::connector;
 use ordain_binding::{Error, Result};
 
@@ -210,11 +210,12 @@ impl Host for JavaHost {
         self.step(request(ROLLBACK), |_| Ok(()))
     }
 
-    fn apply(&mut self, transaction: &Transaction<'_>, verdicts: &mut Verdicts) -> Sql<Vec<u8>> {
+    fn apply(&mut self, transaction: &Transaction<'_>, verdicts: &mut Verdicts, on_failure: OnFailure) -> Sql<Vec<u8>> {
         let mut request = request(APPLY);
         request.batch_head(transaction.bookmark(), 1);
         request.transaction(transaction);
         request.u64(std::ptr::from_mut(verdicts).expose_provenance() as u64);
+        request.u32((on_failure == OnFailure::Log).into());
         self.step(request, |input| Ok(input.bytes()?.to_vec()))
     }
 

@@ -48,6 +48,16 @@ impl Statement {
     }
 }
 
+/// Whether an exception of the function is worth a line in the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OnFailure {
+    /// It is the call's own.
+    Log,
+    /// In a trial, the function may see a state that will never exist. A true failure comes again after the trial.
+    StayQuiet,
+}
+
 /// A connection without autocommit, and a function. PostgreSQL may be given several statements in one text.
 pub trait Host {
     /// Runs a statement, and returns the number of rows that it has changed.
@@ -72,7 +82,7 @@ pub trait Host {
     /// Rolls back.
     fn rollback(&mut self) -> Sql<()>;
     /// Runs the user's function, and returns its result.
-    fn apply(&mut self, transaction: &Transaction<'_>, verdicts: &mut Verdicts) -> Sql<Vec<u8>>;
+    fn apply(&mut self, transaction: &Transaction<'_>, verdicts: &mut Verdicts, on_failure: OnFailure) -> Sql<Vec<u8>>;
     /// Only for PostgreSQL: the statements of the function's last run, however that has ended.
     fn statements(&mut self) -> Sql<Statements>;
     /// Only for PostgreSQL: whether the driver may use prepared statements in the function's next run. Even then it may

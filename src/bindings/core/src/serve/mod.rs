@@ -38,7 +38,7 @@ use ordain::{Connector, CursorId, NodeId, OrderNo, Span, Timestamp};
 
 pub use self::faults::{Cause, Exception};
 pub use self::fresh::{FreshReads, ReadersConnection, SqlStep, SqlWait};
-pub use self::host::{Host, Row, Sql, Statement, Value, give_verdict, verdict_of};
+pub use self::host::{Host, OnFailure, Row, Sql, Statement, Value, give_verdict, verdict_of};
 pub use self::statements::{Statements, is_about_rows};
 use self::store::SqlStore;
 use crate::error::{Error, Result};

@@ -9,7 +9,7 @@ use ordain::{
 
 use super::dialect::{Checked, Dialect, Kept, Run, Undo, Unknown, misuse, rolled_back};
 use super::faults::Exception;
-use super::host::{Host, Sql, Statement, columns, parse};
+use super::host::{Host, OnFailure, Sql, Statement, columns, parse};
 use super::postgres::Postgres;
 use super::sqlite::{Sqlite, has_run_out_of_ids};
 use super::tables::{Expiry, OPEN, Tables};
@@ -116,11 +116,12 @@ impl<'h> SqlStore<'h> {
 
     /// Returns what the function has returned or raised. A dialect has only a few reasons for another run.
     fn run_until_it_counts(&mut self, call: &mut Call<'_>) -> Result<Sql<Vec<u8>>, StoreError> {
+        let on_failure = if self.is_in_trial { OnFailure::StayQuiet } else { OnFailure::Log };
         loop {
             self.dialect.before_run(self.host, call)?;
             // The function gets a copy, so that a run that does not count leaves no verdict.
             let mut verdicts = call.verdicts_mut().clone();
-            let applied = self.host.apply(call, &mut verdicts);
+            let applied = self.host.apply(call, &mut verdicts, on_failure);
             let run = match applied.as_ref().err() {
                 // The replica stops.
                 Some(raised) if raised.is_local() => Run::Counts,

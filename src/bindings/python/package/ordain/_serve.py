@@ -147,7 +147,7 @@ class _Host:
     def describe(self, error: Exception) -> tuple[str, list[Cause]]:
         return text_of(error), list(causes_of(error, self.outer))
 
-    def apply(self, transaction: Transaction, verdicts: _Verdicts) -> bytes:
+    def apply(self, transaction: Transaction, verdicts: _Verdicts, logs_failure: bool) -> bytes:
         cursor = self.database.lend_cursor()
         try:
             result = self.function(cursor, Call(transaction, verdicts))
@@ -160,10 +160,10 @@ class _Host:
             # The verdicts know that one is missing, so this result is dropped.
             return b""
         except Exception as error:
-            is_news = not isinstance(error, Declined) and self.logged_order != transaction.order
+            is_news = logs_failure and not isinstance(error, Declined) and self.logged_order != transaction.order
             if is_news and not self.database.is_lost():
                 _log.warning("the function failed for transaction %d", transaction.order, exc_info=True)
-            self.logged_order = transaction.order
+                self.logged_order = transaction.order
             self.cause = error
             # The frames may hold cursors with unfinished queries.
             traceback.clear_frames(error.__traceback__)

@@ -127,6 +127,13 @@ def test_each_call_finds_the_constraints_in_their_initial_modes(batch, connect):
         )
 
 
+def test_the_modes_that_a_failed_call_has_set_in_its_own_savepoint_are_undone(batch, connect):
+    connect(autocommit=True).execute(f"{BEGUN}; {tree('early', 'IMMEDIATE')}")
+    nested = ("SAVEPOINT own & SET CONSTRAINTS ALL DEFERRED & RELEASE own & SELECT 1 / 0", "failed.*zero.*")
+    batch(*[*PLAIN[:8], nested, (child_first("early"), "failed.*foreign key.*")] * 3)
+    assert connect().execute("SELECT count(*) FROM begun").fetchone() == (24,)
+
+
 def test_a_new_constraint_has_its_own_mode_behind_other_calls(batch, connect):
     other = connect(autocommit=True)
     other.execute(f"{tree('late', 'DEFERRED')}; CREATE TABLE numbered (id serial)")

@@ -17,11 +17,6 @@ TREE = "CREATE TABLE tree (id integer UNIQUE, parent integer REFERENCES tree (id
 CHILD_FIRST = "INSERT INTO tree VALUES (1, 2) & INSERT INTO tree VALUES (2, 1) & DELETE FROM tree"
 
 
-def partner(db, call):
-    if call.data.endswith(NO.encode()):
-        raise ordain.Declined("no")
-
-
 def create_numbered(connect, options=""):
     db = connect(autocommit=True)
     key = "INTEGER PRIMARY KEY AUTOINCREMENT"
@@ -40,19 +35,34 @@ def among_draws(odd_steps, rounds=8, gap=12, step=1):
     return [*steps, (DRAW, str(1 + rounds * gap * step))]
 
 
+def has_run_ahead(runs, successes):
+    """Whether a shard has gone on before the other had run a successful call, and so before it could have voted."""
+    first_runs = {}
+    furthest = 0
+    for shard, order in runs:
+        first_runs.setdefault((shard, order), furthest)
+        furthest = max(furthest, order)
+    return any(first_runs[shard, order] > order for shard in (1, 2) for order in successes)
+
+
 @pytest.fixture
 def speculate(cluster, connect):
-    """Checks the steps' answers. Returns whether a call has ever run before an earlier one that was then run again."""
+    """Checks the steps' answers. Returns whether the shards have speculated."""
 
     def speculate(steps, db=None):
         runs = []
 
         def function(cursor, call):
-            runs.append(call.order)
+            runs.append((1, call.order))
             result = run_sql(cursor, call)
             if call.data.endswith(b" -- refuse"):
                 raise ordain.Declined("refused")
             return result
+
+        def partner(cursor, call):
+            runs.append((2, call.order))
+            if call.data.endswith(NO.encode()):
+                raise ordain.Declined("no")
 
         options = {"together": [1, 2], "speculate": True}
         with (
@@ -68,7 +78,7 @@ def speculate(cluster, connect):
         assert served.result() is None
         told = [reply.error.name if reply.error else reply.result().decode() for reply in replies]
         assert told == [answer for _, answer in steps]
-        return runs != sorted(runs)
+        return has_run_ahead(runs, [reply.place.order for reply in replies if not reply.error])
 
     return speculate
 
@@ -101,6 +111,16 @@ def test_a_declined_change_of_a_sequence_is_taken_back(speculate, connect, caplo
     create_numbered(connect)
     assert speculate(among_draws([(f"{DRAW} & {change} & {DRAW}{NO}", "declined")]))
     assert "sequence" not in caplog.text
+
+
+def test_a_failure_that_only_a_trial_has_seen_is_not_logged(speculate, connect, caplog):
+    connect(autocommit=True).execute("CREATE TABLE once (id integer UNIQUE)")
+    steps = []
+    for number in range(0, 100, 10):
+        steps += [(f"INSERT INTO once VALUES ({number + offset})", "") for offset in range(1, 10)]
+        steps += [(f"INSERT INTO once VALUES ({number}){NO}", "declined"), (f"INSERT INTO once VALUES ({number})", "")]
+    assert speculate(steps)
+    assert "function failed" not in caplog.text
 
 
 @on_postgres
@@ -155,12 +175,12 @@ def test_a_conflict_that_rolls_back_a_trial_fails_only_its_own_call(speculate, c
 
 
 @on_postgres
-def test_a_replica_that_cannot_set_back_a_sequence_says_so_once(speculate, connect, caplog, capfd):
+def test_a_replica_that_cannot_set_back_a_sequence_says_so_once(speculate, connect, caplog):
     connect(autocommit=True).execute("CREATE SEQUENCE locked; GRANT ALL ON SCHEMA public TO pg_monitor")
     db = connect()
     db.execute("SET ROLE pg_monitor")
     assert not speculate([("SELECT 1", "1"), (f"SELECT 1{NO}", "declined")] * 20, db)
-    assert (caplog.text + capfd.readouterr().err).count("sequence `locked` cannot be set back") == 1
+    assert caplog.text.count("sequence `locked` cannot be set back") == 1
 
 
 def test_the_option_must_be_a_bool():

@@ -120,6 +120,8 @@ struct Batch {
     deferred: Deferred,
     /// Whether a kept call has left the constraints in an imitation of their initial modes.
     are_modes_imitated: bool,
+    /// Whether a savepoint in the open transaction was set without [`remember_modes`].
+    has_forgetful_savepoint: bool,
     /// The value of `TRIGGER_CHANGES` at its beginning.
     trigger_changes: String,
     /// Whether all sequences can be set back, and none has a cache. Only then may its calls share a savepoint.
@@ -133,6 +135,9 @@ pub(super) struct Postgres {
     savepoint: Savepoint,
     /// The statement that follows each new savepoint, and each return to one. See [`remember_modes`].
     remember_modes: String,
+    /// Whether a call has ever been undone that could have changed the modes. Until then, the savepoints between calls
+    /// about rows go without that statement, which would cost them a third more.
+    has_needed_modes: bool,
     session: Session,
     plans: Plans,
     code: SchemaCode,
@@ -177,6 +182,7 @@ impl Postgres {
             streak: Streak::default(),
             savepoint: Savepoint::OfCall,
             remember_modes: String::new(),
+            has_needed_modes: false,
             plans: Plans::new(session.has_prepared()),
             session,
             code: SchemaCode::default(),
@@ -305,7 +311,10 @@ impl Postgres {
 
     /// Keeps a call that has only changed rows. Checks its deferred constraints, and sets the next call's savepoint.
     fn keep_rows(&mut self, host: &mut dyn Host) -> Sql<()> {
-        let savepoint = self.new_savepoint();
+        // If the next call needs the modes after all, the batch must be able to run again.
+        let may_forget_modes = !self.has_needed_modes && self.batch.has_plain_sequences;
+        self.batch.has_forgetful_savepoint |= may_forget_modes;
+        let savepoint = if may_forget_modes { SAVEPOINT.to_owned() } else { self.new_savepoint() };
         let statements = match &self.batch.deferred {
             // A failed check comes before the release, so the call can still be undone.
             Deferred::Imitate(modes) => format!("{CHECK_CONSTRAINTS}; {RELEASE}; {modes}; {savepoint}"),
@@ -470,6 +479,7 @@ impl Dialect for Postgres {
             reason_for_commits: None,
             deferred: Deferred::read(host, &survey.initial_modes)?,
             are_modes_imitated: false,
+            has_forgetful_savepoint: false,
             trigger_changes: survey.trigger_changes,
             has_plain_sequences: self.sequences.can_rewind_all(&survey.sequence_count)
                 && self.shared_sequences.is_empty(),
@@ -584,6 +594,7 @@ impl Dialect for Postgres {
             // A rollback ends no advisory lock, and drops no prepared statement.
             let found = self.reset_session_after(host, &roll_back)?;
             self.plans.on_undone(found.catalog_changes);
+            self.has_needed_modes = true;
         }
         if !self.sequences.is_empty() {
             self.sequences.rewind(host).map_err(Exception::fatal)?;
@@ -594,7 +605,8 @@ impl Dialect for Postgres {
             self.streak.note_lost_batch();
             return Ok(Undo::NeedsRollback);
         }
-        if self.has_met_imitated_modes(host)? {
+        let may_have_left_modes = self.last_run.effects() == Effects::Any && self.batch.has_forgetful_savepoint;
+        if may_have_left_modes || self.has_met_imitated_modes(host)? {
             // Only a new transaction has the true modes.
             return Ok(Undo::NeedsRollback);
         }
@@ -668,6 +680,7 @@ impl Dialect for Postgres {
         let mut writes: Vec<_> = writes.iter().map(Statement::inlined).collect();
         writes.extend(self.store_sequences());
         self.batch.are_modes_imitated = false;
+        self.batch.has_forgetful_savepoint = false;
         self.batch.first_sequences = None;
         // This commit need not wait for the disk: the batch's last one syncs it too.
         writes.push("SET LOCAL synchronous_commit = off; COMMIT AND CHAIN".into());
