@@ -61,7 +61,7 @@ enum ordain_code {
 
 typedef struct ordain_error {
     int code;             /* an ordain_code */
-    uint32_t participant; /* for ORDAIN_BACKLOGGED */
+    uint32_t participant; /* for ORDAIN_BACKLOGGED; for ORDAIN_DECLINED, the shard that declined, or 0 if unknown */
     bool may_have_place;  /* the transaction may be ordered despite the error: neither commit nor abort it */
     bool retry;           /* the same call may succeed later; retry a transaction with the same id */
     char text[502];       /* what happened, and what to do; UTF-8 */

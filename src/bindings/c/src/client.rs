@@ -90,7 +90,9 @@ pub struct Returned {
 
 /// A request's place, and a call's result.
 fn ended(sent: Sent) -> Result<(Place, Option<Vec<u8>>)> {
-    Ok((sent.result?, sent.outcome.transpose()?))
+    let place = sent.result?;
+    let result = sent.outcome.transpose().map_err(|error| Error::of_call(error, sent.declined_by))?;
+    Ok((place, result))
 }
 
 impl Returned {

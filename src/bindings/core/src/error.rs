@@ -146,7 +146,7 @@ pub struct Error {
     pub may_have_place: bool,
     /// The same call may succeed later. A transaction must be retried with the same id.
     pub retry: bool,
-    /// For [`Code::Backlogged`], the participant.
+    /// For [`Code::Backlogged`], the participant. For [`Code::Declined`], the shard that has declined, if that is known.
     pub participant: Option<u32>,
     /// The numbers that its text names; at most two.
     pub facts: Vec<(Fact, u64)>,
@@ -182,6 +182,12 @@ impl Error {
     fn why_no_room(client: &Client) -> OrderError {
         let wait = Span::new(client.held_back().map_or(0, |wait| u64::try_from(wait.as_nanos()).unwrap_or(u64::MAX)));
         if client.is_ready() { OrderError::Overloaded(wait) } else { client.no_session() }
+    }
+
+    /// Why a call that has a place has no result. `declined_by` is [`ordain::Sent::declined_by`].
+    #[must_use]
+    pub fn of_call(error: ordain::OutcomeError, declined_by: Option<ordain::NodeId>) -> Self {
+        Self { participant: declined_by.map(ordain::NodeId::get), ..error.into() }
     }
 
     pub(crate) fn with(mut self, fact: Fact, value: u64) -> Self {

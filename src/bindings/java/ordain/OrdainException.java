@@ -13,7 +13,7 @@ public final class OrdainException extends RuntimeException {
     private final boolean mayHavePlace;
     /** Whether the call may succeed later. */
     private final boolean retry;
-    /** The backlogged participant, or -1. */
+    /** The participant that is backlogged or has declined, or -1. */
     private final long participant;
     /** The numbers that its message names. Null if an earlier release has serialized it. */
     final HashMap<String, Long> facts = new HashMap<>();
@@ -71,7 +71,10 @@ public final class OrdainException extends RuntimeException {
         return facts != null && facts.containsKey(name) ? OptionalLong.of(facts.get(name)) : OptionalLong.empty();
     }
 
-    /** For {@link ErrorCode#BACKLOGGED}, the participant. */
+    /**
+     * For {@link ErrorCode#BACKLOGGED}, the participant. For {@link ErrorCode#DECLINED}, the shard whose function has
+     * declined the call, if that is known.
+     */
     public OptionalLong participant() {
         return participant < 0 ? OptionalLong.empty() : OptionalLong.of(participant);
     }

@@ -158,7 +158,7 @@ impl Driver {
                 Some(Ok(result)) => {
                     out.u32(0).bytes(&result);
                 }
-                Some(Err(error)) => out.error(&error.into()),
+                Some(Err(error)) => out.error(&Error::of_call(error, sent.declined_by)),
                 None => {}
             }
             has_results = true;

@@ -108,6 +108,8 @@ public final class ServiceTest {
             returns("12", results.get(14L));
             returns("9", client.callAllAsync(new Request(UUID.randomUUID(), both, "9".getBytes())).join().get(14L));
             refuses(ErrorCode.DECLINED, "too dear", () -> client.callAll(UUID.randomUUID(), both, "120".getBytes()));
+            var declined = fails(ErrorCode.DECLINED, "", client.callAsync(UUID.randomUUID(), both, "120".getBytes()));
+            returns("14", Long.toString(declined.participant().orElseThrow()).getBytes());
         } finally {
             shards.forEach(Thread::interrupt);
         }

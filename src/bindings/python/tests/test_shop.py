@@ -109,7 +109,7 @@ def test_a_decline_is_undone_runs_once_and_logs_nothing(cluster, connect, caplog
                     with pytest.raises(ordain.DeclinedError) as declined:
                         client.call(ids[data], [1], data)
                     assert (str(declined.value), declined.value.name, declined.value.retry) == (text, "declined", False)
-                    assert isinstance(declined.value, ordain.FailedError)
+                    assert isinstance(declined.value, ordain.FailedError) and declined.value.participant == 1
                 assert client.call(uuid.uuid4(), [1], b"count") == count
             assert served.result() is None
     assert runs.count(b"sold out") == 1

@@ -161,7 +161,7 @@ impl<U> State<U> {
             let explain = |error: Error| reason.cloned().unwrap_or(error);
             let place = sent.result.map_err(|error| explain(error.into()));
             let result = match (sent.outcome, &place) {
-                (Some(result), _) => Some(result.map_err(|error| explain(error.into()))),
+                (Some(result), _) => Some(result.map_err(|error| explain(Error::of_call(error, sent.declined_by)))),
                 // A call without a place has no result, for the same reason.
                 (None, Err(error)) if pending.is_call => Some(Err(error.clone())),
                 (None, _) => None,

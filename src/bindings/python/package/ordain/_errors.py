@@ -15,7 +15,8 @@ class OrdainError(Exception):
     retry: bool = False
     """The same call may succeed later. Retry a transaction with the same id, participants and data."""
     participant: int | None = None
-    """For `BackloggedError`, the participant; None if the whole order is backlogged."""
+    """For `BackloggedError`, the participant; None if the whole order is backlogged. For `DeclinedError`, the shard whose
+    function has declined the call; None if that is not known."""
     cut: int | None = None
     """After a restore, the last order number that it has kept."""
     instance: int | None = None
@@ -83,7 +84,10 @@ class FailedError(OrdainError):
 
 
 class DeclinedError(FailedError):
-    """The service has declined the call. `str(error)` is exactly the text that its function gave to `Declined`."""
+    """The service has declined the call. `str(error)` is exactly the text that its function gave to `Declined`.
+
+    `participant` is the shard that has declined it.
+    """
 
 
 class Declined(Exception):

@@ -78,6 +78,9 @@ def speculate(cluster, connect):
         assert served.result() is None
         told = [reply.error.name if reply.error else reply.result().decode() for reply in replies]
         assert told == [answer for _, answer in steps]
+        for reply, (call, answer) in zip(replies, steps, strict=True):
+            if answer == "declined":
+                assert reply.error.participant == (2 if call.endswith(NO) else 1)
         return has_run_ahead(runs, [reply.place.order for reply in replies if not reply.error])
 
     return speculate
