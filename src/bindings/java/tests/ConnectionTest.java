@@ -8,9 +8,13 @@ import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collections;
 import java.util.List;
+import java.util.Set;
 import java.util.UUID;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ConcurrentHashMap;
 import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicLong;
 import ordain.*;
 
 /** Tests that a call's result does not depend on the age of its connection to PostgreSQL: ConnectionTest URL. */
@@ -116,11 +120,63 @@ public final class ConnectionTest {
         }
     }
 
+    private static void trialsLeaveNoGapInASequence(String url) throws Exception {
+        long[] both = {3, 4};
+        var options = new Service.Options().withTogether(both).withSpeculate(true);
+        var furthestRun = new AtomicLong();
+        var hasRunAhead = new AtomicBoolean();
+        Set<String> runs = ConcurrentHashMap.newKeySet();
+        List<Thread> replicas = new ArrayList<>();
+        for (long shard : both) {
+            var db = DriverManager.getConnection(url);
+            db.createStatement().execute(
+                    "CREATE SCHEMA s%d; SET search_path = s%1$d; CREATE TABLE numbered (id serial)".formatted(shard));
+            Service.Function function = (lent, call) -> {
+                long order = call.transaction().order();
+                boolean isDeclined = new String(call.data()).equals("no");
+                // Without a trial, no shard gets past a successful call before the other has run it.
+                boolean isFirstRun = runs.add(shard + " " + order);
+                if (furthestRun.accumulateAndGet(order, Math::max) > order && isFirstRun && !isDeclined) {
+                    hasRunAhead.set(true);
+                }
+                if (shard == 4 && isDeclined) {
+                    throw new DeclinedException("no");
+                }
+                var draw = lent.prepareStatement("INSERT INTO numbered DEFAULT VALUES RETURNING id");
+                draw.execute();
+                return firstValue(draw);
+            };
+            replicas.add(new Thread(() -> Service.serve(CONFIG, shard, "a", db, function, options)));
+        }
+        replicas.forEach(Thread::start);
+        try (var client = Client.connectInOrder(CONFIG)) {
+            List<CompletableFuture<byte[]>> paid = new ArrayList<>();
+            for (int index = 1; index <= 200; index++) {
+                paid.add(client.callAsync(UUID.randomUUID(), both, "yes".getBytes()));
+                if (index % 10 == 5) {
+                    client.callAsync(UUID.randomUUID(), both, "no".getBytes());
+                }
+            }
+            for (int index = 1; index <= paid.size(); index++) {
+                String drawn = new String(paid.get(index - 1).join());
+                if (!drawn.equals(Integer.toString(index))) {
+                    throw new AssertionError("call " + index + " has drawn " + drawn);
+                }
+            }
+        } finally {
+            replicas.forEach(Thread::interrupt);
+        }
+        if (!hasRunAhead.get()) {
+            throw new AssertionError("the shards have not speculated");
+        }
+    }
+
     public static void main(String[] args) throws Exception {
         CompletableFuture.delayedExecutor(240, TimeUnit.SECONDS).execute(() -> Runtime.getRuntime().halt(3));
         java.util.logging.LogManager.getLogManager().reset();
         try (var client = Client.connect(CONFIG); var db = DriverManager.getConnection("jdbc:" + args[0])) {
             callsShareCommitsUnlessTheyLeaveState(client, "jdbc:" + args[0]);
+            trialsLeaveNoGapInASequence("jdbc:" + args[0]);
             db.createStatement().execute("CREATE TABLE codes (code integer); SET app.shard = 7");
             Runnable serve = () -> Service.serve(CONFIG, 1, "a", db, ConnectionTest::run);
             var replica = CompletableFuture.runAsync(serve, work -> new Thread(work).start());

@@ -3,8 +3,8 @@ use std::path::PathBuf;
 
 use ordain_binding::ordain::{self, NodeId, OrderNo, Timestamp};
 use ordain_binding::serve::{
-    Cause, Exception, Host, OnFailure, Options, Row, Sql, Statement, Statements, Value, give_verdict, is_about_rows, serve,
-    verdict_of,
+    Cause, Exception, Host, OnFailure, Options, Row, Sql, Statement, Statements, Value, give_verdict, is_about_rows,
+    serve, verdict_of,
 };
 use ordain_binding::{Error, Result};
 use pyo3::exceptions::PyException;
@@ -164,12 +164,18 @@ impl Host for PyHost {
         self.call(|host| host.call_method0("rollback").map(drop))
     }
 
-    fn apply(&mut self, call: &ordain::Transaction<'_>, verdicts: &mut ordain::Verdicts, on_failure: OnFailure) -> Sql<Vec<u8>> {
+    fn apply(
+        &mut self,
+        call: &ordain::Transaction<'_>,
+        verdicts: &mut ordain::Verdicts,
+        on_failure: OnFailure,
+    ) -> Sql<Vec<u8>> {
         let logs_failure = on_failure == OnFailure::Log;
         self.call(|host| {
             // A Python object cannot borrow, so the verdicts move into one, and back even if the function raises.
             let lent = Bound::new(host.py(), Verdicts(std::mem::take(verdicts)))?;
-            let applied = host.call_method1(intern!(host.py(), "apply"), (Transaction::from(call), &lent, logs_failure));
+            let applied =
+                host.call_method1(intern!(host.py(), "apply"), (Transaction::from(call), &lent, logs_failure));
             *verdicts = std::mem::take(&mut lent.try_borrow_mut()?.0);
             let result: Bound<'_, PyBytes> = applied?.extract()?;
             Ok(result.as_bytes().to_vec())

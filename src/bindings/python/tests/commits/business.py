@@ -37,10 +37,7 @@ def bank(db, call):
             charge(db, account, charged)
 
 
-if url.startswith("sqlite:"):
-    db = sqlite3.connect(url.removeprefix("sqlite:"))
-else:
-    db = psycopg.connect(url)
+db = sqlite3.connect(url.removeprefix("sqlite:")) if url.startswith("sqlite:") else psycopg.connect(url)
 cluster = os.environ["ORDAIN_SERVERS"], os.environ["ORDAIN_KEY"]
 function = {"shop": shop, "bank": bank}[business]
 ordain.serve(*cluster, SHARD, db, function, replica=name, together=[1, 2], speculate=manner == "speculate")
