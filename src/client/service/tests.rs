@@ -1,5 +1,6 @@
 //! The tally and the audit, on made-up vote sequences.
-use ordain_types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
+use ordain_os::simulated::Fix;
+use ordain_types::{Mutated, NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
 
 use super::audit::{Audit, Effect};
 use super::batch::with_verdict;
@@ -8,6 +9,7 @@ use super::store::StoredId;
 use super::tally::{Decision, Successes, Tally};
 use super::together::Together;
 use super::vote::{Author, Body, CallNo, Checkpoint, Digest, Message, Rejection};
+use super::window::{Answer, AssumedVerdicts, Entry, Window};
 use crate::subscription::bookmark::Bookmark;
 
 const OWN: NodeId = NodeId::new(1);
@@ -43,8 +45,37 @@ fn message(service: u32, shards: &[u32], body: Body) -> Message {
     }
 }
 
+/// A window from call `first` on, with a letter for each entry: `y` is a yes, `u` a yes that was undone, `d` a decline,
+/// and `a` an abstention.
+fn window(service: u32, first: u64, answers: &str) -> Message {
+    let entry = |(number, letter)| {
+        let answer = match letter {
+            'd' => Answer::Decline(format!("by {service}")),
+            'a' => Answer::Abstention,
+            _ => Answer::Yes { digest: number, verdict: None, is_kept: letter == 'y' },
+        };
+        Entry { call: call(number), local_digest: None, answer, assumed: AssumedVerdicts::default() }
+    };
+    let entries = (first..).zip(answers.chars()).map(entry).collect();
+    message(service, &[1, 2], Body::Window(Window { capacity: 9, entries }))
+}
+
+/// The decisions on the calls from 1 on, until one is open: `y` for a success, and the shard's id for its decline.
+fn outcomes(tally: &Tally) -> String {
+    let outcome = |number| match tally.decision(call(number)) {
+        Decision::Yes(_) => Some("y".to_owned()),
+        Decision::No(_) => Some(tally.deciding_decline(call(number))?.0.service.to_string()),
+        _ => None,
+    };
+    (1..).map_while(outcome).collect()
+}
+
 fn read(start: Checkpoint, messages: &[Message]) -> Tally {
-    let mut tally = Tally::new(OWN, start);
+    read_as(OWN, start, messages)
+}
+
+fn read_as(service: NodeId, start: Checkpoint, messages: &[Message]) -> Tally {
+    let mut tally = Tally::new(service, start);
     for message in messages {
         let number = tally.state().read.next();
         let order = OrderNo::new(1_000 + number.get());
@@ -131,6 +162,39 @@ fn a_reader_decides_alike_from_every_checkpoint() {
         }
     }
     assert!(compared > 10_000, "{compared}");
+}
+
+#[test]
+fn a_round_counts_as_far_as_all_shards_have_assumed_the_truth() {
+    for (first, second, expected) in [
+        ("yyyy", "yyyy", "yyyy"),
+        ("yyyy", "yy", "yy"),
+        ("yyyy", "ydyy", "y2"),
+        ("yayy", "ydyy", "y2yy"),
+        ("yudy", "yday", "y21y"),
+        ("yddy", "yddy", "y11y"),
+        ("yayy", "yyyy", "y"),
+        ("yayy", "yayy", "y"),
+        ("yuyy", "yyyy", "yy"),
+    ] {
+        let messages = [window(1, 1, first), window(2, 1, second)];
+        for reader in [1, 2].map(NodeId::new) {
+            assert_eq!(outcomes(&read_as(reader, Checkpoint::default(), &messages)), expected, "{first} {second}");
+            assert_eq!(outcomes(&read_as(reader, Checkpoint::default(), &messages[..1])), "");
+        }
+    }
+}
+
+#[test]
+fn a_reader_that_begins_amid_a_round_takes_no_void_window_for_the_first() {
+    let messages = [window(2, 1, "yy"), window(1, 1, "yyyy"), window(2, 1, "yyyy")];
+    assert_eq!(outcomes(&read(Checkpoint::default(), &messages)), "yy");
+    let checkpoint = read(Checkpoint::default(), &messages[..1]).checkpoint();
+    assert!(checkpoint.suffices_after(call(2)));
+    assert_eq!(read(checkpoint, &messages[1..]).decision(call(3)), Decision::Open);
+
+    Fix::undo(Mutated::new(Fix::SkipUnreadRound));
+    assert!(matches!(read(checkpoint, &messages[1..]).decision(call(3)), Decision::Yes(_)));
 }
 
 #[test]

@@ -59,6 +59,8 @@ pub(super) type Disk = Rc<RefCell<Tables>>;
 
 /// What a replica's process is given at its start.
 pub(super) struct Surroundings {
+    /// The index of its replica.
+    pub(super) replica: usize,
     pub(super) shard: NodeId,
     pub(super) disk: Disk,
     pub(super) log: SharedLog,
@@ -145,6 +147,17 @@ impl Connection {
         let mut log = self.host.log.borrow_mut();
         let kept = Kept { shard, call: rows[index].call, instance, rows, started_at, at: log.now };
         log.kept.push(kept);
+    }
+
+    /// Lets a script choose when a replica runs the trial that it has planned.
+    fn await_leave_for_trial(&self) -> Result<(), StoreError> {
+        while self.host.log.borrow().trials_allowed.get(&self.host.replica) == Some(&0) {
+            poll::pause(Span::millis(5))?;
+        }
+        if let Some(allowed) = self.host.log.borrow_mut().trials_allowed.get_mut(&self.host.replica) {
+            *allowed -= 1;
+        }
+        Ok(())
     }
 
     /// Returns the account before the trial, if one was open.
@@ -257,6 +270,7 @@ impl Store for Connection {
         if self.host.abilities == Abilities::NoTrials {
             return Ok(TrialStart::Unsupported("a sequence cannot be set back".to_owned()));
         }
+        self.await_leave_for_trial()?;
         self.before_trial = Some(self.open.account);
         self.host.log.borrow_mut().open_trials += 1;
         Ok(TrialStart::Begun)

@@ -6,109 +6,23 @@ use ordain_os::poll;
 use ordain_os::simulated::Fix;
 use ordain_types::{NodeId, OrderNo, ParticipantSeq, Span};
 use ordain_wire::data::cursor::CursorId;
+use ordain_wire::data::votes;
 
-use super::bank::{Kind, Outcome, Transfer, failure_of, is_declined};
-use super::callers::deposit;
+use super::bank::{Kind, Transfer, is_declined};
 use super::database::{Connection, Tables};
-use super::plan::{Coupling, Plan, Retention};
+use super::plan::{Plan, Retention};
 use super::process::SPEED;
-use super::replicas::{Function, transfer_of};
+use super::replicas::Function;
 use super::scripts::{
-    FOR_EVER, SHARD, assert_needed_in, assert_played_only_with, calm_plan, order_a_call, settle_a_call, veto_last_call,
-    world_of,
+    FOR_EVER, SHARD, assert_needed_in, calm_plan, order_a_call, play_in, settle_a_call, veto_last_call, world_of,
+};
+use super::steps::{
+    OTHER, Returned, answer_to, answers, assert_needed_among, await_stop_or_rows, begin_call, call, declines_all,
+    has_stopped, has_warned, last_answer, order_new, resume, rows, sound, step_until, transfer, two_shards, wait_ms,
 };
 use super::world::World;
 use crate::check::{Broken, hold};
 use crate::journaled::MS;
-
-const OTHER: NodeId = NodeId::new(2);
-
-type Returned = Result<Vec<u8>, Failure>;
-
-const fn two_shards(replicas: usize) -> Plan {
-    Plan { shards: 2, coupling: Coupling::Together, ..calm_plan(replicas) }
-}
-
-/// Like [`assert_needed_in`], without the serial execution. The replicas have these functions, and stay stopped.
-fn assert_needed_among(
-    plan: Plan,
-    functions: &[Function],
-    rule: Fix,
-    words: &str,
-    script: impl Fn(&mut World) -> Result<(), Broken>,
-) {
-    assert_played_only_with(rule, words, |seed| {
-        let mut world = world_of(seed, 1, plan);
-        assert_eq!(world.replicas.len(), functions.len());
-        for (replica, function) in world.replicas.iter_mut().zip(functions) {
-            replica.function = Some(*function);
-            replica.stays_stopped = true;
-        }
-        world.start_replicas()?;
-        script(&mut world)
-    });
-}
-
-fn sound(database: &mut Connection, call: &mut Call<'_>) -> Returned {
-    let outcome = database.open.account.apply(database.host.shard, &transfer_of(call));
-    Ok(outcome.map_err(failure_of)?.into())
-}
-
-fn declines_all(_: &mut Connection, _: &mut Call<'_>) -> Returned {
-    Err(Failure::Declined("by mistake".to_owned()))
-}
-
-fn transfer(world: &mut World, kind: Kind, shards: &[NodeId]) -> Transfer {
-    Transfer { kind, shards: shards.to_vec(), ..deposit(&mut world.rng, SHARD) }
-}
-
-fn answers(world: &World) -> usize {
-    world.log.borrow().heard.len()
-}
-
-fn last_answer(world: &World) -> Outcome {
-    world.log.borrow().heard.last().expect("a call was answered").outcome.clone()
-}
-
-fn answer_to(world: &mut World, transfer: Transfer) -> Result<Outcome, Broken> {
-    let before = answers(world);
-    // A repeat must come from the same sender.
-    world.add_caller_as("shop", vec![transfer]);
-    world.run_until("the answer", |world| answers(world) > before)?;
-    Ok(last_answer(world))
-}
-
-fn call(world: &mut World, kind: Kind, shards: &[NodeId]) -> Result<Outcome, Broken> {
-    let transfer = transfer(world, kind, shards);
-    answer_to(world, transfer)
-}
-
-fn begin_call(world: &mut World, kind: Kind, shards: &[NodeId]) {
-    let transfer = transfer(world, kind, shards);
-    world.add_caller(vec![transfer]);
-}
-
-fn rows(world: &World, replica: usize) -> usize {
-    world.replicas[replica].disk.borrow().rows.len()
-}
-
-fn has_stopped(world: &World, replica: usize) -> bool {
-    world.replicas[replica].last_stop.is_some()
-}
-
-fn has_warned(world: &World, replica: usize, words: &str) -> bool {
-    world.replicas[replica].warnings.lock().unwrap().iter().any(|text| text.contains(words))
-}
-
-fn resume(world: &mut World, replica: usize) {
-    world.replicas[replica].last_stop = None;
-    world.replicas[replica].process.resume(world.cluster.now);
-}
-
-/// Runs until a replica has stopped, or has committed so many calls.
-fn await_stop_or_rows(world: &mut World, replica: usize, count: usize) -> Result<(), Broken> {
-    world.run_until("the replica", |world| has_stopped(world, replica) || rows(world, replica) >= count)
-}
 
 #[test]
 fn a_peer_that_catches_up_does_not_extend_the_wait() {
@@ -342,6 +256,8 @@ fn a_decline_waits_for_no_peer() {
 fn a_replica_that_has_declined_follows_a_no() {
     assert_needed_in(calm_plan(2), Fix::FollowNoAfterDecline, "stops without cause", |world| {
         settle_a_call(world)?;
+        // A replica that has only just joined votes before it commits.
+        wait_ms(world, 10)?;
         world.replicas[1].process.kill();
         // That socket sends the votes.
         world.replicas[0].process.block_newest_socket(FOR_EVER);
@@ -377,7 +293,7 @@ fn among_shards_a_wrong_decline_counts_everywhere_or_stops_its_replica() {
         assert!(is_declined(&call(world, Kind::Sound, &[SHARD, OTHER])?));
         world.run_until("the call to end", World::have_calls_ended)?;
         assert!(world.replicas.iter().all(|replica| is_declined(&replica.disk.borrow().rows[0].outcome)));
-        assert!(has_warned(world, 0, "a peer has declined it first (by mistake)"));
+        assert!(has_warned(world, 0, "replica b has declined it first (by mistake)"));
         assert!(!has_warned(world, 2, "declined"), "the other shard's replicas agree");
 
         world.replicas[0].process.block_newest_socket(world.cluster.now);
@@ -506,5 +422,114 @@ fn a_replay_reads_the_same_verdicts_and_stores_the_same_ids() {
         world.finish()?;
         world.empty_all_databases();
         Ok(())
+    });
+}
+
+fn is_reported(world: &World, replica: usize) -> bool {
+    let report = votes::stopped_cursor(world.replicas[replica].cursor);
+    world.cluster.ledger().is_some_and(|ledger| ledger.backlog(report).is_some())
+}
+
+#[test]
+fn a_replica_that_is_overruled_by_a_decline_is_reported_for_a_minute() {
+    let functions = [sound, declines_all, sound, sound];
+    for rule in [Fix::CheckPeersDecline, Fix::ReportOverruled] {
+        assert_needed_among(two_shards(2), &functions, rule, "goes unreported", |world| {
+            // The healthy replica comes to the call only after it is decided.
+            wait_ms(world, 20)?;
+            world.replicas[0].process.pause(FOR_EVER);
+            assert!(is_declined(&call(world, Kind::Sound, &[SHARD, OTHER])?));
+            resume(world, 0);
+            wait_ms(world, 50_000 / SPEED)?;
+            hold!(is_reported(world, 0), "R-DECLINE", "a wrong decline goes unreported");
+            assert!(!has_stopped(world, 0) && rows(world, 0) == 1 && !is_reported(world, 2));
+            world.run_until("the report to be withdrawn", |world| !is_reported(world, 0))
+        });
+    }
+}
+
+#[test]
+fn a_replica_that_a_peer_may_not_be_waiting_for_votes_before_it_commits() {
+    let faulty: Function = |_, _| Err("no such table".into());
+    assert_needed_among(calm_plan(2), &[faulty, sound], Fix::VoteFirstWhenLate, "commits at once", |world| {
+        world.replicas[1].process.kill();
+        call(world, Kind::Sound, &[SHARD])?.unwrap_err();
+
+        // The faulty replica would now fail the next call at once, unless it had listed the cursors again.
+        world.replicas[0].process.pause(FOR_EVER);
+        resume(world, 1);
+        await_stop_or_rows(world, 1, 1)?;
+        wait_ms(world, 20)?;
+        begin_call(world, Kind::Sound, &[SHARD]);
+        step_until(world, "the commit", |world| rows(world, 1) == 2)?;
+        hold!(world.said('Y').len() == 1, "R-AT-ONCE", "a replica that was late commits at once");
+
+        // By now every peer can know that it has caught up.
+        wait_ms(world, 4_000 / SPEED)?;
+        begin_call(world, Kind::Sound, &[SHARD]);
+        step_until(world, "the commit", |world| rows(world, 1) == 3)?;
+        assert_eq!(world.said('Y').len(), 1, "the next call waits for no vote");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_declined_call_waits_for_a_dead_shard_only_once() {
+    for (rule, words) in [(Fix::GiveUpSilentShard, "is frozen"), (Fix::RememberSilentShard, "waits again")] {
+        assert_needed_in(two_shards(1), rule, words, |world| {
+            call(world, Kind::Sound, &[SHARD, OTHER])?.unwrap();
+            world.replicas[1].process.kill();
+            order_new(world, Kind::Unwanted, &[OTHER, SHARD])?;
+            wait_ms(world, 11_000 / SPEED)?;
+            hold!(rows(world, 0) == 2, "R-GIVE-UP", "a shard is frozen by a call that it has declined");
+            assert!(has_warned(world, 0, "participant 2 has not voted") && !has_warned(world, 0, "never committed"));
+
+            order_new(world, Kind::Unwanted, &[OTHER, SHARD])?;
+            wait_ms(world, 1_000 / SPEED)?;
+            hold!(rows(world, 0) == 3, "R-GIVE-UP", "a shard waits again for one that is silent");
+
+            // A call that might succeed waits for as long as it takes.
+            order_new(world, Kind::Sound, &[OTHER, SHARD])?;
+            wait_ms(world, 15_000 / SPEED)?;
+            assert_eq!(rows(world, 0), 3);
+            resume(world, 1);
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_replica_warns_once_if_a_call_that_it_declines_may_take_effect_elsewhere() {
+    let played = play_in(world_of(0, 1, Plan { shards: 2, ..calm_plan(1) }), |world| {
+        call(world, Kind::Unwanted, &[OTHER])?.unwrap_err();
+        for _ in 0..2 {
+            call(world, Kind::Unwanted, &[SHARD, OTHER])?.unwrap();
+        }
+        world.run_until("the calls to end", World::have_calls_ended)?;
+        let warnings = world.replicas[1].warnings.lock().unwrap().clone();
+        assert!(matches!(&warnings[..], [text] if text.contains("participants [1]") && text.contains("`together`")));
+        assert!(!has_warned(world, 0, "together"));
+        Ok(())
+    });
+    played.unwrap();
+}
+
+#[test]
+fn a_reworded_decline_stops_a_replica_with_the_way_to_go_on() {
+    let reworded: Function = |_, _| Err(Failure::Declined("in other words".to_owned()));
+    assert_needed_among(calm_plan(2), &[declines_all, reworded], Fix::CompareDigests, "goes on", |world| {
+        world.replicas[1].process.kill();
+        order_a_call(world)?;
+        world.run_until("the yes", |world| !world.said('Y').is_empty())?;
+        resume(world, 1);
+        await_stop_or_rows(world, 1, 1)?;
+        hold!(has_stopped(world, 1), "R-DECLINE", "a replica with another text goes on");
+        let order = world.cluster.sequence(SHARD).last().expect("a call was ordered").order;
+        let told = world.replicas[1].last_stop.clone().unwrap();
+        assert!(told.contains("reworded decline") && told.contains(&format!("`trust_through` set to {order},")));
+
+        world.replicas[1].trust_through = order;
+        resume(world, 1);
+        world.run_until("the replica to go on", World::is_settled)
     });
 }

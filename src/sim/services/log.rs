@@ -1,6 +1,6 @@
 //! What the programs of a schedule have done and heard, for the checks.
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use ordain_types::{Instance, NodeId, OrderNo, ParticipantSeq, Timestamp};
@@ -99,6 +99,9 @@ pub(super) struct Log {
     pub(super) heard: Vec<Heard>,
     /// How many databases have a trial open.
     pub(super) open_trials: usize,
+    /// How many more trials a replica may begin, by its index. It waits before any further one. Without an entry there
+    /// is no limit.
+    pub(super) trials_allowed: BTreeMap<usize, u32>,
     /// The outcomes that a database has synced.
     pub(super) durable: BTreeSet<(NodeId, CallId, Outcome)>,
     /// The calls at which a faulty replica has raised.

@@ -9,6 +9,7 @@
 //! | `log`, `check`, `coverage` | what they did; whether that was right; whether it was enough |
 //! | `tests`, `scripts` | which rules random schedules need; the cases that are too rare for those |
 //! | `differing` | scripts in which replicas have other functions or arguments than their peers, or are late |
+//! | `windows`, `steps` | scripts of replicas that speculate; what all these scripts are made of |
 //!
 //! The crate's head lists the invariants I50 to I56.
 //! Once the faults end, every call must end, and every replica must catch up and withdraw its report.
@@ -29,7 +30,11 @@ mod replicas;
 #[cfg(test)]
 mod scripts;
 #[cfg(test)]
+mod steps;
+#[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod windows;
 mod world;
 
 pub use self::coverage::Coverage;

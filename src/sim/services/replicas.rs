@@ -240,6 +240,7 @@ impl World {
         let program =
             Program { connector, cursor, plan: self.plan, health, trust_through, together, speculates, function };
         let host = Surroundings {
+            replica: index,
             shard,
             disk: Rc::clone(&self.replicas[index].disk),
             log: Rc::clone(&self.log),

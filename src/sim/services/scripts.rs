@@ -52,9 +52,12 @@ fn play(seed: u64, replicas: usize, script: Script) -> Result<(), Broken> {
 }
 
 pub(super) fn play_in(mut world: World, script: impl Fn(&mut World) -> Result<(), Broken>) -> Result<(), Broken> {
-    world.start_replicas()?;
-    script(&mut world)?;
-    world.finish()
+    let mut play = || {
+        world.start_replicas()?;
+        script(&mut world)?;
+        world.finish()
+    };
+    play().map_err(|broken| Broken { what: broken.what + &world.describe(), ..broken })
 }
 
 fn assert_needed(rule: Fix, words: &str, replicas: usize, script: Script) {
@@ -74,7 +77,9 @@ pub(super) fn assert_played_only_with(rule: Fix, words: &str, play: impl Fn(u64)
         mutated.push(play(seed));
         Fix::undo(Mutated::NONE);
     }
-    let has_failed = |played: &Result<(), Broken>| played.as_ref().is_err_and(|broken| broken.what.contains(words));
+    let has_failed = |played: &Result<(), Broken>| {
+        played.as_ref().is_err_and(|broken| broken.what.lines().next().unwrap().contains(words))
+    };
     assert!(mutated.iter().all(has_failed), "without {rule:?}: {mutated:#?}");
 }
 
@@ -298,6 +303,8 @@ fn a_caller_takes_no_late_answer_to_a_question_from_before_a_restore() {
 /// replicas are left dead.
 pub(super) fn lose_a_race(world: &mut World) -> Result<(), Broken> {
     settle_a_call(world)?;
+    // A replica that has only just joined votes before it commits.
+    world.advance_to(world.cluster.now + 10 * MS)?;
     world.replicas[1].process.kill();
     // That socket sends the votes.
     world.replicas[0].process.block_newest_socket(FOR_EVER);

@@ -42,8 +42,8 @@ type Step = Result<ControlFlow<TrialEnd>, ServeError>;
 enum Expectation {
     /// One declines it whatever this shard says, so the function need not run.
     Decline,
-    /// One declines it after reading this shard's verdict, so the function must run to give that.
-    DeclineAfterVerdict,
+    /// One declines it, but the function must run all the same, usually to give the verdict that this rests on.
+    DeclineDespiteRun,
     Success,
 }
 
@@ -115,7 +115,7 @@ impl Trial {
             Expectation::Decline => {
                 return Ok(self.add_without_effects(&call, Answer::Abstention, AssumedVerdicts::default()));
             }
-            Expectation::DeclineAfterVerdict => false,
+            Expectation::DeclineDespiteRun => false,
             Expectation::Success => true,
         };
         let (received, assumed) = self.verdicts_for(situation, &call);
@@ -156,13 +156,11 @@ impl Trial {
         }
     }
 
-    /// The first call goes by the votes that have counted. The others go by the shards' latest entries, even dropped
-    /// ones, and are otherwise expected to succeed.
+    /// Goes by the shards' latest entries, even dropped ones. Without any, the call is expected to succeed.
     fn expectation(&self, situation: Situation<'_>, call: &Transaction<'_>) -> Expectation {
         let Situation { settings, tally, shards } = situation;
-        if self.tried.is_empty() {
-            let has_no = tally.other_votes(call.bookmark().into()).iter().any(|vote| vote.says.is_err());
-            return if has_no { Expectation::Decline } else { Expectation::Success };
+        if tally.other_votes(call.bookmark().into()).iter().any(|vote| vote.says.is_err()) {
+            return Expectation::Decline;
         }
         if Fix::AssumeDeclines.is_undone() {
             return Expectation::Success;
@@ -172,8 +170,10 @@ impl Trial {
         match latest.find(|(_, entry)| matches!(entry.answer, Answer::Decline(_))) {
             None => Expectation::Success,
             Some((shard, _)) if shard == settings.service => Expectation::Success,
+            // The first entry always counts, so it cannot abstain on a guess.
+            Some(_) if self.tried.is_empty() => Expectation::DeclineDespiteRun,
             Some((_, entry)) if entry.assumed.has_verdict_of(settings.service, shards) => {
-                Expectation::DeclineAfterVerdict
+                Expectation::DeclineDespiteRun
             }
             Some(_) => Expectation::Decline,
         }

@@ -279,6 +279,13 @@ impl World {
         messages.map(|message| (message.replica, message.call)).collect()
     }
 
+    /// How many windows a shard has sent.
+    #[cfg(test)]
+    pub(super) fn windows_of(&self, shard: NodeId) -> usize {
+        let messages = self.cluster.order.iter().filter_map(Message::of);
+        messages.filter(|message| message.service == shard && message.window.is_some()).count()
+    }
+
     /// The plan, the replicas and the order, for the report of a violation.
     pub(super) fn describe(&self) -> String {
         let mut text = format!("\n{:?}", self.plan);
