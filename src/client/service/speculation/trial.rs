@@ -96,8 +96,8 @@ impl Trial {
         let alone = Surroundings { own: situation.settings.service, together: Vec::new(), received: Vec::new() };
         let (record, next) = match run(program, call, alone)? {
             Run::Succeeded(record) => match keep(program.store())? {
-                Ok(next) => (record, next),
-                Err(end) => return Ok(Break(end)),
+                Effects::Kept(next) => (record, next),
+                Effects::Undone(end) => return Ok(Break(end)),
             },
             // R-DECLINE: at one shard, a decline is a result.
             Run::Declined(reason) => (Record::new(call.ticket(), Err(reason), None), Continue(())),
@@ -148,11 +148,11 @@ impl Trial {
             return Ok(Break(TrialEnd::Full));
         };
         match keep(store)? {
-            Ok(next) => {
+            Effects::Kept(next) => {
                 self.add(entry, Some(record));
                 Ok(next)
             }
-            Err(end) => Ok(Break(end)),
+            Effects::Undone(end) => Ok(Break(end)),
         }
     }
 
@@ -288,19 +288,25 @@ impl Tried {
     }
 }
 
-/// Keeps the effects of a function that has succeeded, and says whether the trial goes on. An inner error means that
-/// they were undone instead.
-fn keep(store: &mut dyn Store) -> Result<Result<ControlFlow<TrialEnd>, TrialEnd>, ServeError> {
+/// What has become of the effects of a function that has succeeded.
+enum Effects {
+    /// They are in the trial, which goes on or ends after the call.
+    Kept(ControlFlow<TrialEnd>),
+    /// They are undone, and the trial ends before the call.
+    Undone(TrialEnd),
+}
+
+fn keep(store: &mut dyn Store) -> Result<Effects, ServeError> {
     match store.keep_tentatively() {
-        Ok(Tentative::Kept) => Ok(Ok(Continue(()))),
-        Ok(Tentative::KeptAsLast) => Ok(Ok(Break(TrialEnd::Unshared))),
+        Ok(Tentative::Kept) => Ok(Effects::Kept(Continue(()))),
+        Ok(Tentative::KeptAsLast) => Ok(Effects::Kept(Break(TrialEnd::Unshared))),
         Ok(Tentative::NeedsOwnCommit) => {
             store.undo()?;
-            Ok(Err(TrialEnd::Unshared))
+            Ok(Effects::Undone(TrialEnd::Unshared))
         }
         Err(failure) => {
             undo(store, failure)?;
-            Ok(Err(TrialEnd::Failure))
+            Ok(Effects::Undone(TrialEnd::Failure))
         }
     }
 }
