@@ -225,7 +225,10 @@ impl OpenBatch {
         let previous = CallNo::from(self.progress.bookmark);
         let Some(position) = &mut self.progress.votes else { return };
         let was_amid_round = position.rounds.is_some_and(|rounds| rounds.is_amid_round);
-        let is_marked_success = vote.is_marked && has_succeeded && !Fix::StoreMark.is_undone();
+        let mut is_marked_success = vote.is_marked && has_succeeded;
+        if Fix::StoreMark.is_undone() {
+            is_marked_success = false;
+        }
         let whole_through = match (was_amid_round, vote.continues_round) {
             (false, true) => previous,
             (true, false) => call,

@@ -11,7 +11,7 @@
 //! | `speculation` | tries many calls at once, for one vote on them all |
 //! | `batch` | what is committed, and which earlier calls are repeated |
 //! | `answers`, `presence` | results and verdicts; listening during a long call |
-//! | `vote`, `window`, `tally`, `audit` | without I/O: the messages, what they decide, and whether this replica agrees |
+//! | `vote`, `tally`, `audit` | without I/O: the messages, what they decide, and whether this replica agrees |
 //! | `voter`, `peers` | reads and sends the messages; lists the other replicas |
 //! | `veto`, `standstill` | the operator's no; what a service that stands still waits for |
 //! | `fresh` | lets another process wait until a replica's store is up to date |
@@ -42,7 +42,6 @@ mod together;
 mod veto;
 mod vote;
 mod voter;
-mod window;
 
 use ordain_os::clock;
 use ordain_types::{NodeId, OrderNo, Span, Timestamp};

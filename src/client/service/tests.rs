@@ -8,8 +8,8 @@ use super::error::{Difference, ServeError};
 use super::store::StoredId;
 use super::tally::{Decision, Successes, Tally};
 use super::together::Together;
+use super::vote::window::{Answer, AssumedVerdicts, Entry, Window};
 use super::vote::{Author, Body, CallNo, Checkpoint, Digest, Message, Rejection};
-use super::window::{Answer, AssumedVerdicts, Entry, Window};
 use crate::subscription::bookmark::Bookmark;
 
 const OWN: NodeId = NodeId::new(1);

@@ -165,10 +165,7 @@ impl Observer {
         let batch = self.votes.next_batch(YES_MAX, time_left(self.deadline)?).map_err(ServeError::from)?;
         for transaction in batch.iter() {
             self.tally.add(transaction.bookmark(), Message::of(&transaction).as_ref());
-            if let Some(first) = self.tally.unread_round_over(call)
-                && first.seq > self.acknowledged
-                && !Fix::ObserveWholeRound.is_undone()
-            {
+            if let Some(first) = self.unread_round_over(call) {
                 *self =
                     Self::open(&self.connector, self.service, &self.cursor, self.acknowledged, first, self.deadline)?;
                 return Ok(());
@@ -176,6 +173,14 @@ impl Observer {
         }
         self.tally.forget_through(self.before);
         Ok(())
+    }
+
+    /// R-WHOLE-ROUND: the first call of a round that may cover `call`, and that began before this reader did.
+    fn unread_round_over(&self, call: CallNo) -> Option<CallNo> {
+        if Fix::ObserveWholeRound.is_undone() {
+            return None;
+        }
+        self.tally.unread_round_over(call).filter(|first| first.seq > self.acknowledged)
     }
 
     /// Whether a window that has yet to come could cover `call`. It would begin at an earlier call of several shards.

@@ -186,7 +186,7 @@ impl Turn<'_> {
             None => Decision::Unvoted,
         };
         self.check_declaration(&decision)?;
-        if self.is_in_round() && !self.batch.progress.keeps_votes && !Fix::RequireStoredVotes.is_undone() {
+        if self.is_in_round() && !self.batch.progress.keeps_votes {
             return self.check_store_keeps_votes();
         }
         match decision {

@@ -13,13 +13,13 @@ use crate::service::vote::shortened;
 use crate::subscription::batch::Transaction;
 
 /// The user's store and function.
-pub(in crate::service) trait Program {
+pub(crate) trait Program {
     fn store(&mut self) -> &mut dyn Store;
     fn run(&mut self, call: &mut Call<'_>) -> Result<Vec<u8>, Failure>;
 }
 
 /// How one run of the function has ended.
-pub(in crate::service) enum Run {
+pub(crate) enum Run {
     /// Its effects are neither kept nor undone.
     Succeeded(Record),
     /// They are undone, as in the next cases.
@@ -32,16 +32,16 @@ pub(in crate::service) enum Run {
 }
 
 /// What a function can learn of a call's other participants.
-pub(in crate::service) struct Surroundings {
-    pub(in crate::service) own: NodeId,
+pub(crate) struct Surroundings {
+    pub(crate) own: NodeId,
     /// The shards that commit the call together.
-    pub(in crate::service) together: Vec<NodeId>,
-    pub(in crate::service) received: Vec<Received>,
+    pub(crate) together: Vec<NodeId>,
+    pub(crate) received: Vec<Received>,
 }
 
 /// Runs the function after a new savepoint. Its effects stay in the store for `Run::Succeeded`, and are undone for any
 /// other `Run`. A panic counts as a failure of the function.
-pub(in crate::service) fn run(
+pub(crate) fn run(
     program: &mut dyn Program,
     transaction: Transaction<'_>,
     surroundings: Surroundings,
@@ -76,7 +76,7 @@ pub(in crate::service) fn run(
 }
 
 /// Undoes a run that has failed, and returns the reason.
-pub(in crate::service) fn undo(store: &mut dyn Store, failure: Failure) -> Result<String, ServeError> {
+pub(crate) fn undo(store: &mut dyn Store, failure: Failure) -> Result<String, ServeError> {
     let reason = match failure {
         Failure::Store(error) => return Err(error.into()),
         Failure::Call(reason) => shortened(&decline::escaped(reason), OUTCOME_MAX).to_owned(),

@@ -96,7 +96,10 @@ impl Turn<'_> {
             LocalResult::Doubt(_) | LocalResult::Declines(_) | LocalResult::No(_) => return Ok(false),
             LocalResult::None | LocalResult::LacksVerdict(_) | LocalResult::LacksVote(_) => {}
         }
-        if self.is_ramping_up || self.is_trusted() || Fix::CheckPeersDecline.is_undone() {
+        if Fix::CheckPeersDecline.is_undone() {
+            return Ok(false);
+        }
+        if self.is_ramping_up || self.is_trusted() {
             return Ok(false);
         }
         let Run::Succeeded(_) = self.run_function()? else { return Ok(false) };
@@ -106,6 +109,9 @@ impl Turn<'_> {
 
     /// Whether the round that has decided the call has also decided the next.
     pub(super) fn is_in_round(&self) -> bool {
+        if Fix::RequireStoredVotes.is_undone() {
+            return false;
+        }
         let own_vote = self.voter.as_ref().and_then(|voter| voter.tally.own_vote(self.attempt.number));
         own_vote.is_some_and(|(_, vote)| vote.continues_round)
     }
@@ -160,12 +166,15 @@ impl Turn<'_> {
 
     /// R-GIVE-UP: whether the call has a no already, and has waited long enough for this shard.
     fn may_give_up_on(&self, shard: NodeId) -> bool {
-        if Fix::GiveUpSilentShard.is_undone() || predates_windows() {
+        if Fix::GiveUpSilentShard.is_undone() {
             return false;
         }
-        let Some(voter) = &self.voter else { return false };
+        let Some(voter) = self.voter.as_ref().filter(|_| !predates_windows()) else { return false };
         let fails_anyway = voter.tally.deciding_no(self.attempt.number).is_some();
-        let was_given_up = voter.silent_shards.contains(&shard) && !Fix::RememberSilentShard.is_undone();
+        let mut was_given_up = voter.silent_shards.contains(&shard);
+        if Fix::RememberSilentShard.is_undone() {
+            was_given_up = false;
+        }
         let has_waited = clock::monotonic().since(self.attempt.begun_at) >= GIVE_UP_AFTER;
         fails_anyway && voter.can_send() && self.shards_in_force().contains(&shard) && (was_given_up || has_waited)
     }

@@ -15,9 +15,9 @@ use crate::service::error::ServeError;
 use crate::service::speculation::{Plan, Situation, Speculation, Trial, TrialEnd};
 use crate::service::store::{Store, TrialStart};
 use crate::service::tally::Decision;
+use crate::service::vote::window::Window;
 use crate::service::vote::{Body, CallNo};
 use crate::service::voter::Voter;
-use crate::service::window::Window;
 
 impl Replica {
     /// Begins to speculate after a start, if that is wanted. An empty trial shows whether the store can, before the

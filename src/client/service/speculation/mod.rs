@@ -4,6 +4,7 @@
 //! it back. So a window's end follows, as far as possible, from the votes that all its shards have read. That affects
 //! only the speed: a round is safe with windows of any length.
 //! **Limits**: a window is planned for at least [`WINDOW_MIN`] shared calls, and a pause lasts [`PAUSE_MAX`] calls.
+mod situation;
 mod trial;
 
 use std::collections::{BTreeSet, HashSet};
@@ -11,10 +12,10 @@ use std::collections::{BTreeSet, HashSet};
 use ordain_os::simulated::Fix;
 use ordain_types::{NodeId, OrderNo, ParticipantSeq};
 
+pub(super) use self::situation::Situation;
 pub(super) use self::trial::{Trial, TrialEnd};
 use super::batch::{Originals, key_of};
-use super::settings::Settings;
-use super::tally::{Decision, Source, Tally};
+use super::tally::{Decision, Tally};
 use super::vote::CallNo;
 use crate::subscription::batch::Transaction;
 
@@ -38,38 +39,6 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) const fn is_worthwhile(&self) -> bool {
         self.shared >= WINDOW_MIN
-    }
-}
-
-/// What a plan and its trial depend on.
-#[derive(Clone, Copy)]
-pub(super) struct Situation<'a> {
-    pub(super) settings: &'a Settings,
-    pub(super) tally: &'a Tally,
-    /// The shards that commit the first call together.
-    pub(super) shards: &'a [NodeId],
-}
-
-impl Situation<'_> {
-    /// Whether the call names these shards, and nobody else. A participant that commits separately could read a verdict
-    /// from the trial, and another shard would not see the votes on the calls before.
-    fn is_shared(&self, call: &Transaction<'_>) -> bool {
-        let together = self.settings.together.shards_of(call);
-        if Fix::KeepWindowToShards.is_undone() {
-            return !together.is_empty();
-        }
-        call.parts().len() == together.len() && together == self.shards
-    }
-
-    fn has_any_vote(&self, call: CallNo) -> bool {
-        self.tally.own_vote(call).is_some() || !self.tally.other_votes(call).is_empty()
-    }
-
-    /// Whether a round can still come about, because all votes on its first call so far are windows of these shards.
-    fn may_begin_round(&self, first: CallNo) -> bool {
-        let votes = self.tally.other_votes(first);
-        let are_regular = votes.iter().all(|vote| vote.source == Source::Replica && vote.shards == self.shards);
-        are_regular && self.tally.windows_at(first).count() == votes.len()
     }
 }
 
@@ -160,11 +129,10 @@ impl Speculation {
             if index == calls_max || call.order > bounds.last_order {
                 return plan;
             }
-            let key = key_of(&call);
-            let may_be_repeat = !keys.insert(key) || originals.get(call.tx).is_some() || originals.is_shared(key);
-            if may_be_repeat && !Fix::EndTrialAtRepeat.is_undone() {
+            if may_be_repeat(&call, &keys, originals) {
                 return plan;
             }
+            keys.insert(key_of(&call));
             if index > 0 && situation.has_any_vote(call.bookmark().into()) {
                 return plan;
             }
@@ -183,14 +151,17 @@ impl Speculation {
         Plan { may_grow: true, ..plan }
     }
 
+    fn are_all_marked(&self, shards: &[NodeId]) -> bool {
+        if Fix::AwaitMarks.is_undone() {
+            return true;
+        }
+        shards.iter().all(|shard| self.marked.contains(shard))
+    }
+
     /// `None` if no window may begin at `first`.
     fn bounds(&self, situation: Situation<'_>, first: CallNo) -> Option<Bounds> {
         let Situation { settings, tally, shards } = situation;
-        let are_all_marked = shards.iter().all(|shard| self.marked.contains(shard));
-        if !are_all_marked && !Fix::AwaitMarks.is_undone() {
-            return None;
-        }
-        if first.order <= settings.trust_through || !situation.may_begin_round(first) {
+        if !self.are_all_marked(shards) || first.order <= settings.trust_through || !situation.may_begin_round(first) {
             return None;
         }
         // Another shard has chosen already.
@@ -206,4 +177,13 @@ impl Speculation {
         let last_order = latest_ends.filter(|end| *end >= first.order).fold(self.decided_at, OrderNo::min);
         Some(Bounds { last_order, shared: self.capacity })
     }
+}
+
+/// R-ID-ONCE: whether a call may have the id of a stored call, or of a planned one with one of these keys.
+fn may_be_repeat(call: &Transaction<'_>, planned_keys: &HashSet<i64>, originals: &Originals) -> bool {
+    if Fix::EndTrialAtRepeat.is_undone() {
+        return false;
+    }
+    let key = key_of(call);
+    planned_keys.contains(&key) || originals.get(call.tx).is_some() || originals.is_shared(key)
 }

@@ -8,7 +8,7 @@ use ordain_os::clock;
 use ordain_os::simulated::Fix;
 use ordain_types::{LocalTime, NodeId, OrderNo, Span};
 
-use super::Situation;
+use super::situation::Situation;
 use crate::outcomes::decline;
 use crate::service::attempt::run::{Program, Run, Surroundings, run, undo};
 use crate::service::audit::{Audit, Effect, digest};
@@ -16,8 +16,8 @@ use crate::service::call::Received;
 use crate::service::error::ServeError;
 use crate::service::store::{Record, Store, Tentative};
 use crate::service::tally::Decision;
+use crate::service::vote::window::{Answer, AssumedVerdicts, ENTRIES_BYTES_MAX, Entry, Window};
 use crate::service::vote::{CallNo, Rejection};
-use crate::service::window::{Answer, AssumedVerdicts, ENTRIES_BYTES_MAX, Entry, Window};
 use crate::subscription::batch::Transaction;
 
 /// The bytes of an entry with a yes, which most entries are.
@@ -25,7 +25,7 @@ const YES_BYTES: usize = 11;
 
 /// Why a trial has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::service) enum TrialEnd {
+pub(crate) enum TrialEnd {
     /// It has all its planned calls, or as many as its time and its window allow.
     Full,
     /// The function needs this shard's verdict for the next call.
@@ -58,7 +58,7 @@ struct Tried {
 }
 
 #[derive(Debug, Default)]
-pub(in crate::service) struct Trial {
+pub(crate) struct Trial {
     tried: Vec<Tried>,
     entries: Vec<Entry>,
     entry_bytes: usize,
@@ -68,7 +68,7 @@ pub(in crate::service) struct Trial {
 
 impl Trial {
     /// Runs `calls` in the store's open trial, and begins none after `until`.
-    pub(in crate::service) fn run<'a>(
+    pub(crate) fn run<'a>(
         &mut self,
         situation: Situation<'_>,
         calls: impl Iterator<Item = Transaction<'a>>,
@@ -219,12 +219,12 @@ impl Trial {
         Continue(())
     }
 
-    pub(in crate::service) const fn entries(&self) -> usize {
+    pub(crate) const fn entries(&self) -> usize {
         self.entries.len()
     }
 
     /// Its window, unless it has no entry. The trial has taken `took`, and the next may take `time_max`.
-    pub(in crate::service) fn window(&self, took: Span, time_max: Span) -> Option<Window> {
+    pub(crate) fn window(&self, took: Span, time_max: Span) -> Option<Window> {
         let runs = self.entries.iter().filter(|entry| entry.answer != Answer::Abstention).count().max(1);
         // The reserves let the next window be whole even if its calls are somewhat longer and slower.
         let by_space = ENTRIES_BYTES_MAX * 7 / 8 / self.entry_bytes.div_ceil(runs).max(YES_BYTES);
@@ -235,7 +235,7 @@ impl Trial {
 
     /// Whether the votes have decided all its calls just as it has assumed, so that it may be committed. The deciding
     /// window may be a peer's. Local calls at its end need no vote if `may_commit_at_once` (R-AT-ONCE).
-    pub(in crate::service) fn is_confirmed(&self, situation: Situation<'_>, may_commit_at_once: bool) -> bool {
+    pub(crate) fn is_confirmed(&self, situation: Situation<'_>, may_commit_at_once: bool) -> bool {
         if Fix::CompareTrial.is_undone() {
             return true;
         }
@@ -258,7 +258,7 @@ impl Trial {
     }
 
     /// The record of each call, or `None` if it was assumed to fail.
-    pub(in crate::service) fn into_records(self) -> impl Iterator<Item = Option<Record>> {
+    pub(crate) fn into_records(self) -> impl Iterator<Item = Option<Record>> {
         self.tried.into_iter().map(|tried| tried.record)
     }
 }
@@ -275,11 +275,12 @@ impl Tried {
     fn is_confirmed_beyond_digest(&self, situation: Situation<'_>) -> bool {
         let Situation { tally, shards, .. } = situation;
         match tally.decision(self.number) {
+            Decision::Yes(_) if Fix::CompareTrialVerdicts.is_undone() => true,
             // A function may store a verdict without showing it in its result.
             Decision::Yes(_) => {
                 let votes = tally.other_votes(self.number);
                 let verdict_of = |shard| votes.iter().find(|vote| vote.service == shard)?.verdict.as_deref();
-                self.assumed.hold(shards, verdict_of) || Fix::CompareTrialVerdicts.is_undone()
+                self.assumed.hold(shards, verdict_of)
             }
             Decision::No(Rejection::Failed { .. }) => true,
             // A repeat needs its original's result, which the store finds only between commits.

@@ -8,8 +8,9 @@
 //!
 //! Calls that a vote skips were applied before the service began to vote, and get none.
 //! The one exception to the invariant is a veto on a call to one shard, which a window may overrule until the earlier
-//! calls are decided (`round`).
+//! calls are decided (`windows`).
 mod round;
+mod windows;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

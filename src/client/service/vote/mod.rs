@@ -1,30 +1,24 @@
 //! The messages of a vote sequence, and their bytes. `docs/reference/vote-format.md` has the layout.
+mod fields;
+pub(super) mod window;
+
 use ordain_os::simulated::predates_windows;
 use ordain_types::{NodeId, OrderNo, ParticipantSeq, Timestamp};
 use ordain_wire::data::relay::OUTCOME_MAX;
 use ordain_wire::data::votes::{self, MAGIC};
 
-use super::window::Window;
+use self::fields::Fields;
+pub(super) use self::fields::{CallNo, VERDICT_MAX, YES_MAX, hash, put_words};
+use self::window::Window;
 use crate::subscription::batch::Transaction;
-use crate::subscription::bookmark::Bookmark;
 
 const FORMAT: u8 = 1;
 /// The most bytes of an explanation that one message carries.
 pub(super) const PIECE_MAX: usize = 800;
-/// The most bytes of a verdict that a yes carries.
-pub(super) const VERDICT_MAX: usize = 800;
-/// The most calls that one yes covers.
-pub(super) const YES_MAX: usize = 1_000;
 /// R-MARK: the byte after the first sum of a marked yes.
 const MARK: u8 = 2;
 /// The upper half of the number of every process that reads windows.
 const READS_WINDOWS: u64 = 0x7769_6e64;
-
-/// The first 64 bits of a BLAKE3 hash.
-pub(super) fn hash(bytes: &[u8]) -> u64 {
-    let whole = blake3::hash(bytes);
-    u64::from_le_bytes(std::array::from_fn(|index| whole.as_bytes()[index]))
-}
 
 /// As much of a text as fits `most` bytes.
 pub(super) fn shortened(text: &str, most: usize) -> &str {
@@ -51,29 +45,6 @@ impl Checkpoint {
     /// Whether the earlier messages say nothing of the calls after `call`.
     pub(super) fn suffices_after(&self, call: CallNo) -> bool {
         self.voted <= call.seq && self.mentioned <= call.order
-    }
-}
-
-/// Names a call, within its service and for other shards.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct CallNo {
-    pub(super) seq: ParticipantSeq,
-    pub(super) order: OrderNo,
-}
-
-impl CallNo {
-    /// The numbers right before this call's. They need not be those of one call.
-    pub(super) const fn before(self) -> Self {
-        Self {
-            seq: ParticipantSeq::new(self.seq.get().saturating_sub(1)),
-            order: OrderNo::new(self.order.get().saturating_sub(1)),
-        }
-    }
-}
-
-impl From<Bookmark> for CallNo {
-    fn from(bookmark: Bookmark) -> Self {
-        Self { seq: bookmark.position().seq, order: bookmark.landmark.order }
     }
 }
 
@@ -321,7 +292,7 @@ impl Body {
             b'Y' => {
                 let first = fields.seq()?;
                 let is_valid = call.seq.get().checked_sub(first.get())? < YES_MAX as u64;
-                let (digest, is_marked) = fields.digest()?;
+                let (digest, is_marked) = read_digest(&mut fields)?;
                 // A missing or malformed verdict must not invalidate the vote: release 0.1.3 ignores these bytes, and
                 // all releases must count the same votes.
                 let verdict = fields.counted(VERDICT_MAX).map(<[u8]>::to_vec);
@@ -358,55 +329,14 @@ fn count(len: usize) -> u8 {
     u8::try_from(len).expect("a name has at most 32 bytes, and an explanation three pieces")
 }
 
-pub(super) fn put_words(out: &mut Vec<u8>, words: &[u64]) {
-    for word in words {
-        out.extend(word.to_le_bytes());
-    }
-}
-
-/// The bytes that are yet to be read.
-pub(super) struct Fields<'a>(&'a [u8]);
-
-impl<'a> Fields<'a> {
-    pub(super) fn take(&mut self, len: usize) -> Option<&'a [u8]> {
-        self.0.split_off(..len)
-    }
-
-    pub(super) fn byte(&mut self) -> Option<u8> {
-        self.0.split_off_first().copied()
-    }
-
-    pub(super) fn word(&mut self) -> Option<u64> {
-        Some(u64::from_le_bytes(self.take(8)?.try_into().ok()?))
-    }
-
-    /// A length of at most `most`, and so many bytes.
-    fn counted(&mut self, most: usize) -> Option<&'a [u8]> {
-        let len = usize::try_from(self.word()?).ok().filter(|len| *len <= most)?;
-        self.take(len)
-    }
-
-    /// A digest, and whether it is marked.
-    fn digest(&mut self) -> Option<(Digest, bool)> {
-        let first_sum = self.word()?;
-        let flag = self.byte()?;
-        let inputs = if flag == 0 { None } else { Some(self.word()?) };
-        let is_marked = flag == MARK && !predates_windows();
-        let outputs = if is_marked { !first_sum } else { first_sum };
-        Some((Digest { outputs, inputs }, is_marked))
-    }
-
-    fn seq(&mut self) -> Option<ParticipantSeq> {
-        self.word().map(ParticipantSeq::new)
-    }
-
-    fn order(&mut self) -> Option<OrderNo> {
-        self.word().map(OrderNo::new)
-    }
-
-    fn text(self) -> Option<String> {
-        String::from_utf8(self.0.to_vec()).ok()
-    }
+/// Reads a digest, and whether it is marked.
+fn read_digest(fields: &mut Fields<'_>) -> Option<(Digest, bool)> {
+    let first_sum = fields.word()?;
+    let flag = fields.byte()?;
+    let inputs = if flag == 0 { None } else { Some(fields.word()?) };
+    let is_marked = flag == MARK && !predates_windows();
+    let outputs = if is_marked { !first_sum } else { first_sum };
+    Some((Digest { outputs, inputs }, is_marked))
 }
 
 #[cfg(test)]
@@ -414,7 +344,7 @@ mod tests {
     use ordain_types::DATA_MAX;
 
     use super::*;
-    use crate::service::window::{Answer, AssumedVerdicts, ENTRIES_BYTES_MAX, Entry};
+    use crate::service::vote::window::{Answer, AssumedVerdicts, ENTRIES_BYTES_MAX, Entry};
 
     const CALL: CallNo = CallNo { seq: ParticipantSeq::new(8), order: OrderNo::new(9) };
     const DIGEST: Digest = Digest { outputs: 10, inputs: Some(11) };

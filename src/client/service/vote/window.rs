@@ -6,10 +6,10 @@
 //! **Limits**: [`ENTRIES_BYTES_MAX`] bytes of entries, and [`YES_MAX`] calls.
 use ordain_types::{NodeId, OrderNo, ParticipantSeq};
 
-use super::vote::{CallNo, Fields, VERDICT_MAX, YES_MAX, hash, put_words};
+use super::fields::{CallNo, Fields, VERDICT_MAX, YES_MAX, hash, put_words};
 
 /// What remains of a transaction beside the longest head of a message.
-pub(super) const ENTRIES_BYTES_MAX: usize = 900;
+pub(crate) const ENTRIES_BYTES_MAX: usize = 900;
 
 /// The bits of an entry's first byte. The lowest two are the kind of its answer.
 const KIND: u8 = 0b11;
@@ -23,7 +23,7 @@ const HAS_ASSUMED_VERDICTS: u8 = 1 << 4;
 
 /// What a shard says to a shared call.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(crate) enum Answer {
     /// The function has succeeded. Its effects are not kept if another shard is expected to decline.
     Yes { digest: u64, verdict: Option<Vec<u8>>, is_kept: bool },
     /// The function has declined, with this text.
@@ -34,11 +34,11 @@ pub(super) enum Answer {
 
 impl Answer {
     /// Whether the trial has gone on as if the call had succeeded.
-    pub(super) const fn assumes_success(&self) -> bool {
+    pub(crate) const fn assumes_success(&self) -> bool {
         matches!(self, Self::Yes { is_kept: true, .. })
     }
 
-    pub(super) fn verdict(&self) -> Option<&[u8]> {
+    pub(crate) fn verdict(&self) -> Option<&[u8]> {
         match self {
             Self::Yes { verdict, .. } => verdict.as_deref(),
             Self::Decline(_) | Self::Abstention => None,
@@ -48,7 +48,7 @@ impl Answer {
 
 /// The verdicts that a function was given before their votes had counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct AssumedVerdicts {
+pub(crate) struct AssumedVerdicts {
     /// A bit for each shard that has given one, by its index among the window's shards.
     givers: u64,
     hash: u64,
@@ -56,7 +56,7 @@ pub(super) struct AssumedVerdicts {
 
 impl AssumedVerdicts {
     /// Those that `verdict_of` finds for the window's `shards`.
-    pub(super) fn of<'a>(shards: &[NodeId], verdict_of: impl Fn(NodeId) -> Option<&'a [u8]>) -> Self {
+    pub(crate) fn of<'a>(shards: &[NodeId], verdict_of: impl Fn(NodeId) -> Option<&'a [u8]>) -> Self {
         let mut givers = 0;
         let mut bytes = Vec::new();
         for (index, shard) in shards.iter().enumerate() {
@@ -68,12 +68,12 @@ impl AssumedVerdicts {
         if givers == 0 { Self::default() } else { Self { givers, hash: hash(&bytes) } }
     }
 
-    pub(super) fn has_verdict_of(&self, shard: NodeId, shards: &[NodeId]) -> bool {
+    pub(crate) fn has_verdict_of(&self, shard: NodeId, shards: &[NodeId]) -> bool {
         shards.binary_search(&shard).is_ok_and(|index| self.givers & (1 << index) != 0)
     }
 
     /// Whether each of them is the one that `verdict_of` finds.
-    pub(super) fn hold<'a>(&self, shards: &[NodeId], verdict_of: impl Fn(NodeId) -> Option<&'a [u8]>) -> bool {
+    pub(crate) fn hold<'a>(&self, shards: &[NodeId], verdict_of: impl Fn(NodeId) -> Option<&'a [u8]>) -> bool {
         let was_assumed = |shard| self.has_verdict_of(shard, shards);
         *self == Self::of(shards, |shard| verdict_of(shard).filter(|_| was_assumed(shard)))
     }
@@ -81,25 +81,25 @@ impl AssumedVerdicts {
 
 /// A shard's vote on one shared call, and on the local calls before it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Entry {
-    pub(super) call: CallNo,
+pub(crate) struct Entry {
+    pub(crate) call: CallNo,
     /// The digest of the local calls since the previous entry, if there are any.
-    pub(super) local_digest: Option<u64>,
-    pub(super) answer: Answer,
-    pub(super) assumed: AssumedVerdicts,
+    pub(crate) local_digest: Option<u64>,
+    pub(crate) answer: Answer,
+    pub(crate) assumed: AssumedVerdicts,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Window {
+pub(crate) struct Window {
     /// How many entries its author can put into a window, by the space and the time that this one has taken.
-    pub(super) capacity: u8,
+    pub(crate) capacity: u8,
     /// At least one. The first has no local calls before it.
-    pub(super) entries: Vec<Entry>,
+    pub(crate) entries: Vec<Entry>,
 }
 
 impl Entry {
     /// The bytes that it takes after the entry for `previous`.
-    pub(super) fn encoded_len(&self, previous: Option<CallNo>) -> usize {
+    pub(crate) fn encoded_len(&self, previous: Option<CallNo>) -> usize {
         let mut bytes = Vec::new();
         self.encode(previous.unwrap_or(self.call.before()), &mut bytes);
         bytes.len()
@@ -184,21 +184,21 @@ impl Entry {
 }
 
 impl Window {
-    pub(super) fn first_call(&self) -> CallNo {
+    pub(crate) fn first_call(&self) -> CallNo {
         self.entries[0].call
     }
 
-    pub(super) fn last_call(&self) -> CallNo {
+    pub(crate) fn last_call(&self) -> CallNo {
         self.entries[self.entries.len() - 1].call
     }
 
-    pub(super) fn entry_on(&self, order: OrderNo) -> Option<&Entry> {
+    pub(crate) fn entry_on(&self, order: OrderNo) -> Option<&Entry> {
         let index = self.entries.binary_search_by_key(&order, |entry| entry.call.order).ok()?;
         Some(&self.entries[index])
     }
 
     /// Writes what follows the first call in its message.
-    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         out.push(self.capacity);
         put_varint(out, self.entries.len() as u64);
         let mut previous = self.first_call().before();
@@ -208,7 +208,7 @@ impl Window {
         }
     }
 
-    pub(super) fn decode(first: CallNo, mut fields: Fields<'_>) -> Option<Self> {
+    pub(crate) fn decode(first: CallNo, mut fields: Fields<'_>) -> Option<Self> {
         let capacity = fields.byte()?;
         let mut previous = first.before();
         let mut entries = Vec::new();
