@@ -86,9 +86,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         out::note(format_args!("ordain: {trace}: the last line is cut short, and left out"));
     }
     if args.json {
-        out::line(json(&report, others))?;
+        out::before_verdict(out::line(json(&report, others)))?;
     } else {
-        out::text(text_among(&report, others))?;
+        out::before_verdict(out::text(text_among(&report, others)))?;
     }
     Ok(if is_proved(&report, others) { Status::Done } else { Status::No }.into())
 }

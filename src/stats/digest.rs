@@ -207,6 +207,8 @@ pub const ROWS: &[(&str, &str)] = &[
     ("order", "standstill_participant"),
     ("order", "standstill_s"),
     ("order", "standstill_listens"),
+    ("house", "peer_left"),
+    ("order", "peer_unverified"),
 ];
 
 /// Packs the metrics of a running server.

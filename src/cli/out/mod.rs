@@ -52,6 +52,15 @@ pub fn text(text: impl fmt::Display) -> Result<(), Broken> {
     write_stdout(&plain(&text.to_string(), &['\t', '\n']))
 }
 
+/// Passes on the result of a write, for a command whose exit status is a verdict. A reader that has gone must not
+/// turn that verdict into a success.
+pub(crate) fn before_verdict(written: Result<(), Broken>) -> Result<(), Broken> {
+    match written {
+        Err(Broken::Closed) => Ok(()),
+        other => other,
+    }
+}
+
 /// Writes one line to stderr: a warning, progress, what was done. If nobody can read it, it is dropped.
 pub fn note(text: impl fmt::Display) {
     write_stderr(&plain(&text.to_string(), &['\t']));

@@ -21,7 +21,7 @@ use super::background::Background;
 use super::condition::is_live;
 use super::report::Report;
 use super::report::parts::Moment;
-use super::verdict::absence::hearer;
+use super::verdict::absence::{hearer, mark_departed};
 use super::verdict::{Verdict, refused_sends};
 use super::{keys, other_instances, remote};
 use crate::error::{Error, Status};
@@ -141,6 +141,7 @@ impl Source {
         let mut seen = self.reports();
         if seen.is_cluster {
             super::journal::discount_memory(&mut seen.servers);
+            mark_departed(&mut seen.servers);
         }
         seen
     }

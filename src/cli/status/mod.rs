@@ -79,6 +79,8 @@ unknown:
                  reaches too few others; lost: too many servers lost their
                  state, see `ordain restore --help`
   running        null: it did not answer, and its process cannot be seen here
+  ended          how it ended; drained: gracefully. Of a server that does not
+                 answer, the others tell that it has left and has not rejoined
   frozen         its process exists, its stats file is over a second old, and
                  it has not answered; paused: it is stopped, as by SIGSTOP
   unwritten_ms   for a server that was queried: the time since it last wrote
@@ -284,9 +286,10 @@ fn check(source: &Source, service_trouble: ServiceTrouble, json: bool) -> Result
     if json {
         let orders = verdict.orders();
         let may_stop = verdict.status == Status::Done;
-        out::line(json!({"exit": verdict.status as u8, "orders": orders, "well": may_stop, "why": verdict.line}))?;
+        let object = json!({"exit": verdict.status as u8, "orders": orders, "well": may_stop, "why": verdict.line});
+        out::before_verdict(out::line(object))?;
     } else {
-        out::line(&verdict.line)?;
+        out::before_verdict(out::line(&verdict.line))?;
     }
     Ok(verdict.status.into())
 }

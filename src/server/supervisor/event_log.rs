@@ -181,6 +181,7 @@ impl EventLog {
         if let Event::Entered { epoch, step: Some(step), .. } = event {
             stats.changed(epoch, step);
         }
+        note_departure(event, stats);
         if let Some(mark) = plot_mark(event) {
             stats.log_event(mark);
         }
@@ -232,6 +233,18 @@ impl EventLog {
         let count = self.count.entry(kind).or_default();
         *count += 1;
         *count <= ALIKE_MAX
+    }
+}
+
+/// Publishes which servers have left gracefully. On another host, `ordain status` has no other way to know.
+fn note_departure(event: Event, stats: &StatsFile) {
+    let peer_left = &stats.block().peer_left;
+    match event {
+        Event::Left { server, .. } => peer_left[server.index()].set(1),
+        Event::Opened { server, .. } | Event::Closed { server, .. } | Event::SetAside { server, .. } => {
+            peer_left[server.index()].set(0);
+        }
+        _ => {}
     }
 }
 

@@ -472,6 +472,8 @@ blocks! {
         client_send_errno: Gauge, "";
         /// The destination of the latest such send to a client, as an IPv6 address and a port.
         client_send_to: Gauge of ADDRESS, "";
+        /// 1 for each server that has left gracefully, and has not rejoined since.
+        peer_left: Gauge of SERVERS, "";
     }
 }
 

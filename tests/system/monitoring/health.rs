@@ -12,11 +12,12 @@ use ordain_server::supervisor::prometheus::CONNECTIONS_MAX;
 use serde_json::Value;
 
 use crate::support::load::Load;
+use crate::support::network::{in_own_network, lose};
 use crate::support::probes::{check, get, metrics_port, wait_check};
 use crate::support::service_manager::Manager;
-use crate::support::status::{of, wait_status};
+use crate::support::status::{of, wait_all_safe, wait_status};
 use crate::support::{
-    Cluster, RawClient, Reply, Running, STEADY, free_ports, keep_checking, ordain, wait_for, wait_until,
+    Cluster, RawClient, Reply, Running, STEADY, free_ports, keep_checking, keys, ordain, wait_for, wait_until,
 };
 use crate::untested::not_tested;
 
@@ -339,4 +340,43 @@ fn idle_and_slow_connections_keep_no_scrape_waiting() {
     assert!(evicted() > before);
     let descriptors = fs::read_dir(format!("/proc/{}/fd", cluster.pid(1))).unwrap().count();
     assert!(descriptors < 2 * CONNECTIONS_MAX, "{descriptors} descriptors for {} connections", open.len());
+}
+
+/// Linux limits the ICMP errors that tell of a closed port, so a stopped server may be as silent as an unreachable one.
+#[test]
+fn a_silent_server_is_called_stopped_only_while_its_peers_know_that() {
+    in_own_network(|network| {
+        let mut cluster = Cluster::start_with(3, &[LAPTOP, STEADY]);
+        assert_eq!(run(&mut keys::command(&cluster, "keygen --config ordain.toml --monitor watch watch.key")).0, 0);
+        // With a monitor's key, no stats file is read, as on another host.
+        let wait_said = |cluster: &Cluster, words: &str| {
+            wait_for(words, || {
+                let (_, text) = run(&mut keys::command(cluster, "status --config ordain.toml --key watch.key"));
+                text.contains(words).then_some(text)
+            })
+        };
+        let silence = format!("udp dport {}", cluster.client_address(3).port());
+        wait_all_safe(&cluster);
+        assert_eq!(cluster.terminate(3).code(), Some(0));
+        lose(&silence);
+        let text = wait_said(&cluster, "server 3 was stopped, and has not rejoined: start it again");
+        assert!(text.contains("\n3      stopped") && !text.contains("cluster key"), "{text}");
+
+        network.heal();
+        cluster.spawn(3, &[]);
+        wait_said(&cluster, "any one server may be stopped");
+        cluster.kill(3);
+        lose(&silence);
+        let text = wait_said(&cluster, "server 3 does not answer: no other server hears it either");
+        assert!(!text.contains("cluster key"), "{text}");
+    });
+}
+
+#[test]
+fn a_failed_check_fails_even_if_nobody_reads_its_line() {
+    let cluster = Cluster::prepare(1, &[LAPTOP]);
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let status = keys::command(&cluster, "status --config ordain.toml --check").stdout(writer).status().unwrap();
+    assert_eq!(status.code(), Some(69));
 }

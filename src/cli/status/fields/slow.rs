@@ -71,6 +71,8 @@ impl SlowServer {
                 "it cannot keep up, so the spare vote is given up: stop no other server (see slow.keep)"
             }
         };
-        format!("server {id} {state}: {}{response}, and {follows}", self.slow.words())
+        // The network is blamed for lack of evidence against the host, which is no proof.
+        let doubt = if self.is_host() { "" } else { "; if its network is sound, check its host" };
+        format!("server {id} {state}: {}{response}, and {follows}{doubt}", self.slow.words())
     }
 }

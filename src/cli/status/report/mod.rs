@@ -79,7 +79,7 @@ pub struct Report {
     pub second_process: Option<SecondProcess>,
     /// Its process, on its own host; null of a server that was asked.
     pub pid: Option<u64>,
-    /// How it ended, if it said so: null of a server that runs or was killed.
+    /// How it ended, if it said so in its stats file or to its peers: null of a server that runs or was killed.
     pub ended: Option<&'static str>,
     /// When it started, in ms since 1970.
     pub started_unix_ms: Option<u64>,

@@ -3,6 +3,8 @@
 //! **Not here**: what follows for the cluster ([`super`]).
 use std::collections::BTreeSet;
 
+use ordain_stats::metrics::Ended;
+
 use crate::flags::instance;
 use crate::status::condition::{is_live, of_order};
 use crate::status::report::Report;
@@ -13,6 +15,8 @@ pub(crate) enum Absence {
     Frozen,
     Stale,
     Stopped,
+    /// It does not answer, and its peers saw it stop. It may have been started since, out of everybody's reach.
+    Left,
     Defect,
     Killed,
     Down,
@@ -33,6 +37,7 @@ impl Absence {
             (Some(false), Some(_), _) => Self::Defect,
             (Some(false), None, _) => Self::Killed,
             (None, _, Some("port_closed")) => Self::Down,
+            (None, Some(_), Some("no_answer")) => Self::Left,
             (None, _, Some("starting")) => Self::Starting,
             (None, _, Some("older_version")) => Self::Older,
             (None, _, Some("no_key")) => Self::NotAsked,
@@ -57,7 +62,7 @@ impl Absence {
         match self {
             Self::Frozen => "frozen",
             Self::Stale => "stale",
-            Self::Stopped => "stopped",
+            Self::Stopped | Self::Left => "stopped",
             Self::Defect => "defect",
             Self::Killed => "killed",
             Self::Down => "down",
@@ -75,16 +80,50 @@ impl Absence {
             Self::Frozen => "stands still, because its process is paused",
             Self::Stale => "has a stats file that is out of date, which may be the fault of its disk alone",
             Self::Stopped => "was stopped",
+            Self::Left => "was stopped, and has not rejoined",
             Self::Defect => "ended by a defect",
             Self::Killed => "was killed",
-            Self::Down => "is down: nobody listens at its client port",
+            Self::Down => "is down: its client port is closed, or a firewall rejects it",
             Self::Starting => "is starting, and still reads or allocates its journal",
             Self::Older => "runs an older version, which does not report its status",
-            Self::NotAsked => "was not asked, because the cluster key is missing",
+            Self::NotAsked => "was not asked, because the cluster key is missing or unusable",
             Self::Foreign => "answers for another instance",
-            Self::Silent => "does not answer, since it is not reached or has another cluster key",
+            Self::Silent => "does not answer",
         }
     }
+}
+
+/// Notes in the report of each silent server whether its peers saw it stop.
+///
+/// A closed port would show that it has ended. But Linux limits how often a host says so, and the probes of the other
+/// servers use that up.
+pub(crate) fn mark_departed(servers: &mut [Report]) {
+    for index in 0..servers.len() {
+        let Some(id) = servers[index].id else { continue };
+        let has_left = servers.iter().any(|peer| said_of(peer, "house", "peer_left", id) == Some(1));
+        if has_left && Absence::of(&servers[index]) == Absence::Silent && !is_heard(id, servers) {
+            servers[index].ended = Some(Ended::Drained.name());
+        }
+    }
+}
+
+/// The element for server `id` of a live peer's metric.
+fn said_of(peer: &Report, block: &str, name: &str, id: u64) -> Option<u64> {
+    if !is_live(peer) {
+        return None;
+    }
+    peer.metrics.get(block)?.get(name)?.get(id.to_string())?.as_u64()
+}
+
+/// Whether a live server hears server `id`, even if only one way.
+pub(super) fn is_heard(id: u64, all: &[Report]) -> bool {
+    let mut peers = all.iter().filter(|server| is_live(server)).flat_map(|server| &server.peers);
+    peers.any(|peer| peer.id == id && peer.heard.is_some_and(|ms| ms < 1_000.0))
+}
+
+/// The id of a live server that has had datagrams from the address of server `id` which it could not verify.
+pub(super) fn doubter(id: u64, all: &[Report]) -> Option<u64> {
+    all.iter().find(|peer| said_of(peer, "order", "peer_unverified", id).is_some_and(|count| count > 0))?.id
 }
 
 /// Describes the server of another instance that answers at this one's address, if there is one.

@@ -21,7 +21,7 @@ const GONE_FOR_GOOD: &str = "if those disks are gone for good, see `ordain resto
 /// Why too little is known of most servers.
 pub(super) fn why_unknown(servers: &[Report]) -> String {
     if servers.iter().all(|server| Absence::of(server) == Absence::Silent) {
-        return format!("no server answers; {CHECK_REACHABILITY}; a revoked key gets no answer either");
+        return format!("no server answers; if they run, {CHECK_REACHABILITY}; a revoked key gets no answer either");
     }
     if servers.iter().filter(|server| is_older(server)).count() >= majority_of(servers.len()) {
         return "most servers run an older version, which does not report its status; run `ordain status` on their own hosts"
@@ -96,7 +96,8 @@ fn too_few_fix(servers: &[Report]) -> &'static str {
         "start those that do not run, and stop none that does; if too few remember the order, their logs will say how to begin a \
          new one"
     } else {
-        "check their hosts and the network, continue those that are paused, and start those that have died"
+        "check their hosts and the network, continue those that are paused, and start those that have died; a server \
+         that runs says in its log if it cannot verify the others' datagrams"
     }
 }
 
@@ -154,7 +155,10 @@ pub(super) fn why_not(servers: &[Report]) -> String {
         return disks;
     }
     if let Some(missing) = missing_at_the_start(servers) {
-        return format!("no cluster has formed yet: it takes all its servers; start {missing}, too");
+        let may_run = servers.iter().any(|server| !is_live(server) && !Absence::of(server).has_ended());
+        let otherwise =
+            if may_run { "; if all run, check the network between them, and their cluster keys" } else { "" };
+        return format!("no cluster has formed yet: it takes all its servers; start {missing}, too{otherwise}");
     }
     let live = servers.iter().filter(|server| is_live(server)).count();
     let needed = majority_of(servers.len());

@@ -430,3 +430,25 @@ fn a_cluster_that_may_have_its_state_on_disk_is_started_first() {
     let (_, line) = said(&[1, 2, 3].map(stopped));
     assert!(line.contains("start them: after a clean stop") && !line.contains("new-instance"), "{line}");
 }
+
+#[test]
+fn a_silent_server_gets_only_a_cause_that_its_peers_have_seen() {
+    let line = |heard: f64, block: &str, metric: &str| {
+        let mut servers = [up(1, "member"), up(2, "member"), Report::unavailable(3, 3, "no_answer")];
+        for server in &mut servers[..2] {
+            server.peers[1].heard = Some(heard);
+            server.peers[1].one_way_fault = (heard < 1_000.0).then_some(true);
+            server.metrics.insert(block.to_owned(), serde_json::json!({ metric: { "2": 0, "3": 1 } }));
+        }
+        absence::mark_departed(&mut servers);
+        said(&servers).1
+    };
+    for (line, words, names_key) in [
+        (line(5e3, "house", "peer_left"), "server 3 was stopped, and has not rejoined: start it again", false),
+        (line(5e3, "house", "other"), "server 3 does not answer: no other server hears it either", false),
+        (line(5e3, "order", "peer_unverified"), "server 1 could not verify", true),
+        (line(3.0, "house", "peer_left"), "server 3 does not answer: it runs, since another server hears it", false),
+    ] {
+        assert!(line.contains(words) && line.contains("cluster key") == names_key, "{line}");
+    }
+}

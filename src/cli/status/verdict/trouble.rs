@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ordain_stats::warnings::{DISK_STALL, rollback};
 
-use super::absence::{Absence, CHECK_THIS_HOST, foreign, heard_by};
+use super::absence::{Absence, CHECK_THIS_HOST, doubter, foreign, heard_by, is_heard};
 use crate::status::condition::{is_copying, is_heir, is_live, is_older, of_order, slowness};
 use crate::status::journal::{bad_disks, is_on, lost_vote, named};
 use crate::status::report::Report;
@@ -78,7 +78,7 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
     }
     if is_heir(server) {
         return Some(format!(
-            "server {id} has read the order from its disk, and catches up: it counts again in a moment"
+            "server {id} has read the order from its disk, and catches up: it counts again in a moment; if not, read its log"
         ));
     }
     let weakness = of_weak(id, server, all);
@@ -92,7 +92,7 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
         }
     }
     match server.state {
-        Some("learner") => Some(format!("server {id} catches up: it counts again in a moment")),
+        Some("learner") => Some(format!("server {id} catches up: it counts again in a moment; if not, read its log")),
         Some("draining") => Some(format!("server {id} is being stopped")),
         Some("lost") => Some(format!("server {id} has lost its instance: its log says what to do")),
         _ if is_copying(server) => {
@@ -152,6 +152,9 @@ fn of_absent(id: u64, server: &Report, all: &[Report]) -> String {
     if let Some(by) = heard_by {
         return format!("server {id} does not answer here, though server {by} hears it: {CHECK_THIS_HOST}");
     }
+    if matches!(absence, Absence::Silent | Absence::Left) {
+        return of_silent(id, absence, all);
+    }
     let fix = match absence {
         Absence::Frozen => "continue it (SIGCONT)",
         Absence::Stale => "it does not answer either, so check whether its host is overloaded or its container paused",
@@ -159,6 +162,24 @@ fn of_absent(id: u64, server: &Report, all: &[Report]) -> String {
         _ => "check its host and the network, and start it again if it has died",
     };
     format!("server {id} {}: {fix}", absence.words())
+}
+
+/// Describes a server from which nothing has come. Silence has many causes, so only those with evidence are named.
+fn of_silent(id: u64, absence: Absence, all: &[Report]) -> String {
+    let advice = if is_heard(id, all) {
+        "it runs, since another server hears it, so check the network towards it".to_owned()
+    } else if absence == Absence::Left {
+        "start it again; if it runs already, read its log".to_owned()
+    } else if let Some(doubter) = doubter(id, all) {
+        format!(
+            "check whether it runs, and whether it has another cluster key, since server {doubter} could not verify \
+             some of its datagrams"
+        )
+    } else {
+        "no other server hears it either, so start it again if it has died, and otherwise check its host and its network"
+            .to_owned()
+    };
+    format!("server {id} {}: {advice}", absence.words())
 }
 
 /// Describes a server that is behind although its datagrams arrive, while the others do not count on it.
