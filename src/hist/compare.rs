@@ -112,7 +112,7 @@ pub fn measures(before: &[Log], after: &[Log]) -> Vec<Measure> {
 pub fn measures_and_left_out(before: &[Log], after: &[Log]) -> (Vec<Measure>, Vec<LeftOut>) {
     let all = || before.iter().chain(after);
     let tags: BTreeSet<Option<String>> =
-        all().flat_map(|log| log.series.iter().map(|series| series.tag.clone())).collect();
+        all().flat_map(|log| log.latencies().map(|series| series.tag.clone())).collect();
     let mut found = Vec::new();
     let mut left_out = Vec::new();
     for tag in tags {

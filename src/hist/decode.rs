@@ -7,15 +7,18 @@
 //! | V2 | as V1 | zigzag LEB128; a negative number is a run of zeros |
 //!
 //! **Why rewritten as V2.** All three have the same buckets, and the crate reads only V2.
+//! **Why the ratio is ignored.** It concerns only a histogram of doubles, which has a cookie of its own. So the other
+//! readers ignore it too, and some writers put nonsense there.
 //! **Limits.** Histograms of floating-point values are refused by name: nothing says what their unit is.
 
 use std::io::Read as _;
+use std::ops::Range;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
-use flate2::read::ZlibDecoder;
+use flate2::bufread::{DeflateDecoder, ZlibDecoder};
 use hdrhistogram::Histogram;
-use hdrhistogram::serialization::Deserializer;
+use hdrhistogram::serialization::{DeserializeError, Deserializer};
 
 /// The row ends before its histogram does.
 pub(super) const SHORT: &str = "the histogram is cut short: copy the log again, or delete this line";
@@ -32,6 +35,9 @@ const V1: u32 = 0x1c84_9301;
 const V2: u32 = 0x1c84_9303;
 /// The bits of a cookie that hold the size of a word.
 const WORD_BITS: u32 = 0xf0;
+/// Where the header of V2 has the ends of its range.
+const LOWEST: Range<usize> = 16..24;
+const HIGHEST: Range<usize> = 24..32;
 /// The cookies of a `DoubleHistogram`, plain and compressed.
 const DOUBLES: [u32; 2] = [0x0c72_124e, 0x0c72_124f];
 /// More than a histogram of five digits with a value in every bucket takes.
@@ -59,25 +65,40 @@ pub(super) fn histogram(field: &str, deserializer: &mut Deserializer) -> Result<
     let cookie = word(&mut rest)?;
     // The cookie of a version's compressed form is one more than that of its plain form.
     let is_compressed = [V0 + 1, V1 + 1, V2 + 1].contains(&(cookie & !WORD_BITS));
-    let v2 = if is_compressed {
+    let mut v2 = if is_compressed {
         let len = word(&mut rest)?;
-        let mut plain = Vec::new();
-        let compressed = take(&mut rest, len as usize)?;
-        ZlibDecoder::new(compressed).take(BYTES_MAX).read_to_end(&mut plain).map_err(|_| DAMAGED)?;
+        let plain = inflate(take(&mut rest, len as usize)?).ok_or(DAMAGED)?;
         // All compressed bytes were there, so a histogram that ends early was not cut.
         as_v2(&plain).map_err(|what| if what == SHORT { DAMAGED } else { what })?
     } else {
         as_v2(&bytes)?
     };
-    let histogram: Histogram<u64> = deserializer.deserialize(&mut v2.as_slice()).map_err(|_| DAMAGED)?;
-    if histogram.len() > COUNT_MAX { Err(DAMAGED) } else { Ok(histogram) }
+    let mut decoded = deserializer.deserialize::<u64, _>(&mut v2.as_slice());
+    if matches!(decoded, Err(DeserializeError::EncodedArrayTooLong)) {
+        // A histogram that has resized itself may still state its first range. The buckets do not depend on that.
+        v2[HIGHEST].copy_from_slice(&i64::MAX.to_be_bytes());
+        decoded = deserializer.deserialize(&mut v2.as_slice());
+    }
+    decoded.ok().filter(|histogram| histogram.len() <= COUNT_MAX).ok_or(DAMAGED)
+}
+
+/// Unpacks a zlib stream; `None` if it is damaged.
+fn inflate(compressed: &[u8]) -> Option<Vec<u8>> {
+    const ZLIB_HEADER_BYTES: usize = 2;
+    let mut plain = Vec::new();
+    if ZlibDecoder::new(compressed).take(BYTES_MAX).read_to_end(&mut plain).is_ok() {
+        return Some(plain);
+    }
+    // The library for .NET writes no checksum. If anything does follow the data, it is a checksum that has failed.
+    plain.clear();
+    let mut rest = compressed.get(ZLIB_HEADER_BYTES..)?;
+    DeflateDecoder::new(&mut rest).take(BYTES_MAX).read_to_end(&mut plain).ok()?;
+    rest.is_empty().then_some(plain)
 }
 
 /// Rewrites an uncompressed histogram of any version as V2.
 fn as_v2(mut rest: &[u8]) -> Result<Vec<u8>, &'static str> {
     const RANGE_BYTES: usize = 20;
-    // The factor from stored integers to values. Only a histogram of doubles has another.
-    let ratio = 1_f64.to_be_bytes();
     let cookie = word(&mut rest)?;
     let word_bytes = (cookie & WORD_BITS) as usize >> 4;
     let (range, counts) = match cookie & !WORD_BITS {
@@ -95,9 +116,7 @@ fn as_v2(mut rest: &[u8]) -> Result<Vec<u8>, &'static str> {
             let len = word(&mut rest)?;
             let shift = word(&mut rest)?;
             let range = take(&mut rest, RANGE_BYTES)?;
-            if take(&mut rest, 8)? != ratio {
-                return Err(DOUBLE);
-            }
+            let _ratio = take(&mut rest, 8)?;
             let counts = take(&mut rest, len as usize)?;
             match version {
                 // V2 lists the counts by value, wherever a shift has put them in memory.
@@ -109,8 +128,14 @@ fn as_v2(mut rest: &[u8]) -> Result<Vec<u8>, &'static str> {
         _ => return Err(if DOUBLES.contains(&cookie) { DOUBLE } else { UNKNOWN }),
     };
     let len = u32::try_from(counts.len()).map_err(|_| DAMAGED)?;
-    // The header: V2's cookie, which has 1 in its `WORD_BITS`, the length, a shift of 0, the range and the ratio.
-    Ok([&(V2 | 0x10).to_be_bytes(), &len.to_be_bytes(), &[0; 4], range, &ratio, &counts].concat())
+    // The header: V2's cookie, which has 1 in its `WORD_BITS`, the length, a shift of 0, the range and a ratio of 1.
+    let mut v2 =
+        [&(V2 | 0x10).to_be_bytes(), &len.to_be_bytes(), &[0; 4], range, &1_f64.to_be_bytes(), &counts].concat();
+    // Some writers allow a lowest value of 0, which gives the same buckets as 1.
+    if number(&v2[LOWEST]) == 0 {
+        v2[LOWEST].copy_from_slice(&1_u64.to_be_bytes());
+    }
+    Ok(v2)
 }
 
 /// Rewrites counts in words of a fixed size as zigzag LEB128, without the zeros at the end.

@@ -1,7 +1,8 @@
 //! The words for what happens to servers, and the choice of one event among several reports of it.
 //!
 //! Every server logs each epoch change, first by its reason and then by the servers that it concerns. A load logs
-//! what it notices itself, since it usually runs where no server's log is.
+//! what it does itself, since it usually runs where no server's log is. It cannot tell a dead server from a lossy link,
+//! so its events claim nothing about the server.
 //! **Limits.** Reports of one event are recognised among the 64 before and after it.
 //! **Not here**: drawing ([`super::plot`]).
 
@@ -31,7 +32,7 @@ pub enum Change {
     SetAside,
     /// It takes part in ordering again.
     Back,
-    /// A load has turned from it.
+    /// A load has turned from it, whether the server or the network was at fault.
     StoppedServing,
     /// A load uses it again.
     ServesAgain,
@@ -48,7 +49,8 @@ impl Change {
         Self::ServesAgain,
     ];
 
-    /// Stored logs have these words, and are understood by them.
+    /// Stored logs have these words after the server, and are understood by them. Only loads of 0.1.4 and earlier have
+    /// written the last two.
     const fn words(self) -> &'static str {
         match self {
             Self::Started => "started",
@@ -64,7 +66,24 @@ impl Change {
     /// The text of the event.
     #[must_use]
     pub fn of(self, server: u8) -> String {
-        format!("server {server} {}", self.words())
+        self.sentence(&format!("server {server}"))
+    }
+
+    /// The same with `servers` such as `server 3` or `servers 1 and 3`.
+    fn sentence(self, servers: &str) -> String {
+        match self.words_of_load() {
+            Some(words) => format!("{words} {servers}"),
+            None => format!("{servers} {}", self.words()),
+        }
+    }
+
+    /// The words before the server, if this is something that a load has done.
+    const fn words_of_load(self) -> Option<&'static str> {
+        match self {
+            Self::StoppedServing => Some("the load failed over from"),
+            Self::ServesAgain => Some("the load returned to"),
+            _ => None,
+        }
     }
 
     /// The text of the event, if it began an epoch.
@@ -106,7 +125,9 @@ impl Event {
     /// Finds the epoch and the subject of a report. A bare reason, such as `drain`, is reworded as a sentence.
     fn parse(at: Timestamp, text: String) -> Self {
         let Some((epoch, rest)) = split_epoch(&text) else {
-            return Self { at, epoch: None, subject: subject(&text), text };
+            // The logs of earlier loads get today's words, which claim no more than the load knew.
+            let subject = subject(&text);
+            return Self { at, epoch: None, subject, text: subject.map_or(text, |(server, change)| change.of(server)) };
         };
         let subject = subject(rest);
         let reworded = Change::of_reason(rest).map(|change| format!("epoch {epoch}: a server {}", change.words()));
@@ -150,6 +171,10 @@ fn split_epoch(text: &str) -> Option<(u64, &str)> {
 }
 
 fn subject(text: &str) -> Option<(u8, Change)> {
+    if let Some((words, server)) = text.split_once(" server ") {
+        let change = Change::ALL.into_iter().find(|change| change.words_of_load() == Some(words))?;
+        return Some((server.parse().ok()?, change));
+    }
     let (server, words) = text.strip_prefix("server ")?.split_once(' ')?;
     Some((server.parse().ok()?, Change::ALL.into_iter().find(|change| change.words() == words)?))
 }
@@ -190,8 +215,7 @@ pub(super) fn join_servers(events: &[(Timestamp, String)]) -> Vec<(Timestamp, St
         let (Some(change), Some((last, others @ [_, ..]))) = (change(text), servers.split_last()) else {
             return (*at, text.clone());
         };
-        let words = if change == Change::ServesAgain { "serve again" } else { change.words() };
-        (*at, format!("servers {} and {last} {words}", others.join(", ")))
+        (*at, change.sentence(&format!("servers {} and {last}", others.join(", "))))
     };
     events.chunk_by(together).map(join).collect()
 }
@@ -231,7 +255,7 @@ mod tests {
         let silent = "epoch 2: server 3 fell silent";
         let reports = [(0, "server 3 stopped serving"), (5, "epoch 2: suspected"), (6, silent), (2_500, silent)];
         assert_eq!(shown(&reports), [silent]);
-        assert_eq!(shown(&reports[..2]), ["server 3 stopped serving", "epoch 2: a server fell silent"]);
+        assert_eq!(shown(&reports[..2]), ["the load failed over from server 3", "epoch 2: a server fell silent"]);
         assert_eq!(shown(&[(0, "epoch 4: drain"), (1, "epoch 4: suspected")]), ["epoch 4: a server was stopped"]);
     }
 
@@ -240,7 +264,7 @@ mod tests {
         let reports = [
             (0, "epoch 2: server 3 fell silent"),
             (1, "epoch 2: server 4 fell silent"),
-            (2, "server 1 stopped serving"),
+            (2, "the load failed over from server 1"),
             (3, "epoch 3: server 3 is back"),
             (4, "epoch 4: server 3 fell silent"),
             (60_000, "epoch 2: server 3 fell silent"),
@@ -255,11 +279,12 @@ mod tests {
             (2_000, "epoch 3: server 3 is back"),
             (2_500, "server 3 serves again"),
             (4_000, "server 3 stopped serving"),
-            (4_001, "server 1 stopped serving"),
-            (6_000, "server 1 serves again"),
+            (4_001, "the load failed over from server 1"),
+            (6_000, "the load returned to server 1"),
             (6_001, "server 3 serves again"),
         ];
-        assert_eq!(shown(&reports)[2..], ["servers 1 and 3 stopped serving", "servers 1 and 3 serve again"]);
+        let joined = ["the load failed over from servers 1 and 3", "the load returned to servers 1 and 3"];
+        assert_eq!(shown(&reports)[2..], joined);
     }
 
     #[test]

@@ -6,6 +6,7 @@
 //! #[BaseTime: 1700000000.000 (seconds since epoch)]
 //! #[MaxValueDivisor: 1000000.000]
 //! "StartTimestamp","Interval_Length","Interval_Max","Interval_Compressed_Histogram"
+//! #[Load: rate=600 workload=sends]
 //! #[Run: began]
 //! #[Lost: refused=0 unanswered=12]
 //! Tag=answer,0.000,1.000,4.567,HISTFAAA...
@@ -15,20 +16,23 @@
 //!
 //! Values are nanoseconds, the third number of a row milliseconds; histograms are V2, deflated, in base64. Times count
 //! from `BaseTime`. `Tag=` is there in logs that hold several histograms for one time. `#[Lost: ..]` ([`losses`]),
-//! `#[Run: ..]` (`runs`) and `#[Event: SECONDS TEXT]` ([`events`]) are this project's own; other readers take them for
-//! comments. `Lost` may also have `waiting=N` for requests that have waited through the row, `incomplete` after a merge
-//! with a log that has no counts, and `unfinished` after a merge with a run that has no end.
+//! `#[Run: ..]` (`runs`), `#[Event: SECONDS TEXT]` ([`events`]) and the comments of [`about`] are this project's own;
+//! other readers skip them. `Lost` may also have `waiting=N` for requests that have waited through the row, `incomplete`
+//! after a merge with a log that has no counts, and `unfinished` after a merge with a run that has no end.
 //!
-//! **Files.** [`mod@write`] writes a log, [`read`] reads it row by row (`decode`: a row's histogram), [`series`] keeps
-//! the data for summaries and plots, `select` chooses a part by `time` and tag (`tee`: from a pipe),
+//! **Files.** [`mod@write`] writes a log, [`read`] reads it row by row (`decode`: a row's histogram; [`dialect`]: the
+//! habits of other programs), [`series`] keeps the data for summaries and plots,
+//! `select` chooses a part by `time` and tag (`tee`: from a pipe),
 //! [`merge`] merges logs, [`compare`] tests whether runs differ beyond noise, and [`plot`] draws them.
 //! [`percentiles`] has the rules for lost and for too few requests, and [`units`] prints a latency.
 //! **Limits.** Latencies up to an hour, to three digits.
 //! **Not here**: what is recorded (`workload::load`, `stats::metrics`).
 #![expect(clippy::missing_errors_doc, reason = "an internal crate")]
 
+pub mod about;
 pub mod compare;
 mod decode;
+pub mod dialect;
 pub mod events;
 pub mod losses;
 pub mod merge;
@@ -47,6 +51,9 @@ use hdrhistogram::Histogram;
 
 /// The largest latency that can be recorded: an hour.
 pub const LATENCY_NS_MAX: u64 = 3_600_000_000_000;
+
+/// The tag of the rows that hold the pauses of a load's own host. They are not requests.
+pub const HICCUPS: &str = "host_hiccups";
 
 /// An empty histogram of nanoseconds: three digits, up to [`LATENCY_NS_MAX`].
 ///

@@ -4,6 +4,7 @@
 //!
 //! **Why by the middle of a row.** Logs begin at different fractions of a second, and a histogram cannot be divided: a
 //! row belongs to the second that its middle lies in.
+//! **Longer rows**, which other programs write, count in the second in which they begin, and keep their length.
 //! **Limits.** Rows are merged as they are read. If a log's rows jump back in time, a second may get several rows.
 
 use std::collections::BTreeMap;
@@ -37,7 +38,7 @@ pub enum MergeError {
 /// The result of a merge.
 #[derive(Clone, Debug, Default)]
 pub struct Merged {
-    /// Values in the new log.
+    /// Latencies in the new log.
     pub count: u64,
     /// Logs whose last row was cut short.
     pub cut: Vec<PathBuf>,
@@ -49,6 +50,7 @@ pub struct Merged {
 /// A row that is not complete yet.
 struct PendingRow {
     histogram: Histogram<u64>,
+    length: Span,
     /// By the index of the source.
     losses: BTreeMap<usize, Losses>,
 }
@@ -90,13 +92,28 @@ pub fn merge(paths: &[PathBuf], out: File) -> Result<Merged, MergeError> {
 
 /// Merges what `readers` return into an empty file.
 pub fn merge_from(readers: Vec<Reader>, out: File) -> Result<Merged, MergeError> {
-    let merger = Merger::new(readers)?;
+    let mut merger = Merger::new(readers)?;
     let base = merger.base;
     let mut writer = Writer::begin(out, base)?;
-    merger.run(|item| match item {
-        Item::Row(row) => Ok(writer.row_with_losses(row.tag.as_deref(), row.start, ROW, &row.histogram, row.losses)?),
-        Item::Event(at, text) => Ok(writer.event(at.since(base), &text)?),
-    })
+    let merged = merger.run(|item| -> Result<(), MergeError> {
+        match item {
+            Item::Row(Row { tag, start, length, histogram, losses, .. }) => {
+                writer.row_with_losses(tag.as_deref(), start, length, &histogram, losses)?;
+            }
+            Item::Event(at, text) => writer.event(at.since(base), &text)?,
+        }
+        Ok(())
+    })?;
+    // A log has its remarks at its end, so they are known only now.
+    for about in merger.sources.iter().map(|source| source.reader.about()) {
+        for load in &about.loads {
+            writer.describe(load)?;
+        }
+        for remark in &about.remarks {
+            writer.remark(remark)?;
+        }
+    }
+    Ok(merged)
 }
 
 /// Merges what `readers` return, in memory.
@@ -126,12 +143,13 @@ struct Merger {
 impl Merger {
     fn new(readers: Vec<Reader>) -> Result<Self, ReadError> {
         let sources = readers.into_iter().map(Source::new).collect::<Result<Vec<_>, _>>()?;
-        let base = sources.iter().filter_map(Source::at).min().unwrap_or_default();
+        let earliest_rows = sources.iter().filter_map(|source| source.reader.earliest());
+        let base = sources.iter().filter_map(Source::at).chain(earliest_rows).min().unwrap_or_default();
         Ok(Self { sources, base, pending: PendingRows::new(), merged: Merged::default() })
     }
 
     /// Gives each merged row and each event to `put`.
-    fn run<E: From<ReadError>>(mut self, mut put: impl FnMut(Item) -> Result<(), E>) -> Result<Merged, E> {
+    fn run<E: From<ReadError>>(&mut self, mut put: impl FnMut(Item) -> Result<(), E>) -> Result<Merged, E> {
         while let Some(index) = self.next_source() {
             match self.sources[index].next.take() {
                 Some(Item::Row(row)) => {
@@ -156,7 +174,7 @@ impl Merger {
             put(Item::Row(row))?;
         }
         let cut = self.sources.iter().filter(|source| source.reader.is_cut());
-        Ok(Merged { cut: cut.map(|source| source.reader.path().to_owned()).collect(), ..self.merged })
+        Ok(Merged { cut: cut.map(|source| source.reader.path().to_owned()).collect(), ..self.merged.clone() })
     }
 
     /// The index of the source with the earliest row. Events go first, because a writer logs them before the row in
@@ -168,17 +186,21 @@ impl Merger {
     }
 
     fn pending_row(&mut self, second: u64, tag: Option<String>) -> &mut PendingRow {
-        let empty = || PendingRow { histogram: super::sum(), losses: BTreeMap::new() };
+        let empty = || PendingRow { histogram: super::sum(), length: ROW, losses: BTreeMap::new() };
         self.pending.entry((second, tag)).or_insert_with(empty)
     }
 
-    /// Adds a row of source `index` to the second in which its middle lies. A longer row counts as one second long.
+    /// Adds a row of source `index` to the second in which its middle lies.
     fn add(&mut self, index: usize, row: Row) {
         let middle = row.at.since(self.base).get().saturating_add(row.length.get().min(ROW.get()) / 2);
         let second = middle / ROW.get();
         self.sources[index].waiting.insert(row.tag.clone(), (second, row.losses.waiting));
         let sum = self.pending_row(second, row.tag);
         sum.histogram.add(&row.histogram).expect("a histogram that resizes takes any value");
+        // A row that is only a little longer than a second is one of a writer whose timer was late.
+        if row.length.get() >= ROW.get() * 3 / 2 {
+            sum.length = sum.length.max(row.length);
+        }
         let losses = sum.losses.entry(index).or_default();
         *losses = losses.then(row.losses);
     }
@@ -196,13 +218,15 @@ impl Merger {
     /// Takes the earliest pending row if it is before `second`, and counts it in the totals.
     fn take_row_before(&mut self, second: u64) -> Option<Row> {
         let first = self.pending.first_entry().filter(|first| first.key().0 < second)?;
-        let ((second, tag), PendingRow { histogram, losses }) = first.remove_entry();
+        let ((second, tag), PendingRow { histogram, length, losses }) = first.remove_entry();
         let losses: Losses = losses.into_values().sum();
-        self.merged.count += histogram.len();
+        if tag.as_deref() != Some(super::HICCUPS) {
+            self.merged.count += histogram.len();
+        }
         self.merged.losses = self.merged.losses.then(losses);
         let start = Span::new(second * ROW.get());
         let at = Timestamp::new(self.base.get().saturating_add(start.get()));
-        Some(Row { tag, start, at, length: ROW, histogram, losses })
+        Some(Row { tag, start, at, length, histogram, losses })
     }
 }
 

@@ -122,6 +122,12 @@ impl Percentiles {
         self.0[2]
     }
 
+    /// The maximum.
+    #[must_use]
+    pub const fn max(self) -> Percentile {
+        self.0[5]
+    }
+
     /// With the maximum in place of each that is left out, for those who need an upper bound.
     #[must_use]
     pub fn or_max(self) -> Self {

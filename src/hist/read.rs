@@ -4,10 +4,12 @@
 //! `StartTime`, with either one after the first rows, with tags, or without a header. Also blank lines, a byte order
 //! mark, any line ending, and spreadsheet exports: quoted fields, semicolons or tabs as separators, and decimal commas.
 //! Also what logrotate leaves: gzip, a header again after some rows, and zero bytes before a line.
+//! Also what the format's other writers get wrong ([`super::dialect`]).
 //! **Limits.** A line has at most 64 MiB. At most 256 MiB of zero bytes are skipped.
 //! **A truncated last row** is left by a writer that was killed or whose disk was full. The complete rows before it are
 //! returned, and [`Reader::is_cut`] reports the loss.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
@@ -17,7 +19,9 @@ use hdrhistogram::Histogram;
 use hdrhistogram::serialization::Deserializer;
 use ordain_types::{Span, Timestamp};
 
+use super::about::About;
 use super::decode::{self, SHORT};
+use super::dialect::{self, Dialect, Evidence, Origin, SecondColumn, Unit};
 use super::losses::{self, Losses};
 use super::runs::{self, Runs};
 
@@ -81,8 +85,11 @@ pub enum ReadError {
 
 /// The start of the line that names the columns.
 const HEAD: &str = "StartTimestamp";
+/// The name of the last column, for writers that call the first something else.
+const LAST_COLUMN: &str = "Interval_Compressed_Histogram";
 
 const NO_ROW: &str = "neither a comment nor a row: is this an HdrHistogram log? `ordain load --hist` writes one";
+const TABLE: &str = "a table of percentiles, which has no histograms: give the interval log that it was made from";
 const NO_END: &str = "no line end in 64 MiB: is this an HdrHistogram log? `ordain load --hist` writes one";
 const ZEROS: &str = "zero bytes without a line end: is this an HdrHistogram log? If it is, `tr -d '\\0'` removes them";
 const GZIP: &str = "the gzip data is damaged or cut short: copy the file again, or save what `zcat` can read of it";
@@ -133,11 +140,19 @@ pub struct Reader {
     base_s: Option<f64>,
     /// The base, where no header names it: the first row decides.
     implied_base_s: Option<f64>,
+    /// The start of the latest row, as the file has it.
+    last_start_s: f64,
     filter: Filter,
     skips_rows: bool,
     /// The losses of the row that comes next.
     losses: Option<Losses>,
     runs: Runs,
+    about: About,
+    dialect: Dialect,
+    evidence: Evidence,
+    origin: Origin,
+    /// When the earliest row begins, if an earlier pass has found that.
+    earliest: Option<Timestamp>,
     /// Zero bytes skipped.
     zeros: u64,
     is_gzip: bool,
@@ -187,10 +202,16 @@ impl Reader {
             start_s: None,
             base_s: None,
             implied_base_s: None,
+            last_start_s: 0.0,
             filter: Filter::default(),
             skips_rows: false,
             losses: None,
             runs: Runs::default(),
+            about: About::default(),
+            dialect: Dialect::default(),
+            evidence: Evidence::default(),
+            origin: Origin::default(),
+            earliest: None,
             zeros: 0,
             is_gzip: false,
             is_cut: false,
@@ -202,6 +223,35 @@ impl Reader {
     pub(super) fn only(self, filter: Filter, base: Option<Timestamp>) -> Self {
         let implied_base_s = base.map(|base| std::time::Duration::from_nanos(base.get()).as_secs_f64());
         Self { implied_base_s, filter, ..self }
+    }
+
+    /// Reads the rows as `dialect` says.
+    pub(super) fn in_dialect(self, dialect: Dialect) -> Self {
+        Self { dialect, ..self }
+    }
+
+    /// Notes when the earliest row begins, which need not be the first.
+    pub(super) fn beginning_at(self, earliest: Option<Timestamp>) -> Self {
+        Self { earliest, ..self }
+    }
+
+    pub(super) const fn earliest(&self) -> Option<Timestamp> {
+        self.earliest
+    }
+
+    /// What the log has said about its runs so far.
+    pub(super) const fn about(&self) -> &About {
+        &self.about
+    }
+
+    /// What the rows so far have in their second column.
+    pub(super) fn second_column(&self) -> SecondColumn {
+        self.evidence.second_column()
+    }
+
+    /// Whether the log has shown that its values are nanoseconds.
+    pub(super) fn is_unit_known(&self) -> bool {
+        self.origin != Origin::Unknown
     }
 
     /// Returns only events.
@@ -367,27 +417,52 @@ impl Reader {
     /// Parses a comment, the head of the columns, or a row.
     fn parse_line(&mut self, line: &[u8]) -> Result<Option<Item>, &'static str> {
         let text = Self::text_of(line)?;
-        let separator = separator(text);
-        if let Some(comment) = text.trim_start_matches('"').strip_prefix('#') {
+        let separator = separator(&text);
+        let unquoted = text.trim_start_matches('"');
+        if let Some(comment) = unquoted.strip_prefix('#') {
             return self.parse_comment(comment, separator);
         }
-        let head = text.trim_start_matches('"').get(..HEAD.len());
-        if self.skips_rows || head.is_some_and(|head| head.eq_ignore_ascii_case(HEAD)) {
+        let is_head = unquoted.get(..HEAD.len()).is_some_and(|head| head.eq_ignore_ascii_case(HEAD));
+        if is_head || text.contains(LAST_COLUMN) {
+            self.evidence.legend = if text.contains("EndTimestamp") { SecondColumn::End } else { SecondColumn::Length };
             return Ok(None);
         }
-        let Fields { tag, start, length, encoded } = Fields::split(text, separator.unwrap_or(',')).ok_or(NO_ROW)?;
-        let histogram = decode::histogram(&encoded, &mut self.deserializer)?;
+        if self.skips_rows {
+            return Ok(None);
+        }
+        if unquoted.starts_with("Value") && text.contains("Percentile") {
+            return Err(TABLE);
+        }
+        let fields = Fields::split(&text, separator.unwrap_or(',')).ok_or(NO_ROW)?;
+        self.row(fields).map(|row| Some(Item::Row(row)))
+    }
+
+    fn row(&mut self, fields: Fields<'_>) -> Result<Row, &'static str> {
+        let Fields { tag, first, second, encoded } = fields;
+        let recorded = decode::histogram(encoded, &mut self.deserializer)?;
+        let histogram = match self.origin {
+            Origin::Ordain => recorded,
+            Origin::JHiccup => dialect::normalised(recorded, Unit::Nanoseconds),
+            Origin::Unknown => dialect::normalised(recorded, self.dialect.unit.unwrap_or(Unit::Nanoseconds)),
+        };
+        self.evidence.on_row(tag.as_deref(), first, second);
+        // A row without a time stays beside the row before it.
+        let times = dialect::start_and_length(first, second, self.dialect.second_column);
+        let (start, length) = times.unwrap_or((self.last_start_s, 0.0));
+        self.last_start_s = start;
         let start_s = *self.start_s.get_or_insert(start);
         // Without a base, a time long before the start counts from the start, and any other from 1970.
         let implied = *self.implied_base_s.get_or_insert(if start < start_s - YEAR_S { start_s } else { 0.0 });
-        let at = timestamp(start + self.base_s.unwrap_or(implied));
+        // Some writers name a base, and do not subtract it.
+        let base = if dialect::is_absolute(start) { 0.0 } else { self.base_s.unwrap_or(implied) };
         let losses = self.losses.take().unwrap_or(Losses::UNKNOWN);
-        Ok(Some(Item::Row(Row { tag, start: span(start), at, length: span(length), histogram, losses })))
+        Ok(Row { tag, start: span(start), at: timestamp(start + base), length: span(length), histogram, losses })
     }
 
     /// Notes what a comment says about the log. Only an event is an item. `separator` is that of the line, if it looks
     /// like a row.
     fn parse_comment(&mut self, comment: &str, separator: Option<char>) -> Result<Option<Item>, &'static str> {
+        self.origin = Origin::of(comment).unwrap_or(self.origin);
         if comment.starts_with("[Histogram log format") {
             // Another log follows, which may name no base.
             self.base_s = None;
@@ -408,15 +483,16 @@ impl Reader {
             // If somebody has deleted a damaged row, its losses count in the next.
             let losses = Losses::parse(counts).ok_or(LOSSES)?;
             self.losses = Some(self.losses.unwrap_or(Losses::NONE).then(losses));
-        } else if separator.is_some() && comment.starts_with(|first: char| first.is_ascii_uppercase()) {
-            // `#REF!,1.000,..` is a row with a spreadsheet error, not a comment.
+        } else if separator.is_some_and(|separator| is_error_cell(comment, separator)) {
             return Err(ERROR_CELL);
+        } else {
+            self.about.read(comment);
         }
         Ok(None)
     }
 
-    /// The text of a line, without a byte order mark and padding. Fails if it is compressed, or not UTF-8.
-    fn text_of(line: &[u8]) -> Result<&str, &'static str> {
+    /// The text of a line, without a byte order mark and padding. Fails if it is compressed, or in UTF-16.
+    fn text_of(line: &[u8]) -> Result<Cow<'_, str>, &'static str> {
         // The byte order marks of UTF-16.
         if line.starts_with(&[0xff, 0xfe]) || line.starts_with(&[0xfe, 0xff]) {
             return Err(WIDE);
@@ -424,31 +500,59 @@ impl Reader {
         if let Some((_, what)) = COMPRESSED.iter().find(|(first, _)| line.starts_with(first)) {
             return Err(what);
         }
-        let text = std::str::from_utf8(line).map_err(|_| NO_ROW)?;
-        Ok(text.trim_start_matches('\u{feff}').trim_end_matches('\0').trim())
+        // The date in a header, or a tag, may be in the writer's own code page.
+        Ok(match String::from_utf8_lossy(line) {
+            Cow::Borrowed(text) => Cow::Borrowed(without_padding(text)),
+            Cow::Owned(text) => Cow::Owned(without_padding(&text).to_owned()),
+        })
     }
 }
 
-/// The fields of a row. Times are in seconds.
-struct Fields {
-    tag: Option<String>,
-    start: f64,
-    length: f64,
-    encoded: String,
+fn without_padding(line: &str) -> &str {
+    line.trim_start_matches('\u{feff}').trim_end_matches('\0').trim()
 }
 
-impl Fields {
-    fn split(text: &str, separator: char) -> Option<Self> {
+/// Whether what follows a `#` is the rest of a spreadsheet's error, such as `#REF!`, and not a row that was commented out.
+fn is_error_cell(comment: &str, separator: char) -> bool {
+    let cell = comment.split(separator).next().unwrap_or_default();
+    cell.starts_with(|first: char| first.is_ascii_uppercase()) && !cell.contains(char::is_lowercase)
+}
+
+/// The fields of a row. The column of maxima is left out, since the histogram has the same.
+struct Fields<'a> {
+    tag: Option<String>,
+    /// The two columns of times.
+    first: f64,
+    second: f64,
+    encoded: &'a str,
+}
+
+impl<'a> Fields<'a> {
+    fn split(text: &'a str, separator: char) -> Option<Self> {
         let mut fields = text.split(separator).map(|field| field.trim().trim_matches('"').trim()).peekable();
         let tag = fields.next_if(|first| first.starts_with("Tag=")).map(|tag| tag["Tag=".len()..].to_owned());
-        // A comma that is not the separator is a decimal comma.
-        let number = |field: &str| field.replace(',', ".").parse::<f64>().ok().filter(|number| number.is_finite());
-        let start = number(fields.next()?)?;
-        let length = number(fields.next()?)?;
-        let _max = number(fields.next()?)?;
-        let encoded = fields.next()?.to_owned();
-        Some(Self { tag, start, length, encoded })
+        let fields: Vec<&str> = fields.collect();
+        let is_digits = |field: &&str| field.bytes().all(|byte| byte.is_ascii_digit());
+        let (first, second, encoded) = match fields[..] {
+            // A writer that follows its locale has decimal commas, although commas also separate the fields.
+            [first, first_part, second, second_part, _, _, encoded] if fields[..6].iter().all(is_digits) => {
+                (number(&format!("{first}.{first_part}"))?, number(&format!("{second}.{second_part}"))?, encoded)
+            }
+            // The maximum of an empty histogram is not always a number.
+            [first, second, max, encoded, ..] if number(max).is_some() || encoded.contains("HIST") => {
+                (number(first)?, number(second)?, encoded)
+            }
+            _ => return None,
+        };
+        // Python 3 prints bytes as `b'..'`.
+        let encoded = encoded.strip_prefix("b'").map_or(encoded, |quoted| quoted.trim_end_matches('\''));
+        Some(Self { tag: tag.filter(|tag| !tag.is_empty()), first, second, encoded })
     }
+}
+
+/// A finite number, which may have a decimal comma.
+fn number(field: &str) -> Option<f64> {
+    field.replace(',', ".").parse::<f64>().ok().filter(|number| number.is_finite())
 }
 
 /// How many zero bytes `bytes` begins with.
@@ -467,7 +571,12 @@ fn separator(text: &str) -> Option<char> {
 
 /// Parses the seconds in a comment that starts with `kind`.
 fn seconds_after(comment: &str, kind: &str) -> Option<f64> {
-    comment.strip_prefix(kind)?.split_whitespace().next()?.trim_end_matches(']').parse().ok()
+    let (start, rest) = comment.split_at_checked(kind.len())?;
+    if !start.eq_ignore_ascii_case(kind) {
+        return None;
+    }
+    let time = number(rest.split_whitespace().next()?.trim_end_matches([']', ',']))?;
+    Some(time / dialect::per_second(time))
 }
 
 /// Converts seconds to nanoseconds, rounded to a microsecond: a double holds present-day times no more precisely.
@@ -477,7 +586,7 @@ fn nanos(seconds: f64) -> u64 {
 }
 
 fn span(seconds: f64) -> Span {
-    Span::new(nanos(seconds.min(1e9)))
+    Span::new(nanos(seconds.min(1e10)))
 }
 
 fn timestamp(seconds: f64) -> Timestamp {

@@ -5,7 +5,7 @@
 //! [`ENDED`] after them.
 //! **Why a row is withheld.** The last row of an unfinished run says so in its losses, which every selection and merge
 //! carries along. Only a later line shows which row is the last.
-//! **Limits.** One row is held, and the events that follow it.
+//! **Limits.** One row is held, and the hiccups and events that follow it.
 
 use std::collections::VecDeque;
 
@@ -19,7 +19,7 @@ pub(super) const ENDED: &str = "[Run: ended]";
 #[derive(Debug, Default)]
 pub(super) struct Runs {
     is_running: bool,
-    /// The latest row of a load, and then the events after it.
+    /// The latest row of a load, and then the hiccups and events after it.
     held: Vec<Item>,
     ready: VecDeque<Item>,
 }
@@ -52,7 +52,9 @@ impl Runs {
     }
 
     pub(super) fn push(&mut self, item: Item) {
-        let must_hold = match item {
+        let must_hold = match &item {
+            // The hiccups of a second follow its requests, whose row is the one that may lack some.
+            Item::Row(row) if row.tag.as_deref() == Some(super::HICCUPS) => !self.held.is_empty(),
             // A new row shows that the held one was not the last.
             Item::Row(_) => {
                 self.ready.extend(self.held.drain(..));

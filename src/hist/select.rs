@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 
 use ordain_types::Timestamp;
 
+use super::about::About;
+use super::dialect::{Dialect, SecondColumn, Unit};
 use super::read::{Filter, ReadError, Reader};
 use super::series::{Log, Point};
 use super::tee::{self, Tee};
@@ -24,7 +26,8 @@ const TAGS_LISTED: usize = 20;
 
 /// A log that was read once, and can be read again.
 pub struct Source {
-    pub(crate) path: PathBuf,
+    /// Its name.
+    pub path: PathBuf,
     file: File,
     /// All of it.
     pub log: Log,
@@ -32,32 +35,49 @@ pub struct Source {
     pub zeros: u64,
     /// Where the rows before the first header count from, if others have a header: they end where those begin.
     pub assumed_base: Option<Timestamp>,
+    /// What it says about its runs.
+    pub about: About,
+    /// Whether it shows that its values are nanoseconds.
+    pub is_unit_known: bool,
+    dialect: Dialect,
     filter: Filter,
 }
 
 impl Source {
-    /// Reads a log.
-    pub fn read(path: &Path) -> Result<Self, ReadError> {
+    /// Reads a log. Unless it shows its own unit, its values are in `unit`, or else in nanoseconds.
+    pub fn read(path: &Path, unit: Option<Unit>) -> Result<Self, ReadError> {
         let fail = |source| ReadError::File { path: path.to_owned(), source };
         let mut file = File::open(path).map_err(fail)?;
         let input = file.try_clone().map_err(fail)?;
-        let mut reader = if file.metadata().map_err(fail)?.is_file() {
+        let reader = if file.metadata().map_err(fail)?.is_file() {
             Reader::unpacking(path, input)?
         } else {
             // A pipe can be read only once, so a copy is kept for the later passes.
             file = tee::copy().map_err(fail)?;
             Reader::unpacking(path, Tee { input, copy: file.try_clone().map_err(fail)? })?
         };
+        let mut reader = reader.in_dialect(Dialect { unit, ..Dialect::default() });
         let log = Log::of(&mut reader)?;
+        let mut source = Self {
+            path: path.to_owned(),
+            file,
+            log,
+            zeros: reader.zeros(),
+            assumed_base: None,
+            about: reader.about().clone(),
+            is_unit_known: reader.is_unit_known(),
+            dialect: Dialect { unit, second_column: reader.second_column() },
+            filter: Filter::default(),
+        };
+        if source.dialect.second_column == SecondColumn::End {
+            source.log = Log::of(&mut source.reader()?)?;
+        }
         // Rows before the first header count from 0. They get the base at which they end where the dated rows begin,
         // and the log is read again with that base.
-        let undated = log.points().filter(|point| !is_dated(point.at)).map(Point::end).max();
-        let dated = log.points().map(|point| point.at).filter(|at| is_dated(*at)).min();
-        let assumed_base = dated.zip(undated).map(|(dated, undated)| Timestamp::new(dated.since(undated).get()));
-        let path = path.to_owned();
-        let zeros = reader.zeros();
-        let mut source = Self { path, file, log, zeros, assumed_base, filter: Filter::default() };
-        if assumed_base.is_some() {
+        let undated = source.log.points().filter(|point| !is_dated(point.at)).map(Point::end).max();
+        let dated = source.log.points().map(|point| point.at).filter(|at| is_dated(*at)).min();
+        source.assumed_base = dated.zip(undated).map(|(dated, undated)| Timestamp::new(dated.since(undated).get()));
+        if source.assumed_base.is_some() {
             source.log = Log::of(&mut source.reader()?)?;
         }
         Ok(source)
@@ -68,7 +88,9 @@ impl Source {
         let fail = |source| ReadError::File { path: self.path.clone(), source };
         let mut again = self.file.try_clone().map_err(fail)?;
         again.rewind().map_err(fail)?;
-        Ok(Reader::unpacking(&self.path, again)?.only(self.filter.clone(), self.assumed_base))
+        let reader = Reader::unpacking(&self.path, again)?.in_dialect(self.dialect);
+        let earliest = self.chosen_rows().map(|point| point.at).min();
+        Ok(reader.only(self.filter.clone(), self.assumed_base).beginning_at(earliest))
     }
 
     /// The chosen part, in the order of time: rotated logs may have been joined in any order.
@@ -89,11 +111,15 @@ impl Source {
         self.filter.tags = tags;
     }
 
+    fn chosen_rows(&self) -> impl Iterator<Item = &Point> {
+        let chosen = self.log.series.iter().filter(|series| self.filter.has_tag(series.tag.as_deref()));
+        chosen.flat_map(|series| &series.points).filter(|point| self.filter.has_row(point.at, point.length))
+    }
+
     /// Whether any row was chosen.
     #[must_use]
     pub fn has_chosen(&self) -> bool {
-        let chosen = self.log.series.iter().filter(|series| self.filter.has_tag(series.tag.as_deref()));
-        chosen.flat_map(|series| &series.points).any(|point| self.filter.has_row(point.at, point.length))
+        self.chosen_rows().next().is_some()
     }
 
     /// The time that its first rows count from; the first row's own, if rows have the wall clock.

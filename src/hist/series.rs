@@ -115,11 +115,25 @@ impl Log {
         self.series[index].add_with_losses(row.start, row.at, row.length, &row.histogram, row.losses);
     }
 
+    /// The series of requests. The hiccups of a load's host take their place only if nothing else was chosen.
+    #[doc(hidden)]
+    pub fn latencies(&self) -> impl Iterator<Item = &Series> {
+        let has_hiccups_beside = self.hiccups().is_some();
+        self.series.iter().filter(move |series| !(has_hiccups_beside && series.is_hiccups()))
+    }
+
+    /// The hiccups of a load's host, if the log has them beside its requests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn hiccups(&self) -> Option<&Series> {
+        self.series.iter().find(|series| series.is_hiccups() && self.series.len() > 1)
+    }
+
     /// Whether any request was answered or lost.
     #[doc(hidden)]
     #[must_use]
     pub fn has_requests(&self) -> bool {
-        self.series.iter().any(|series| series.requests() > 0)
+        self.latencies().any(|series| series.requests() > 0)
     }
 
     /// What all tags lost together.
@@ -131,6 +145,10 @@ impl Log {
 }
 
 impl Series {
+    fn is_hiccups(&self) -> bool {
+        self.tag.as_deref() == Some(super::HICCUPS)
+    }
+
     /// The rows, without a last one that is too short and has too few values to compare with the one before it.
     /// A last row that has losses always stays, so that they are shown.
     pub(super) fn without_stub(&self) -> &[Point] {

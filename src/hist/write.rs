@@ -19,6 +19,7 @@ use hdrhistogram::serialization::{Serializer as _, V2Serializer};
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use ordain_types::{Span, Timestamp};
 
+use super::about::{Load, Remark, within_comment};
 use super::losses::Losses;
 use super::runs;
 
@@ -115,8 +116,21 @@ impl Writer {
     /// # Errors
     /// If the file cannot be written.
     pub fn event(&mut self, at: Span, text: &str) -> io::Result<()> {
-        let text: String = text.chars().map(|c| if c.is_control() || c == ']' { ' ' } else { c }).collect();
-        self.line = format!("#[Event: {} {text}]\n", decimal(at.get() / 1_000_000));
+        self.line = format!("#[Event: {} {}]\n", decimal(at.get() / 1_000_000), within_comment(text));
+        self.write_line()
+    }
+
+    /// Records which load the rows are of.
+    #[doc(hidden)]
+    pub fn describe(&mut self, load: &Load) -> io::Result<()> {
+        self.line = load.comment();
+        self.write_line()
+    }
+
+    /// Records a remark on the whole run.
+    #[doc(hidden)]
+    pub fn remark(&mut self, remark: &Remark) -> io::Result<()> {
+        self.line = remark.comment();
         self.write_line()
     }
 

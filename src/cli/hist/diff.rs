@@ -4,16 +4,20 @@
 //! **Why any later loss fails**, also if the earlier runs lost more: a change is not shown to be good by runs that
 //! overloaded the cluster or met a fault. An unfinished log may hide any loss. Losses of the earlier runs
 //! alone are what a change may have cured.
+//! **Why different loads fail.** Runs at a lower rate, or without a server, say nothing about the earlier ones, and a
+//! job that reads only the exit status would take them for an all-clear.
 //! **Not here**: how latencies are judged ([`compare`]).
 
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use ordain_hist::about::{self, About, Difference};
 use ordain_hist::compare::{self, LeftOut, Measure, RUNS_MIN, Verdict};
 use ordain_hist::losses::Losses;
 use ordain_hist::percentiles::{LOST_NOTE, Percentile, requests_needed};
 use ordain_hist::series::Log;
-use ordain_workload::load::report::float;
+use ordain_hist::units::readable;
+use ordain_workload::load::report::{float, seconds};
 use serde::Serialize;
 
 use super::lost;
@@ -28,7 +32,13 @@ const EXAMPLES: &str = "Examples:
 Two single logs show a difference, but not whether it is more than noise: that takes at least 5 runs a side. Alternate \
 them (old, new, old, new, ..), so that whatever else changes on the machine affects both sides alike. If nothing has \
 changed, a slowdown is falsely reported at most once in 200 times. Exit status 1: the later runs are slower, \
-or any of them has a refused or unanswered request, or an unfinished log.";
+or any of them has a refused or unanswered request, or an unfinished log. It is also 1 if the runs cannot be \
+compared: their logs record different rates or workloads, one is of `--rate max`, or only the later runs had a flaw, \
+such as a server that did not answer. The hiccups of the load's host are shown, but not judged.";
+
+/// If logs do not record their loads, a note is given where one side's requests per second exceed the other's by this
+/// factor.
+const RATES_APART: f64 = 1.2;
 
 /// Written by hand, because the generated usage would allow more than two logs without a flag.
 const USAGE: &str = "ordain hist diff [OPTIONS] <BEFORE> <AFTER>
@@ -71,9 +81,12 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
         }
     }
     let (sources, _) = args.part.choose(before.iter().chain(after), own_zeros)?;
+    let on_units = args.part.note_on_units(&sources);
+    let abouts: Vec<About> = sources.iter().map(|source| source.about.clone()).collect();
+    let (abouts_before, abouts_after) = abouts.split_at(before.len());
     let logs = chosen(sources)?;
     let (logs_before, logs_after) = logs.split_at(before.len());
-    let comparison = Comparison::of(logs_before, logs_after);
+    let comparison = Comparison::of(logs_before, logs_after, Loads::of(abouts_before, abouts_after));
     // Losses in the later runs fail the comparison even if no latency can be compared.
     if comparison.measures.is_empty() && !comparison.may_have_later_losses() {
         let needed = requests_needed("p50");
@@ -81,18 +94,59 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
             "nothing to compare: no kind of latency is in all of these logs at least {needed} times"
         )));
     }
+    let names = before.iter().chain(after).map(|path| path.display().to_string());
+    let mut remarks = Vec::from_iter(on_units);
+    for (name, about) in names.clone().zip(&abouts) {
+        remarks.extend(about.remarks.iter().map(|remark| format!("{name}: {}", remark.text())));
+    }
     if args.json {
-        out::line(comparison.json())?;
+        out::before_verdict(out::line(comparison.json(remarks)))?;
     } else {
-        let names = before.iter().chain(after).map(|path| path.display().to_string());
         let uncounted = lost::notes(names.zip(logs.iter().map(Log::losses)));
         let mut lines = comparison.table();
         lines.extend(comparison.notes());
         lines.extend(uncounted);
+        lines.extend(remarks);
         lines.push(comparison.conclusion());
-        out::text(lines.join("\n") + "\n")?;
+        out::before_verdict(out::text(lines.join("\n") + "\n"))?;
     }
     Ok(if comparison.passes() { Status::Done } else { Status::No }.into())
+}
+
+/// What the logs say about whether their runs can be compared.
+struct Loads {
+    differences: Vec<Difference>,
+    are_all_recorded: bool,
+    has_search: bool,
+    /// Runs that all lack a server can be compared with each other.
+    has_new_flaw: bool,
+}
+
+impl Loads {
+    fn of(before: &[About], after: &[About]) -> Self {
+        let all = || before.iter().chain(after);
+        Self {
+            differences: about::differences(before, after),
+            are_all_recorded: all().all(|about| !about.loads.is_empty()),
+            has_search: all().any(About::is_search),
+            has_new_flaw: after.iter().any(About::has_flaw) && !before.iter().all(About::has_flaw),
+        }
+    }
+
+    /// Why the runs cannot be compared, and what to do; `None` if nothing says so.
+    fn obstacle(&self) -> Option<String> {
+        if !self.differences.is_empty() {
+            let differences: Vec<String> = self.differences.iter().map(ToString::to_string).collect();
+            return Some(format!(
+                "the runs had different loads ({}); repeat them with one load",
+                differences.join("; ")
+            ));
+        }
+        if self.has_search {
+            return Some("a search with --rate max chooses its own rates; compare runs at one rate".to_owned());
+        }
+        self.has_new_flaw.then(|| "a later run did not measure the whole load or cluster; repeat it".to_owned())
+    }
 }
 
 /// The runs of one side together.
@@ -100,20 +154,31 @@ struct Side {
     runs: usize,
     answered: u64,
     losses: Losses,
+    seconds: f64,
+    /// The longest pause of a load's host in nanoseconds, if any log has its hiccups.
+    longest_hiccup: Option<u64>,
 }
 
 impl Side {
     fn of(logs: &[Log]) -> Self {
-        let answered = logs.iter().flat_map(|log| &log.series).map(|series| series.total.len());
+        let answered = logs.iter().flat_map(Log::latencies).map(|series| series.total.len());
+        let length = |log: &Log| log.latencies().map(|series| seconds(series.length())).fold(0.0, f64::max);
         Self {
             runs: logs.len(),
             answered: answered.fold(0, u64::saturating_add),
             losses: logs.iter().map(Log::losses).sum(),
+            seconds: logs.iter().map(length).sum(),
+            longest_hiccup: logs.iter().filter_map(Log::hiccups).map(|series| series.total.max()).max(),
         }
     }
 
     const fn requests(&self) -> u64 {
         self.answered.saturating_add(self.losses.total())
+    }
+
+    /// Requests per second; `None` if the logs have no times.
+    fn rate(&self) -> Option<f64> {
+        (self.seconds > 0.0).then(|| float(self.requests()) / self.seconds)
     }
 
     fn lost_share(&self) -> f64 {
@@ -140,6 +205,7 @@ struct Comparison {
     after: Side,
     measures: Vec<Measure>,
     left_out: Vec<LeftOut>,
+    loads: Loads,
     /// On the latencies.
     verdict: Verdict,
 }
@@ -158,6 +224,11 @@ struct Json {
     /// The percentiles that have a number in every run.
     measures: Vec<Row>,
     left_out: Vec<JsonLeftOut>,
+    /// Why the runs cannot be compared.
+    not_comparable: Option<String>,
+    load_differences: Vec<Difference>,
+    /// What the logs remark on their runs, and the notes on an assumed unit and on rates that differ.
+    remarks: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -185,10 +256,10 @@ struct JsonLeftOut {
 }
 
 impl Comparison {
-    fn of(before: &[Log], after: &[Log]) -> Self {
+    fn of(before: &[Log], after: &[Log], loads: Loads) -> Self {
         let (measures, left_out) = compare::measures_and_left_out(before, after);
         let verdict = compare::judge(&measures);
-        Self { before: Side::of(before), after: Side::of(after), measures, left_out, verdict }
+        Self { before: Side::of(before), after: Side::of(after), measures, left_out, loads, verdict }
     }
 
     const fn has_later_losses(&self) -> bool {
@@ -199,11 +270,26 @@ impl Comparison {
         self.has_later_losses() || self.after.losses.is_unfinished
     }
 
-    const fn passes(&self) -> bool {
-        !self.may_have_later_losses() && !matches!(self.verdict, Verdict::Slower { .. })
+    fn passes(&self) -> bool {
+        let is_slower = matches!(self.verdict, Verdict::Slower { .. });
+        !self.may_have_later_losses() && !is_slower && self.loads.obstacle().is_none()
     }
 
-    fn json(&self) -> String {
+    /// A note if the loads are unknown, and the sides had different rates. That fails nothing, since the rate of
+    /// another program, or of a server, may be a result rather than a setting.
+    fn note_on_rates(&self) -> Option<String> {
+        let before = self.before.rate()?;
+        let after = self.after.rate()?;
+        let are_apart = before.max(after) > RATES_APART * before.min(after);
+        (are_apart && !self.loads.are_all_recorded).then(|| {
+            format!(
+                "the runs had different rates, {before:.0}/s before and {after:.0}/s after, so their loads may differ"
+            )
+        })
+    }
+
+    fn json(&self, mut remarks: Vec<String>) -> String {
+        remarks.extend(self.note_on_rates());
         let (verdict, chance) = self.json_verdict();
         let thousandths = |value: f64| (value * 1_000.0).round() / 1_000.0;
         let row = |measure: &Measure| Row {
@@ -228,6 +314,9 @@ impl Comparison {
             after: self.after.json(),
             measures: comparable.into_iter().map(row).collect(),
             left_out: lost.chain(too_few).collect(),
+            not_comparable: self.loads.obstacle(),
+            load_differences: self.loads.differences.clone(),
+            remarks,
         };
         serde_json::to_string(&json).expect("a verdict has string keys only")
     }
@@ -235,6 +324,7 @@ impl Comparison {
     /// The verdict's word. If the latencies decide it and differ, also the chance that equal sides differ as much.
     fn json_verdict(&self) -> (&'static str, Option<f64>) {
         match self.verdict {
+            _ if self.loads.obstacle().is_some() => ("cannot_tell", None),
             Verdict::Slower { chance, .. } => ("slower", Some(chance)),
             // A lost request is slower than any answer, and programs know only these four words.
             _ if self.after.lost_share() > self.before.lost_share() => ("slower", None),
@@ -266,6 +356,10 @@ impl Comparison {
             let change = change(measure).unwrap_or_default();
             lines.push(line(&name(measure.tag.as_deref(), measure.point), medians, &change, &noise));
         }
+        if sides.iter().any(|side| side.longest_hiccup.is_some()) {
+            let cells = sides.map(|side| side.longest_hiccup.map_or_else(|| "unknown".to_owned(), readable));
+            lines.push(line("longest host hiccup", cells, "", ""));
+        }
         lines
     }
 
@@ -288,6 +382,11 @@ impl Comparison {
                 self.after.lost_text()
             ));
         }
+        notes.extend(self.note_on_rates());
+        // Otherwise the conclusion says it.
+        if self.may_have_later_losses() {
+            notes.extend(self.loads.obstacle());
+        }
         notes
     }
 
@@ -301,6 +400,9 @@ impl Comparison {
         }
         if self.after.losses.is_unfinished {
             return "failed: a later run is unfinished; run it again, or choose a part of it with --to".to_owned();
+        }
+        if let Some(obstacle) = self.loads.obstacle() {
+            return format!("failed: {obstacle}");
         }
         let difference = |word: &str, measure: &Measure, chance: f64| {
             let by = change(measure).map(|change| format!(" by {change}")).unwrap_or_default();

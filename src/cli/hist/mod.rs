@@ -17,7 +17,7 @@ use ordain_hist::plot::{self, Servers, Subjects};
 use ordain_hist::select::Source;
 use ordain_workload::output_file::{Kind, Output, OutputError};
 
-use self::part::{Part, shared_zeros};
+use self::part::{Part, shared_zeros, tell};
 use crate::error::{Error, Status};
 use crate::out;
 
@@ -28,7 +28,13 @@ const EXAMPLES: &str = "Examples:
   ordain hist plot before.hlog after.hlog -o runs.svg
   ordain hist diff --before a1.hlog a2.hlog a3.hlog a4.hlog a5.hlog --after b1.hlog b2.hlog b3.hlog b4.hlog b5.hlog
 
-To combine several logs, merge them: percentiles cannot be averaged. Other programs' logs can be read too.
+To combine several logs, merge them: percentiles cannot be averaged.
+
+Other programs' logs can be read too, except those of floating-point values. Their format does not state a unit, so \
+give --unit unless they hold nanoseconds.
+
+A load's log records its rate and workload, and remarks on the run, such as declined calls or a server that did not \
+answer. Its tag `host_hiccups` has the pauses of the load's own host, which are not requests.
 
 A server's log has a tag for each stage of a request. `ring` and `answer` are the waits between the server's threads, \
 on the way in and out. `majority` lasts until a majority held the request, and is long if links or disks are slow in \
@@ -84,7 +90,8 @@ struct Merge {
 
 Each load's log is one curve. Servers' logs of the same time are merged into one curve, which shows the stage `order` \
 unless --tag names others. Marks show when servers started, fell silent or came back. Lost requests appear in a red \
-band above the latencies, and times in which no request was answered are grey.
+band above the latencies, and times in which no request was answered are grey. A panel of its own shows when the load's \
+host paused. A mark that the load failed over does not say whether the server or the network was at fault.
 
 Logs that overlap in time share their time axis; others each begin at 0. Seconds given to --from and --to are those of this axis.")]
 struct Plot {
@@ -124,6 +131,7 @@ fn merged(args: &Merge) -> Result<ExitCode, Error> {
         )));
     }
     let (sources, _) = args.part.choose(&args.files, shared_zeros)?;
+    tell(args.part.note_on_units(&sources).as_deref());
     let readers = sources.iter().map(Source::reader).collect::<Result<_, _>>()?;
     let done = output.whole(|file| {
         merge_from(readers, file).map_err(|error| match error {
@@ -144,7 +152,10 @@ fn plotted(args: &Plot) -> Result<ExitCode, Error> {
     let foreign = args.output.as_deref().and_then(foreign_ending);
     let (sources, zeros) = args.part.choose(&args.files, shared_zeros)?;
     let servers = if args.separate { Servers::Separate } else { Servers::Merged };
-    let Subjects { logs, zeros, notes, .. } = Subjects::of(sources, &zeros, servers)?;
+    let on_units = args.part.note_on_units(&sources);
+    tell(on_units.as_deref());
+    let Subjects { logs, zeros, mut notes, .. } = Subjects::of(sources, &zeros, servers)?;
+    notes.extend(on_units.as_deref().map(plot::plain));
     if !logs.iter().any(|(_, log)| log.has_requests()) {
         return Err(Error::no("nothing to draw: no latency in these logs"));
     }

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use ordain_hist::dialect::Unit;
 use ordain_hist::plot;
 use ordain_hist::read::ReadError;
 use ordain_hist::select::{Selection, Source};
@@ -13,7 +14,7 @@ use crate::error::Error;
 use crate::flags::span;
 use crate::out;
 
-/// The flags that choose a part of the logs.
+/// The flags that choose a part of the logs, and say how to read them.
 #[derive(Debug, clap::Args)]
 pub(super) struct Part {
     /// Use only rows from this time on: a time since the log began (90s, 2m), or a time in UTC (14:03, 14:03:20,
@@ -26,6 +27,9 @@ pub(super) struct Part {
     /// Use only rows with one of these tags, such as `order` in a server's log; `-` means rows without a tag
     #[arg(long, value_name = "TAG,..", value_delimiter = ',')]
     tag: Vec<String>,
+    /// The unit of the values in other programs' logs, which their format does not state [default: ns]
+    #[arg(long, value_name = "ns|us|ms", value_parser = unit)]
+    unit: Option<Unit>,
 }
 
 impl Part {
@@ -35,7 +39,7 @@ impl Part {
         paths: impl IntoIterator<Item = &'a PathBuf>,
         zeros: fn(&[Source]) -> Vec<Timestamp>,
     ) -> Result<(Vec<Source>, Vec<Timestamp>), Error> {
-        let mut sources = paths.into_iter().map(|path| read(path)).collect::<Result<Vec<_>, _>>()?;
+        let mut sources = paths.into_iter().map(|path| read(path, self.unit)).collect::<Result<Vec<_>, _>>()?;
         let zeros = zeros(&sources);
         let selection = Selection { from: self.from, to: self.to, tags: self.tag.clone() };
         selection.apply(&mut sources, &zeros).map_err(Error::usage)?;
@@ -45,6 +49,34 @@ impl Part {
             }
         }
         Ok((sources, zeros))
+    }
+
+    /// A note if a unit had to be assumed, or if `--unit` applies to no log. It belongs beside the numbers.
+    pub(super) fn note_on_units(&self, sources: &[Source]) -> Option<String> {
+        let mut unknown = sources.iter().filter(|source| !source.is_unit_known && !source.log.series.is_empty());
+        match (unknown.next(), self.unit) {
+            (Some(first), None) => {
+                let more = match unknown.count() {
+                    0 => String::new(),
+                    count => format!(" and {count} more"),
+                };
+                Some(format!(
+                    "{}{more}: no unit is stated, so nanoseconds are assumed; for microseconds, give --unit us",
+                    first.path.display()
+                ))
+            }
+            (None, Some(unit)) if unit != Unit::Nanoseconds => {
+                Some("--unit is ignored, since these logs show that their values are nanoseconds".to_owned())
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Prints a note for a command whose output has no place for it.
+pub(super) fn tell(note: Option<&str>) {
+    if let Some(note) = note {
+        out::note(format_args!("ordain: {note}"));
     }
 }
 
@@ -79,9 +111,18 @@ fn time(text: &str) -> Result<Time, String> {
     })
 }
 
+fn unit(text: &str) -> Result<Unit, String> {
+    match text {
+        "ns" => Ok(Unit::Nanoseconds),
+        "us" | "µs" => Ok(Unit::Microseconds),
+        "ms" => Ok(Unit::Milliseconds),
+        _ => Err("allowed: ns, us, ms".to_owned()),
+    }
+}
+
 /// Reads a log, and says what is missing in it.
-fn read(path: &Path) -> Result<Source, Error> {
-    let source = Source::read(path)?;
+fn read(path: &Path, unit: Option<Unit>) -> Result<Source, Error> {
+    let source = Source::read(path, unit)?;
     let note = |what: &str| out::note(format_args!("ordain: {}: {what}", path.display()));
     if source.zeros > 0 {
         note(&format!(

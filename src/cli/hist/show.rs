@@ -1,8 +1,10 @@
 //! `ordain hist show`: percentiles and lost requests of logs, and of their rows.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use ordain_hist::HICCUPS;
+use ordain_hist::about::{About, Load};
 use ordain_hist::losses::Losses;
 use ordain_hist::percentiles::{self, NAMES, Percentiles};
 use ordain_hist::series::{Log, Point, Series};
@@ -11,7 +13,7 @@ use ordain_workload::load::report::{Latency, micros, seconds};
 use serde::Serialize;
 
 use super::lost;
-use super::part::{Part, chosen, own_zeros};
+use super::part::{Part, chosen, own_zeros, tell};
 use crate::error::{Error, Status};
 use crate::out;
 
@@ -45,15 +47,23 @@ pub(super) struct Args {
 pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     let mut summaries = Vec::new();
     let (sources, zeros) = args.part.choose(&args.files, own_zeros)?;
+    let on_units = args.part.note_on_units(&sources);
+    let runs: Vec<Run> = sources.iter().filter_map(|source| Run::of(&source.path, &source.about)).collect();
     for ((path, log), zero) in args.files.iter().zip(chosen(sources)?).zip(zeros) {
         summaries.extend(Summary::of(&path.display().to_string(), &log, args.rows.then_some(zero)));
     }
+    // The hiccups come last, so that a script finds the requests of its second file in the second place.
+    summaries.sort_by_key(Summary::is_hiccups);
     if args.json {
+        tell(on_units.as_deref());
         out::line(
-            serde_json::to_string(&Json { schema: 1, logs: summaries }).expect("a summary has string keys only"),
+            serde_json::to_string(&Json { schema: 1, logs: summaries, runs }).expect("a summary has string keys only"),
         )?;
     } else {
-        out::text(table(&summaries))?;
+        let mut text = table(&summaries);
+        text.extend(runs.iter().map(Run::text));
+        text.extend(on_units.map(|note| note + "\n"));
+        out::text(text)?;
     }
     Ok(Status::Done.into())
 }
@@ -62,6 +72,32 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
 struct Json {
     schema: u32,
     logs: Vec<Summary>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    runs: Vec<Run>,
+}
+
+/// What a load's log says about its run.
+#[derive(Serialize)]
+struct Run {
+    file: String,
+    loads: Vec<Load>,
+    remarks: Vec<String>,
+}
+
+impl Run {
+    /// `None` if the log says nothing.
+    fn of(path: &Path, about: &About) -> Option<Self> {
+        if about.loads.is_empty() && about.remarks.is_empty() {
+            return None;
+        }
+        let remarks = about.remarks.iter().map(|remark| remark.text().to_owned()).collect();
+        Some(Self { file: path.display().to_string(), loads: about.loads.clone(), remarks })
+    }
+
+    fn text(&self) -> String {
+        let loads = self.loads.iter().map(|load| format!("load with {load}"));
+        loads.chain(self.remarks.iter().cloned()).map(|line| format!("{}: {line}\n", self.file)).collect()
+    }
 }
 
 /// All rows of one tag of one file.
@@ -109,6 +145,10 @@ impl Summary {
     /// One summary for each tag of the log. It lists the rows only if `rows_from` gives the time that they count from.
     fn of(file: &str, log: &Log, rows_from: Option<Timestamp>) -> Vec<Self> {
         log.series.iter().map(|series| Self::of_one(file, series, rows_from)).collect()
+    }
+
+    fn is_hiccups(&self) -> bool {
+        self.tag.as_deref() == Some(HICCUPS)
     }
 
     fn of_one(file: &str, series: &Series, rows_from: Option<Timestamp>) -> Self {
@@ -196,8 +236,12 @@ fn table(summaries: &[Summary]) -> String {
             shown.push(row.requests.offered_latency_us);
         }
     }
-    let uncounted = lost::notes(summaries.iter().map(|summary| (summary.file.clone(), summary.requests.losses)));
-    for note in percentiles::notes(shown).into_iter().chain(uncounted) {
+    let mut notes = percentiles::notes(shown);
+    if summaries.iter().any(Summary::is_hiccups) {
+        notes.push(format!("{HICCUPS}: not requests, but how late an idle thread on the load's host ran"));
+    }
+    notes.extend(lost::notes(summaries.iter().map(|summary| (summary.file.clone(), summary.requests.losses))));
+    for note in notes {
         text += &format!("{note}\n");
     }
     text

@@ -31,11 +31,19 @@ pub(super) struct Curve<'a> {
     pub(super) series: &'a Series,
     /// The origin of its time axis.
     pub(super) zero: Timestamp,
+    hiccups: Option<&'a Series>,
+}
+
+impl Curve<'_> {
+    /// The pauses of the host on which these requests were measured, in the same colour.
+    pub(super) fn hiccups(&self) -> Option<Self> {
+        Some(Self { name: self.name.clone(), series: self.hiccups?, hiccups: None, ..*self })
+    }
 }
 
 /// A curve for each series that has requests. Curves with the same name have the same colour.
 pub(super) fn of<'a>(logs: &'a [(String, Log)], zeros: &[Timestamp]) -> Vec<Curve<'a>> {
-    let drawn = |log: &'a Log| log.series.iter().filter(|series| series.requests() > 0);
+    let drawn = |log: &'a Log| log.latencies().filter(|series| series.requests() > 0);
     // With more curves than colours, runs such as `old-1` to `old-5` share one.
     let is_crowded = logs.iter().flat_map(|(_, log)| drawn(log)).count() > COLOURS.len();
     let mut names: Vec<String> = Vec::new();
@@ -48,7 +56,9 @@ pub(super) fn of<'a>(logs: &'a [(String, Log)], zeros: &[Timestamp]) -> Vec<Curv
             if index == names.len() {
                 names.push(name.clone());
             }
-            curves.push(Curve { name, colour: COLOURS[index % COLOURS.len()], series, zero: *zero });
+            // A load's requests have no tag.
+            let hiccups = log.hiccups().filter(|_| series.tag.is_none());
+            curves.push(Curve { name, colour: COLOURS[index % COLOURS.len()], series, zero: *zero, hiccups });
         }
     }
     curves

@@ -1,4 +1,5 @@
-//! Draws interval logs: how latencies are distributed, how they went over time, and when requests were lost.
+//! Draws interval logs: how latencies are distributed, how they went over time, when requests were lost, and when
+//! the load's own host paused.
 //!
 //! **Time** counts from the earliest start among logs that overlap, and from its own start for any other log, so runs
 //! from different hours are overlaid.
@@ -37,9 +38,10 @@ use super::series::{Log, Point};
 /// A marker in every plot, which identifies files that may be overwritten.
 pub const MARK: &str = "<desc>Made by ordain</desc>";
 
-/// The height of a panel of latencies, and of that of lost requests.
+/// The height of a panel of latencies, of that of lost requests, and of that of hiccups.
 const PANEL: u32 = 340;
 const LOSS_PANEL: u32 = 170;
+const HICCUP_PANEL: u32 = 220;
 
 /// Draws logs, each with its name, as one SVG.
 ///
@@ -67,11 +69,13 @@ pub fn svg_of_part(
     footnotes.extend(panels::note_on_p99(&curves));
     footnotes.extend_from_slice(notes);
     let has_losses = curves.iter().any(|curve| curve.series.losses().total() > 0);
+    let hiccups: Vec<Curve<'_>> = curves.iter().filter_map(Curve::hiccups).collect();
 
     let legend_height = height(legend.len()) + 10;
     let time_height = PANEL + marks::height_above(&marks);
     let loss_height = if has_losses { LOSS_PANEL } else { 0 };
-    let whole_height = legend_height + PANEL + time_height + loss_height + height(footnotes.len()) + 16;
+    let hiccup_height = if hiccups.is_empty() { 0 } else { HICCUP_PANEL };
+    let whole_height = legend_height + PANEL + time_height + hiccup_height + loss_height + height(footnotes.len()) + 16;
     let mut picture = String::new();
     {
         let root = SVGBackend::with_string(&mut picture, (WIDTH.cast_unsigned(), whole_height)).into_drawing_area();
@@ -79,10 +83,14 @@ pub fn svg_of_part(
         let (legend_area, rest) = root.split_vertically(legend_height);
         let (distribution_area, rest) = rest.split_vertically(PANEL);
         let (time_area, rest) = rest.split_vertically(time_height);
+        let (hiccup_area, rest) = rest.split_vertically(hiccup_height);
         let (loss_area, footnote_area) = rest.split_vertically(loss_height);
         curves::draw_legend(&legend_area, &legend)?;
         panels::draw_distribution(&distribution_area, &curves)?;
         panels::draw_over_time(&time_area, &curves, &marks, &time)?;
+        if !hiccups.is_empty() {
+            panels::draw_hiccups(&hiccup_area, &hiccups, &time)?;
+        }
         if has_losses {
             panels::draw_losses(&loss_area, &curves, &time)?;
         }

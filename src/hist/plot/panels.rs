@@ -1,19 +1,21 @@
-//! Draws the panels of a plot: latency by percentile, latency over time, and lost requests over time.
+//! Draws the panels of a plot: latency by percentile, and over time latency, hiccups and lost requests.
 //!
 //! **Limits.** Rows narrower than a pixel are combined, and their maximum is drawn.
 
 use std::ops::Range;
 
 use ordain_types::Span;
+use plotters::coord::types::RangedCoordf64;
 use plotters::prelude::*;
 
-use super::axes::{Scale, digits, float, nines_axis, seconds, share};
+use super::axes::{Axis, Scale, digits, float, nines_axis, seconds, share};
 use super::canvas::{Area, FONT, LEFT, PlotError, RED, RIGHT};
 use super::curves::Curve;
 use super::marks::{self, Mark};
 use crate::percentiles::{Percentile, Percentiles, requests_needed};
 use crate::series::Point;
 use crate::time::is_dated;
+use crate::units::readable;
 
 /// Maximum number of points in a line. More would be narrower than a pixel.
 const POINTS_MAX: usize = 800;
@@ -102,6 +104,7 @@ struct TimeLine {
 impl TimeLine {
     const P99: Self = Self { width: 2, choice: Percentiles::p99 };
     const MEDIAN: Self = Self { width: 1, choice: Percentiles::p50 };
+    const MAX: Self = Self { width: 2, choice: Percentiles::max };
 
     fn value_at(self, point: &Point) -> Percentile {
         (self.choice)(point.percentiles.or_max())
@@ -150,17 +153,47 @@ pub(super) fn draw_over_time(
     marks::draw(area, marks, &mark_columns, pixel_rows.start - top..pixel_rows.end - top)?;
     for curve in curves {
         for line in lines {
-            // Where nothing was recorded there is a gap, not a line.
-            let samples = plot_points(curve, |point| scale.height(line.value_at(point)));
-            for stretch in samples.split(|(_, height)| height.is_none()).filter(|stretch| !stretch.is_empty()) {
-                let points = stretch.iter().filter_map(|&(seconds, height)| Some((seconds, height?)));
-                chart.draw_series(LineSeries::new(points.clone(), curve.colour.stroke_width(line.width)))?;
-                // A line through one point would not be visible.
-                if let [alone] = points.collect::<Vec<_>>()[..] {
-                    chart.draw_series([Circle::new(alone, line.width + 1, curve.colour.filled())])?;
-                }
-            }
+            draw_line(&mut chart, &scale, curve, *line)?;
         }
+    }
+    Ok(())
+}
+
+/// A chart of durations over time.
+type TimeChart<'a, 'b> = ChartContext<'a, SVGBackend<'b>, Cartesian2d<RangedCoordf64, Axis>>;
+
+fn draw_line(chart: &mut TimeChart<'_, '_>, scale: &Scale, curve: &Curve<'_>, line: TimeLine) -> Result<(), PlotError> {
+    // Where nothing was recorded there is a gap, not a line.
+    let samples = plot_points(curve, |point| scale.height(line.value_at(point)));
+    for stretch in samples.split(|(_, height)| height.is_none()).filter(|stretch| !stretch.is_empty()) {
+        let points = stretch.iter().filter_map(|&(seconds, height)| Some((seconds, height?)));
+        chart.draw_series(LineSeries::new(points.clone(), curve.colour.stroke_width(line.width)))?;
+        // A line through one point would not be visible.
+        if let [alone] = points.collect::<Vec<_>>()[..] {
+            chart.draw_series([Circle::new(alone, line.width + 1, curve.colour.filled())])?;
+        }
+    }
+    Ok(())
+}
+
+/// Draws how long the hosts of the loads paused. A peak that the latency shares is the host's, and not the cluster's.
+pub(super) fn draw_hiccups(area: &Area<'_>, hiccups: &[Curve<'_>], time: &Range<f64>) -> Result<(), PlotError> {
+    let rows = hiccups.iter().flat_map(|curve| curve.series.without_stub());
+    let scale = Scale::of(&rows.map(|point| TimeLine::MAX.value_at(point)).collect::<Vec<_>>());
+    let longest = hiccups.iter().map(|curve| curve.series.total.max()).max().unwrap_or(0);
+    let title =
+        format!("Hiccups of the load's own host: its longest pause in each second, up to {}", readable(longest));
+    let mut chart = panel(area, &title, 0)?.build_cartesian_2d(time.clone(), scale.axis())?;
+    chart
+        .configure_mesh()
+        .light_line_style(TRANSPARENT)
+        .x_labels(10)
+        .x_label_formatter(&time_label)
+        .y_label_formatter(&|height| scale.label(*height))
+        .label_style(FONT)
+        .draw()?;
+    for curve in hiccups {
+        draw_line(&mut chart, &scale, curve, TimeLine::MAX)?;
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use ordain_types::Timestamp;
 
+use crate::HICCUPS;
 use crate::losses::UNFINISHED_NOTE;
 use crate::merge::merged_log;
 use crate::read::ReadError;
@@ -34,7 +35,7 @@ pub struct Subjects {
     pub logs: Vec<(String, Log)>,
     /// The time that each counts from.
     pub zeros: Vec<Timestamp>,
-    /// Lines under the plot, which say how to see the rest.
+    /// Lines under the plot, which say how to see the rest, and what the logs remark on their runs.
     pub notes: Vec<String>,
 }
 
@@ -47,9 +48,12 @@ impl Subjects {
         for (mut source, zero) in sources.into_iter().zip(zeros) {
             let is_of_server = source.log.series.iter().any(|series| series.tag.as_deref() == Some(MAIN_STAGE));
             if is_of_server && !source.has_chosen_tags() {
-                // Rows without a tag are those of a load that was merged with the server's.
-                source.choose_tags(vec![None, Some(MAIN_STAGE.to_owned())]);
+                // Rows without a tag, and hiccups, are those of a load that was merged with the server's.
+                source.choose_tags(vec![None, Some(HICCUPS.to_owned()), Some(MAIN_STAGE.to_owned())]);
                 hides_stages = true;
+            }
+            for remark in &source.about.remarks {
+                subjects.notes.push(super::plain(&format!("{}: {}.", source.path.display(), remark.text())));
             }
             if is_of_server && servers == Servers::Merged {
                 clusters.entry(*zero).or_default().push(source);

@@ -135,7 +135,7 @@ fn a_killed_server_is_named_in_the_plot_once() {
     let has = |log: &str, words: &str| fs::read_to_string(dir.join(log)).unwrap_or_default().contains(words);
     let load = Load::endless_by(load(&cluster, &["--hist", "run.hlog"]), 200, &dir.join("trace"));
     cluster.kill(3);
-    wait_until("the load's own mark", || has("run.hlog", "server 3 stopped serving"));
+    wait_until("the load's own mark", || has("run.hlog", "the load failed over from server 3"));
     let logs = ["state-1/server-1.hlog", "state-2/server-2.hlog"];
     wait_until("the servers' marks", || logs.iter().all(|log| has(log, "server 3 fell silent")));
     load.assert_nothing_lost();
