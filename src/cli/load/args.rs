@@ -41,11 +41,19 @@ requests, the maximum is judged. It is also missed if the last answer comes over
 end, or, without --target-ordered, if a request is unanswered. `--rate max` estimates the rate in steps of a 40th of \
 the duration, and confirms it in steps of a fifth. In JSON, its result is best_rate.
 
+A run meets no target if it was interrupted, if the service declined more than half of the calls, or if a server \
+answered none of the requests or was avoided for 90 % of the time. To test while a server is down, name another with --server. \
+In JSON, see workload.declined, servers, and warnings, which has every warning that is printed.
+
+`host hiccups` shows how late an idle thread of the load ran, which it tries every millisecond. Pauses of this host \
+are in the latency too, and are never subtracted. The interval log has them under the tag host_hiccups.
+
 The report divides the latency into parts, from about 1,000 sampled requests a second. `median` is the mean of those \
-from the 45th to the 55th percentile, and `slowest 1 %` of those beyond p99, which needs 1,000 samples. A server or \
-link is named if it explains three quarters of the requests that a part has delayed, so spread the load over all \
-servers. A link that is named under `slowest peer` loses datagrams. In JSON, breakdown.median and \
-breakdown.slowest_hundredth have total_us, parts_us, largest and servers, or are null if there are too few samples.
+from the 45th to the 55th percentile, and `slowest 1 %` of those beyond p99, which needs 1,000 samples. `mean` is \
+of all samples, and so shows a fault that hits only some requests. A server or link is named if it explains three quarters of the requests that a part has delayed, so spread the load over all \
+servers. A link that is named under `slowest peer` loses datagrams. In JSON, breakdown.median, \
+breakdown.slowest_hundredth and breakdown.mean have total_us, parts_us, largest, servers, other_causes and \
+host_paused_us, or are null if there are too few samples.
 
 With subscribers or calls, a request is `ordered` only once it is complete. Otherwise it is `unanswered`, or refused \
 as `failed` if the service has failed it. In JSON, workload.incomplete counts these by reason, and workload.answer_us \
@@ -56,7 +64,8 @@ To include the cost of backlogs, as the published figures do, run `ordain partic
 of the participant_ids in the JSON, and remove them after your tests.
 
 --trace, --hist and --report replace an existing file only if it is of the same kind. If the disk fills up, the file \
-ends with a whole line, and the run exits with 1.
+ends with a whole line, and the run exits with 1. These files are written before the results are printed. If standard \
+output has gone, the results go to standard error, and the run exits with 1.
 
 Exit status 1: an order number was assigned twice, all requests were refused, a target was \
 missed, or the run was interrupted; 69: nothing was answered; 77: the key lacks a right that the workload needs.";

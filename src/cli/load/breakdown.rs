@@ -4,11 +4,14 @@
 
 use ordain_hist::units::readable;
 use ordain_workload::load::breakdown::{Breakdown, Culprit, Group, MEDIAN_NEEDS, Part, SLOWEST_NEEDS};
+use ordain_workload::load::report::Report;
 
 /// These parts are listed only if they have taken time.
 const OCCASIONAL: [Part; 4] = [Part::Backpressure, Part::Retries, Part::Participant, Part::NotSplit];
 /// The width of a bar of 100 %, in pixels.
-const BAR: u64 = 160;
+const BAR: u64 = 120;
+/// Pauses of the load's host are mentioned if they cover this many percent of a column.
+const PAUSED_PERCENT_MIN: u64 = 20;
 
 /// A column of the table.
 struct Column<'a> {
@@ -17,10 +20,11 @@ struct Column<'a> {
     needs: usize,
 }
 
-fn columns(breakdown: &Breakdown) -> [Column<'_>; 2] {
+fn columns(breakdown: &Breakdown) -> [Column<'_>; 3] {
     [
         Column { title: "median", group: breakdown.median.as_ref(), needs: MEDIAN_NEEDS },
         Column { title: "slowest 1 %", group: breakdown.slowest_hundredth.as_ref(), needs: SLOWEST_NEEDS },
+        Column { title: "mean", group: breakdown.mean.as_ref(), needs: MEDIAN_NEEDS },
     ]
 }
 
@@ -30,38 +34,88 @@ fn listed(breakdown: &Breakdown) -> impl Iterator<Item = Part> {
 }
 
 fn percent(group: &Group, part: Part) -> u64 {
+    percent_of_total(group, group.part(part))
+}
+
+fn percent_of_total(group: &Group, ns: u64) -> u64 {
     let total = group.total().max(1);
-    (100 * group.part(part) + total / 2) / total
+    (100 * ns + total / 2) / total
 }
 
 fn time(ns: u64) -> String {
     if ns == 0 { "0".to_owned() } else { readable(ns) }
 }
 
-/// The largest part of a column and its cause, or why the column is empty.
-fn finding(column: &Column<'_>, samples: usize) -> String {
+fn sampled(report: &Report) -> Option<&Breakdown> {
+    report.breakdown.as_ref().filter(|breakdown| breakdown.samples > 0)
+}
+
+/// What can cause a part that the samples tie to `culprit`. It names no more than they show.
+fn cause(part: Part, culprit: Culprit) -> String {
+    match (part, culprit) {
+        (Part::Retries, Culprit::Server(server)) => {
+            format!("server {server}, or the network between it and this host")
+        }
+        (Part::NetworkToServer, Culprit::Server(server)) => {
+            format!("the network between this host and server {server}")
+        }
+        (Part::NetworkBetweenServers, Culprit::Server(server)) => format!("the links of server {server}"),
+        (Part::DiskSync, Culprit::Server(server)) => format!("the journal of server {server}"),
+        (Part::SlowestPeer, Culprit::Server(server)) => format!("server {server}, or losses on its links"),
+        (_, Culprit::Server(server)) => format!("server {server}"),
+        (_, Culprit::Link(one, other)) => format!("the link between servers {one} and {other}"),
+        _ => "one server or link".to_owned(),
+    }
+}
+
+/// What else a part holds than its name says, or where to look next, if no server or link is named for it.
+fn hint(part: Part, report: &Report) -> Option<&'static str> {
+    let is_built_in = report.workload.as_ref().is_some_and(|summary| summary.registered.is_some());
+    match part {
+        Part::DiskSync => Some("`ordain status` shows each server's sync times"),
+        Part::Participant if is_built_in => {
+            Some("the load's own participants do no work, so this is their thread, or their network to the servers")
+        }
+        Part::Participant => Some("this includes the network between the servers and the service's replicas"),
+        _ => None,
+    }
+}
+
+/// The largest part of a column and the causes that are known, or why the column is empty.
+fn finding(column: &Column<'_>, report: &Report, samples: usize) -> String {
     let Column { title, needs, .. } = column;
     let Some(group) = column.group else {
         return format!("{title}: left out, since it needs {needs} samples and has {samples}; run for longer");
     };
-    let cause = match group.culprit {
-        Some(Culprit::Server(server)) => format!(", caused by server {server}"),
-        Some(Culprit::Link(one, other)) => format!(", caused by the link between servers {one} and {other}"),
-        _ if group.largest == Part::DiskSync => "; `ordain status` shows each server's sync times".to_owned(),
-        _ => String::new(),
-    };
-    format!("{title}: the largest part is {} ({} %){cause}", group.largest.name(), percent(group, group.largest))
+    let share = |part: Part| format!("{} ({} %)", part.name(), percent(group, part));
+    let mut text = format!("{title}: the largest part is {}", share(group.largest));
+    if let Some(culprit) = group.culprit {
+        text += &format!(", caused by {}", cause(group.largest, culprit));
+    } else if let Some(hint) = hint(group.largest, report) {
+        text += &format!("; {hint}");
+    }
+    for (part, culprit) in &group.other_causes {
+        text += &format!("; {} is caused by {}", share(*part), cause(*part, *culprit));
+    }
+    let paused = percent_of_total(group, group.host_paused);
+    if paused >= PAUSED_PERCENT_MIN {
+        text += &format!("; the load's own host was paused for {paused} % of this time");
+    }
+    text
 }
 
 /// What the table shows and what it cannot show, a sentence each.
-fn findings(breakdown: &Breakdown) -> Vec<String> {
-    let mut lines: Vec<String> = columns(breakdown).iter().map(|it| finding(it, breakdown.samples)).collect();
+fn findings(report: &Report, breakdown: &Breakdown) -> Vec<String> {
+    let mut lines: Vec<String> = columns(breakdown).iter().map(|it| finding(it, report, breakdown.samples)).collect();
     if listed(breakdown).any(|part| part == Part::NotSplit) {
         let ids: Vec<String> = breakdown.servers_without_times.iter().map(u8::to_string).collect();
+        // Their requests may also have failed over to an older server, or their few reports may have been lost.
         let why = match ids.as_slice() {
             [] => "the times of some requests were lost, or too many were in flight".to_owned(),
-            [id] => format!("server {id} reports no times; upgrade it to 0.1.4 or later"),
-            _ => format!("servers {} report no times; upgrade them to 0.1.4 or later", ids.join(", ")),
+            [id] => format!("no times came for the requests to server {id}; servers before 0.1.4 report none"),
+            _ => {
+                format!("no times came for the requests to servers {}; those before 0.1.4 report none", ids.join(", "))
+            }
         };
         lines.push(format!("{}: {why}", Part::NotSplit.name()));
     }
@@ -69,39 +123,36 @@ fn findings(breakdown: &Breakdown) -> Vec<String> {
 }
 
 /// The table and its findings; nothing if no request was answered.
-pub(super) fn text(breakdown: &Breakdown) -> String {
-    if breakdown.samples == 0 {
-        return String::new();
-    }
+pub(super) fn text(report: &Report) -> String {
+    let Some(breakdown) = sampled(report) else { return String::new() };
     let columns = columns(breakdown);
     let row = |name: &str, cell: &dyn Fn(&Group) -> String| {
-        let [median, slowest] = columns.each_ref().map(|it| it.group.map_or_else(|| format!("{:>9}", "-"), cell));
-        format!("  {name:<25}{median:<18}{slowest}").trim_end().to_owned() + "\n"
+        let [median, slowest, mean] = columns.each_ref().map(|it| it.group.map_or_else(|| format!("{:>9}", "-"), cell));
+        format!("  {name:<25}{median:<18}{slowest:<18}{mean}").trim_end().to_owned() + "\n"
     };
-    let mut text = format!("{:<27}{:>9}{:>18}\n", "where the time goes", columns[0].title, columns[1].title);
+    let [median, slowest, mean] = columns.each_ref().map(|column| column.title);
+    let mut text = format!("{:<27}{median:>9}{slowest:>18}{mean:>18}\n", "where the time goes");
     for part in listed(breakdown) {
         text += &row(part.name(), &|group| format!("{:>9} {:>3} %", time(group.part(part)), percent(group, part)));
     }
     text += &row("total", &|group| format!("{:>9}", time(group.total())));
     text += &format!("  means among {} sampled requests; lost requests have no parts\n", breakdown.samples);
-    for finding in findings(breakdown) {
+    for finding in findings(report, breakdown) {
         text += &format!("  {finding}\n");
     }
     text
 }
 
 /// The same as a section of the page, with a bar for each part.
-pub(super) fn html(breakdown: &Breakdown) -> String {
-    if breakdown.samples == 0 {
-        return String::new();
-    }
+pub(super) fn html(report: &Report) -> String {
+    let Some(breakdown) = sampled(report) else { return String::new() };
     let columns = columns(breakdown);
     let row = |name: &str, cells: &dyn Fn(&Group) -> String| {
         let empty = || "<td class=\"n\">-<td>-".to_owned();
         format!("<tr><td>{name}{}</tr>\n", columns.each_ref().map(|it| it.group.map_or_else(empty, cells)).concat())
     };
     let mut page = "<h2>Where the time goes</h2>\n".to_owned();
-    for finding in findings(breakdown) {
+    for finding in findings(report, breakdown) {
         page += &format!("<p>{finding}</p>\n");
     }
     let titles = columns.each_ref().map(|column| format!("<th class=\"n\">{}<th>share", column.title));

@@ -26,6 +26,11 @@ pub(super) fn workload(report: &Report) -> Option<String> {
     Some(format!("{name} {participants}; a request counts as ordered once {complete}"))
 }
 
+/// How many calls the service has declined; `None` if it has declined none.
+pub(super) fn declined(report: &Report) -> Option<u64> {
+    report.workload.as_ref().map(|summary| summary.declined).filter(|declined| *declined > 0)
+}
+
 /// How many of the unanswered requests have a place in the order.
 pub(super) fn timed_out(report: &Report) -> u64 {
     let reasons = report.workload.iter().flat_map(|summary| &summary.incomplete);
@@ -54,11 +59,23 @@ pub(super) fn warnings(report: &Report) -> Vec<String> {
 
 fn explain(reason: &str, summary: &Summary) -> String {
     match reason {
-        NOT_READ => "a subscriber did not get them in time, so they count as unanswered; lower --rate".to_owned(),
-        NO_RESULT => "had no result in time, so they count as unanswered; lower --rate, and check that the \
-                      participant keeps up"
+        NOT_READ => "a subscriber did not get them in time, so they count as unanswered; lower --rate, or check the \
+                     network from the servers to this host"
             .to_owned(),
-        NO_REPLICA => "no replica answered, so they count as unanswered; start one".to_owned(),
+        NO_RESULT => {
+            "had no result in time, so they count as unanswered; check that the participant keeps up, and that \
+                      neither its network nor this host's loses datagrams"
+                .to_owned()
+        }
+        // The load's own participants cannot be started.
+        NO_REPLICA if summary.registered.is_some() => {
+            "the servers did not reach the load's participants, so they count as unanswered; check the network between \
+             them and this host"
+                .to_owned()
+        }
+        NO_REPLICA => {
+            "no replica answered, so they count as unanswered; check that one runs, and reaches the servers".to_owned()
+        }
         FAILED => {
             // The reason is another program's, and must not steer the terminal.
             let first = summary.first_failure.as_deref().unwrap_or_default().escape_debug();

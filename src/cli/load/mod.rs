@@ -2,15 +2,19 @@
 //!
 //! **Files**: `args` has the flags, `data` reads the user's data, `incomplete` describes a workload,
 //! `search` finds the highest rate, [`results`] holds what was measured, `targets`
-//! decides pass or fail, `harm` warns of side effects, [`cpu`] measures processor time, [`show`] prints text and JSON,
+//! has the thresholds, `assessment` judges the run, `description` is what its log says of it,
+//! `harm` warns of side effects, [`cpu`] measures processor time, [`show`] prints text and JSON,
 //! `report` and `charts` write the HTML page, and `breakdown` adds where the time goes to both.
+//! **Why files come first.** A terminal or a pipe may have gone, or may block, by the end of a long run.
 //! **Not here**: the generator ([`ordain_workload::load`]) and its results ([`ordain_workload::load::report`]).
 
 mod args;
+mod assessment;
 mod breakdown;
 mod charts;
 pub mod cpu;
 mod data;
+mod description;
 mod harm;
 mod incomplete;
 mod report;
@@ -28,12 +32,14 @@ use ordain_client::Connector;
 use ordain_client::sans_io::{Choice, Machine};
 use ordain_client::{SubscriptionError, seed};
 use ordain_engine::path::Path;
+use ordain_hist::about::{Load, Remark};
 use ordain_hist::events;
 use ordain_os::clock;
 use ordain_server::config::Config;
 use ordain_stats::read::Snapshot;
-use ordain_types::{Instance, Refusal, Span, Timestamp};
+use ordain_types::{Refusal, Span, Timestamp};
 use ordain_wire::auth::MONITOR;
+use ordain_workload::load::conditions::Conditions;
 use ordain_workload::load::report::{Report, seconds};
 use ordain_workload::load::workload::{Shape, WorkloadError};
 use ordain_workload::load::{Files, Generator, LoadError, Phase, Plan, Progress};
@@ -41,10 +47,11 @@ use ordain_workload::output_file::{Kind, Output, OutputError};
 
 pub use self::args::Args;
 use self::args::Rate;
+use self::assessment::{Assessment, Course};
 use self::cpu::Processes;
 use self::results::{LoadResult, Step};
 use self::search::Tried;
-use self::show::{Assessment, Bar};
+use self::show::Bar;
 use self::targets::Targets;
 use crate::error::{Error, Status};
 use crate::flags::{check_server, confirm_wait, instance};
@@ -61,7 +68,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let shape = args.shape(workload)?;
     let data = args.data_from.as_deref().map(data::read).transpose()?;
     let (plan, connector, config) = plan(args, shape)?;
-    let (files, page) = files(args)?;
+    let (files, page) = files(args, description::of(args, workload, shape))?;
     let stop = Interrupt::catch()?;
     let processes = Processes::find(&plan.cluster.servers);
     let test_ids = args.test_ids || config.as_ref().is_some_and(|config| config.settings().load.test_ids);
@@ -89,7 +96,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             if args.json {
                 // Scripts expect one JSON object even if the run fails.
                 let nothing = LoadResult::default();
-                out::text(show::json(&nothing, &Assessment::of(&nothing, targets, ids, stop.is_set())))?;
+                let course = Course { interrupted: stop.is_set(), ..Course::default() };
+                // If nobody reads that, the error still decides the exit status.
+                drop(out::text(show::json(&nothing, &Assessment::of(&nothing, course, targets, ids))));
             }
             return Err(error);
         }
@@ -100,74 +109,92 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         out::note(format_args!("ordain: {note}"));
     }
 
-    let result = match args.rate {
+    let (result, conditions) = match args.rate {
         Rate::PerSecond(rate) => {
             let phase = Phase { rate, warmup: args.warmup, duration: args.duration };
-            LoadResult { report: one(&mut generator, phase, &processes, &stop)?, ..LoadResult::default() }
+            let report = one(&mut generator, phase, &processes, &stop)?;
+            (LoadResult { report, ..LoadResult::default() }, generator.conditions().clone())
         }
         Rate::Max => search(&mut generator, search::first_rate(workload), args.duration, targets, &processes, &stop)?,
     };
 
     // A failure is returned only after what was measured has been reported.
     let failure = generator.take_failure().or_else(|| workload?.forbidden_in(&result.report));
-    let interrupted = stop.is_set() || failure.is_some();
-    let verdict = Assessment::of(&result, targets, ids, interrupted);
-    if args.json {
-        out::text(show::json(&result, &verdict))?;
-    }
+    let last_instance = generator.machine().instance();
+    let instances = (last_instance != first_instance).then_some((first_instance, last_instance));
+    let course = Course { conditions, interrupted: stop.is_set() || failure.is_some(), instances };
+    let mut verdict = Assessment::of(&result, course, targets, ids);
+    finish_log(args, &mut generator, config.as_ref(), &verdict);
+    verdict.warnings = all_warnings(&generator, &result.report, &verdict);
+
     let has_measured = result.report.has_latency() || result.steps.len() > 1;
     if !has_measured && let Some(failure) = failure {
         // An empty table and its warnings would only hide the cause.
+        if args.json {
+            print(&show::json(&result, &verdict));
+        }
         return Err(failure.into());
     }
-    if !args.json {
-        out::text(show::text(&result, &verdict))?;
+    let page_written = page.map_or(Ok(()), |page| write_page(&page, &generator, &result, &verdict, config.as_ref()));
+    let printed = print(&if args.json { show::json(&result, &verdict) } else { show::text(&result, &verdict) });
+    for warning in &verdict.warnings {
+        out::note(format_args!("ordain: {warning}"));
     }
+    page_written?;
+    if let Some(failure) = failure {
+        return Err(failure.into());
+    }
+    let has_lost_output = printed == Printed::OnStderr || !generator.files().lost().is_empty();
+    let failed = !verdict.targets_missed.is_empty() || has_lost_output || instances.is_some();
+    Ok(status(&result, failed, verdict.interrupted).into())
+}
 
+/// Where the results went.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Printed {
+    OnStdout,
+    OnStderr,
+}
+
+/// Prints the results. Unlike those of other commands, they cannot be had again, so they go to stderr if stdout fails.
+fn print(results: &str) -> Printed {
+    let Err(broken) = out::text(results) else { return Printed::OnStdout };
+    out::note(format_args!("ordain: {broken}; the results follow here"));
+    out::notes(results.trim_end());
+    Printed::OnStderr
+}
+
+/// Adds what is known only after the run to its log: the remarks on it, and the events of this host's servers.
+fn finish_log(args: &Args, generator: &mut Generator, config: Option<&Config>, verdict: &Assessment) {
+    for remark in &verdict.remarks {
+        generator.files_mut().remark(remark);
+    }
     let records_events = args.hist.is_some() || args.report.is_some();
-    if records_events && let Some(config) = &config {
+    if records_events && let Some(config) = config {
         for (at, text) in server_events(config) {
             generator.files_mut().event(at, &text);
         }
     }
-    let warnings = warnings_of_run(&generator, &result.report, &verdict, first_instance);
-    for warning in &warnings {
-        out::note(format_args!("ordain: {warning}"));
-    }
-    if let (Some(page), Some(log), Some(timeline)) = (page, generator.files().kept(), generator.files().timeline()) {
-        let result = &result;
-        let config = config.as_ref();
-        let html = report::Page { result, verdict: &verdict, log, timeline, config, warnings: &warnings };
-        let html = html.html().map_err(Error::no)?;
-        page.whole(|mut file| file.write_all(html.as_bytes()).map_err(|error| page.failed(error)))?;
-    }
-    if let Some(failure) = failure {
-        return Err(failure.into());
-    }
-    let has_instance_changed = generator.machine().instance() != first_instance;
-    let failed = !verdict.targets_missed.is_empty() || !generator.files().lost().is_empty() || has_instance_changed;
-    Ok(status(&result, failed, interrupted).into())
+}
+
+fn write_page(
+    page: &Output,
+    generator: &Generator,
+    result: &LoadResult,
+    verdict: &Assessment,
+    config: Option<&Config>,
+) -> Result<(), Error> {
+    let (Some(log), Some(timeline)) = (generator.files().kept(), generator.files().timeline()) else { return Ok(()) };
+    let html = report::Page { result, verdict, log, timeline, config }.html().map_err(Error::no)?;
+    Ok(page.whole(|mut file| file.write_all(html.as_bytes()).map_err(|error| page.failed(error)))?)
 }
 
 /// All that went wrong in a run: in the measurement, the cluster, the targets and the output files.
-fn warnings_of_run(
-    generator: &Generator,
-    report: &Report,
-    verdict: &Assessment,
-    first_instance: Instance,
-) -> Vec<String> {
+fn all_warnings(generator: &Generator, report: &Report, verdict: &Assessment) -> Vec<String> {
     let mut warnings = show::warnings(report);
-    let last_instance = generator.machine().instance();
-    if last_instance != first_instance {
-        warnings
-            .push(format!("the order ended during the run: instance {first_instance} was followed by {last_instance}"));
-    }
     warnings.extend(generator.machine().other_instances().map(|(server, named)| instance::foreign(server, named)));
     warnings.extend(generator.refused_send().map(|send| format!("during the run, this host {send}")));
-    if verdict.interrupted {
-        warnings.push("interrupted: the results are of a part of the run".to_owned());
-    }
-    warnings.extend(verdict.targets_missed.iter().cloned());
+    warnings.extend(verdict.warnings.iter().cloned());
     for error in generator.files().lost() {
         warnings.push(format!("{error}: it ends there; the results are of the whole run"));
     }
@@ -260,14 +287,14 @@ fn server_events(config: &Config) -> Vec<(Timestamp, String)> {
 }
 
 /// Checks the output files that the flags name; they are opened when the run begins.
-fn files(args: &Args) -> Result<(Files, Option<Output>), Error> {
+fn files(args: &Args, load: Load) -> Result<(Files, Option<Output>), Error> {
     let plan =
         |flag, path: &Option<PathBuf>, kind| path.as_deref().map(|path| Output::plan(flag, path, kind)).transpose();
     let trace = plan("--trace", &args.trace, Kind::Trace)?;
     let log = plan("--hist", &args.hist, Kind::Log)?;
     let page = plan("--report", &args.report, Kind::Report)?;
     Output::apart(&trace.iter().chain(&log).chain(&page).collect::<Vec<_>>())?;
-    Ok((Files::default().trace(trace).log(log).keep(page.is_some()), page))
+    Ok((Files::default().trace(trace).log(log).describe(load).keep(page.is_some()), page))
 }
 
 /// An unwritable file is a usage or permission error.
@@ -317,7 +344,7 @@ fn run_until_lost(
     Ok(report)
 }
 
-/// Runs the steps that the search asks for, for `time` in all.
+/// Runs the steps that the search asks for, for `time` in all. The conditions are those of the step that is reported.
 fn search(
     generator: &mut Generator,
     first_rate: f64,
@@ -325,10 +352,13 @@ fn search(
     targets: Targets,
     processes: &Processes,
     stop: &Interrupt,
-) -> Result<LoadResult, LoadError> {
+) -> Result<(LoadResult, Conditions), LoadError> {
     let end = clock::monotonic().plus(time);
     let mut tried = Vec::new();
     let mut result = LoadResult::default();
+    let mut conditions = Conditions::default();
+    let mut duplicates = 0;
+    let mut contradictions = 0;
     while let Some((phase, confirms)) = search::next(first_rate, &tried, time, end.since(clock::monotonic())) {
         // A step that cannot pass any more leaves its time to the next, and spares the cluster.
         let planned = phase.rate * seconds(phase.duration);
@@ -343,9 +373,13 @@ fn search(
             Some("interrupted".to_owned())
         } else if was_swamped.get() {
             Some("more than a second of requests was waiting".to_owned())
+        } else if let Some(Remark::Flaw(mostly_declined)) = assessment::declines(&report) {
+            Some(mostly_declined)
         } else {
             targets.step(&report, phase.duration)
         };
+        duplicates += report.duplicates;
+        contradictions += report.contradictions;
         let passed = missed.is_none();
         tried.push(Tried { rate: phase.rate, confirms, passed, ordered: report.ordered_per_s });
         result.steps.push(Step::of(phase.rate, confirms, &report, missed));
@@ -353,15 +387,19 @@ fn search(
         // The report is that of the best confirmed step, or of the latest step while none is confirmed.
         if (passed && confirms) || result.best.is_none() {
             result.report = report;
+            conditions = generator.conditions().clone();
         }
         if must_end {
             break;
         }
     }
-    Ok(result)
+    // An order that broke in any step is broken, whichever step is reported.
+    result.report.duplicates = duplicates;
+    result.report.contradictions = contradictions;
+    Ok((result, conditions))
 }
 
-/// The exit status. `missed` says that a target was missed, an output file has failed, or the instance has changed.
+/// The exit status. `missed` says that a target was missed, an output has failed, or the instance has changed.
 fn status(result: &LoadResult, missed: bool, interrupted: bool) -> Status {
     let report = &result.report;
     if report.is_unanswered() {

@@ -6,7 +6,7 @@
 
 use std::fs;
 
-use ordain_hist::percentiles::{self, NAMES, Percentile};
+use ordain_hist::percentiles::{self, NAMES, Percentile, Percentiles};
 use ordain_hist::plot::{self, PlotError};
 use ordain_hist::series::Log;
 use ordain_hist::units::readable;
@@ -17,11 +17,12 @@ use ordain_workload::output_file::REPORT_MARK;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 
+use super::assessment::{Assessment, server_rows};
 use super::breakdown;
 use super::charts;
 use super::incomplete;
 use super::results::LoadResult;
-use super::show::{self, Assessment, NEVER_SENT};
+use super::show::{self, HICCUPS, NEVER_SENT};
 
 /// Failovers that the page lists.
 const LISTED_MAX: usize = 10;
@@ -38,8 +39,6 @@ pub(super) struct Page<'a> {
     pub(super) log: &'a Log,
     pub(super) timeline: &'a Timeline,
     pub(super) config: Option<&'a Config>,
-    /// Warnings to show with the results.
-    pub(super) warnings: &'a [String],
 }
 
 impl Page<'_> {
@@ -47,7 +46,7 @@ impl Page<'_> {
     pub(super) fn html(&self) -> Result<String, PlotError> {
         let report = &self.result.report;
         let command: Vec<String> = std::env::args_os().map(|word| crate::out::quoted(&word)).collect();
-        let title = if report.ordered > 0 {
+        let mut title = if report.ordered > 0 {
             let rate = report.ordered_per_s;
             let p99 = match report.offered_latency_us.p99() {
                 Percentile::Took(ns) => format!("p99 {}", readable(ns)),
@@ -62,6 +61,10 @@ impl Page<'_> {
         } else {
             "No request was ordered".to_owned()
         };
+        // The heading is all that some readers take in.
+        for flaw in self.verdict.remarks.iter().filter(|remark| remark.is_flaw()) {
+            title += &format!("; {}", escaped(flaw.text()));
+        }
         let mut page = format!(
             "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">{REPORT_MARK}\n\
              <meta name=\"viewport\" content=\"width=device-width\"><title>ordain load, {now}</title><style>{STYLE}</style></head><body>\n\
@@ -69,11 +72,11 @@ impl Page<'_> {
             now = now(),
             command = escaped(&command.join(" ")),
         );
-        for warning in self.warnings {
+        for warning in &self.verdict.warnings {
             page += &format!("<p class=\"bad\">{}</p>\n", escaped(warning));
         }
-        page += &latencies(report);
-        page.extend(report.breakdown.as_ref().map(breakdown::html));
+        page += &latencies(report, self.verdict.conditions.host_hiccups_us);
+        page += &breakdown::html(report);
         page += &counts(report, self.verdict);
         if !self.result.steps.is_empty() {
             page += &self.steps();
@@ -81,7 +84,8 @@ impl Page<'_> {
         page += "<h2>Rate, refusals and failovers over time</h2>\n";
         page += &charts::svg(self.timeline, report.longest_gap_ms.by_server.len())?;
         page += "<p>An ordered request counts when its answer came, any other when it was due. In a failover the generator \
-                 turns from a server that is silent, slow or stopping to the others, until it hears that server again.</p>\n";
+                 turns to the other servers, because one takes no requests or is not heard in time. A slow or lossy network \
+                 causes that too.</p>\n";
         page += &self.failovers();
         if self.log.has_requests() {
             page += "<h2>Latency from when each request was due</h2>\n";
@@ -146,15 +150,18 @@ impl Page<'_> {
     }
 }
 
-fn latencies(report: &Report) -> String {
+fn latencies(report: &Report, hiccups: Option<Percentiles>) -> String {
     let latency = format!("latency: from when a request was due until {}", incomplete::end_of_latency(report));
-    let names = [latency.as_str(), "service: from when it was sent", "send lag: how late the generator sent it"];
+    let of_host = format!("host hiccups: {HICCUPS}");
+    let names =
+        [latency.as_str(), "service: from when it was sent", "send lag: how late the generator sent it", &of_host];
+    let rows: Vec<Percentiles> = report.offered_percentiles().into_iter().chain(hiccups).collect();
     let mut text = "<table><tr><th>percentile".to_owned();
     for point in NAMES {
         text += &format!("<th class=\"n\">{point}");
     }
     text += "</tr>\n";
-    for (name, row) in names.into_iter().zip(report.offered_percentiles()) {
+    for (name, row) in names.into_iter().zip(&rows) {
         text += &format!("<tr><td>{name}");
         for cell in row.all() {
             let class = if cell == Percentile::Lost { "n bad" } else { "n" };
@@ -163,7 +170,8 @@ fn latencies(report: &Report) -> String {
         text += "</tr>\n";
     }
     text += "</table>\n";
-    for note in percentiles::notes(report.offered_percentiles()) {
+    let on_hiccups = hiccups.and_then(|hiccups| show::note_on_hiccups(report, hiccups));
+    for note in on_hiccups.into_iter().chain(percentiles::notes(rows)) {
         text += &format!("<p>{note}</p>\n");
     }
     text
@@ -174,8 +182,11 @@ fn counts(report: &Report, verdict: &Assessment) -> String {
         ("workload".to_owned(), incomplete::workload(report).unwrap_or_default()),
         ("requests offered".to_owned(), report.offered.to_string()),
         ("ordered".to_owned(), report.ordered.to_string()),
-        ("refused".to_owned(), report.refused.values().sum::<u64>().to_string()),
     ];
+    if let Some(declined) = incomplete::declined(report) {
+        rows.push(("of these".to_owned(), format!("{declined} declined by the service")));
+    }
+    rows.push(("refused".to_owned(), report.refused.values().sum::<u64>().to_string()));
     for (reason, count) in &report.refused {
         rows.push(("of these".to_owned(), format!("{count} {}", show::reason_text(reason))));
     }
@@ -183,6 +194,7 @@ fn counts(report: &Report, verdict: &Assessment) -> String {
     if report.never_sent > 0 {
         rows.push(("of these".to_owned(), format!("{} never sent: {NEVER_SENT}", report.never_sent)));
     }
+    rows.extend(server_rows(&verdict.conditions));
     rows.push(("targets".to_owned(), verdict.text().unwrap_or_default()));
     rows.push(("participant ids".to_owned(), verdict.participant_ids.to_string()));
     rows.push(("measured time".to_owned(), format!("{:.3} s", report.seconds)));
@@ -242,17 +254,18 @@ mod tests {
     use ordain_types::LocalTime;
 
     use super::*;
+    use crate::load::assessment::Course;
     use crate::load::harm::Ids;
     use crate::load::targets::Targets;
 
     #[test]
     fn page_is_whole_and_names_are_text() {
         let log = Log { events: Vec::new(), ..Log::default() };
-        let warnings = ["<script>alert(1)</script>".to_owned()];
         let result = &LoadResult::default();
         let timeline = &Timeline::new(LocalTime::default());
-        let verdict = &Assessment::of(result, Targets::default(), Ids::of(true, 1), false);
-        let page = Page { result, verdict, log: &log, timeline, config: None, warnings: &warnings };
+        let mut verdict = Assessment::of(result, Course::default(), Targets::default(), Ids::of(true, 1));
+        verdict.warnings.push("<script>alert(1)</script>".to_owned());
+        let page = Page { result, verdict: &verdict, log: &log, timeline, config: None };
         let html = page.html().unwrap();
         assert!(html.starts_with("<!doctype html>") && html.ends_with("</html>\n") && html.contains(REPORT_MARK));
         assert!(html.contains("<h1>No request was ordered</h1>") && html.contains("<td class=\"n\">-"), "{html}");

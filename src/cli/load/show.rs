@@ -3,18 +3,18 @@
 //! **Not here**: what the results mean ([`ordain_workload::load::report`]).
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use ordain_hist::percentiles::{self, NAMES};
+use ordain_hist::percentiles::{self, NAMES, Percentiles};
 use ordain_hist::units::readable;
 use ordain_types::{Cause, Refusal};
 use ordain_workload::load::Progress;
+use ordain_workload::load::conditions::Conditions;
 use ordain_workload::load::report::{HELD_BACK, Report, seconds};
 use serde::Serialize;
 
+use super::assessment::{Assessment, server_rows};
 use super::breakdown;
-use super::harm::Ids;
 use super::incomplete;
 use super::results::{LoadResult, Step, never_sent};
-use super::targets::Targets;
 
 /// Progress on a terminal; silent elsewhere.
 #[derive(Debug)]
@@ -74,30 +74,6 @@ fn message(progress: &Progress) -> String {
 /// Longest text beside a bar of 10 characters and a space.
 const MESSAGE_CHARS_MAX: usize = 68;
 
-/// What is said of a run besides its results.
-#[derive(Debug, Serialize)]
-pub(super) struct Assessment {
-    pub(super) participant_ids: Ids,
-    pub(super) targets: Targets,
-    /// Null if there are no targets.
-    pub(super) targets_met: Option<bool>,
-    pub(super) targets_missed: Vec<String>,
-    pub(super) interrupted: bool,
-}
-
-impl Assessment {
-    pub(super) fn of(result: &LoadResult, targets: Targets, participant_ids: Ids, interrupted: bool) -> Self {
-        let targets_missed = targets.missed(result);
-        let targets_met = targets.text().map(|_| targets_missed.is_empty());
-        Self { participant_ids, targets, targets_met, targets_missed, interrupted }
-    }
-
-    /// The targets and whether they were met; `None` if there are none.
-    pub(super) fn text(&self) -> Option<String> {
-        Some(format!("{}: {}", if self.targets_met? { "met" } else { "missed" }, self.targets.text()?))
-    }
-}
-
 #[derive(Serialize)]
 struct Json<'a> {
     #[serde(flatten)]
@@ -133,10 +109,12 @@ pub(super) fn text(result: &LoadResult, verdict: &Assessment) -> String {
         let (rate, confirmation) = best(result);
         text += &format!("best step     {rate:>12}{confirmation}\n");
     }
-    text += &table(&result.report);
-    text.extend(result.report.breakdown.as_ref().map(breakdown::text));
-    if let Some(targets) = verdict.text() {
-        text += &format!("targets       {targets}\n");
+    text += &table_under(&result.report, &verdict.conditions);
+    text += &breakdown::text(&result.report);
+    match verdict.text() {
+        Some(targets) => text += &format!("targets       {targets}\n"),
+        // Without the line of the targets, whoever keeps only stdout would miss the remarks.
+        None => text.extend(verdict.remarks.iter().map(|remark| format!("remark        {}\n", remark.text()))),
     }
     text
 }
@@ -148,7 +126,8 @@ pub(super) fn best(result: &LoadResult) -> (String, String) {
     };
     let failed = result.steps.iter().filter(|step| step.confirmation && !step.passed).map(|step| step.rate);
     let above = failed.filter(|rate| *rate > best).reduce(f64::min);
-    let above = above.map_or_else(|| "the time allowed no more".to_owned(), |rate| format!("{rate:.0}/s was not"));
+    let above =
+        above.map_or_else(|| "no higher rate was tried for as long".to_owned(), |rate| format!("{rate:.0}/s was not"));
     (
         format!("{best:.0}/s"),
         format!(", confirmed for {:.1} s ({above}); the results are of that step", result.report.seconds),
@@ -168,6 +147,9 @@ fn counted(report: &Report) -> String {
     let Report { offered, ordered, unanswered, seconds, .. } = report;
     let ends = format!("{ordered} ordered, {refused} refused, {unanswered} unanswered{}", never_sent(report));
     text += &format!("requests      {offered:>10} offered, {ends} in {seconds:.3} s\n");
+    if let Some(declined) = incomplete::declined(report) {
+        text += &format!("  declined    {declined:>10} of the ordered calls, by the service\n");
+    }
     for (reason, count) in &report.refused {
         text += &format!("  refused     {count:>10} {}\n", reason_text(reason));
     }
@@ -189,8 +171,22 @@ pub(super) fn of_millis(ms: f64) -> String {
     readable((ms * 1e6) as u64)
 }
 
-/// The percentiles of latency, service time and lag, a line each, and what they mean.
-fn points(report: &Report) -> String {
+/// What the row of hiccups shows.
+pub(super) const HICCUPS: &str = "how late an idle thread on the load's host ran, by share of the time";
+
+/// A sentence if this host has paused for so long that the slowest requests may show that, rather than the cluster.
+pub(super) fn note_on_hiccups(report: &Report, hiccups: Percentiles) -> Option<String> {
+    const PAUSE_MIN_NS: u64 = 1_000_000;
+    let pause = hiccups.max().ns()?;
+    let slowest = report.offered_latency_us.max().ns()?;
+    let may_explain = pause >= PAUSE_MIN_NS && 2 * pause >= slowest;
+    may_explain.then(|| {
+        format!("the load's host paused for up to {}, which may explain the slowest requests", readable(pause))
+    })
+}
+
+/// The percentiles of latency, service time, lag and hiccups, a line each, and what they mean.
+fn points(report: &Report, hiccups: Option<Percentiles>) -> String {
     let line = |name: &str, cells: [String; 6]| {
         let cells = cells.map(|cell| format!("{cell:>10}"));
         format!("{name:<13} {}\n", cells.join(" "))
@@ -199,10 +195,19 @@ fn points(report: &Report) -> String {
     for (name, row) in ["latency", "service", "send lag"].into_iter().zip(report.offered_percentiles()) {
         text += &line(name, row.all().map(|cell| cell.to_string()));
     }
+    if let Some(hiccups) = hiccups {
+        text += &line("host hiccups", hiccups.all().map(|cell| cell.to_string()));
+    }
     let end = incomplete::end_of_latency(report);
     text += &format!("              latency: from when a request was due until {end}, in two parts:\n");
     text += "              send lag until the load generator sent it, service from then on\n";
-    for note in percentiles::notes(report.offered_percentiles()) {
+    let mut notes = Vec::new();
+    if let Some(hiccups) = hiccups {
+        notes.push(format!("host hiccups: {HICCUPS}"));
+        notes.extend(note_on_hiccups(report, hiccups));
+    }
+    notes.extend(percentiles::notes(report.offered_percentiles().into_iter().chain(hiccups)));
+    for note in notes {
         text += &format!("              {note}\n");
     }
     text
@@ -217,13 +222,23 @@ pub(super) fn processor_time(report: &Report) -> String {
 /// A report for people: counts, then latencies.
 #[must_use]
 pub fn table(report: &Report) -> String {
+    table_under(report, &Conditions::default())
+}
+
+/// The same, with what is known of the servers and of this host.
+fn table_under(report: &Report, conditions: &Conditions) -> String {
     let mut text = counted(report);
     text += &format!("throughput    {:>10.0} ordered/s\n", report.ordered_per_s);
-    text += &points(report);
+    for (index, (name, share)) in server_rows(conditions).into_iter().enumerate() {
+        let indented = if index == 0 { name } else { format!("  {name}") };
+        text += &format!("{indented:<13} {share}\n");
+    }
+    text += &points(report, conditions.host_hiccups_us);
     let gaps = &report.longest_gap_ms;
     text += &format!("longest gap   {:>10} without any answer, anywhere in the run\n", of_millis(gaps.overall));
     if gaps.by_server.len() > 1 {
-        for (id, gap) in &gaps.by_server {
+        // A server that was asked nothing has a gap of zero, which would look like the best of all.
+        for (id, gap) in gaps.by_server.iter().filter(|(_, gap)| **gap > 0.0) {
             text += &format!("              {:>10} among the requests for server {id}\n", of_millis(*gap));
         }
     }
@@ -280,11 +295,14 @@ fn late_sends(report: &Report) -> Option<String> {
     let [lag, latency] = [lag, latency].map(|us| of_millis(us / 1_000.0));
     let share = format!("send lag makes up {lag} of the {latency} of p99 latency");
     Some(if report.breakdown.as_ref().is_some_and(|breakdown| breakdown.is_backpressured) {
-        format!("backpressure delayed the requests: {share}. The servers took no more at times; lower --rate")
+        format!(
+            "backpressure delayed the requests: {share}. At times, no more could be in flight; give more --clients if the \
+             servers are far away, and otherwise lower --rate"
+        )
     } else {
         format!(
-            "the generator itself was late: {share}. `service` shows the cluster alone; lower --rate, or give the \
-             generator a processor of its own"
+            "the generator itself was late: {share}. `service` leaves that lag out; lower --rate, or give the generator \
+             a processor of its own on a host that does not pause"
         )
     })
 }
@@ -298,8 +316,14 @@ pub fn refusals(report: &Report) -> Option<String> {
         None => format!("{name} {count}"),
     };
     let reasons: Vec<String> = report.refused.iter().map(named).collect();
-    (refused > 0).then(|| format!("{refused} of {} requests were refused: {}", report.offered, reasons.join("; ")))
+    let other_causes = if report.refused.contains_key(Refusal::Overloaded.name()) { ALSO_OVERLOADS } else { "" };
+    let offered = report.offered;
+    (refused > 0).then(|| format!("{refused} of {offered} requests were refused: {}{other_causes}", reasons.join("; ")))
 }
+
+/// The causes of `overloaded` that a lower rate does not fix.
+const ALSO_OVERLOADS: &str =
+    ". A slow server, disk or archive, or other clients, also cause overload; `ordain status --details` shows those";
 
 /// A warning if requests were unanswered.
 fn silence(report: &Report) -> Option<String> {
@@ -315,7 +339,9 @@ fn silence(report: &Report) -> Option<String> {
     });
     let said: Vec<String> = said.collect();
     let said = if said.is_empty() {
-        "the servers gave no reason; `ordain status` shows which run".to_owned()
+        "the servers gave no reason; `ordain status` shows which run. If they order, check the network from this host, \
+         and whether --timeout is too short"
+            .to_owned()
     } else {
         format!("the servers said {}", said.join("; "))
     };
@@ -334,7 +360,10 @@ fn silence(report: &Report) -> Option<String> {
 /// Advice to the user for a refusal.
 fn remedy(refusal: &str) -> Option<&'static str> {
     if refusal == HELD_BACK {
-        return Some("the servers took no more when these were due, or large answers filled the socket: lower --rate");
+        return Some(
+            "the servers took no more when these were due, or large answers filled the socket: lower --rate, unless a \
+             long gap or a pause of this host explains it",
+        );
     }
     if let Some(cause) = Cause::from_name(refusal) {
         return Some(match cause {
@@ -344,8 +373,8 @@ fn remedy(refusal: &str) -> Option<&'static str> {
             Cause::Forbidden => {
                 "write.allowed does not let this key name these participants: see `ordain keygen --write`"
             }
-            Cause::DataTooLong => "lower --data-bytes",
-            Cause::DataUnsupported => "upgrade all servers, or leave out --data-bytes",
+            Cause::DataTooLong => "lower --data-bytes, or shorten the data of --data-from",
+            Cause::DataUnsupported => "upgrade all servers, or give --data-bytes 0",
             Cause::OutOfTurn => "with --in-order, all that are in flight behind a failure fail too",
             Cause::InOrderUnsupported => "upgrade all servers, or leave out --in-order",
             _ => return None,
@@ -354,12 +383,16 @@ fn remedy(refusal: &str) -> Option<&'static str> {
     let refusal = Refusal::ALL.into_iter().find(|known| known.name() == refusal)?;
     Some(match refusal {
         Refusal::Overloaded => "lower --rate",
-        Refusal::NoQuorum => "start the servers that are down",
+        Refusal::NoQuorum => "a majority is down or out of touch: `ordain status` says which",
         Refusal::NotMember => "the servers asked are not members: their logs say why",
         Refusal::WindowExceeded => "lower --rate, or give more --clients",
-        Refusal::SessionUnknown => "sessions had expired: run again",
+        Refusal::SessionUnknown => {
+            "the servers no longer had these sessions, as after a long pause or outage: run again"
+        }
         Refusal::SessionsFull => SESSIONS_FULL,
-        Refusal::ParticipantsFull => "fewer --participant-space, or raise ledger.participants",
+        Refusal::ParticipantsFull => {
+            "fewer --participant-space, or raise the limit on participant ids that `ordain status` names"
+        }
         Refusal::WrongInstance => "the cluster began a new order: run again",
         Refusal::Version => "use the client of the servers' release",
         Refusal::RequestDiffers | Refusal::TxDiffers | Refusal::Malformed => return None,
@@ -368,7 +401,7 @@ fn remedy(refusal: &str) -> Option<&'static str> {
 
 /// What to do when the session table is full.
 const SESSIONS_FULL: &str = "fewer --clients than ledger.sessions_per_key, or wait ledger.session_ttl, 60 s if not set, \
-                             for sessions of earlier runs to end";
+                             for sessions of earlier runs to end; other keys' may also have filled ledger.sessions";
 
 #[cfg(test)]
 mod tests {
@@ -394,7 +427,7 @@ mod tests {
     fn a_run_without_an_order_shows_no_latencies_and_says_why() {
         let said = [("no_quorum", 120)].into();
         let report = Report { offered: 123, unanswered: 123, said, ..Report::default() };
-        let offered_latency_us = percentiles::Percentiles::of(&ordain_hist::histogram(), 123);
+        let offered_latency_us = Percentiles::of(&ordain_hist::histogram(), 123);
         let table = table(&Report { offered_latency_us, ..report.clone() });
         let latency = table.lines().find(|line| line.starts_with("latency")).unwrap();
         assert_eq!(
@@ -402,7 +435,7 @@ mod tests {
             ["latency", "lost", "lost", "lost", "lost", "lost", "lost"]
         );
         let why = warnings(&report).join("\n");
-        assert!(why.ends_with("the servers said 120 times no_quorum (start the servers that are down)"), "{why}");
+        assert!(why.contains("the servers said 120 times no_quorum (a majority is down or out of touch"), "{why}");
         let held = Report { refused: [(HELD_BACK, 9)].into(), ..report.clone() };
         assert!(held.is_unanswered() && warnings(&held) == [why]);
         // The cluster has died during the run, and requests waited for it before they were sent.
@@ -410,7 +443,7 @@ mod tests {
         some.send_lag_us.p99 = 1e6;
         let mut answered = ordain_hist::histogram();
         answered.record_n(1_000, 20_000).unwrap();
-        some.offered_latency_us = percentiles::Percentiles::of(&answered, 123);
+        some.offered_latency_us = Percentiles::of(&answered, 123);
         let [why] = &warnings(&some)[..] else { panic!("{:?}", warnings(&some)) };
         assert!(why.starts_with("123 of 124 requests had no answer in time"), "{why}");
     }
@@ -422,7 +455,7 @@ mod tests {
         report.latency_us.p99 = 1e4;
         let mut answered = ordain_hist::histogram();
         answered.record_n(10_000_000, 1_000).unwrap();
-        report.offered_latency_us = percentiles::Percentiles::of(&answered, 0);
+        report.offered_latency_us = Percentiles::of(&answered, 0);
         assert!(late_sends(&report).unwrap().starts_with("the generator itself was late"));
         report.breakdown.get_or_insert_default().is_backpressured = true;
         assert!(late_sends(&report).unwrap().starts_with("backpressure delayed the requests"));

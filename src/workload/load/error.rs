@@ -37,7 +37,11 @@ pub enum LoadError {
     #[error(transparent)]
     File(#[from] OutputError),
     /// No session was opened in time.
-    #[error("no answer from any of {servers} in {}: are the servers running, and is the key theirs?", human(*waited))]
+    #[error(
+        "no answer from any of {servers} in {}: are the servers running, and is the key theirs? If so, check that UDP \
+         gets through to these ports and back",
+        human(*waited)
+    )]
     Unreachable {
         /// The servers' addresses.
         servers: String,
@@ -79,7 +83,7 @@ const fn advice(refusal: Refusal) -> &'static str {
     match refusal {
         Refusal::SessionsFull => {
             "; give fewer --clients than ledger.sessions_per_key, or wait ledger.session_ttl, 60 s if not set, for sessions \
-             of earlier runs to end"
+             of earlier runs to end; other keys' sessions may also have filled ledger.sessions"
         }
         Refusal::NotMember | Refusal::NoQuorum => "; the servers' logs say what they wait for",
         _ => "",

@@ -15,6 +15,7 @@
 //! | [`report`], `timeline` | counts and latencies of a run; its rates and failovers over time |
 //! | [`interval_log`], `outages` | the rows of the load's own interval log, and its events |
 //! | `breakdown` | where the latency goes |
+//! | `conditions`, `hiccups` | which servers took part, and when this host paused |
 //! | `error` | why a load cannot run |
 //! | `outputs` | the trace and the interval log |
 //!
@@ -33,8 +34,11 @@
 #[doc(hidden)]
 pub mod breakdown;
 mod built_in;
+#[doc(hidden)]
+pub mod conditions;
 mod data;
 mod error;
+mod hiccups;
 pub mod interval_log;
 mod outages;
 mod outputs;
@@ -51,7 +55,7 @@ pub mod workload;
 use ordain_client::Connector;
 use ordain_client::cluster::Cluster;
 use ordain_client::names::Names;
-use ordain_client::sans_io::{Choice, Config, Counters, Event, Machine};
+use ordain_client::sans_io::{Choice, Config, Counters, End, Event, Machine};
 use ordain_client::tx_host::Caller;
 use ordain_engine::backend::{Backend, Io as _, Received, SocketId};
 use ordain_engine::path::{Backends, Path};
@@ -61,14 +65,16 @@ use ordain_os::clock;
 use ordain_os::net::refusal::{LastRefusal, RefusedSend};
 use ordain_os::net::{Coalesce, Socket, SocketOptions};
 use ordain_os::route::Fragments;
-use ordain_types::{DATA_MAX, Instance, LocalTime, NodeId, ServerId, Span, Timestamp};
+use ordain_types::{DATA_MAX, Instance, LocalTime, NodeId, SERVERS_MAX, ServerId, Span, Timestamp};
 use ordain_wire::auth::NameError;
 pub use report::HELD_BACK;
 
 use self::breakdown::sampler::{Ending, Sampler};
 use self::built_in::Owner;
+use self::conditions::{Conditions, Observer};
 use self::data::Data;
 pub use self::error::LoadError;
+use self::hiccups::Meter;
 pub use self::outputs::Files;
 use self::recorder::PhaseRecorder;
 pub use self::recorder::Progress;
@@ -151,8 +157,12 @@ pub struct Generator {
     /// Whether the generator polls instead of sleeping.
     spins: bool,
     last_refusals: Vec<LastRefusal>,
-    /// Whether the reports of [`Generator::run`] have a breakdown.
-    reports_breakdown: bool,
+    /// Whether [`Generator::run`] breaks the latency down, and observes the conditions.
+    diagnoses: bool,
+    /// Those of the last phase.
+    conditions: Conditions,
+    /// How many measured requests of this phase have got their place from each server.
+    answered_by: [u64; SERVERS_MAX],
     participants: Participants,
     /// The participants of the next transaction. They are kept until it is submitted, so that a seed gives the same
     /// transactions however often the client is full.
@@ -271,7 +281,9 @@ impl Generator {
             backend,
             last_refusals,
             spins: false,
-            reports_breakdown: false,
+            diagnoses: false,
+            conditions: Conditions::default(),
+            answered_by: [0; SERVERS_MAX],
             participants,
             ids,
             data: Data::default(),
@@ -331,10 +343,17 @@ impl Generator {
         self.spins = true;
     }
 
-    /// Has the servers time some requests from now on, for [`Report::breakdown`].
+    /// From now on, has the servers time some requests for [`Report::breakdown`], and observes [`Self::conditions`].
     #[doc(hidden)]
     pub const fn break_down(&mut self) {
-        self.reports_breakdown = true;
+        self.diagnoses = true;
+    }
+
+    /// The conditions of the last phase.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn conditions(&self) -> &Conditions {
+        &self.conditions
     }
 
     /// Sends this many bytes of data with each transaction from now on, at most [`DATA_MAX`].
@@ -482,14 +501,16 @@ impl Generator {
         watch: &mut dyn FnMut(&Progress),
     ) -> Result<Report, LoadError> {
         self.phases += 1;
+        let meter = if self.diagnoses { Meter::start() } else { None };
         let start = clock::monotonic();
         self.files.open(start.plus(phase.warmup))?;
         let mut recorder = PhaseRecorder::new(phase, start, std::mem::take(&mut self.files), self.data.clone());
         let seed = self.plan.seed.wrapping_add(self.phases);
-        if self.reports_breakdown {
-            let ending = if self.tracker.is_some() { Ending::Completion } else { Ending::Answer };
+        if self.diagnoses {
+            let ending = self.tracker.as_ref().map_or(Ending::Answer, |tracker| tracker.ending());
             // The seed is inverted so that the sampler does not draw the same numbers as the schedule.
             recorder.sampler = Sampler::new(phase.rate, ending, !seed);
+            recorder.observer = Some(Observer::new(start.plus(phase.warmup), self.plan.cluster.servers.len(), meter));
         }
         // Two cursors go through the same schedule. The requests between them are due, but not yet submitted.
         let mut due = Schedule::new(seed, self.plan.arrival, phase.rate, start);
@@ -519,9 +540,8 @@ impl Generator {
                 next_turn = now.plus(pace);
             }
             self.send(now);
-            // Write the log's completed rows, and note which servers the client avoids.
+            recorder.observe(&self.machine, self.plan.cluster.servers.len(), now);
             recorder.rows(now);
-            recorder.servers(&self.machine, self.plan.cluster.servers.len(), now);
             if now >= next_progress {
                 watch(&recorder.progress(now, self.in_flight()));
                 next_progress = now.plus(PROGRESS);
@@ -590,7 +610,9 @@ impl Generator {
     /// Ends a phase, and makes its report.
     fn close(&mut self, recorder: PhaseRecorder, now: LocalTime, end: LocalTime, before: &Baseline) -> Report {
         let counters = self.machine.counters();
-        let (files, mut report) = recorder.close(now, end, self.plan.cluster.servers.len());
+        let answered_by = std::mem::take(&mut self.answered_by);
+        let (files, mut report, conditions) = recorder.close(now, end, self.plan.cluster.servers.len(), answered_by);
+        self.conditions = conditions;
         report.duplicates = counters.duplicates - before.counters.duplicates;
         report.retries = counters.retries - before.counters.retries;
         report.silent = Silent {
@@ -665,7 +687,7 @@ impl Generator {
     /// Handles received datagrams and the machine's timers. Reads the clock after each datagram has arrived, so that no
     /// answer is dated too early. `sink` also gets the kernel's timestamp of the datagram.
     fn receive(&mut self, mut sink: impl FnMut(LocalTime, Option<Timestamp>, Event<'_>)) -> LocalTime {
-        let Self { machine, backend, plan, names, caller, .. } = self;
+        let Self { machine, backend, plan, names, caller, answered_by, .. } = self;
         backend.fetch();
         let mut now = clock::monotonic();
         let mut on_datagram = |got: Received<'_>| {
@@ -674,7 +696,7 @@ impl Generator {
             {
                 now = clock::monotonic();
                 names.on_reply(server);
-                let mut sink = with_time(now, got.stamp, &mut sink);
+                let mut sink = of_datagram(now, got.stamp, &mut answered_by[server.index()], &mut sink);
                 match caller {
                     Some(caller) => caller.receive(machine, now, server, got.data, &mut sink),
                     None => machine.receive(now, server, got.data, &mut sink),
@@ -725,14 +747,23 @@ impl Generator {
     }
 }
 
-/// A sink for the machine, which passes each event on together with `now` and `stamp`.
+/// A sink for the events of one datagram. It passes each on together with `now` and `stamp`, and counts in `answered`
+/// the measured requests that get their place.
 ///
 /// Inlined, so that the parts of an event that the sink does not read are never put together.
-fn with_time(
+fn of_datagram(
     now: LocalTime,
     stamp: Option<Timestamp>,
+    answered: &mut u64,
     sink: &mut impl FnMut(LocalTime, Option<Timestamp>, Event<'_>),
 ) -> impl FnMut(Event<'_>) {
     #[inline(always)]
-    move |event| sink(now, stamp, event)
+    move |event| {
+        if let Event::Done(done) = event
+            && matches!(done.end, End::Ordered(_))
+        {
+            *answered += u64::from(recorder::is_measured(done.user));
+        }
+        sink(now, stamp, event);
+    }
 }

@@ -1,4 +1,4 @@
-//! Notices when a server stops serving a load for long enough to be marked in its interval log.
+//! Notices when a load avoids a server for long enough to mark that in its interval log.
 //!
 //! **Why.** A load usually runs on a host of its own, which has no server's log with events.
 //! **Not here**: every failover, however short ([`super::timeline`]).

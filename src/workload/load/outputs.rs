@@ -10,6 +10,7 @@ use std::io;
 
 use hdrhistogram::Histogram;
 use ordain_client::trace::{self, Line};
+use ordain_hist::about::{Load, Remark};
 use ordain_hist::losses::Losses;
 use ordain_hist::series::{Log, Point, Series};
 use ordain_hist::sum;
@@ -58,6 +59,8 @@ pub struct Files {
     pub log: Option<interval_log::Writer>,
     trace_sink: Sink,
     log_sink: Sink,
+    /// What the log says of its load.
+    load: Option<Load>,
     kept: Option<Log>,
     /// The latest row of each series of `kept`, by its index.
     last_rows: BTreeMap<usize, Histogram<u64>>,
@@ -82,6 +85,20 @@ impl Files {
     pub fn log(mut self, output: Option<Output>) -> Self {
         self.log_sink = Sink(output);
         self
+    }
+
+    /// Has the log record which load it is of.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn describe(mut self, load: Load) -> Self {
+        self.load = Some(load);
+        self
+    }
+
+    /// Adds a remark on the whole run to the log.
+    #[doc(hidden)]
+    pub fn remark(&mut self, remark: &Remark) {
+        self.log_sink.write(&mut self.log, &mut self.lost, |writer| writer.0.remark(remark));
     }
 
     /// Keeps in memory what the pictures of the run need.
@@ -165,7 +182,11 @@ impl Files {
         self.base = Some((base, wall));
         self.timeline = self.kept.is_some().then(|| Timeline::new(base));
         self.trace_sink.open(&mut self.trace, |file| Ok(trace::Writer::begin(file)))?;
-        self.log_sink.open(&mut self.log, |file| Writer::begin(file, wall).map(interval_log::Writer))
+        self.log_sink.open(&mut self.log, |file| Writer::begin(file, wall).map(interval_log::Writer))?;
+        if let Some(load) = &self.load {
+            self.log_sink.write(&mut self.log, &mut self.lost, |writer| writer.0.describe(load));
+        }
+        Ok(())
     }
 
     /// Marks in the log where a phase begins, so that readers notice if its end is missing.

@@ -4,10 +4,14 @@
 
 use ordain_client::sans_io::{Completion, End, Event, Machine};
 use ordain_client::trace::{DataHash, Extra, Line, Outcome};
-use ordain_types::{Cause, LocalTime, ServerId, Span};
+use ordain_hist::HICCUPS;
+use ordain_hist::losses::Losses;
+use ordain_types::{Cause, LocalTime, SERVERS_MAX, ServerId, Span};
 
 use super::breakdown::sampler::Sampler;
+use super::conditions::{Conditions, Observer, RequestCounts};
 use super::data::Data;
+use super::hiccups::Pauses;
 use super::interval_log::Tally;
 use super::report::{Recorder, Report, Times};
 use super::timeline::Count;
@@ -17,6 +21,12 @@ use super::{Files, Phase};
 const ROW: Span = Span::millis(1_000);
 /// Flag in a request's `user` value, beside its intended start: the request was due in the measured time.
 const MEASURED: u64 = 1 << 63;
+
+/// Whether the request with this `user` value was due in the measured time.
+#[inline]
+pub(super) const fn is_measured(user: u64) -> bool {
+    user & MEASURED != 0
+}
 
 /// The progress of a phase, for display.
 #[derive(Clone, Copy, Debug)]
@@ -50,7 +60,7 @@ pub(super) struct Answered {
 
 impl Answered {
     pub(super) const fn is_measured(&self) -> bool {
-        self.user & MEASURED != 0
+        is_measured(self.user)
     }
 
     const fn due(&self) -> LocalTime {
@@ -80,7 +90,10 @@ pub(super) struct PhaseRecorder {
     data: Data,
     files: Files,
     flush_at: LocalTime,
+    /// How many measured requests have gone to each server first.
+    asked: [u64; SERVERS_MAX],
     pub(super) sampler: Sampler,
+    pub(super) observer: Option<Observer>,
 }
 
 impl PhaseRecorder {
@@ -101,7 +114,9 @@ impl PhaseRecorder {
             data,
             files,
             flush_at: start.plus(ROW),
+            asked: [0; SERVERS_MAX],
             sampler: Sampler::off(),
+            observer: None,
         }
     }
 
@@ -130,6 +145,7 @@ impl PhaseRecorder {
     pub(super) fn asked(&mut self, server: ServerId, start: LocalTime) {
         if start >= self.measured_from {
             self.recorder.asked(server, start);
+            self.asked[server.index()] += 1;
         }
     }
 
@@ -160,8 +176,11 @@ impl PhaseRecorder {
         }
     }
 
-    /// Notes which of the servers the client avoids.
-    pub(super) fn servers(&mut self, machine: &Machine, servers: usize, now: LocalTime) {
+    /// Notes which of the servers the client avoids, and the latest hiccups of this host.
+    pub(super) fn observe(&mut self, machine: &Machine, servers: usize, now: LocalTime) {
+        if let Some(observer) = &mut self.observer {
+            observer.on_turn(now, |server| machine.peer(server).silent);
+        }
         if self.files.is_logged() {
             for server in (0..servers).filter_map(ServerId::from_index) {
                 self.files.server(server, machine.peer(server).silent, now);
@@ -322,7 +341,18 @@ impl PhaseRecorder {
     fn write_row(&mut self, length: Span) {
         let due = self.recorder.offered_so_far();
         self.row.end_row(due, |answered, losses| self.files.row(None, self.row_start, length, answered, losses));
+        self.write_hiccups(length);
         self.row_start = self.row_start.plus(length);
+    }
+
+    fn write_hiccups(&mut self, length: Span) {
+        let Some(observer) = &mut self.observer else { return };
+        let row = &mut observer.hiccups.row;
+        if !row.is_empty() {
+            // Without a count of losses, readers would say that the log's losses are unknown.
+            self.files.row(Some(HICCUPS), self.row_start, length, row, Losses::NONE);
+            row.reset();
+        }
     }
 
     pub(super) fn progress(&self, now: LocalTime, in_flight: usize) -> Progress {
@@ -340,9 +370,22 @@ impl PhaseRecorder {
 
     /// Writes the last row, flushes the files and builds the report. The measured time extends to the last answer if
     /// that came later, so that a backlog worked off after the end does not inflate the throughput.
-    pub(super) fn close(mut self, now: LocalTime, end: LocalTime, servers: usize) -> (Files, Report) {
+    /// `answered` has how many measured requests have got their place from each server.
+    pub(super) fn close(
+        mut self,
+        now: LocalTime,
+        end: LocalTime,
+        servers: usize,
+        answered: [u64; SERVERS_MAX],
+    ) -> (Files, Report, Conditions) {
+        if let Some(observer) = &mut self.observer {
+            observer.stop();
+        }
+        // A log without a row of requests gets no hiccups either, or readers would take those for its latencies.
         if !self.row.is_empty() {
             self.write_row(now.since(self.row_start));
+        } else if self.row_start > self.measured_from {
+            self.write_hiccups(now.since(self.row_start));
         }
         self.files.end_run();
         if let Some(timeline) = self.files.timeline_mut() {
@@ -350,8 +393,11 @@ impl PhaseRecorder {
         }
         let measured = end.max(self.last_answer).since(self.measured_from);
         let mut report = self.recorder.report(now, measured, servers);
-        report.breakdown = self.sampler.finish(servers);
+        let observer = self.observer.as_ref();
+        report.breakdown = self.sampler.finish(servers, observer.map_or(&Pauses::default(), Observer::pauses));
+        let counts = RequestCounts { asked: self.asked, answered };
+        let conditions = observer.map(|observer| observer.conditions(&counts, measured)).unwrap_or_default();
         self.files.flush();
-        (self.files, report)
+        (self.files, report, conditions)
     }
 }

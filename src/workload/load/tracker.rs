@@ -15,6 +15,7 @@ use ordain_client::{Connector, OutcomeError, Ticket};
 use ordain_os::clock;
 use ordain_types::{Cause, LocalTime, NodeId, Span, TxId};
 
+use super::breakdown::sampler::Ending;
 use super::built_in::{BuiltIn, News, Owner};
 use super::data::number_of;
 use super::pending::Pending;
@@ -118,6 +119,19 @@ impl Tracker {
         self.workload != Workload::Subscribers
     }
 
+    /// Where the latency of its transactions ends.
+    pub(super) const fn ending(&self) -> Ending {
+        let round_trips = match self.workload {
+            // A subscriber gets the transaction while the answer is on its way.
+            Workload::Sends | Workload::Subscribers => 0,
+            // After the answer, the caller asks a server for the result.
+            Workload::Service(_) => 1,
+            // The server also passes that question on to the participant, which is on this host too.
+            Workload::Calls => 2,
+        };
+        Ending::Completion { round_trips }
+    }
+
     pub(super) const fn in_flight(&self) -> usize {
         self.pending.open()
     }
@@ -217,11 +231,11 @@ impl Tracker {
         while let Some((question, result)) = caller.next_result() {
             let Some(number) = self.questions.remove(&question) else { continue };
             match result {
-                // A decline is the service's answer, and no failure.
-                Ok(_) | Err(OutcomeError::Declined(_)) => {
+                Ok(_) => {
                     self.has_heard_service = true;
                     self.on_participant(number, now, recorder);
                 }
+                Err(OutcomeError::Declined(reason)) => self.on_declined(number, reason, now, recorder),
                 Err(error) => self.on_no_result(number, error, now, recorder),
             }
         }
@@ -231,6 +245,18 @@ impl Tracker {
         if let Some((answer, at)) = self.pending.on_participant(number, at) {
             self.complete(&answer, at, recorder);
         }
+    }
+
+    /// A decline is the service's answer, and completes the call. It is also counted, since it may have cost the
+    /// service far less than a call that it applies.
+    fn on_declined(&mut self, number: u64, reason: String, now: LocalTime, recorder: &mut PhaseRecorder) {
+        self.has_heard_service = true;
+        let Some((answer, at)) = self.pending.on_participant(number, now) else { return };
+        if answer.is_measured() {
+            self.summary.declined += 1;
+            self.summary.first_decline.get_or_insert(reason);
+        }
+        self.complete(&answer, at, recorder);
     }
 
     fn on_no_result(&mut self, number: u64, error: OutcomeError, now: LocalTime, recorder: &mut PhaseRecorder) {

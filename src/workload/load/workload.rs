@@ -214,7 +214,8 @@ pub enum WorkloadError {
     Unsupported(&'static str),
     /// No replica of the user's service listens.
     #[error(
-        "no replica of service {0} answers; check the id, and start a replica whose key has `--read {0} --act {0}`"
+        "no replica of service {0} answers; check the id, and start a replica whose key has `--read {0} --act {0}`. If \
+         one runs, its log says why it does not reach the servers"
     )]
     Absent(NodeId),
     /// A subscriber got other data than the load has sent.
@@ -255,6 +256,10 @@ pub struct Summary {
     pub incomplete: BTreeMap<&'static str, u64>,
     /// The service's reason for the first call that it failed.
     pub first_failure: Option<String>,
+    /// How many of the complete calls the service has declined.
+    pub declined: u64,
+    /// Its reason for the first of them.
+    pub first_decline: Option<String>,
     /// Whether all built-in participants are registered; `None` if there are none.
     pub registered: Option<bool>,
     /// Transactions of others that the built-in participants have read and skipped.

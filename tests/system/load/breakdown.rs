@@ -54,6 +54,32 @@ fn a_slow_link_of_the_client_is_named() {
 
 #[ignore = "long"]
 #[test]
+fn a_slow_link_of_the_client_is_not_charged_to_the_participant_of_calls() {
+    on_wan(|wan| {
+        wan.set(&[CLIENTS], &[1, 2, 3], DELAY, 0.0).unwrap();
+        let cluster = Cluster::start_on(wan, 3, &WAITING);
+        let report = Load::start(&cluster, &[&LOAD[..], &["--workload", "calls"]].concat()).report();
+        let median = &report["breakdown"]["median"];
+        let [participant, total] =
+            [&median["parts_us"]["participant"], &median["total_us"]].map(|us| us.as_f64().unwrap());
+        assert!(verdict(median).0 == "network_to_server" && participant < total / 4.0, "{report}");
+    });
+}
+
+#[ignore = "long"]
+#[test]
+fn a_slow_link_to_one_server_of_three_is_named_by_the_mean() {
+    on_wan(|wan| {
+        wan.set(&[CLIENTS], &[3], DELAY, 0.0).unwrap();
+        let report = Load::start(&Cluster::start_on(wan, 3, &WAITING), &LOAD).report();
+        // The client may also give up waiting for that server, which is the same cause in another part.
+        let (part, servers) = verdict(&report["breakdown"]["mean"]);
+        assert!(["network_to_server", "retries"].contains(&part) && servers == json!([3]), "{report}");
+    });
+}
+
+#[ignore = "long"]
+#[test]
 fn a_slow_link_between_two_servers_is_named() {
     on_wan(|wan| {
         wan.set(&[1], &[2], DELAY, 0.0).unwrap();
@@ -156,7 +182,11 @@ fn text_and_page_show_the_parts_and_say_what_has_too_few_samples() {
     let text = String::from_utf8(load.output().unwrap().stdout).unwrap();
     for shown in [text, fs::read_to_string(page).unwrap()] {
         let parts = ["client", "network to server", "server queues", "network between", "disk sync", "slowest peer"];
-        let findings = ["median: the largest part is ", "slowest 1 %: left out, since it needs 1000 samples"];
+        let findings = [
+            "median: the largest part is ",
+            "mean: the largest part is ",
+            "slowest 1 %: left out, since it needs 1000 samples",
+        ];
         for words in parts.into_iter().chain(findings) {
             assert!(shown.contains(words), "{words}: {shown}");
         }

@@ -3,6 +3,7 @@
 mod breakdown;
 mod burst;
 mod command;
+mod conditions;
 mod delayed_acks;
 mod idle_cpu;
 mod memory;

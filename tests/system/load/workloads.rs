@@ -195,6 +195,7 @@ impl Service {
             match call.data {
                 b"ignore" => {}
                 b"fail" => self.responder.fail(&call.ticket(), 0, "no such\x1b account").unwrap(),
+                b"decline" => self.responder.fail(&call.ticket(), 0, "ordain.Declined: sold_out").unwrap(),
                 _ => self.responder.give(&call.ticket(), 0, b"done").unwrap(),
             }
             self.calls.push(call.data.to_vec());
@@ -238,6 +239,28 @@ fn service_gets_the_users_data_and_its_failures_miss_the_targets() {
     assert_eq!(report["workload"]["incomplete"], json!({"failed": 75}));
     assert!(said.contains("its first reason: no such\\u{1b} account"), "{said}");
     assert_eq!(service.calls.iter().filter(|call| *call == b"two\nlines\xff").count(), 75);
+}
+
+#[test]
+fn declined_calls_are_in_every_output_and_miss_the_targets_if_they_are_most() {
+    let cluster = Cluster::start_with(1, &SETTINGS);
+    let mut service = Service::open(&cluster);
+    for (calls, declined, is_met) in [("decline", 150, false), ("decline\npay\npay", 50, true)] {
+        write(&cluster, "calls.txt", calls);
+        let files = "--data-from calls.txt --hist run.hlog --report run.html";
+        let flags = format!("{BRIEF} {PATIENT} --service 7 {files} --target-ordered 100%");
+        let Run { status, report, said } = service.serve(&cluster, &flags);
+        assert_eq!((status == Some(0), &report["targets_met"]), (is_met, &json!(is_met)), "{said}");
+        assert_eq!((count(&report["ordered"]), count(&report["workload"]["declined"])), (150, declined), "{report}");
+        let page = fs::read_to_string(cluster.config().with_file_name("run.html")).unwrap();
+        let shown = keys::command(&cluster, "hist show run.hlog").output().unwrap();
+        for output in [said, report["warnings"].to_string(), page, String::from_utf8(shown.stdout).unwrap()] {
+            assert!(
+                output.contains(&format!("declined {declined} of 150 calls (the first with: sold_out)")),
+                "{output}"
+            );
+        }
+    }
 }
 
 #[ignore = "long"]

@@ -9,6 +9,7 @@ use ordain::wire::auth::ClusterKey;
 use ordain_server::launch::{Ports, Servers, serve};
 
 use super::status::{fresh, is_safe, of, wait_archives, wait_status};
+use super::wait::wait_stopped;
 use super::{TIMEOUT, keep_checking, ordain, poll_until, wait_for, wait_until};
 use crate::counted::assert_is_counter;
 use crate::hosts::Host;
@@ -241,12 +242,7 @@ impl Cluster {
     /// Sends SIGSTOP and waits until every thread has stopped, which takes the kernel a moment.
     pub(crate) fn stop(&self, id: u8) {
         self.signal(id, "-STOP");
-        let tasks = format!("/proc/{}/task", self.pid(id));
-        let stopped = |task: fs::DirEntry| {
-            let stat = fs::read_to_string(task.path().join("stat")).unwrap_or_default();
-            stat.rsplit_once(") ").is_none_or(|(_, rest)| rest.starts_with('T'))
-        };
-        wait_until("every thread to stop", || fs::read_dir(&tasks).unwrap().flatten().all(stopped));
+        wait_stopped(self.pid(id));
     }
 
     /// Like [`Cluster::stop`], and waits until a new entry would need that server. Its last promise lies ahead of a clock

@@ -13,6 +13,7 @@ use ordain::types::LocalTime;
 use serde_json::Value;
 
 use super::status::is_safe;
+use super::wait::wait_stopped;
 use super::{Cluster, ordain, poll_until, wait_for, wait_until};
 
 /// A load is served once as many new requests are ordered as it offers in a second, but at most so many.
@@ -77,6 +78,12 @@ impl Load {
 
     pub(crate) fn signal(&self, signal: &str) {
         assert!(Command::new("kill").args([signal, &self.child.id().to_string()]).status().unwrap().success());
+    }
+
+    /// Stops all its threads, until it gets SIGCONT.
+    pub(crate) fn pause(&self) {
+        self.signal("-STOP");
+        wait_stopped(self.child.id());
     }
 
     /// [`assert_served`] for one load.

@@ -1,5 +1,6 @@
 //! Waits for a condition, with a deadline that fails the test.
 use std::cell::Cell;
+use std::fs;
 use std::time::{Duration, Instant};
 
 use ordain::engine::clock;
@@ -55,4 +56,14 @@ pub(crate) fn keep_checking(long: Span, mut check: impl FnMut()) {
         NEXT_PAUSE.set(PAUSE);
         clock::monotonic() >= until
     });
+}
+
+/// Waits until SIGSTOP has reached every thread of a process.
+pub(super) fn wait_stopped(pid: u32) {
+    let tasks = format!("/proc/{pid}/task");
+    let stopped = |task: fs::DirEntry| {
+        let stat = fs::read_to_string(task.path().join("stat")).unwrap_or_default();
+        stat.rsplit_once(") ").is_none_or(|(_, rest)| rest.starts_with('T'))
+    };
+    wait_until("every thread to stop", || fs::read_dir(&tasks).unwrap().flatten().all(stopped));
 }

@@ -114,10 +114,15 @@ pub(super) fn find(samples: &[Sample], part: Part, time: Span, servers: usize) -
     // delay, such a group may hold the requests of just one. So this looks at all requests with a similar delay.
     let delayed: Vec<&Sample> = samples.iter().filter(|sample| sample.of(part) >= time.get() / 2).collect();
     let episodes = episodes(&delayed);
+    // A pause of the load's host lands in whichever part it interrupts, and would pass for an outage of the server that
+    // was being asked. It cannot pass for a habit, since it hits all servers alike.
+    let paused: u64 = delayed.iter().map(|sample| sample.host_paused.get().min(sample.of(part))).sum();
+    let waited: u64 = delayed.iter().map(|sample| sample.of(part)).sum();
+    let is_outage = time >= OUTAGE && 2 * paused < waited;
     let is_guilty = |culprit: &Culprit| {
         let explained = |group: &[&Sample]| group.iter().filter(|sample| explains(*culprit, sample, part)).count();
         let explains_most = 4 * explained(&delayed) > 3 * delayed.len();
-        let is_no_accident = time >= OUTAGE || chance(explained(&episodes), episodes.len(), servers) <= CHANCE_MAX;
+        let is_no_accident = is_outage || chance(explained(&episodes), episodes.len(), servers) <= CHANCE_MAX;
         explains_most && is_no_accident && has_control_group(*culprit, samples, part)
     };
     candidates(part, servers).into_iter().find(is_guilty)
@@ -197,6 +202,19 @@ mod tests {
         assert_eq!(found(40, 5, Span::secs(1)), None);
         assert_eq!(found(40, 6, Span::secs(1)), third);
         assert_eq!(found(300, 100, Span::micros(100)), third);
+    }
+
+    #[test]
+    fn a_pause_of_the_loads_host_is_no_outage_of_a_server_and_hides_no_habit() {
+        let found = |count, apart| {
+            let mut samples = run(SlowestPeer, &[(1, 300_000, &[3])], count, apart);
+            for sample in &mut samples {
+                sample.host_paused = Span::millis(290);
+            }
+            find(&samples, SlowestPeer, Span::millis(300), 3)
+        };
+        assert_eq!(found(100, Span::micros(100)), None);
+        assert_eq!(found(6, Span::secs(1)), Some(Culprit::Server(server(3))));
     }
 
     #[test]

@@ -18,7 +18,7 @@ enum_with_text! {
         Backpressure => "backpressure",
         /// From its first attempt until the one that was answered, for other reasons.
         Retries => "retries",
-        /// There and back.
+        /// There and back, also for the question about its result.
         NetworkToServer => "network to server",
         /// It waited for the threads of the server that answered.
         ServerQueues => "server queues",
@@ -28,7 +28,7 @@ enum_with_text! {
         DiskSync => "disk sync",
         /// It waited for a peer, beyond the round trip.
         SlowestPeer => "slowest peer",
-        /// From its answer until its subscribers had it, or its result came.
+        /// From its answer until its subscribers had it, or its result came, without the round trips of the load's host.
         Participant => "participant",
         /// From its first attempt until its answer, if no server has reported on that time.
         NotSplit => "not split",
@@ -65,6 +65,8 @@ pub(super) struct Sample {
     pub(super) slow_links: ServerSet,
     pub(super) slow_disks: ServerSet,
     pub(super) slow_peers: ServerSet,
+    /// For how much of its latency the load's host was paused. That time is in the parts too.
+    pub(super) host_paused: Span,
 }
 
 impl Sample {
@@ -120,10 +122,15 @@ impl Sample {
         self.parts[part as usize] += time.get();
     }
 
-    /// Moves its end from its answer to when its participants were done.
-    pub(super) fn end_at(&mut self, completed: LocalTime) {
+    /// Moves its end from its answer to when its participants were done, which has taken so many more `round_trips`
+    /// to a server.
+    pub(super) fn end_at(&mut self, completed: LocalTime, round_trips: u64) {
         let answered = self.end();
-        self.add(Part::Participant, completed.since(answered));
+        // No server times a question, so each of its round trips is taken to be as long as that of the request.
+        let after_answer = completed.since(answered).get();
+        let network = after_answer.min(round_trips * self.of(Part::NetworkToServer));
+        self.add(Part::NetworkToServer, Span::new(network));
+        self.add(Part::Participant, Span::new(after_answer - network));
         // A subscriber may have it before the sender has the answer. Then the answer's way back did not all count.
         let mut excess = answered.since(completed).get();
         for part in [Part::Client, Part::NetworkToServer, Part::ServerQueues].into_iter().chain(Part::ALL) {
@@ -221,14 +228,16 @@ mod tests {
 
     #[test]
     fn the_parts_add_up_to_a_completion_before_or_after_the_answer() {
-        let cases: [(u64, &[(Part, u64)]); 3] = [
-            (300, &[(Client, 15), (NetworkToServer, 40), (DiskSync, 50), (Participant, 95)]),
-            (180, &[(NetworkToServer, 30), (DiskSync, 50)]),
-            (130, &[(DiskSync, 30)]),
+        let cases: [(u64, u64, &[_]); 5] = [
+            (300, 0, &[(Client, 15), (NetworkToServer, 40), (DiskSync, 50), (Participant, 95)]),
+            (300, 1, &[(Client, 15), (NetworkToServer, 80), (DiskSync, 50), (Participant, 55)]),
+            (250, 2, &[(Client, 15), (NetworkToServer, 85), (DiskSync, 50)]),
+            (180, 2, &[(NetworkToServer, 30), (DiskSync, 50)]),
+            (130, 0, &[(DiskSync, 30)]),
         ];
-        for (completed, expected) in cases {
+        for (completed, round_trips, expected) in cases {
             let mut sample = Sample::new(&plain());
-            sample.end_at(at(completed));
+            sample.end_at(at(completed), round_trips);
             assert_eq!(parts(&sample), expected);
             assert_eq!(sample.end(), at(completed));
         }

@@ -13,6 +13,7 @@ use ordain_types::{LocalTime, Refusal, Span, Timestamp};
 
 use super::Breakdown;
 use super::sample::{Observed, Sample};
+use crate::load::hiccups::Pauses;
 
 const TIMED_PER_S: f64 = 1_000.0;
 const SAMPLES_MAX: usize = 1 << 15;
@@ -22,8 +23,8 @@ const SAMPLES_MAX: usize = 1 << 15;
 pub(crate) enum Ending {
     /// With its first answer, even a provisional one.
     Answer,
-    /// When its participants are done.
-    Completion,
+    /// When its participants are done, which takes so many more round trips between this host and a server.
+    Completion { round_trips: u64 },
 }
 
 /// A timed request that has not ended.
@@ -158,14 +159,15 @@ impl Sampler {
         });
         match self.ending {
             Ending::Answer => self.keep(sample),
-            Ending::Completion => _ = self.open.insert(done.user, Open::Answered(sample)),
+            Ending::Completion { .. } => _ = self.open.insert(done.user, Open::Answered(sample)),
         }
     }
 
     /// The participants of an answered request were done `at` this time.
     pub(crate) fn on_completed(&mut self, user: u64, at: LocalTime) {
+        let Ending::Completion { round_trips } = self.ending else { return };
         if let Some(Open::Answered(mut sample)) = self.open.remove(&user) {
-            sample.end_at(at);
+            sample.end_at(at, round_trips);
             self.keep(sample);
         }
     }
@@ -186,7 +188,10 @@ impl Sampler {
     }
 
     /// The breakdown of a phase that has ended, if any request was to be timed.
-    pub(crate) fn finish(&mut self, servers: usize) -> Option<Breakdown> {
+    pub(crate) fn finish(&mut self, servers: usize, pauses: &Pauses) -> Option<Breakdown> {
+        for sample in &mut self.samples {
+            sample.host_paused = pauses.during(sample.due, sample.end());
+        }
         (self.one_in > 0).then(|| Breakdown::of(std::mem::take(&mut self.samples), servers))
     }
 }
