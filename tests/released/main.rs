@@ -17,7 +17,7 @@ macro_rules! lists {
     };
 }
 
-lists!("713c5e6", "13f2b22", "84588e9", "8ceff1d", "0f955e9", "80dc09f");
+lists!("713c5e6", "13f2b22", "84588e9", "8ceff1d", "0f955e9", "80dc09f", "332ea33");
 
 #[test]
 fn every_release_has_a_list_that_compiles() {

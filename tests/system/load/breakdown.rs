@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::support::load::{Load, assert_ordered_or_shed};
 use crate::support::network::{on_wan, run};
-use crate::support::releases::{FIRST, each_since};
+use crate::support::releases::{FIRST, SEVENTH, each_between};
 use crate::support::status::wait_status;
 use crate::support::{Cluster, STEADY, UNLIMITED, ordain};
 use crate::wan::CLIENTS;
@@ -212,8 +212,8 @@ fn the_time_of_calls_after_their_answers_is_a_part() {
 
 #[ignore = "long"]
 #[test]
-fn a_server_that_reports_no_times_is_named_and_serves_the_load_with_each_release() {
-    each_since(FIRST, |old| {
+fn a_server_that_reports_no_times_is_named_and_serves_the_load_with_past_release() {
+    each_between(FIRST, SEVENTH, |old| {
         let cluster = start_by(Cluster::prepare_by(old(), 3, &[]), |id| if id == 1 { ordain() } else { old() });
         let report = Load::start_as(&cluster, "load", &LOAD).report();
         assert_ordered_or_shed(&report);

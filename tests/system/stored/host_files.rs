@@ -1,4 +1,5 @@
 //! The files of a host: configuration, instance file, metrics, traces, and the record of `ordain tune`.
+use std::fs;
 use std::process::Command;
 
 use ordain::tune::host::{Host, Knob};
@@ -6,7 +7,8 @@ use ordain::tune::record::{self, Record, Undone};
 use ordain::{Forwarding, Identity, NodeId};
 
 use super::sample::{Kind, Sample};
-use crate::support::releases::{FIRST, Program, SECOND};
+use crate::support::load::{self, Load};
+use crate::support::releases::{FIRST, Program, SECOND, SEVENTH};
 use crate::support::routed::printed;
 use crate::support::{ordain, wait_until};
 
@@ -95,6 +97,50 @@ fn logged_orders(sample: &Sample) -> u64 {
 #[test]
 fn the_interval_log_of_a_server_is_read_and_continued() {
     LATENCIES.check_kept_samples();
+}
+
+/// The load was first answered, then refused because of a full backlog, and then lost its only server.
+pub(super) const LOSSES: Kind = Kind {
+    name: "losses",
+    since: SEVENTH,
+    servers: 1,
+    settings: &[&["ledger.profile=laptop"]],
+    left_out: &["state-1", "archive-1", "*.marker"],
+    write: write_losses,
+    check: check_losses,
+};
+
+fn write_losses(sample: &mut Sample, release: Program<'_>) {
+    sample.start(release);
+    sample.run(release, "participant add 1 --quota 16KiB --timeout 60s --config ordain.toml");
+    let options = "--participants 1..1 --participant-space 1 --data-bytes 1024 --timeout 5s --hist run.hlog";
+    let mut command = load::command(release(), &sample.cluster, &Vec::from_iter(options.split(' ')));
+    command.current_dir(sample.dir());
+    let trace = sample.file("run.trace");
+    let load = Load::endless_by(command, 30, &trace);
+    let is_traced = |outcome: &str| fs::read_to_string(&trace).unwrap().contains(outcome);
+    wait_until("a refusal", || is_traced("backlogged"));
+    sample.cluster.kill_all();
+    wait_until("a request to time out", || is_traced("unanswered"));
+    load.finish();
+    for words in [VERIFY, SHOW_LOAD] {
+        sample.keep_output(release, words);
+    }
+}
+
+fn check_losses(sample: &mut Sample) {
+    let log = &sample.kept(SHOW_LOAD)[0]["logs"][0];
+    for field in ["count", "refused", "unanswered"] {
+        assert!(log[field].as_u64() > Some(0), "the sample has no `{field}`: {log}");
+    }
+    for words in [VERIFY, SHOW_LOAD] {
+        sample.assert_same_output(words);
+    }
+}
+
+#[test]
+fn the_interval_log_of_a_load_shows_the_same_losses() {
+    LOSSES.check_kept_samples();
 }
 
 /// The directory `host` stands for the root of the tuned host.

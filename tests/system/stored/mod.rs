@@ -13,6 +13,8 @@
 //! | 8ceff1d | `backup`, `successor`, `revoked` | backup, a restored cluster, `revoked` |
 //! | 0f955e9 | `archive` | whole and open archive files; since 80dc09f with rosters |
 //! | 80dc09f | `chain`, `service` | archives' chains and markers; votes, and all that a replica commits |
+//! | 332ea33 | `losses` | the interval log of a load with refused and unanswered requests |
+//! | 332ea33 | `partners` | votes with declines and verdicts, and the notes of shards that commit together |
 //!
 //! **A new release** gets its samples by this command, while `src` is still that of the release. A sample is never
 //! written again.
@@ -22,8 +24,11 @@
 //!   cargo test --test system -- --ignored stored::
 //! ```
 //!
+//! It also needs the sample `sqlite`, with a service's SQL tables. Only the release's Python package can write that, as
+//! `src/bindings/python/tests/stored/sqlite_sample.py` says.
+//!
 //! **Not here**: rollbacks, which need the release's program (`operations/older_files.rs`); the texts that the libraries
-//! before 80dc09f gave programs to store (`tests/client/released.rs`); a service's SQL tables
+//! before 80dc09f gave programs to store (`tests/client/released.rs`); a service's tables in PostgreSQL
 //! (`src/bindings/python/tests/test_released.py`).
 mod archives;
 mod host_files;
@@ -39,9 +44,10 @@ use sample::Kind;
 
 use crate::support::releases::{FIRST, each_commit_since, since};
 
-const KINDS: [&Kind; 12] = [
+const KINDS: [&Kind; 14] = [
     &host_files::BASICS,
     &host_files::LATENCIES,
+    &host_files::LOSSES,
     &host_files::TUNE,
     &keys::KEYS,
     &keys::REVOKED,
@@ -52,6 +58,7 @@ const KINDS: [&Kind; 12] = [
     &archives::ARCHIVE,
     &archives::CHAIN,
     &service::SERVICE,
+    &service::PARTNERS,
 ];
 
 fn kinds_of(commit: &str) -> impl Iterator<Item = &'static Kind> {
@@ -83,7 +90,7 @@ fn new_samples_are_written_and_open_with_each_release() {
             kind.write_sample(commit, program, packed.path());
             kind.check_sample(commit, packed.path());
             if is_updating {
-                if kind.name == service::SERVICE.name {
+                if [service::SERVICE.name, service::PARTNERS.name].contains(&kind.name) {
                     assert_library_is_of(commit);
                 }
                 fs::create_dir_all(kept.parent().unwrap()).unwrap();

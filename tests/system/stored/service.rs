@@ -1,4 +1,5 @@
-//! A service's votes in the order, and all that its replica has committed: bookmark, records, ids and place in the votes.
+//! A service's votes in the order, and all that its replica has committed: bookmark, records, ids, notes, and its place
+//! in the votes.
 use std::collections::BTreeMap;
 
 use ordain::{
@@ -10,10 +11,12 @@ use serde::{Deserialize, Serialize};
 use super::sample::{Kind, METRICS, Sample};
 use crate::support::data::{connect, registry_at, servers};
 use crate::support::outage::{JOURNAL, SMALL};
-use crate::support::releases::{Program, SIXTH};
+use crate::support::releases::{Program, SEVENTH, SIXTH};
 use crate::support::{ordain, tx_id, wait_for, wait_until};
 
 const BANK: NodeId = NodeId::new(1);
+const MIRROR: NodeId = NodeId::new(2);
+const SHARDS: [NodeId; 2] = [BANK, MIRROR];
 const POLL: Span = Span::millis(20);
 
 /// Replica `a` has voted for two deposits and against a third, and the operator has vetoed a fourth.
@@ -85,8 +88,98 @@ fn replicas_follow_the_votes_and_go_on_from_what_was_committed() {
     SERVICE.check_kept_samples();
 }
 
+/// Two shards have committed two deposits together, and the second shard has declined another.
+pub(super) const PARTNERS: Kind =
+    Kind { name: "partners", since: SEVENTH, write: write_partners, check: check_partners, ..SERVICE };
+
+fn write_partners(sample: &mut Sample, release: Program<'_>) {
+    sample.start(release);
+    for shard in SHARDS {
+        for name in ["a", "late"] {
+            sample.run(release, &format!("participant add {shard} --cursor {name} --timeout 60s --config ordain.toml"));
+        }
+    }
+    let mut client = connect(&sample.cluster, "alice");
+    for (number, amount) in [(1, 5), (2, 200), (3, 7)] {
+        client.send(tx_id(number), &SHARDS, &[amount]).unwrap();
+    }
+    let replicas = open_pair(sample, "a", Default::default()).map(|replica| replica.trust_through(OrderNo::new(1)));
+    let accounts = serve_pair_through(replicas, 3);
+    sample.keep("accounts", serde_json::to_value(accounts).unwrap());
+    sample.cluster.kill_all();
+}
+
+fn check_partners(sample: &mut Sample) {
+    sample.start(&ordain);
+    let stored = <[Account; 2]>::deserialize(sample.kept("accounts")).unwrap();
+
+    // New replicas compare their results, verdicts and declines with the release's votes.
+    let late = serve_pair_through(open_pair(sample, "late", Default::default()), 3);
+    for (late, stored) in late.iter().zip(&stored) {
+        assert_eq!((late.balance, &late.ids), (12, &stored.ids));
+        for paid in [1, 3] {
+            assert_eq!(late.records[&paid], stored.records[&paid]);
+        }
+        // Since 0.1.5, the record of a decline also names the shard that has declined.
+        let [now, then] = [late, stored].map(|account| account.records[&2].parse::<Record>().unwrap());
+        assert!(then.result().is_err_and(|reason| reason.ends_with("too much")), "{then}");
+        assert_eq!(now.result(), then.result());
+    }
+
+    connect(&sample.cluster, "alice").send(tx_id(4), &SHARDS, &[1]).unwrap();
+    let resumed = serve_pair_through(open_pair(sample, "a", stored), 4);
+    for account in &resumed {
+        assert_eq!(account.balance, 13);
+        assert!(account.notes.starts_with("n1 1 "), "`trust_through` is forgotten: {}", account.notes);
+    }
+
+    // This store is as the release has left it, so only the release's notes name the missing partner.
+    let stored = Account::deserialize(&sample.kept("accounts")[0]).unwrap();
+    let mut unfaithful = open(sample, "late", stored).together(&[BANK, NodeId::new(3)], Timestamp::default()).unwrap();
+    let stopped = wait_for("the replica to stop", || unfaithful.poll(POLL, deposit).err());
+    assert!(matches!(&stopped, ServeError::Together(why) if why.contains("lacks [2]")), "{stopped}");
+}
+
+#[test]
+fn shards_keep_their_partners_and_follow_declines_and_verdicts() {
+    PARTNERS.check_kept_samples();
+}
+
+fn open_pair(sample: &Sample, name: &str, [bank, mirror]: [Account; 2]) -> [Service<Account>; 2] {
+    let replicas = [open_shard(sample, BANK, name, bank), open_shard(sample, MIRROR, name, mirror)];
+    replicas.map(|replica| replica.together(&SHARDS, Timestamp::default()).unwrap())
+}
+
+/// Runs a replica of each shard until both have committed so many calls, and returns their stores.
+fn serve_pair_through([mut bank, mut mirror]: [Service<Account>; 2], calls: usize) -> [Account; 2] {
+    wait_until("both shards to commit", || {
+        bank.poll(POLL, deposit_and_tell).unwrap();
+        mirror.poll(POLL, copy_balance).unwrap();
+        bank.store().records.len() == calls && mirror.store().records.len() == calls
+    });
+    [bank.store().clone(), mirror.store().clone()]
+}
+
+fn deposit_and_tell(account: &mut Account, call: &mut Call<'_>) -> Result<Vec<u8>, Failure> {
+    let result = deposit(account, call)?;
+    call.give_verdict(&account.balance.to_le_bytes())?;
+    Ok(result)
+}
+
+fn copy_balance(account: &mut Account, call: &mut Call<'_>) -> Result<Vec<u8>, Failure> {
+    account.balance = u64::from_le_bytes(call.verdict_of(BANK)?.try_into().unwrap());
+    if account.balance > 100 {
+        return Err(Failure::Declined("too much".to_owned()));
+    }
+    Ok(b"copied".to_vec())
+}
+
 fn open(sample: &Sample, name: &str, account: Account) -> Service<Account> {
-    let cursor = CursorId::new(Some(BANK), name).unwrap();
+    open_shard(sample, BANK, name, account)
+}
+
+fn open_shard(sample: &Sample, shard: NodeId, name: &str, account: Account) -> Service<Account> {
+    let cursor = CursorId::new(Some(shard), name).unwrap();
     Connector::from(servers(&sample.cluster, "local")).service(cursor, account).unwrap()
 }
 
@@ -117,6 +210,9 @@ struct Account {
     before: u64,
     bookmark: String,
     votes: String,
+    /// The samples of 80dc09f have none.
+    #[serde(default)]
+    notes: String,
     /// By order number.
     records: BTreeMap<u64, String>,
     ids: Vec<IdRow>,
@@ -148,6 +244,7 @@ impl Store for Account {
     fn commit(&mut self, commit: &Commit<'_>) -> Result<(), StoreError> {
         self.bookmark = commit.bookmark.to_string();
         self.votes = commit.votes.to_owned();
+        self.notes = commit.notes.to_owned();
         for (_, record) in commit.records {
             self.records.insert(record.order().get(), record.to_string());
         }
@@ -170,5 +267,9 @@ impl Store for Account {
 
     fn votes(&mut self) -> Result<String, StoreError> {
         Ok(self.votes.clone())
+    }
+
+    fn notes(&mut self) -> Result<String, StoreError> {
+        Ok(self.notes.clone())
     }
 }

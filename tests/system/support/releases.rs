@@ -31,6 +31,8 @@ pub(crate) const FOURTH: &str = "8ceff1d";
 pub(crate) const FIFTH: &str = "0f955e9";
 /// The first release with votes, and with the archives' chains, rosters and markers.
 pub(crate) const SIXTH: &str = "80dc09f";
+/// The first release with declines, services' notes, losses in interval logs, and servers that time requests.
+pub(crate) const SEVENTH: &str = "332ea33";
 
 const WITH_EACH: &str = "_with_each_release";
 const WITH_PAST: &str = "_with_past_release";
