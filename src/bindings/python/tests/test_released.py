@@ -1,7 +1,10 @@
 """The programs and databases of a release go on, also beside a replica of that release."""
 
 import contextlib
+import json
 import os
+import random
+import signal
 import sqlite3
 import subprocess
 import sys
@@ -11,8 +14,10 @@ from pathlib import Path
 import databases
 import ordain
 import pytest
-from harness import wait_for
+from harness import PATIENCE, wait_for
+from test_shop import serial, stored
 
+VOTES_OF_FIRST_SHARD = 4_250_000_001
 SHOP = """
 import os, sqlite3, sys, ordain, psycopg
 def order(db, call):
@@ -32,9 +37,13 @@ def released():
     return python
 
 
+def environment(cluster):
+    return os.environ | {"ORDAIN_SERVERS": ",".join(cluster.address[0]), "ORDAIN_KEY": cluster.address[1]}
+
+
 @contextlib.contextmanager
 def running(cluster, folder, commands):
-    env = os.environ | {"ORDAIN_SERVERS": ",".join(cluster.address[0]), "ORDAIN_KEY": cluster.address[1]}
+    env = environment(cluster)
     with contextlib.ExitStack() as stack:
         processes = [stack.enter_context(subprocess.Popen(command, cwd=folder, env=env)) for command in commands]
         for process in processes:
@@ -193,3 +202,204 @@ with ordain.Client(*sys.argv[1:], timeout=60) as client:
     with running(cluster, tmp_path, [[sys.executable, "-c", quote, "1"], [released_with_votes, "-c", quote, "2"]]):
         command = [released_with_votes, "-c", caller, ",".join(cluster.address[0]), cluster.address[1]]
         assert subprocess.check_output(command, text=True).splitlines() == ["done", "sold out", "sold out"]
+
+
+class Shop:
+    """The orders of the example `shop.py`, and what a serial execution makes of them."""
+
+    file = "shop.py"
+    caller = "buy"
+    tables = (("1", "sold"), ("2", "wallets"))
+    # No random order names this customer or this seat.
+    sure_success = ("newcomer", 1000)
+
+    def draw(self, dice):
+        return f"customer{dice.randrange(60)}", dice.randrange(150)
+
+    def request(self, order):
+        return uuid.uuid4(), [1, 2], json.dumps({"customer": order[0], "seat": order[1]}).encode()
+
+    def serial(self, orders):
+        return serial(orders)
+
+    def answers(self, lines):
+        return lines
+
+
+class Bank:
+    """The same for `transfer.py`."""
+
+    file = "transfer.py"
+    caller = "pay"
+    tables = (("1", "accounts"), ("2", "accounts"))
+    sure_success = (1000, 1001, 1)
+
+    def draw(self, dice):
+        return dice.randrange(20), dice.randrange(20), dice.randrange(1, 60)
+
+    def request(self, order):
+        return uuid.uuid4(), {1 + account % 2 for account in order[:2]}, b"%d %d %d" % order
+
+    def serial(self, orders):
+        told = []
+        balances = {}
+        for payer, payee, amount in orders:
+            if balances.get(payer, 100) < amount:
+                told.append("declined: no funds")
+                continue
+            balances[payer] = balances.get(payer, 100) - amount
+            balances[payee] = balances.get(payee, 100) + amount
+            told.append("paid")
+        rows = sorted(balances.items())
+        return told, {"1": [row for row in rows if row[0] % 2 == 0], "2": [row for row in rows if row[0] % 2 == 1]}
+
+    def answers(self, lines):
+        """The caller prints results as they come, each after the number of its line."""
+        by_number = dict(line.split(" ", 1) for line in lines)
+        return [by_number[str(number)] for number in range(len(lines))]
+
+
+class Business:
+    """Runs an example of 0.1.4 as it was released, and compares its answers and tables with a serial execution."""
+
+    def __init__(self, cluster, folder, example):
+        self.cluster = cluster
+        self.folder = folder
+        self.example = example
+        self.orders = []
+        self.dice = random.Random(1)
+        show = ["git", "show", f"332ea33:src/bindings/python/examples/{example.file}"]
+        self.source = subprocess.check_output(show, cwd=Path(__file__).parent, text=True)
+
+    def replica(self, python, shard, name, speculate=False):
+        """The command of a replica."""
+        assert self.source.count("together=") == 1
+        source = self.source.replace("together=", "speculate=True, together=") if speculate else self.source
+        return [python, "-c", source, "replica", shard, name]
+
+    def replicas(self, python, name, speculate=False):
+        return [self.replica(python, shard, name, speculate) for shard in "12"]
+
+    def running(self, commands):
+        return running(self.cluster, self.folder, commands)
+
+    @contextlib.contextmanager
+    def doomed(self, command):
+        """Starts a replica that is expected to stop."""
+        env = environment(self.cluster)
+        with subprocess.Popen(command, cwd=self.folder, env=env, stderr=subprocess.PIPE, text=True) as process:
+            try:
+                yield process
+            finally:
+                process.kill()
+
+    def draw(self, count):
+        return [self.example.draw(self.dice) for _ in range(count)]
+
+    def call(self, python, orders):
+        """Has the example's own caller place the orders, and checks what it prints."""
+        self.orders += orders
+        lines = "".join(" ".join(map(str, order)) + "\n" for order in orders)
+        command = [python, "-c", self.source, self.example.caller]
+        printed = subprocess.check_output(command, input=lines, env=environment(self.cluster), text=True)
+        told, _ = self.example.serial(self.orders)
+        assert self.example.answers(printed.splitlines()) == told[-len(orders) :]
+
+    def queue(self, orders):
+        """Orders calls while no replica runs, so that the next replicas find enough of them for windows."""
+        self.orders += orders
+        with ordain.Client(*self.cluster.address, timeout=60, in_order=True) as client:
+            for sent in client.send_many(map(self.example.request, orders)):
+                sent.result()
+
+    def tables(self, name):
+        return {shard: stored(self.folder / f"{shard}-{name}.db", table) for shard, table in self.example.tables}
+
+    def wait_level(self, names):
+        _, tables = self.example.serial(self.orders)
+        wait_for(f"the replicas {names} have all calls", lambda: all(self.tables(name) == tables for name in names))
+
+    def votes_of_first_shard(self):
+        cursors = map(json.loads, self.cluster.run("participant", "list", "--json").splitlines())
+        return max(cursor["last"] for cursor in cursors if cursor["participant"] == VOTES_OF_FIRST_SHARD)
+
+
+@pytest.fixture
+def python_0_1_4(released):
+    ask = [released, "-c", "import importlib.metadata; print(importlib.metadata.version('ordain'))"]
+    assert subprocess.check_output(ask, text=True).strip() == "0.1.4", "for other releases, use -k 'not 0_1_4'"
+    return released
+
+
+@pytest.fixture(params=[Shop, Bank])
+def business(request, cluster, tmp_path):
+    return Business(cluster, tmp_path, request.param())
+
+
+def assert_stops(process, reason):
+    _, said = process.communicate(timeout=PATIENCE)
+    assert process.returncode == 1 and "StoreError" in said and reason in said, said
+
+
+def test_the_examples_of_0_1_4_go_on_with_their_databases_and_beside_its_replicas(business, python_0_1_4):
+    for pythons in upgrade(python_0_1_4, sys.executable):
+        with business.running(business.replicas(pythons["a"], "a") + business.replicas(pythons["b"], "b")):
+            for caller in python_0_1_4, sys.executable:
+                business.call(caller, business.draw(15))
+            business.wait_level("ab")
+
+
+def test_a_replica_of_0_1_4_stops_before_a_marked_call_and_goes_on_once_upgraded(business, python_0_1_4):
+    old, new = python_0_1_4, sys.executable
+    with contextlib.ExitStack() as stack:
+        outdated = [stack.enter_context(business.doomed(command)) for command in business.replicas(old, "b")]
+        with business.running(business.replicas(old, "a")):
+            business.call(old, business.draw(20))
+            business.wait_level("ab")
+        before_mark = business.tables("b")
+
+        # Only a shard's first vote counts, so the older replicas are frozen until the marked votes have been cast.
+        for process in outdated:
+            process.send_signal(signal.SIGSTOP)
+            os.waitid(os.P_PID, process.pid, os.WSTOPPED)
+        with business.running(business.replicas(new, "a", speculate=True)):
+            business.call(old, [business.example.sure_success])
+            business.wait_level("a")
+            for process in outdated:
+                process.send_signal(signal.SIGCONT)
+                assert_stops(process, "differs from its service")
+    assert business.tables("b") == before_mark != business.tables("a")
+
+    # Without windows, a shard votes once for each call of both shards.
+    votes_before = business.votes_of_first_shard()
+    orders = business.draw(300)
+    business.queue(orders)
+    with business.running(business.replicas(new, "a", speculate=True)):
+        business.call(old, business.draw(1))
+        business.wait_level("a")
+    shared_calls = sum(len(business.example.request(order)[1]) == 2 for order in orders)
+    assert business.votes_of_first_shard() - votes_before < shared_calls
+
+    # A restart does not get past the mark, and a downgrade is refused.
+    after_windows = business.tables("a")
+    for name, reason in ("b", "differs from its service"), ("a", "of a later release"):
+        for command in business.replicas(old, name):
+            with business.doomed(command) as process:
+                assert_stops(process, reason)
+    assert (business.tables("a"), business.tables("b")) == (after_windows, before_mark)
+
+    # The upgraded replicas follow the windows, with the option or without, and then serve alone.
+    with business.running([business.replica(new, "1", "b"), business.replica(new, "2", "b", speculate=True)]):
+        business.call(new, business.draw(20))
+        business.wait_level("b")
+        with business.running(business.replicas(new, "a", speculate=True)):
+            business.call(new, business.draw(20))
+            business.wait_level("ab")
+
+
+def test_a_shard_of_0_1_4_commits_together_with_one_that_speculates(business, python_0_1_4):
+    business.queue(business.draw(100))
+    speculating = business.replica(sys.executable, "1", "a", speculate=True)
+    with business.running([speculating, business.replica(python_0_1_4, "2", "a")]):
+        business.call(python_0_1_4, business.draw(20))
+        business.wait_level("a")
