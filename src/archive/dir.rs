@@ -52,6 +52,7 @@ pub struct Dir {
     reserved: Option<(Name, u64)>,
     /// When the disk was last found full, and no wait had helped.
     stayed_full_at: Option<LocalTime>,
+    left_free: u64,
     retries: ReadRetries,
 }
 
@@ -73,6 +74,7 @@ impl Dir {
             spare_buffer: Buffer::default(),
             reserved: None,
             stayed_full_at: None,
+            left_free: 0,
             retries: ReadRetries::default(),
         }
     }
@@ -325,8 +327,13 @@ impl Files for Dir {
         // The disk counts the room that is set aside as used, but the archive can still fill it.
         let free = i64::try_from(free.saturating_add(self.unused_reserve())).unwrap_or(i64::MAX);
         // A twentieth of the disk, up to `LEFT_FREE_MAX`, is left to the journal and the logs.
+        self.left_free = LEFT_FREE_MAX.min(all / 20);
         // Some file systems do not say how large they are.
-        Ok(if all == 0 { i64::MAX } else { free.saturating_sub_unsigned(LEFT_FREE_MAX.min(all / 20)) })
+        Ok(if all == 0 { i64::MAX } else { free.saturating_sub_unsigned(self.left_free) })
+    }
+
+    fn left_free(&self) -> u64 {
+        self.left_free
     }
 
     fn wait_for_room(&mut self, timeout: Span) {

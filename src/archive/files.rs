@@ -32,6 +32,10 @@ pub trait Files {
     fn room(&mut self) -> io::Result<u64> {
         Ok(u64::try_from(self.free()?).unwrap_or(0))
     }
+    /// How many bytes the last [`Self::free`] has left to other programs.
+    fn left_free(&self) -> u64 {
+        0
+    }
     /// If other programs have taken all room, gives them a moment to free some. To the caller, that is a slow disk.
     fn wait_for_room(&mut self, _timeout: Span) {}
 }

@@ -72,7 +72,7 @@ pub struct Found {
     pub next: u64,
     /// For an id after a number: the search has come up to this one.
     pub through: OrderNo,
-    /// A "gone" holds for what had left the ledger after so many entries. The peers may yet store the rest.
+    /// A "gone" rests on reports that had seen at least so many entries.
     pub peers_seen: u64,
 }
 

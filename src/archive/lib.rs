@@ -11,6 +11,7 @@
 //! | `chain` | which history a file continues; what it holds; which files are of one history |
 //! | `numbers`, `holdings` | sets of order numbers; which of them are held, gone or unknown |
 //! | `rules` | what the archives of all servers decide together |
+//! | `space` | how much of the disk is free, even if the disk reports that late |
 //! | `store` | all files: loading, appending, deleting, filling holes and reading |
 //! | `batch`, `jobs`, `worker` | what passes between the threads; the archive's thread |
 //! | `offline`, `loose` | for the commands: reading a copy of the files; writing what no file has |
@@ -34,6 +35,7 @@ pub mod offline;
 pub mod rules;
 mod scan;
 mod segment;
+mod space;
 mod store;
 #[cfg(test)]
 mod tests;

@@ -157,7 +157,8 @@ impl Connector {
     /// stays in it if its future is dropped. Results may still arrive in any order.
     ///
     /// A lost datagram delays all later transactions by a few round trips. Each refused transaction costs a round trip,
-    /// since the refusals come one at a time.
+    /// since the refusals come one at a time. But retries that are too old for the servers all end together, with
+    /// [`OrderError::WindowExceeded`](crate::OrderError::WindowExceeded).
     #[must_use]
     pub fn in_order(self) -> Self {
         Self { is_in_order: true, ..self }

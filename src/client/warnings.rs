@@ -5,7 +5,7 @@ use std::io::Write as _;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use ordain_types::Span;
+use ordain_types::{LocalTime, Span, TxId};
 
 /// Silence is first reported after this long.
 pub(crate) const WARN_AFTER: Span = Span::secs(10);
@@ -21,6 +21,8 @@ pub(crate) struct Warnings {
     reported: u64,
     /// The number of servers that the cluster was last said to have.
     servers: u8,
+    /// When a gap in the archives may be reported again.
+    next_gap_at: LocalTime,
 }
 
 impl Warnings {
@@ -50,6 +52,20 @@ impl Warnings {
                  failure of one; give it the addresses of all, server 1 first"
             ));
         }
+    }
+
+    /// Says why a late retry has timed out, at most once in [`WARN_EVERY`].
+    #[cold]
+    pub(super) fn tell_of_gap(&mut self, tx: TxId, now: LocalTime) {
+        if now < self.next_gap_at {
+            return;
+        }
+        self.next_gap_at = now.plus(WARN_EVERY);
+        self.say(format_args!(
+            "the servers cannot tell yet whether transaction {tx} has a place: the archives that they can read have a gap \
+             after its retry token. Check `ordain status` for a server that is down or an archive that has failed, and \
+             retry with the same id and token"
+        ));
     }
 
     /// Whether a silence of this length is to be reported now.

@@ -282,8 +282,22 @@ pub enum Fix {
     HideBacklogFromPeers,
     /// A number is gone only if the other archives lack it too.
     AskPeersBeforeGone,
-    /// A full archive's word counts only for the numbers that had left its server's ledger when it reported.
-    BoundWordOfFull,
+    /// A number is gone only once the other archives have confirmed that. A full one may store again at any moment.
+    ConfirmGone,
+    /// They confirm it by reports from after the question.
+    ConfirmGoneBehindBarrier,
+    /// That means the question of this very reader.
+    ConfirmGoneForEachReader,
+    /// An archive reports at once when a barrier is delivered.
+    ReportAtBarrier,
+    /// An archive changes its revision as soon as it has a number that it has denied to a peer.
+    ReviseDenials,
+    /// A late retry that the archives cannot settle yet is not told that the server is no member.
+    NameGapInArchives,
+    /// Its client keeps trying, and does not conclude that it has no place.
+    AwaitArchivesAtGap,
+    /// A client that keeps its order finds out at once which of its retries have expired.
+    AskAboutFollowers,
     /// A reader that has followed a growing hole for a second skips to the ledger.
     EndChase,
     /// An older peer is not told "full" of an archive whose files may reach further.
@@ -310,6 +324,16 @@ pub enum Fix {
     DeleteQuarterAtMost,
     /// An archive that has deleted for a full disk stores a file before it deletes more.
     DeleteForDiskOnce,
+    /// What an archive deletes for a disk that fills slowly adds up to a quarter at most.
+    AddUpLossesForDisk,
+    /// An archive counts what it has written as taken, even before its disk shows that.
+    CountUnreportedWrites,
+    /// It counts what it has deleted as free, even before its disk shows that.
+    CountUnreportedDeletions,
+    /// It uses such space only while half of what it leaves to other programs is certain to stay free.
+    LimitUnreportedDeletions,
+    /// It deletes no more for the disk if that space does not show in time.
+    GiveUpUnreportedDeletions,
     /// An archive's file must look too old for some time.
     ConfirmAge,
     /// An archive's file must look too old by its modification time too.

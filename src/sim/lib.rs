@@ -50,7 +50,7 @@
 //! | I37 | no majority has its turn for a checkpoint at once |
 //! | I38 | a majority of the archives has synced what a cursor needs and no backlog holds, unless their disks have lost it |
 //! | I39 | an archive holds only transactions of the order, also after a restore or a rollback, and fills its holes |
-//! | I40 | no reader is told that a transaction is gone while an archive has it, even an unreadable one or that of a server that is down, unless a server could not yet know of it (`world::archives::blind_spots`) |
+//! | I40 | no reader is told that a transaction is gone while an archive has it, even an unreadable one or that of a server that is down, unless it was out of reach and could not report it (`world::archives::blind_spots`) |
 //! | I41 | when all servers say that one may be stopped, a majority of the archives has what I38 asks, however many hosts were replaced; a new host also counts for a number that it has got in its ledger, while that or its files still have it |
 //! | I43 | the reason for which an archive deletes a file is true: the file is surplus, or it is the oldest, and its age, the archive's size or the disk asks for it within the limits of R-DELETE |
 //! | I45 | a server reports no hole in all archives that is still retained, or of which an archive has kept a number since it was retained, unless I40 exempts that |

@@ -184,6 +184,10 @@ impl Refused {
     pub const LOST: u8 = 1;
     /// The detail of `not_member` from a server without an archive, for a read that only an archive can answer.
     pub const NO_ARCHIVE: u8 = 2;
+    /// The detail of `not_member` from a member that cannot tell yet whether a late retry has a place, because it does
+    /// not have all transactions after the token. Older clients ignore the detail, and ask another server too.
+    #[doc(hidden)]
+    pub const ARCHIVE_GAP: u8 = 3;
     /// `detail` of `malformed`, beside the codes of [`Fault`]: this principal may not read what it asks for.
     pub const FORBIDDEN: u8 = 9;
     /// `detail` of `window_exceeded`: the request may only have a place up to a cut, and has none.

@@ -42,6 +42,10 @@ impl Landmark {
         Self { order, stamp: ts.get() ^ (hash >> 48) }
     }
 
+    /// Asks, in a sender's order, only whether the servers can still tell if the request has a place.
+    #[doc(hidden)]
+    pub const ANY_PLACE: Self = Self::only_through(OrderNo::new(Self::ORDER_MASK));
+
     /// Asks that a request get no place but one at or before a cut.
     #[must_use]
     pub const fn only_through(order: OrderNo) -> Self {

@@ -1,7 +1,7 @@
 //! R-GONE: a number is gone only if every peer has said that it lacks it, or has been given up.
 //!
 //! A full archive is taken to lack everything after its newest number. It may store again at any moment, so a reader
-//! waits for a report from after its number has left the ledger (`miss::Suspicions`). A server without an archive
+//! waits for reports from after its question (`suspicions`). A server without an archive
 //! defers to those that have one, and a subscriber counts it towards the majority for "gone". A participant's sequence
 //! is read across a hole only if it cannot have restarted there.
 
@@ -157,21 +157,21 @@ pub(crate) fn seen(peers: &[&Witness]) -> u64 {
     peers.iter().filter_map(|peer| peer.claim()).map(|claim| claim.seen).min().unwrap_or(u64::MAX)
 }
 
-/// The fewest entries seen by a peer that may yet store some of the numbers up to `last`, which it is taken to lack.
-/// It is `u64::MAX` if there is no such peer.
-pub(crate) fn seen_by_doubted(peers: &[&Witness], asker: Asker, last: u64) -> u64 {
+/// The same, of the peers whose word a finding of "gone" rests on. It is `u64::MAX` if there is no such peer.
+pub(crate) fn seen_by_doubted(peers: &[&Witness], asker: Asker) -> u64 {
     match asker {
         // What a peer is told does not depend on the other peers' archives.
         Asker::Peer => u64::MAX,
-        Asker::Reader if Fix::BoundWordOfFull.is_undone() => u64::MAX,
-        Asker::Reader => {
-            // An archive is taken to lack all after its newest number, but may store again at any moment.
-            let full = peers.iter().filter_map(|peer| peer.claim()).filter(|claim| claim.holding.newest.get() < last);
-            full.map(|claim| claim.seen).min().unwrap_or(u64::MAX)
-        }
-        // Any archive may store them from a backlog.
-        Asker::Cursor => seen(peers),
+        Asker::Reader if Fix::ConfirmGone.is_undone() => u64::MAX,
+        Asker::Reader | Asker::Cursor => seen(peers),
     }
+}
+
+/// The fewest entries that a readable one of these archives had seen, or `u64::MAX`.
+#[must_use]
+pub fn seen_by_readable(archives: &[Option<PeerArchive>]) -> u64 {
+    let seen = |archive: &PeerArchive| if let PeerArchive::Readable(claim) = archive { claim.seen } else { u64::MAX };
+    archives.iter().flatten().map(seen).min().unwrap_or(u64::MAX)
 }
 
 pub(crate) fn is_any_silent(peers: &[&Witness]) -> bool {

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `reports` | which reports count, and what a majority has synced (R-ARCHIVED) |
 //! | `gone`, `miss` | which numbers no peer has; what a reader is told of one that is not here (R-GONE) |
+//! | `suspicions` | whether the peers have confirmed that a number is gone (R-GONE) |
 //! | `held` | whether the archives have what cursors need (R-HELD) |
 //! | `late` | what becomes of a retry that is older than the ledger's records (R-LATE) |
 //! | `stall` | whether senders wait for the archives (R-STALL) |
@@ -18,3 +19,4 @@ pub mod late;
 pub mod miss;
 pub mod reports;
 pub mod stall;
+pub mod suspicions;

@@ -53,9 +53,10 @@ pub(super) struct Shortage {
     pub(super) lacking: u64,
     /// So much more is freed if possible, since other programs go on writing.
     pub(super) margin: u64,
-    pub(super) archive: u64,
-    /// Files were deleted for the disk, and none was stored since.
-    pub(super) has_deleted: bool,
+    /// The archive may lose transactions of this size at most.
+    pub(super) loss_max: u64,
+    /// Since files were last deleted for the disk, one was stored, or the disk has shown free space.
+    pub(super) has_deleting_helped: bool,
 }
 
 /// The files to delete for a goal, in that order.
@@ -151,7 +152,7 @@ impl Evidence<'_> {
     fn for_disk(self, shortage: Shortage, before: u64) -> Vec<Deletion> {
         // If the last deletions have made no room, a snapshot may hold their space, and would hold that of all
         // others too.
-        let mut is_in_vain = shortage.has_deleted;
+        let mut is_in_vain = !shortage.has_deleting_helped;
         if Fix::DeleteForDiskOnce.is_undone() {
             is_in_vain = false;
         }
@@ -162,9 +163,9 @@ impl Evidence<'_> {
         if Fix::DeleteQuarterAtMost.is_undone() {
             return self.enough(Reason::Disk, wanted, before, u64::MAX);
         }
-        // A disk that asks for more than a quarter of the archive was filled by another program, which will
-        // probably free it again.
-        let chosen = self.enough(Reason::Disk, wanted, before, shortage.archive / 4);
+        // A disk that asks for more than a quarter of the archive, at once or little by little, is being filled by
+        // another program. That would take all the rest too, and will probably give its space back.
+        let chosen = self.enough(Reason::Disk, wanted, before, shortage.loss_max);
         let freed = chosen.iter().map(|file| file.bytes).fold(0, u64::saturating_add);
         if freed >= shortage.lacking { chosen } else { Vec::new() }
     }

@@ -48,8 +48,8 @@ impl<F: Files> Store<F> {
             self.history.spares.put(Spare { changed_at, ..Spare::new(*name, size, Standing::Unjudged) });
         }
         self.history.is_listed = true;
-        // Update `limit_bytes`. The 0 asks for room for no further file.
-        self.measure_disk(0)?;
+        self.measure_disk()?;
+        self.warn_of_small_disk();
         Ok(())
     }
 

@@ -415,7 +415,7 @@ impl<F: Files> Store<F> {
             _ => walk.skipped_before.saturating_sub(1),
         };
         // A peer may yet store the skipped numbers, so the chunk says how far the peers had come.
-        chunk.found.peers_seen = gone::seen_by_doubted(&self.history.peers.witnesses(), chunk.ask.asker, last_skipped);
+        chunk.found.peers_seen = gone::seen_by_doubted(&self.history.peers.witnesses(), chunk.ask.asker);
         self.judge_skipped(chunk, walk, last_skipped);
     }
 
@@ -442,6 +442,9 @@ impl<F: Files> Store<F> {
         let searched = self.searched_numbers(lookup, walk, &searched_by_peers);
         let survey = Survey::of(&skipped.into(), &searched, &self.gone(chunk.ask.asker));
         set_presence(chunk, &survey);
+        if chunk.ask.asker == Asker::Peer {
+            self.history.denied = self.history.denied.with(&survey.gone);
+        }
         if chunk.found.presence == Presence::Unknown && chunk.ask.asker != Asker::Peer {
             // The peers are asked about these, so that a repeat of this read gets further.
             let unknown = numbers_to_inquire(chunk.ask, survey.unknown, &searched, last_skipped);

@@ -28,6 +28,8 @@ impl<F: Files> Store<F> {
         let keeping = self.attempt(|store| store.sync_and_judge_keeping(&survey)).unwrap_or(Keeping::Unknown);
         let needed_from = self.needed_from(&survey);
         let hole = self.update_shared_holes();
+        let may_hold = self.may_hold();
+        self.revise_denials(&may_hold);
 
         let history = &mut self.history;
         // A number no longer counts as lost once it is back, or has expired anyway.
@@ -36,7 +38,7 @@ impl<F: Files> Store<F> {
         let history = &self.history;
         let held = history.in_use.numbers();
         let span = held.first().zip(held.last()).map_or(0, |(first, last)| last + 1 - first);
-        let (may_hold_from, may_hold_through) = self.may_hold_range();
+        let (may_hold_from, may_hold_through) = self.may_hold_range(&may_hold);
         let needed_files =
             history.in_use.iter().filter(|file| self.view.keep_from.is_some_and(|ts| file.extent.last_ts >= ts));
         let (from, synced) = self.newest_synced_range();
@@ -81,14 +83,31 @@ impl<F: Files> Store<F> {
         survey.presence() == Presence::Gone || self.retained() != Retained::WillBeStored
     }
 
-    /// The first and the last number that this archive may have or get. Peers take it to lack all outside them.
-    fn may_hold_range(&self) -> (OrderNo, OrderNo) {
-        let history = &self.history;
-        let mut may_hold = history.in_use.numbers().with(&history.spares.undecided());
+    /// The numbers that some file may have.
+    fn may_hold(&self) -> Numbers {
+        let mut may_hold = self.history.in_use.numbers().with(&self.history.spares.undecided());
         // The peer that these come from may be gone before their file is closed.
         for writer in self.open_files() {
             may_hold.insert(writer.name.first..=writer.last);
         }
+        may_hold
+    }
+
+    /// R-GONE: takes back what the peers were told this archive lacks, if a file may have some of it by now. That can be
+    /// long before the file comes into use.
+    fn revise_denials(&mut self, may_hold: &Numbers) {
+        if Fix::ReviseDenials.is_undone() {
+            return;
+        }
+        if !self.history.denied.shared_with(may_hold).is_empty() {
+            self.history.denied = Numbers::default();
+            self.revision += 1;
+        }
+    }
+
+    /// The first and the last number that this archive may have or get. Peers take it to lack all outside them.
+    fn may_hold_range(&self, may_hold: &Numbers) -> (OrderNo, OrderNo) {
+        let history = &self.history;
         let is_storing = history.writing == Writing::Working;
         // An empty archive may still get what the ledger passes on, and one that is storing has no upper bound.
         let from = may_hold.first().unwrap_or(self.view.retained_from.get().min(history.feed.through));

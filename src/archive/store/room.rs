@@ -15,43 +15,64 @@ use super::state::{Source, Store, Trouble};
 use crate::files::{Deletion, Files, Reason};
 use crate::holdings::Extent;
 use crate::name::Name;
+use crate::space::Reading;
 
 /// How long a full disk is waited for. Backpressure protects a running archive only until it counts as stalled, at 2 s.
 const ROOM_WAIT_AT_START: Span = Span::secs(3);
 const ROOM_WAIT: Span = Span::millis(1_500);
 
 impl<F: Files> Store<F> {
-    /// Returns how many bytes must be freed on the disk before `files` more files fit; 0 if they fit already.
-    /// It also adapts the archive's size limit to the disk, and may block for a moment if the disk is full.
-    pub(super) fn measure_disk(&mut self, files: u64) -> Result<u64, Trouble> {
-        self.wait_if_disk_is_full();
-        // The archive must leave a reserve on the disk. `free` is negative if less than that reserve is left.
-        let free = self.files.free()?;
-        self.update_limit(free);
-        let wanted = files * self.file_size();
-        // This is `wanted - free`, and at least 0. With 64 wanted and -10 free, 74 are lacking.
-        Ok(wanted.saturating_add_signed(free.saturating_neg()))
+    /// Measures the disk, and adapts the archive's size limit to it. It may block for a moment if the disk is full.
+    pub(super) fn measure_disk(&mut self) -> Result<(), Trouble> {
+        self.read_free_space()?;
+        // Other programs get a moment to free a full disk, so that a brief shortage costs no old files. New transactions
+        // wait in memory meanwhile. But the head has reserved its space, and waiting would only delay its writes.
+        if self.space.free() <= 0 && self.head().is_none() {
+            let is_starting = self.history.feed.through == 0;
+            self.files.wait_for_room(if is_starting { ROOM_WAIT_AT_START } else { ROOM_WAIT });
+            self.read_free_space()?;
+        }
+        self.update_limit();
+        Ok(())
     }
 
-    /// Gives other programs a moment to free a full disk, so that a brief shortage costs no old files. New transactions
-    /// wait in memory meanwhile.
-    fn wait_if_disk_is_full(&mut self) {
-        // The head, the open file for new transactions, has reserved its space. Waiting would only delay its writes.
-        if self.head().is_some() {
+    fn read_free_space(&mut self) -> Result<(), Trouble> {
+        let free = self.files.free()?;
+        let left_free = self.files.left_free();
+        self.space.note_reading(Reading { free, left_free, file_size: self.file_size(), at: self.view.now });
+        Ok(())
+    }
+
+    /// Measures the disk, and returns whether so many more files fit.
+    fn fits_on_disk(&mut self, files: u64) -> Result<bool, Trouble> {
+        self.measure_disk()?;
+        Ok(self.space.fits(files * self.file_size()))
+    }
+
+    /// Sets the archive's size limit to its present size plus the disk's free bytes, and at most to `archive.size`.
+    fn update_limit(&mut self) {
+        let limit = self.limits.size.min(self.bytes().saturating_add_signed(self.space.free().max(0)));
+        // After files were deleted for a full disk, the limit must not fall until that has helped. The deletion may
+        // have freed nothing, as under a snapshot. A file's size is a fraction of the limit, so a lower limit would
+        // let a smaller file fit, and storing that file would allow the next useless deletion.
+        if limit > self.limit_bytes || self.space.has_deleting_helped() {
+            self.limit_bytes = limit;
+        }
+    }
+
+    /// Tells the operator, once after the start, if the disk cannot hold `archive.size`.
+    pub(super) fn warn_of_small_disk(&mut self) {
+        if self.log.has_checked_disk {
             return;
         }
-        let is_starting = self.history.feed.through == 0;
-        self.files.wait_for_room(if is_starting { ROOM_WAIT_AT_START } else { ROOM_WAIT });
-    }
-
-    /// Sets the archive's size limit to its present size plus the disk's `free` bytes, and at most to `archive.size`.
-    fn update_limit(&mut self, free: i64) {
-        let limit = self.limits.size.min(self.bytes().saturating_add_signed(free.max(0)));
-        // After files were deleted for a full disk, the limit must not fall until a new file is stored. The deletion
-        // may have freed nothing, as under a snapshot. A file's size is a fraction of the limit, so a lower limit would
-        // let a smaller file fit, and storing that file would allow the next useless deletion.
-        if limit > self.limit_bytes || !self.has_deleted_for_disk {
-            self.limit_bytes = limit;
+        self.log.has_checked_disk = true;
+        if self.limit_bytes < self.limits.size {
+            self.log.notes.push(format!(
+                "archive.size is {} MiB, but its disk has room for only {} MiB of archive, so old transactions will be \
+                 deleted sooner than the setting says. Free or enlarge the disk, or lower archive.size",
+                self.limits.size >> 20,
+                self.limit_bytes >> 20
+            ));
         }
     }
 
@@ -85,7 +106,7 @@ impl<F: Files> Store<F> {
     /// one that is full could never take the place of one that was lost, and no server could be stopped to enlarge them.
     fn may_overdraw(&mut self, first: u64) -> Result<bool, Trouble> {
         let is_at_risk = self.survey().unknown.contains(first) && !self.history.peers.are_enough_whole();
-        Ok(is_at_risk && self.size_with(1) / 2 <= self.limits.size && self.measure_disk(1)? == 0)
+        Ok(is_at_risk && self.size_with(1) / 2 <= self.limits.size && self.fits_on_disk(1)?)
     }
 
     /// Makes room for a file that begins with this number, at the cost of older ones. Returns whether there is room.
@@ -93,7 +114,7 @@ impl<F: Files> Store<F> {
         // The room of a second stays free for the time after a start, when nothing may be deleted yet.
         let files = if self.view.is_current { 2 } else { 1 };
         // The size of a file follows from the limit.
-        self.measure_disk(files)?;
+        self.measure_disk()?;
         Ok(self.keep_size(files, first)? && self.free_disk(files, first)?)
     }
 
@@ -112,21 +133,32 @@ impl<F: Files> Store<F> {
     /// Makes room for so many files on the disk. Returns whether there is room.
     /// Only files that end before the number `before` may lose their transactions for it.
     pub(super) fn free_disk(&mut self, files: u64, before: u64) -> Result<bool, Trouble> {
-        let lacking = self.measure_disk(files)?;
-        if lacking == 0 {
+        if self.fits_on_disk(files)? {
             return Ok(true);
         }
-        // A little more is freed if possible, since other programs go on writing.
-        let margin = self.file_size() / 2;
-        let shortage = Shortage { lacking, margin, archive: self.bytes(), has_deleted: self.has_deleted_for_disk };
-        Ok(self.delete(Goal::Disk { shortage, before })? && self.measure_disk(files)? == 0)
+        let lacking = self.space.lacking(files * self.file_size());
+        if lacking == 0 {
+            // Enough is deleted already, but the disk has yet to show it.
+            return Ok(false);
+        }
+        let shortage = Shortage {
+            lacking,
+            // A little more is freed if possible, since other programs go on writing.
+            margin: self.file_size() / 2,
+            loss_max: self.space.loss_max(self.bytes()),
+            has_deleting_helped: self.space.has_deleting_helped(),
+        };
+        Ok(self.delete(Goal::Disk { shortage, before })? && self.fits_on_disk(files)?)
     }
 
     /// Deletes what is useless or too old, and what exceeds a lowered size.
     pub(super) fn expire(&mut self) -> Result<(), Trouble> {
         if let Some(age) = self.limits.age {
             self.note_old_files(age);
-            self.delete(Goal::Age(age))?;
+            if self.delete(Goal::Age(age))? {
+                // Later, what other programs have written meanwhile would look like space that has yet to show.
+                self.read_free_space()?;
+            }
         }
         self.delete(Goal::Tidy)?;
         if self.size_with(0) > self.limits.size {
@@ -176,8 +208,15 @@ impl<F: Files> Store<F> {
                 Err(cause) if cause.kind() != ErrorKind::NotFound => {
                     return Err(io::Error::new(cause.kind(), format!("{name} cannot be deleted: {cause}")).into());
                 }
-                _ => {
-                    self.has_deleted_for_disk |= matches!(goal, Goal::Disk { .. });
+                removed => {
+                    // If somebody else has deleted the file, the disk may have shown its space long ago.
+                    if removed.is_ok() {
+                        self.space.note_deleted(deletion.bytes, self.view.now);
+                    }
+                    if matches!(goal, Goal::Disk { .. }) {
+                        let lost = if deletion.reason() == Reason::Disk { deletion.bytes } else { 0 };
+                        self.space.note_deleted_for_disk(lost);
+                    }
                     self.forget_deleted(deletion);
                 }
             }

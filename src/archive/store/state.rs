@@ -21,6 +21,7 @@ use crate::rules::gone::{PATIENCE, gone};
 use crate::rules::held;
 use crate::rules::holes::SharedHoles;
 use crate::segment::Segment;
+use crate::space::Space;
 use crate::writer::Writer;
 
 #[derive(Clone, Copy, Debug)]
@@ -185,6 +186,8 @@ pub(super) struct History {
     pub(super) hints: Hints,
     pub(super) roster: Roster,
     pub(super) inquiries: Inquiries,
+    /// The numbers that peers were told this archive lacks. They rely on that until the revision changes.
+    pub(super) denied: Numbers,
     pub(super) list_at: LocalTime,
 }
 
@@ -192,6 +195,8 @@ pub(super) struct History {
 #[derive(Debug, Default)]
 pub(super) struct Log {
     pub(super) notes: Vec<String>,
+    /// The disk was compared with `archive.size`, which is done once.
+    pub(super) has_checked_disk: bool,
     /// The error of the disk that was noted last, until the feed is stored again.
     pub(super) failure: Option<String>,
     /// When a file that cannot be read, and one deleted for the disk's sake, may be noted again.
@@ -216,8 +221,7 @@ pub(crate) struct Store<F> {
     pub(super) revision: u64,
     /// The most bytes that setting and disk allow, when that was last measured.
     pub(super) limit_bytes: u64,
-    /// Files were deleted for the disk's sake, and none was stored since.
-    pub(super) has_deleted_for_disk: bool,
+    pub(super) space: Space,
     /// When the next file is checked in full, and a count that says which.
     pub(super) check_at: Option<LocalTime>,
     pub(super) checks: usize,
@@ -254,7 +258,7 @@ impl<F: Files> Store<F> {
             // Peers must not take it for that of an earlier process.
             revision: seed >> 1,
             limit_bytes: limits.size,
-            has_deleted_for_disk: false,
+            space: Space::default(),
             check_at: None,
             // A server that restarts often would otherwise check only its first files.
             checks: random.u32(..) as usize,

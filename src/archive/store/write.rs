@@ -74,6 +74,7 @@ impl<F: Files> Store<F> {
         let writer = &mut file.writer;
         let taken = writer
             .append(&mut self.files, records, file.size_max, &mut |participant| history.hints.forget(participant))?;
+        self.space.note_written(taken as u64, self.view.now);
         // Only the feed's file is in use while it is open, so its entry must grow with it.
         if source == Source::Feed {
             let name = writer.name;
@@ -118,6 +119,7 @@ impl<F: Files> Store<F> {
                 self.history.roster.note_written();
             }
         }
+        self.space.note_written(writer.len.into(), self.view.now);
         self.output(source).file =
             Some(OpenFile { writer, before, first_ts: first.ts, opened_at: self.view.now, size_max });
         Ok(())
@@ -181,6 +183,7 @@ impl<F: Files> Store<F> {
         }
         let Some(OpenFile { writer, first_ts, .. }) = self.output(source).file.take() else { return Ok(()) };
         let open_name = writer.name;
+        let open_size = u64::from(writer.len);
         let closed = writer.close(&mut self.files);
         // The feed's file is in use while it is open, so it is kept if this fails. Others enter use only when closed.
         if closed.is_err() && source != Source::Feed {
@@ -188,7 +191,10 @@ impl<F: Files> Store<F> {
             _ = self.scrap(open_name);
         }
         let (name, size) = closed?;
-        self.has_deleted_for_disk = false;
+        // Closing adds the index.
+        self.space.note_written(size.saturating_sub(open_size), self.view.now);
+        // What is saved from a spare was in the archive before.
+        self.space.note_stored(if source == Source::Spare { 0 } else { size });
         let file = FileInUse::closed(name, size, first_ts);
         if source == Source::Feed {
             self.history.in_use.remove(&open_name);

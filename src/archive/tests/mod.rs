@@ -1,6 +1,7 @@
 //! One archive on a disk in memory, with a made-up ledger and peer. The simulator tries several together.
 mod bad_files;
 mod keeping;
+mod small_disk;
 
 use std::ops::RangeInclusive;
 

@@ -49,7 +49,11 @@ impl fmt::Display for QueryError {
                  needs a majority of the servers"
             ),
             Self::NotMember(server) => {
-                write!(f, "server {server} is not a member of the cluster at the moment; try another, or retry later")
+                write!(
+                    f,
+                    "server {server} is not a member of the cluster at the moment, or cannot tell yet whether an archive has \
+                     these transactions; try another, or retry later"
+                )
             }
             Self::Overloaded(server) => write!(f, "server {server} has too many readers; try another, or retry later"),
             Self::Gone { from } => {

@@ -159,6 +159,16 @@ impl Queue {
     }
 }
 
+/// Whether the servers would refuse a follower as `window_exceeded` in its turn (`expired`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Expiry {
+    #[default]
+    Unasked,
+    Asked,
+    Expired,
+    NotExpired,
+}
+
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct InFlight {
     pub(super) session: u32,
@@ -168,6 +178,11 @@ pub(super) struct InFlight {
     pub(super) since: Option<OrderNo>,
     /// Its token is in the pool, because it may be of another history than the client's.
     pub(super) has_token: bool,
+    /// The caller has given it a token, so it may be the retry of an earlier call.
+    pub(super) has_given_token: bool,
+    pub(super) expiry: Expiry,
+    /// A server could not tell whether it has a place, because of a gap in its archive.
+    pub(super) has_met_gap: bool,
     /// Its token has got a later landmark, which no attempt has named yet. So no answer counts.
     pub(super) has_new_landmark: bool,
     /// Its attempts ask for a TIMING.

@@ -22,7 +22,7 @@
 //! | `backoff`, `retry_budget` | `retries` | which server gets a request, and when it is retried or fails over |
 //! | `server_health` | `server_health` | response times, and detection of silent servers |
 //! | `connection` | `connection`, `refusals` | packet numbers, which make refusals final; what to do about each |
-//! | `sender_order` | `in_order` | a sender's order |
+//! | `sender_order` | `in_order`, `expired` | a sender's order; which of its retries are too old |
 //! | `latest_order` | `idempotency` | the order number that makes a late retry safe |
 //! | `reassembly`, `provisional` | `answers`, `provisional` | answers, by runs or in parts; those not certain yet |
 //! | | `instances`, `history` | which instance of the order to trust; successors and rollbacks |

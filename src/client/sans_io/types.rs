@@ -232,6 +232,11 @@ impl Verdict {
     pub(super) const fn is_of_unavailable_server(self) -> bool {
         matches!(self.refusal, Refusal::NoQuorum | Refusal::NotMember)
     }
+
+    /// Whether it is from a member that cannot tell yet whether a late retry has a place.
+    pub(super) const fn is_at_gap(self) -> bool {
+        matches!(self.refusal, Refusal::NotMember) && self.detail == ordain_wire::client::Refused::ARCHIVE_GAP
+    }
 }
 
 /// A request that ended, or was answered provisionally.

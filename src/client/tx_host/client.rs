@@ -491,6 +491,7 @@ impl Client {
         let now = clock::monotonic();
         self.machine.give_up(handle, &mut |event| self.results.on_event(now, event));
         self.give_up_calls(now, Some(handle));
+        self.report_gap(now);
     }
 
     /// Whether a session is open, so that requests can be submitted.
@@ -609,8 +610,17 @@ impl Client {
         machine.tick(now, &mut |event| results.on_event(now, event));
         self.turn_calls(now);
         self.report_silence(now);
+        self.report_gap(now);
         self.warnings.check_list(self.cluster.servers.len(), self.machine.cluster_size);
         Ok(taken >= RECEIVE_BATCH)
+    }
+
+    /// Warns if a late retry has timed out because no server could search all transactions after its token.
+    #[inline]
+    fn report_gap(&mut self, now: LocalTime) {
+        if let Some(tx) = self.machine.take_left_at_gap() {
+            self.warnings.tell_of_gap(tx, now);
+        }
     }
 
     /// Warns if the client has long had no session. Nothing is submitted then, so no request would time out and tell

@@ -198,6 +198,9 @@ impl<W: Copy> Replica<W> {
     /// Compares a landmark with the ledger, and orders a barrier if only that can tell.
     #[inline]
     fn judge_landmark(&mut self, now: Now, new: &Submission<'_>, landmark: Landmark) -> LandmarkCheck {
+        if landmark == Landmark::ANY_PLACE && new.request.request.is_in_order() {
+            return LandmarkCheck::Refused(answer_whether_expired(&self.ledger, new));
+        }
         // A request that was first sent before a restore has a special landmark, which names only the restore's cut.
         let names_only_cut = landmark == Landmark::only_through(landmark.order);
         if names_only_cut {
@@ -450,6 +453,19 @@ impl<W: Copy> Replica<W> {
         self.refuse(key, waiter, Refusal::NotMember, Some(UNAVAILABLE), out);
     }
 
+    /// R-LATE: tells a late retry that this server cannot find out yet whether it has a place. That travels as
+    /// `not_member`, on which clients of all releases ask another server. It is not counted as such, since the warnings
+    /// about that count would send an operator the wrong way.
+    #[doc(hidden)]
+    pub fn refuse_at_gap(&mut self, key: RequestKey, waiter: W, out: &mut impl Outbox<W>) {
+        if self.commands.has_placed && self.is_being_placed(key) {
+            return;
+        }
+        let refused =
+            Refused::new(key, Refusal::NotMember.into(), Some(UNAVAILABLE), self.flow.grant_of(key.principal));
+        out.refuse(waiter, &Refused { detail: ordain_wire::client::Refused::ARCHIVE_GAP, ..refused });
+    }
+
     /// R-LATE: if there is no quorum, tells that to a late retry which waits here and has come again, so that its client
     /// asks another server. As for a request in flight, the refusal is of this copy alone, and denies no place.
     pub fn refuse_repeat_without_quorum(&mut self, now: Now, key: RequestKey, waiter: W, out: &mut impl Outbox<W>) {
@@ -497,6 +513,20 @@ impl<W: Copy> Replica<W> {
 /// R-ONCE: whether an earlier attempt with this retry token may have a place that the ledger no longer knows.
 fn has_forgotten_ids_after(ledger: &Ledger, token: Option<OrderNo>) -> bool {
     token.is_some_and(|token| !ledger.remembers_ids_after(token))
+}
+
+/// R-TURN: tells a sender that keeps its order whether a request would be refused as `window_exceeded` in its turn.
+#[cold]
+fn answer_whether_expired(ledger: &Ledger, new: &Submission<'_>) -> Why {
+    let tx = new.request.tx;
+    let has_expired = if ledger.has_id(tx) {
+        // The answer to a retry needs the record too.
+        let is_token_old = new.since.is_some_and(|token| token.get().saturating_add(1) < ledger.retained_from().get());
+        is_token_old && ledger.by_tx(tx).is_none()
+    } else {
+        has_forgotten_ids_after(ledger, new.since)
+    };
+    if has_expired { Refusal::WindowExceeded.into() } else { Cause::OutOfTurn.into() }
 }
 
 /// A request that was first sent before a restore gets only a place from before its `cut`.

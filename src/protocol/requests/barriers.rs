@@ -15,6 +15,9 @@ pub struct Barriers {
     appended: u64,
     last: Option<RequestKey>,
     delivered: u64,
+    /// How many entries were delivered with the last barrier of this process, and with the last of any server.
+    own_passed_after: u64,
+    any_passed_after: u64,
 }
 
 impl Barriers {
@@ -27,6 +30,20 @@ impl Barriers {
     #[must_use]
     pub fn is_passed(&self, barrier: u64) -> bool {
         barrier <= self.delivered
+    }
+
+    /// How many entries were delivered with the last barrier of this process.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn own_passed_after(&self) -> u64 {
+        self.own_passed_after
+    }
+
+    /// The same for the last barrier of any server.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn any_passed_after(&self) -> u64 {
+        self.any_passed_after
     }
 
     pub(crate) fn last_key(&self) -> Option<RequestKey> {
@@ -44,9 +61,15 @@ impl Barriers {
         self.last = Some(key);
     }
 
-    pub(crate) fn on_session_end(&mut self, session: SessionId) {
+    /// `entries` were delivered, including this end of a session.
+    pub(crate) fn on_session_end(&mut self, session: SessionId, entries: u64) {
+        // Only the session of a barrier has no time of creation.
+        if session.created == Timestamp::default() {
+            self.any_passed_after = entries;
+        }
         if self.last.is_some_and(|key| key.session == session) {
             self.delivered = self.appended;
+            self.own_passed_after = entries;
         }
     }
 }

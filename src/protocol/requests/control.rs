@@ -22,7 +22,7 @@ pub(crate) fn deliver<W>(
         Purpose::Order => unreachable!("it asks for a number"),
         Purpose::End => {
             ledger.end_session(entry.ts, entry.principal, entry.session);
-            barriers.on_session_end(entry.session);
+            barriers.on_session_end(entry.session, ledger.delivered());
         }
         Purpose::Forget => counters.ids_forgotten += forget_idle(ledger, entry, out),
         Purpose::Limits => put_in_force(ledger, entry, out),

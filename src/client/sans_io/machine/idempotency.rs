@@ -52,6 +52,7 @@ impl Machine {
         // announced support for them.
         self.latest.is_enabled = true;
         let handle = self.submit_since(now, ask, Some(token.order()))?;
+        self.pool.get_mut(handle.slot).has_given_token = true;
         if token.instance() != self.instance || token.landmark != self.latest.landmark {
             // The token may be from before a restore or rollback. Keep it, so that each attempt names its landmark: the
             // transaction by which the servers can tell whether the token is of their history.

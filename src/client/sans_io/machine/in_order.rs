@@ -16,7 +16,8 @@ use ordain_wire::auth::NameError;
 
 use super::{Machine, Route};
 use crate::sans_io::backoff::{LEVELS, backoff};
-use crate::sans_io::in_flight::{InFlight, Pool, Queue};
+use crate::sans_io::credits::Credits;
+use crate::sans_io::in_flight::{Expiry, InFlight, Pool, Queue};
 use crate::sans_io::sender_order::SenderOrder;
 use crate::sans_io::sessions::ONLY_SESSION;
 use crate::sans_io::types::{Config, End, Event, SubmitError, Verdict};
@@ -123,7 +124,8 @@ impl Machine {
             return Err(SubmitError::NoSession);
         }
         // A new request must not overtake those that are held.
-        let number = if self.order.first_held.is_none() { self.prepare_number(None) } else { None };
+        let is_any_held = self.order.first_held.is_some() || self.order.questions.is_some();
+        let number = if is_any_held { None } else { self.prepare_number(None) };
         match self.next_server(now) {
             Ok(server) => Ok(Route { server, number: number.map(|request| (ONLY_SESSION, request)) }),
             Err(opens) => Err(self.apply_backpressure(now, opens)),
@@ -133,6 +135,10 @@ impl Machine {
     /// Lets held requests go, as far as the window and the credit allow.
     /// They move to their server's send queue, oldest first. `fill` writes them.
     pub(super) fn send_held(&mut self, now: LocalTime) {
+        if self.order.questions.is_some() {
+            // All requests are about to fail.
+            return;
+        }
         // The timer is set again below if credit is what stops the loop.
         self.order.due = None;
         while let Some(slot) = self.order.first_held {
@@ -250,7 +256,13 @@ impl Machine {
     /// Takes all requests out of a session that the servers have forgotten. The head has no place, so none has.
     pub(super) fn evict_all(&mut self, head: u32) {
         // The requests wait in the client, and `send_held` gives them new numbers once the session is reopened.
+        self.counters.moved += self.give_back_numbers(head);
+    }
+
+    /// Holds all requests, and frees their numbers. Returns how many had one.
+    pub(super) fn give_back_numbers(&mut self, head: u32) -> u64 {
         self.hold_from(head);
+        let mut count = 0;
         // Go from the oldest to the youngest. The requests without a number come last, and have none to give back.
         let mut next = Some(head);
         while let Some(slot) = next.filter(|slot| has_request_number(self.pool.get(*slot))) {
@@ -259,14 +271,23 @@ impl Machine {
             // This assigns no number. It forgets which servers were asked under the old one.
             flight.renumber();
             self.release(ONLY_SESSION, request, OrderNo::default());
-            self.counters.moved += 1;
+            count += 1;
             next = self.pool.ages.after(slot);
         }
+        count
     }
 
     /// Ends a request that has failed, and all behind it. Those may have a place only as long as all before them may.
     #[cold]
     pub(super) fn fail_from(&mut self, mut slot: u32, mut end: End<'_>, sink: &mut impl FnMut(Event<'_>)) {
+        if self.order.questions.is_some() {
+            // The head has failed already, whichever request is now given up or times out.
+            self.end_questions();
+            slot = self.age.first().unwrap_or(slot);
+            if !matches!(end, End::InstanceChanged(_)) {
+                end = End::Unanswered;
+            }
+        }
         // No request is accepted until the program resumes.
         self.order.is_stopped = true;
         if Fix::StopAtFailure.is_undone() {
@@ -280,8 +301,10 @@ impl Machine {
         }
         loop {
             let next = self.pool.ages.after(slot);
-            self.finish_one(slot, end, OrderNo::default(), sink);
-            let Some(next) = next else { return };
+            // With its last refusal, an unanswered request tells the program that it has expired.
+            let has_expired = self.pool.get(slot).expiry == Expiry::Expired && !matches!(end, End::InstanceChanged(_));
+            self.finish_one(slot, if has_expired { End::Unanswered } else { end }, OrderNo::default(), sink);
+            let Some(next) = next else { break };
             let is_out_of_turn = match end {
                 End::Refused(_) => true,
                 End::Unanswered => self.pool.get(next).is_nowhere(),
@@ -295,5 +318,7 @@ impl Machine {
             }
             slot = next;
         }
+        let is_idle = self.order.first_held.is_none() && self.credits.iter().all(Credits::is_empty);
+        debug_assert!(self.age.first().is_some() || is_idle, "requests that have ended hold no turn and no credit");
     }
 }

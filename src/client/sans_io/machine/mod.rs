@@ -4,6 +4,7 @@ mod address_validation;
 mod answers;
 mod connection;
 mod data;
+mod expired;
 mod handshake;
 mod history;
 mod idempotency;
@@ -22,7 +23,7 @@ use std::collections::VecDeque;
 
 use ordain_types::{
     HISTORY_MAX, Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, SERVERS_MAX, ServerId,
-    SessionId, WINDOW,
+    SessionId, TxId, WINDOW,
 };
 use ordain_wire::address_validation::Challenge;
 use ordain_wire::auth::{NameError, principal_id};
@@ -107,6 +108,8 @@ pub struct Machine {
     /// Attempts to open a session since one was opened.
     open_attempts: u8,
     open_refused: Option<Verdict>,
+    /// See [`Machine::take_left_at_gap`].
+    left_at_gap: Option<TxId>,
     /// The latest refusal of a session, by server.
     refusals: [Option<RefusedSession>; SERVERS_MAX],
     /// Waiting for an answer: by the server asked last, and level of backoff, or
@@ -192,6 +195,7 @@ impl Machine {
             opening: VecDeque::with_capacity(config.sessions),
             open_attempts: 0,
             open_refused: None,
+            left_at_gap: None,
             refusals: [None; SERVERS_MAX],
             waits_used: [0; SERVERS_MAX],
             wait: [[List::EMPTY; WAITS]; SERVERS_MAX],
@@ -415,6 +419,9 @@ impl Machine {
         self.retry_refused(now);
         self.assign_sessions(now);
         self.send_held(now);
+        if self.order.questions.is_some() {
+            self.poll_questions(now, sink);
+        }
         self.reopen(now);
         if self.latest.due().is_some() {
             self.poll_probe(now);
@@ -593,7 +600,7 @@ impl Machine {
             }
         }
         let end = match flight.last_refusal {
-            Some(verdict) if flight.attempts > 0 && flight.is_nowhere() => End::Refused(verdict),
+            Some(verdict) if flight.attempts > 0 && flight.is_nowhere() && !flight.has_met_gap => End::Refused(verdict),
             _ => End::Unanswered,
         };
         self.finish(slot, end, OrderNo::default(), sink);
@@ -646,6 +653,9 @@ impl Machine {
     /// Ends a request, and those that cannot go on without it.
     #[inline(always)]
     fn finish(&mut self, slot: u32, end: End<'_>, order: OrderNo, sink: &mut impl FnMut(Event<'_>)) {
+        if matches!(end, End::Unanswered) {
+            self.note_if_left_at_gap(slot);
+        }
         if !matches!(end, End::Ordered(_)) && self.order.is_on {
             return self.fail_from(slot, end, sink);
         }
@@ -715,7 +725,8 @@ impl Machine {
             submitted: flight.submitted,
             sent: flight.sent,
             attempts: flight.attempts,
-            said: flight.last_refusal.map(|verdict| verdict.refusal),
+            // A refusal at a gap only travels as `not_member`, and that word would mislead.
+            said: flight.last_refusal.filter(|verdict| !verdict.is_at_gap()).map(|verdict| verdict.refusal),
             early,
             token,
             loss,

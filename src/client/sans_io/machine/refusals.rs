@@ -6,7 +6,7 @@
 //! **Not here**: what each refusal means to a user of the library ([`crate::tx_host`]).
 
 use ordain_os::simulated::Fix;
-use ordain_types::{Cause, Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span};
+use ordain_types::{Cause, Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span, TxId};
 use ordain_wire::client::Refused;
 
 use super::{MOVES_MAX, Machine, next};
@@ -132,16 +132,23 @@ impl Machine {
         self.budget.on_reply(slot);
         // Even a refusal shows that the path has carried the request's data.
         self.on_data_arrived(now, slot);
-        if cause == Some(Cause::OutOfTurn) {
-            return self.on_out_of_turn(now, server, slot);
-        }
         if refused.reason == Refusal::WrongInstance {
             return self.on_wrong_instance(now, server);
         }
+        if self.order.questions.is_some() {
+            return self.on_question_refused(now, server, slot, refused);
+        }
+        if cause == Some(Cause::OutOfTurn) {
+            return self.on_out_of_turn(now, server, slot);
+        }
         let flight = self.pool.get_mut(slot);
         flight.last_refusal = Some(verdict);
+        flight.has_met_gap |= verdict.is_at_gap();
+        if Fix::AwaitArchivesAtGap.is_undone() {
+            flight.has_met_gap = false;
+        }
         if refused.reason == Refusal::WindowExceeded {
-            return self.on_window_exceeded(slot, refused, sink);
+            return self.on_window_exceeded(now, server, slot, refused, sink);
         }
         // A provisional answer proves that an attempt was admitted, so after one only a final refusal counts.
         let has_provisional_answer = flight.early.is_some();
@@ -162,7 +169,14 @@ impl Machine {
     /// So the refusal means that the servers can no longer tell whether the transaction has a place, or which.
     /// Failing over would not help, since every server would give the same reply.
     #[inline(always)]
-    fn on_window_exceeded(&mut self, slot: u32, refused: &Refused, sink: &mut impl FnMut(Event<'_>)) {
+    fn on_window_exceeded(
+        &mut self,
+        now: LocalTime,
+        server: ServerId,
+        slot: u32,
+        refused: &Refused,
+        sink: &mut impl FnMut(Event<'_>),
+    ) {
         let flight = self.pool.get_mut(slot);
         // In a sender's order the refusal must stand, since it has put the requests behind this one out of turn.
         if may_ask_archive(flight, refused) && !self.order.is_on {
@@ -176,7 +190,26 @@ impl Machine {
         if refused.detail == Refused::ROLLED_BACK && !flight.has_token {
             self.on_rollback(self.latest.landmark);
         }
+        // A detail tells of a restore or a rollback, which the program must deal with first.
+        if refused.detail == 0 && self.has_followers_to_ask_about(slot) {
+            return self.begin_questions(now, server, slot);
+        }
         self.finish(slot, End::Unanswered, OrderNo::default(), sink);
+    }
+
+    /// Notes an undecided request if a gap in the archives is the reason, which its error has no way to say.
+    #[cold]
+    pub(super) fn note_if_left_at_gap(&mut self, slot: u32) {
+        let flight = self.pool.get(slot);
+        let has_expired = flight.last_refusal.is_some_and(|verdict| verdict.refusal == Refusal::WindowExceeded);
+        if flight.has_met_gap && !has_expired {
+            self.left_at_gap = Some(flight.tx);
+        }
+    }
+
+    /// The last transaction that has ended undecided for that reason since the last call.
+    pub(crate) const fn take_left_at_gap(&mut self) -> Option<TxId> {
+        self.left_at_gap.take()
     }
 
     /// R-RIGHTS: a server that forbids the latest attempt has admitted no earlier one, and never will.
@@ -237,7 +270,8 @@ impl Machine {
         if covers_all_attempts(refused) {
             return Fate::Refused;
         }
-        let insists = self.config.insist && is_temporary(refused);
+        // A late retry may have a place in the gap, so the program must not hear that it was not ordered.
+        let insists = (self.config.insist || flight.has_met_gap) && is_temporary(refused);
         if is_no_attempt_pending(flight, refused, now) && !insists {
             // The clock may say when to stop waiting, but only refusals prove that there is no place.
             return if flight.is_nowhere() { Fate::Refused } else { Fate::Undecided };

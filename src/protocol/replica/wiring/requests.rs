@@ -281,7 +281,7 @@ impl<W: Copy> Replica<W> {
         self.commands.barriers.on_append(key);
         if self.settings.mutation().is(RemovedRule::ReadWithoutBarrier) {
             // A barrier is complete when its entry, a session end, is delivered. This test mutation does not wait.
-            self.commands.barriers.on_session_end(key.session);
+            self.commands.barriers.on_session_end(key.session, self.ledger.delivered());
         }
         true
     }

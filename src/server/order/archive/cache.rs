@@ -5,14 +5,16 @@
 //! **Not here**: what a reader is told of a transaction that is not found (`ordain_archive::rules::miss`).
 //!
 //! **Terms.** A *slot* holds one *chunk*, the result of one read. A *suspicion* is a finding of "gone" that the peers
-//! must confirm. Bare numbers count in the sequence that is read: a participant's, or the whole order. `delivered` and
-//! `peers_seen` count entries.
+//! must confirm. Bare numbers count in the sequence that is read: a participant's, or the whole order. `peers_seen`
+//! counts entries.
 
+use std::net::SocketAddr;
 use std::ops::Range;
 
 use ordain_archive::holdings::Presence;
-use ordain_archive::rules::miss::{Lack, Miss, Sought, Suspicion, Suspicions, judge_miss};
+use ordain_archive::rules::miss::{Lack, Miss, judge_miss};
 use ordain_archive::rules::reports::Access;
+use ordain_archive::rules::suspicions::{Confirmation, Sought, Suspicion, Suspicions};
 use ordain_archive::{Ask, Asker, Chunk, Found, Job};
 use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::Ledger;
@@ -35,7 +37,7 @@ const KEPT_FOR_PEER: Span = Span::millis(20);
 /// Why there is no page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Unread {
-    /// The archive's thread is asked.
+    /// The archive's thread is asked, or the peers are about to confirm that the transaction is gone.
     Pending,
     /// This server cannot tell now. Another may.
     Elsewhere,
@@ -50,6 +52,13 @@ pub(super) enum Search<'a> {
     Absent { through: OrderNo },
     /// Transactions that may have had it are gone.
     Gone,
+}
+
+/// For whom archived transactions are read.
+#[derive(Clone, Copy, Debug)]
+enum Recipient {
+    Peer,
+    Client(SocketAddr, Asker),
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -70,7 +79,7 @@ pub(crate) struct Cache {
     kept_for_peer_until: LocalTime,
     pub(crate) now: LocalTime,
     access: Access,
-    suspicions: Suspicions,
+    pub(super) suspicions: Suspicions,
     may_renumber: bool,
     ids_forgotten: u64,
     pub(super) counters: Counters,
@@ -122,6 +131,20 @@ impl Cache {
         }
     }
 
+    /// The archive's thread now judges by reports that have seen so many entries. If those confirm a suspicion, this drops
+    /// the findings of "gone" that rest on older ones, so that the reader's next try has the thread look again.
+    pub(super) fn note_peers_seen(&mut self, peers_seen: u64, now: LocalTime) {
+        if self.suspicions.would_confirm(peers_seen) {
+            let is_outdated = |found: Found| found.presence == Presence::Gone && found.peers_seen < peers_seen;
+            for slot in &mut self.slots {
+                if slot.loaded().is_some_and(|chunk| is_outdated(chunk.found)) {
+                    slot.forget();
+                }
+            }
+        }
+        self.suspicions.note_peers_seen(peers_seen, now);
+    }
+
     /// The ledger was replaced, and counts its entries anew.
     pub(super) fn forget_ledger(&mut self) {
         self.clear();
@@ -163,12 +186,13 @@ impl Cache {
     pub(crate) fn read(
         &mut self,
         ledger: &Ledger,
+        reader: SocketAddr,
         lookup: Lookup,
         most: usize,
         mut each: impl FnMut(&[u8]) -> bool,
     ) -> Result<Page, Unread> {
         if self.is_concerned(ledger, lookup)
-            && let Some(page) = self.read_for_client(ledger, lookup, most, &mut each)?
+            && let Some(page) = self.read_for_client(ledger, reader, lookup, most, &mut each)?
         {
             return Ok(page);
         }
@@ -190,7 +214,7 @@ impl Cache {
         if first_in_ledger == position.number {
             return Ok(ledger.read(position.lookup(), most, each));
         }
-        let page = self.read_archived(ledger, position, Asker::Peer, most, each)?;
+        let page = self.read_archived(ledger, position, Recipient::Peer, most, each)?;
         // If the archive has nothing for it, an empty page sends the peer on to where the ledger begins.
         Ok(page.unwrap_or(Page { more: true, gone_below: true, from: first_in_ledger, next: first_in_ledger }))
     }
@@ -199,6 +223,7 @@ impl Cache {
     fn read_for_client(
         &mut self,
         ledger: &Ledger,
+        reader: SocketAddr,
         lookup: Lookup,
         most: usize,
         each: &mut dyn FnMut(&[u8]) -> bool,
@@ -206,10 +231,10 @@ impl Cache {
         if let Some(position) = Position::of(lookup) {
             let is_needed = ledger.is_needed(position.participant, position.number);
             let asker = if is_needed { Asker::Cursor } else { Asker::Reader };
-            return self.read_archived(ledger, position, asker, most, each);
+            return self.read_archived(ledger, position, Recipient::Client(reader, asker), most, each);
         }
         if let Lookup::Tx(tx) = lookup
-            && let Search::Found(transaction) = self.find(ledger, tx, None)?
+            && let Search::Found(transaction) = self.find(reader, tx, None)?
         {
             let is_taken = each(transaction);
             return Ok(Some(Page { more: !is_taken, ..Page::default() }));
@@ -223,11 +248,15 @@ impl Cache {
         &mut self,
         ledger: &Ledger,
         position: Position,
-        asker: Asker,
+        recipient: Recipient,
         most: usize,
         each: &mut dyn FnMut(&[u8]) -> bool,
     ) -> Result<Option<Page>, Unread> {
         let Position { participant, number: asked } = position;
+        let asker = match recipient {
+            Recipient::Peer => Asker::Peer,
+            Recipient::Client(_, asker) => asker,
+        };
         match self.access {
             Access::Here => {}
             Access::AllOff => {
@@ -247,7 +276,7 @@ impl Cache {
         let mut from = asked;
         if !self.slots[index].has(position) {
             // The archive was read, and lacks the number that was asked for.
-            let lack = self.note_lack(ledger, position, index);
+            let lack = self.note_lack(ledger, position, recipient, index)?;
             match judge_miss(lack) {
                 Miss::AskElsewhere => return Err(self.refuse_read()),
                 Miss::GoneBefore(next) => return Ok(Some(Page { more: true, gone_below: true, from: next, next })),
@@ -274,9 +303,15 @@ impl Cache {
 
     /// Gathers what is known of a number that the read in slot `index` has not found.
     ///
-    /// A finding of "gone" is only a suspicion, and counts as unknown, until the peers' archives have seen all entries
-    /// that were delivered here when it arose. Before that, a peer may yet archive the transaction.
-    fn note_lack(&mut self, ledger: &Ledger, position: Position, index: usize) -> Lack {
+    /// For a client, a finding of "gone" counts as unknown until the peers have confirmed it. This fails while they are
+    /// expected to do so in a moment.
+    fn note_lack(
+        &mut self,
+        ledger: &Ledger,
+        position: Position,
+        recipient: Recipient,
+        index: usize,
+    ) -> Result<Lack, Unread> {
         let Position { participant, number: asked } = position;
         let slot = &self.slots[index];
         let Chunk { found, ask, .. } = slot.loaded().expect("it has answered");
@@ -288,20 +323,18 @@ impl Cache {
             resumes = resumes.min(found.from);
         }
         let mut presence = found.presence;
-        if presence == Presence::Gone {
-            let suspicion = Suspicion {
-                sought: Sought::Sequence(participant),
-                before: slot.ledger_first_at_send,
-                delivered: ledger.delivered(),
-                at: self.now,
-            };
-            // `confirm` also remembers an unconfirmed suspicion, so that a repeat of the read can find it confirmed.
-            match self.suspicions.confirm(suspicion, asked, ask.asker, found.peers_seen) {
-                Some(gone_before) => resumes = resumes.min(gone_before),
-                None => presence = Presence::Unknown,
+        if let (Presence::Gone, Recipient::Client(reader, asker)) = (presence, recipient) {
+            let sought = Sought::Sequence(participant);
+            let before = slot.ledger_first_at_send;
+            let peers_seen = found.peers_seen;
+            match self.suspicions.confirm(Suspicion { reader, asker, sought, asked, before, peers_seen, at: self.now })
+            {
+                Confirmation::GoneBefore(confirmed) => resumes = resumes.min(confirmed),
+                Confirmation::Awaited => return Err(Unread::Pending),
+                Confirmation::Missing => presence = Presence::Unknown,
             }
         }
-        Lack {
+        Ok(Lack {
             asked,
             presence,
             resumes,
@@ -310,11 +343,11 @@ impl Cache {
             // Where the ledger begins now, which may be later than when the read was sent.
             in_ledger: position.first_for(ask.asker, ledger),
             needed_from: ledger.slowest(participant).map(|cursor| cursor.acked.get() + 1),
-        }
+        })
     }
 
     /// Searches the archive for an id's first place after the number `after`, or without one for its last place.
-    pub(super) fn find(&mut self, ledger: &Ledger, tx: TxId, after: Option<OrderNo>) -> Result<Search<'_>, Unread> {
+    pub(super) fn find(&mut self, reader: SocketAddr, tx: TxId, after: Option<OrderNo>) -> Result<Search<'_>, Unread> {
         match self.access {
             Access::Here => {}
             Access::NotHere | Access::Unheard => return Err(self.refuse_read()),
@@ -332,16 +365,21 @@ impl Cache {
             // The last place could be at any number, so any suspicion about this id will do. They all cover 0.
             (Sought::Id(tx), 0)
         };
-        let suspicion =
-            Suspicion { sought, before: chunk.retained_from.get(), delivered: ledger.delivered(), at: self.now };
-        match presence {
+        let before = chunk.retained_from.get();
+        let confirmation = match presence {
             // The archive holds all numbers that were searched, and none of them has the id.
-            Presence::Held if chunk.bytes.is_empty() => Ok(Search::Absent { through }),
-            Presence::Held => Ok(Search::Found(&chunk.bytes)),
-            Presence::Gone if self.suspicions.confirm(suspicion, asked, Asker::Reader, peers_seen).is_some() => {
-                Ok(Search::Gone)
+            Presence::Held if chunk.bytes.is_empty() => return Ok(Search::Absent { through }),
+            Presence::Held => return Ok(Search::Found(&chunk.bytes)),
+            Presence::Gone => {
+                let asker = Asker::Reader;
+                self.suspicions.confirm(Suspicion { reader, asker, sought, asked, before, peers_seen, at: self.now })
             }
-            Presence::Gone | Presence::Unknown => {
+            Presence::Unknown => Confirmation::Missing,
+        };
+        match confirmation {
+            Confirmation::GoneBefore(_) => Ok(Search::Gone),
+            Confirmation::Awaited => Err(Unread::Pending),
+            Confirmation::Missing => {
                 self.counters.refused_reads += 1;
                 Err(Unread::Elsewhere)
             }

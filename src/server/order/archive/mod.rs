@@ -7,6 +7,7 @@
 //! | `retries` | lets late retries wait for the archive, and answers them |
 //! | `places` | remembers what was found for them |
 //! | `report` | tells how this archive stands, and takes what the peers say |
+//! | `confirm` | gets fresh reports before a reader hears that something is gone |
 //! | `fetch`, `serve` | fills this archive's holes; those of the peers |
 //! | `backlogs`, `backfill` | frees what a majority has archived (R-ARCHIVED); archives what only a backlog has |
 //! | `due` | says when to poll all of these next |
@@ -23,6 +24,7 @@ mod backfill;
 mod backlogs;
 mod buffers;
 pub(super) mod cache;
+mod confirm;
 mod due;
 pub(super) mod feed;
 mod fetch;
@@ -35,6 +37,7 @@ pub(super) mod slot;
 use std::time::Duration;
 
 use ordain_archive::chain::Mark;
+use ordain_archive::rules::gone::seen_by_readable;
 use ordain_archive::rules::reports::{Heard, Reports};
 use ordain_archive::rules::stall::{Pace, SYNC_AT_QUARTERS, Stall, is_majority_slow};
 use ordain_archive::{Chunk, Exchange, Job, Link, Status, View};
@@ -267,6 +270,10 @@ impl Order {
                         if exchange.status.revision != archive.status.revision {
                             self.readers.cache().forget_denials();
                         }
+                        if self.readers.cache().suspicions.has_waiting() {
+                            self.readers.cache().note_peers_seen(seen_by_readable(&exchange.view.peers), now.local);
+                            wakes_readers = true;
+                        }
                         archive.note_status(&exchange.status);
                         feed.follow_status(&archive.status, self.replica.ledger());
                     }
@@ -313,7 +320,8 @@ impl Order {
             archive.poll_soon(Span::default());
         }
         // Any turn from `due.from` on does the work. `due.wake` is the latest time for it, which needs a timer.
-        if now.local < archive.due.from && !(is_on && self.readers.cache().has_queued_reads()) {
+        let cache = self.readers.cache();
+        if now.local < archive.due.from && !(is_on && (cache.has_queued_reads() || cache.suspicions.has_new())) {
             return archive.due.wake;
         }
         self.poll_archive_now(now, oscillator)
@@ -337,6 +345,7 @@ impl Order {
         let mut due = Due::with_slack(now.local.plus(REPORT_EVERY), slack);
         if self.replica.is_member() {
             self.answer_late_retries(now);
+            self.poll_suspicions(now);
             self.relieve_backlogs(now);
             self.serve_fetches(now.local);
             due = due.and(Due::at(self.poll_fetcher(now.local)));
@@ -347,6 +356,7 @@ impl Order {
             }
         } else {
             self.out.forget_late_retries();
+            self.readers.cache().suspicions.drop_waiting();
             self.feed_before_membership();
         }
         if let Some(feed) = &mut self.out.feed {
@@ -453,13 +463,14 @@ impl Order {
     /// Passes new transactions to the archive's thread. If it is time, also sends it the `Exchange`: the one buffer
     /// that carries a view of the ledger there, and the thread's status back. Returns when to call this again.
     fn poll_thread(&mut self, now: Now, oscillator: Reading, slack: Span) -> Due {
+        let due_for_suspicions = self.exchange_due_for_suspicions();
         let Some(feed) = &mut self.out.feed else { return Due::at(LocalTime::NEVER) };
         let archive = &mut self.archive;
         let ledger = self.replica.ledger();
         let feed_due = Due::at(feed.poll(ledger, now.local));
 
         let must_sync = archive.must_sync(feed, ledger);
-        let due = archive.exchange_due(feed, ledger, must_sync, slack);
+        let due = archive.exchange_due(feed, ledger, must_sync, slack).and(due_for_suspicions);
         if archive.exchange.is_some() && now.local < due.from {
             return due.and(feed_due);
         }

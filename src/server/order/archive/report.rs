@@ -158,6 +158,8 @@ impl Order {
     pub(super) fn tell_peers(&mut self, own: Heard, slack: Span) -> Due {
         // The report was made in this poll.
         let now = own.at;
+        let is_awaited =
+            self.archive.told.is_some_and(|told| self.is_barrier_between(told.report.seen, own.report.seen));
         let archive = &mut self.archive;
         let ledger = self.replica.ledger();
         let are_archives_in_use =
@@ -166,9 +168,9 @@ impl Order {
             return Due::at(LocalTime::NEVER);
         }
         if let Some(told) = archive.told {
-            // `seen` changes with every entry, so it alone is no news.
+            // `seen` changes with every entry, so it alone is news only behind a barrier.
             let has_news = Report { seen: own.report.seen, ..told.report } != own.report || told.holding != own.holding;
-            let due = if has_news {
+            let due = if has_news || is_awaited {
                 Due::at(told.at.plus(POLL_EVERY))
             } else {
                 Due::with_slack(told.at.plus(REPORT_EVERY), slack)
@@ -219,7 +221,8 @@ impl Order {
                 let holding =
                     if let Some(ArchiveMessage::Holding(holding)) = messages.next() { Some(holding) } else { None };
                 archive.peers.note(peer, Heard::new(report, holding, from.incarnation, received_at));
-                archive.poll_soon(self.replica.timer_slack(received_at));
+                let is_awaited = self.readers.cache().suspicions.has_waiting();
+                archive.poll_soon(if is_awaited { Span::default() } else { self.replica.timer_slack(received_at) });
                 return;
             }
             (Some(ArchiveMessage::Fetch(fetch)), _) => archive.serving[peer.index()].note(fetch, received_at),

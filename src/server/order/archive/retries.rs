@@ -11,6 +11,7 @@
 //! (`Replica::leaves_to_archive`). Requests in a sender's order are always told.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 
 use ordain_archive::rules::late::{Action, Finding, InLedger, Match, judge_match, judge_retry, search_after};
 use ordain_os::simulated::Fix;
@@ -258,7 +259,8 @@ impl Out {
         }
         if self.feed.is_none() {
             // Only other servers have an archive. This refusal makes the client try one of them.
-            replica.turn_away(key, waiter, self);
+            let cause = if replica.turns_requests_away() { Unsettled::CannotServe } else { Unsettled::Gap };
+            cause.tell(replica, key, waiter, self);
             return;
         }
         let (stage, after) = match first_step {
@@ -371,16 +373,16 @@ impl Order {
         let can_serve = may_number && !replica.turns_requests_away() && retry.slot.instance == replica.instance();
         let tx = retry.slot.tx;
         let in_ledger = InLedger::of(replica.ledger(), retry.key(), tx, replica.mutation());
-        let search = match search_once(readers.cache(), found_places, replica.ledger(), retry.query()) {
+        let search = match search_once(readers.cache(), found_places, retry.slot.reply.address, retry.query()) {
             // Even a server that cannot serve now may be able to when the read ends.
             Err(Unread::Pending) => return Progress::Waits,
             result => ignore_holes_in_test(result, in_ledger, replica.mutation()),
         };
         if !can_serve {
-            return send_elsewhere(replica, retry, out);
+            return send_elsewhere(replica, retry, Unsettled::CannotServe, out);
         }
         // An error means that this archive lacks transactions which another may have.
-        let Ok(search) = search else { return send_elsewhere(replica, retry, out) };
+        let Ok(search) = search else { return send_elsewhere(replica, retry, Unsettled::Gap, out) };
 
         let mut place = None;
         let finding = match search {
@@ -388,7 +390,7 @@ impl Order {
             Search::Absent { through } => Finding::Absent(through.max(retry.after)),
             Search::Found(bytes) => {
                 let Ok(Some((found, _))) = TransactionView::split(bytes) else {
-                    return send_elsewhere(replica, retry, out);
+                    return send_elsewhere(replica, retry, Unsettled::Gap, out);
                 };
                 place = Some(found);
                 let is_same = retry.is_copy_of(&found);
@@ -430,14 +432,14 @@ fn ignore_holes_in_test(
 fn search_once<'a>(
     cache: &'a mut Cache,
     found_places: &'a mut FoundPlaces,
-    ledger: &Ledger,
+    client: SocketAddr,
     query: Query,
 ) -> Result<Search<'a>, Unread> {
     // The borrow checker rejects `if let` here, since the other path changes `found_places`.
     if found_places.get(query).is_some() {
         return Ok(Search::Found(found_places.get(query).expect("it was just found")));
     }
-    let search = cache.find(ledger, query.tx, Some(query.after))?;
+    let search = cache.find(client, query.tx, Some(query.after))?;
     if let Search::Found(transaction) = search {
         found_places.remember(query, transaction);
     }
@@ -497,11 +499,32 @@ fn await_delivery(replica: &mut Replica<Waiter>, retry: &mut Waiting) -> Progres
     Progress::Advanced
 }
 
-fn send_elsewhere(replica: &mut Replica<Waiter>, retry: &Waiting, out: &mut Out) -> Progress {
+/// Why this server leaves a late retry to the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Unsettled {
+    /// It takes no request at all now.
+    CannotServe,
+    /// It does not have all transactions after the token, and another archive may.
+    Gap,
+}
+
+impl Unsettled {
+    fn tell(self, replica: &mut Replica<Waiter>, key: RequestKey, waiter: Waiter, out: &mut Out) {
+        if Fix::NameGapInArchives.is_undone() {
+            return replica.turn_away(key, waiter, out);
+        }
+        match self {
+            Self::CannotServe => replica.turn_away(key, waiter, out),
+            Self::Gap => replica.refuse_at_gap(key, waiter, out),
+        }
+    }
+}
+
+fn send_elsewhere(replica: &mut Replica<Waiter>, retry: &Waiting, cause: Unsettled, out: &mut Out) -> Progress {
     // A refusal says that nothing was begun here, so a retry that was begun ends without one.
     let was_begun = retry.stage != Stage::Searching || retry.entries > 0 || replica.waiter(&retry.key()).is_some();
     if !was_begun {
-        replica.turn_away(retry.key(), retry.waiter, out);
+        cause.tell(replica, retry.key(), retry.waiter, out);
     }
     Progress::Settled
 }

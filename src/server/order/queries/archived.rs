@@ -123,11 +123,12 @@ pub(super) struct Archived {
 fn inspect_first<T>(
     cache: &mut Cache,
     source: Source<'_>,
+    slot: &QuerySlot,
     lookup: Lookup,
     see: impl Fn(&TransactionView<'_>) -> T,
 ) -> Result<Option<T>, Unread> {
     let mut seen = None;
-    let page = cache.read(source.ledger, lookup, 1, |bytes| {
+    let page = cache.read(source.ledger, slot.reply.address, lookup, 1, |bytes| {
         seen = TransactionView::split(bytes).ok().flatten().map(|(transaction, _)| see(&transaction));
         // One is enough.
         false
@@ -136,8 +137,8 @@ fn inspect_first<T>(
 }
 
 /// Makes sure that the beginning of a lookup is in the cache. Fails only while the archive's thread reads it.
-fn await_read(cache: &mut Cache, source: Source<'_>, lookup: Lookup) -> Result<(), Unread> {
-    match cache.read(source.ledger, lookup, 1, |_| false) {
+fn await_read(cache: &mut Cache, source: Source<'_>, slot: &QuerySlot, lookup: Lookup) -> Result<(), Unread> {
+    match cache.read(source.ledger, slot.reply.address, lookup, 1, |_| false) {
         Err(Unread::Pending) => Err(Unread::Pending),
         Ok(_) | Err(Unread::Elsewhere) => Ok(()),
     }
@@ -166,7 +167,7 @@ fn read_landmark(
     }
     let last_seen = if let Lookup::Order(_) = lookup { seen.landmark.order.get() } else { seen.seq.get() };
     let landmark_of = |view: &TransactionView<'_>| Landmark::of(view.order, view.ts, view.tx);
-    let landmark = match inspect_first(cache, source, lookup.at(last_seen), landmark_of) {
+    let landmark = match inspect_first(cache, source, slot, lookup.at(last_seen), landmark_of) {
         // The reader already has this transaction, so its absence here is no reason to refuse the later ones.
         Err(Unread::Elsewhere) => None,
         Err(Unread::Pending) => return Err(Unread::Pending),
@@ -213,14 +214,14 @@ impl Readers {
         found.landmark = read_landmark(cache, source, slot, lookup, &mut self.parked.current.landmark)?;
         if let Some(Reading::Subscribe(_) | Reading::Follow(_)) = slot.reading {
             // An empty first page would tell the subscriber that it is served well, and end its search for a gap.
-            await_read(cache, source, lookup)?;
+            await_read(cache, source, slot, lookup)?;
         } else {
             let may_read = |transaction: &TransactionView<'_>| {
                 transaction.parts().any(|(id, _)| self.rules.allowed.names(slot.reply.principal, id))
             };
             // Every query has its first transaction loaded here. The check of the right matters for a lookup by id,
             // where the ledger had no participants to judge by. `None` means that the transaction is gone.
-            found.is_forbidden = inspect_first(cache, source, lookup, may_read)? == Some(false);
+            found.is_forbidden = inspect_first(cache, source, slot, lookup, may_read)? == Some(false);
         }
         Ok(found)
     }
@@ -251,7 +252,9 @@ impl Readers {
             _ => return Ok(Archived::default()),
         };
         let lookup = Position { participant: cursor.participant(), number: seq.get().saturating_add(1) }.lookup();
-        match inspect_first(&mut self.pager.cache, source, lookup, |transaction| (transaction.order, transaction.ts)) {
+        match inspect_first(&mut self.pager.cache, source, slot, lookup, |transaction| {
+            (transaction.order, transaction.ts)
+        }) {
             // An acknowledgement does without. Its cursor then holds the archives a little longer.
             Err(Unread::Elsewhere) if known.is_some() => Ok(Archived::default()),
             next => Ok(Archived { next: next?, ..Archived::default() }),

@@ -5,6 +5,8 @@
 //! one participant's sequence numbers. `link` is the index of the reader's ingress.
 //!
 //! **Invariants**: a page fits its reader's path. The caller has checked that the ring has space.
+use std::net::SocketAddr;
+
 use ordain_protocol::ledger::{Filled, Ledger, put_record};
 use ordain_types::{Instance, PARTICIPANTS_MAX, updated};
 use ordain_wire::aegis::NONCE_LEN;
@@ -176,7 +178,7 @@ impl Pager {
             // The part at which the page became full, if it did.
             let mut full_at_part = None;
             let mut first_part = part;
-            let page = self.cache.read(source.ledger, query.lookup, query.limit.into(), |bytes| {
+            let page = self.cache.read(source.ledger, to.address, query.lookup, query.limit.into(), |bytes| {
                 let Ok(Some((transaction, _))) = TransactionView::split(bytes) else {
                     // Skipping a transaction that cannot be parsed would leave a gap. So the page ends before it, as if
                     // it were full.
@@ -231,7 +233,7 @@ impl Pager {
             let message = &mut slot.bytes[..page_max];
             // The transactions go first, behind the space for the heads, which depend on how much has fitted.
             let (mut head, transactions_len) =
-                fill(cache, source.ledger, read, &mut message[HEAD_LEN + Transactions::HEAD_LEN..])?;
+                fill(cache, source.ledger, to.address, read, &mut message[HEAD_LEN + Transactions::HEAD_LEN..])?;
             let credit_cost = if transactions_len == 0 { 0 } else { transactions_len as u64 + PAGE_CHARGE };
             head.spent = spent_before.map_or(0, |before| before.saturating_add(credit_cost));
             let head = with_standing(head, source, &to, past_the_end);
@@ -264,6 +266,7 @@ impl Pager {
 fn fill(
     cache: &mut Cache,
     ledger: &Ledger,
+    reader: SocketAddr,
     read: &Read,
     space: &mut [u8],
 ) -> Result<(Transactions<'static>, usize), Unread> {
@@ -275,7 +278,7 @@ fn fill(
     let mut first_offset = 0;
     let mut next_offset = 0;
     let mut last_order = 0;
-    let page = cache.read(ledger, lookup, transactions_max, |whole| {
+    let page = cache.read(ledger, reader, lookup, transactions_max, |whole| {
         last_order = order_of(whole).unwrap_or_default().get();
         // The reader's offset applies only to the page's first transaction, and only if it lies within that.
         let start = if len == 0 && usize::from(offset) < whole.len() { offset } else { 0 };
@@ -293,7 +296,7 @@ fn fill(
     })?;
     if page.gone_below && first_offset > 0 {
         // The transaction that `offset` refers to is gone, so the page must begin with a whole one.
-        return fill(cache, ledger, &Read::new(read.query, 0), space);
+        return fill(cache, ledger, reader, &Read::new(read.query, 0), space);
     }
     let from = Cursor::new(page.from, first_offset);
     let next = Cursor::new(page.next, next_offset);

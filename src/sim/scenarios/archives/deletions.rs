@@ -9,7 +9,7 @@ use super::users::Told;
 use crate::check::{Broken, hold};
 use crate::script::A;
 use crate::world::archives::deletions::AGE;
-use crate::world::archives::disk::Condition;
+use crate::world::archives::disk::{Condition, Reporting};
 
 /// No peer can make up for what this archive loses.
 const ALONE: Setup = Setup::of(&[AMPLE]);
@@ -114,6 +114,10 @@ fn a_snapshot_that_holds_the_space_costs_one_round_of_deletions() {
         disk.condition.set(Condition::Snapshot { capacity: disk.files.bytes() + (12 << 10) });
         cluster.send(60);
         cluster.run(3 * SECOND);
+        // For a minute after each deletion, its space might only be reported late.
+        for _ in 0..3 {
+            skip(cluster, Span::secs(61));
+        }
         check_deletions(cluster)?;
         assert!((2..40).contains(&oldest(cluster).unwrap()), "{:?}", oldest(cluster));
         Ok(())
@@ -128,6 +132,102 @@ fn an_archive_that_is_larger_than_its_disk_goes_on_storing() {
     let first = oldest(cluster).unwrap();
     assert!((300..500).contains(&first) && cluster.archived(A).into_iter().eq(first..=last), "from {first}");
     check_deletions(cluster).unwrap();
+}
+
+/// For three minutes, A stores about half of its disk between two commits.
+fn roll_over(cluster: &mut Cluster, reporting: Reporting, left_free: u64) -> Result<(), Broken> {
+    let disk = cluster.machines[A].disk.clone();
+    disk.condition.set(Condition::Full { capacity: 80 << 10 });
+    disk.left_free.set(left_free);
+    disk.reporting.set(reporting);
+    for _ in 0..36 {
+        let last = cluster.send(20);
+        skip(cluster, Span::secs(4));
+        let archived = cluster.archived(A);
+        let first = oldest(cluster).unwrap();
+        hold!(archived.iter().copied().eq(first..=last), "R-DELETE", "the archive does not roll over: {archived:?}");
+        hold!(disk.free_bytes() >= 0, "R-DELETE", "the archive does not roll over in time: {}", disk.free_bytes());
+        assert!(first == 1 || disk.files.bytes() > 60 << 10, "only {} bytes are left", disk.files.bytes());
+    }
+    assert!(oldest(cluster) > Some(400));
+    check_deletions(cluster)
+}
+
+#[test]
+fn an_archive_rolls_over_on_a_small_disk_that_reports_all_changes_late() {
+    for fix in [Fix::CountUnreportedWrites, Fix::CountUnreportedDeletions] {
+        needs_fix(fix, "does not roll over", ALONE, |cluster| {
+            roll_over(cluster, Reporting::AllLate(Span::secs(30)), 8 << 10)
+        });
+    }
+}
+
+#[test]
+fn an_archive_rolls_over_on_a_small_disk_that_reports_freed_space_late() {
+    needs_fix(Fix::CountUnreportedDeletions, "does not roll over", ALONE, |cluster| {
+        roll_over(cluster, Reporting::DeletionsLate(Span::secs(30)), 128 << 10)
+    });
+}
+
+/// Fills A's archive, and takes a snapshot of a disk that has little more room.
+fn take_snapshot(cluster: &mut Cluster, left_free: u64) {
+    cluster.send(300);
+    let disk = &cluster.machines[A].disk;
+    disk.condition.set(Condition::Snapshot { capacity: disk.files.bytes() + (12 << 10) });
+    disk.left_free.set(left_free);
+}
+
+#[test]
+fn a_snapshot_does_not_let_the_archive_take_the_space_of_other_programs() {
+    needs_fix(Fix::LimitUnreportedDeletions, "has taken", ALONE, |cluster| {
+        take_snapshot(cluster, 16 << 10);
+        cluster.send(120);
+        let taken = -cluster.machines[A].disk.free_bytes();
+        // A file's index comes on top of its size.
+        hold!(taken <= 9 << 10, "R-DELETE", "the archive has taken {taken} bytes that it should leave free");
+        check_deletions(cluster)
+    });
+}
+
+#[test]
+fn deletions_that_a_snapshot_holds_for_a_minute_are_not_repeated_until_it_is_gone() {
+    needs_fix(Fix::GiveUpUnreportedDeletions, "goes on deleting", ALONE, |cluster| {
+        take_snapshot(cluster, 256 << 10);
+        cluster.send(50);
+        let first = oldest(cluster);
+        assert!(first > Some(1));
+        skip(cluster, Span::secs(61));
+        cluster.send(50);
+        hold!(oldest(cluster) == first, "R-DELETE", "the archive goes on deleting, up to {:?}", oldest(cluster));
+
+        let disk = cluster.machines[A].disk.clone();
+        disk.condition.set(Condition::Full { capacity: disk.files.bytes() });
+        cluster.run(SECOND);
+        let last = cluster.send(100);
+        assert!((last - 99..=last).all(|number| cluster.archived(A).contains(&number)), "it rolls over again");
+        check_deletions(cluster)
+    });
+}
+
+#[test]
+fn a_program_that_fills_the_disk_slowly_takes_a_quarter_of_the_archive_at_most() {
+    needs_fix(Fix::AddUpLossesForDisk, "bytes before", ALONE, |cluster| {
+        cluster.send(300);
+        let disk = cluster.machines[A].disk.clone();
+        let had = disk.files.bytes();
+        for kib in (0..(had >> 10) + 12).rev().step_by(2) {
+            disk.condition.set(Condition::Full { capacity: kib << 10 });
+            cluster.send(8);
+            check_deletions(cluster)?;
+        }
+        assert!((had * 3 / 4..had * 7 / 8).contains(&disk.files.bytes()), "{} of {had} are left", disk.files.bytes());
+
+        disk.repair();
+        cluster.run(2 * SECOND);
+        let last = cluster.send(5);
+        assert!(cluster.archived(A).contains(&last));
+        Ok(())
+    });
 }
 
 #[test]

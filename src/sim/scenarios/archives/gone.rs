@@ -1,13 +1,15 @@
 //! R-GONE: a reader is never told that a transaction is gone while an archive has it, and is told if none has.
+use ordain_archive::{Files as _, Memory};
 use ordain_client::{CursorOptions, QueryError, Registry, RegistryError};
 use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::DataLimits;
 use ordain_protocol::mutations::Mutation;
-use ordain_types::{ParticipantSeq, Span};
+use ordain_types::{OrderNo, ParticipantSeq, Span};
 use ordain_wire::Features;
 use ordain_wire::archive::{ArchiveMessage, Health};
 use ordain_wire::client::ToClient;
 use ordain_wire::data::cursor::CursorId;
+use ordain_wire::records::Lookup;
 
 use super::cluster::{AMPLE, Cluster, FULL, OFF, SECOND, SHORT, Setup, id};
 use super::needs_fix;
@@ -46,7 +48,7 @@ fn overflow_all(cluster: &mut Cluster) -> u64 {
 /// A's disk is slow, so its thread judges a read by what C had said before its restart.
 #[test]
 fn a_full_archive_that_stores_again_after_a_restart_is_not_held_to_its_word() {
-    needs_fix(Fix::BoundWordOfFull, "told Gone", Setup::of(&[FULL; 3]), |cluster| {
+    needs_fix(Fix::ConfirmGone, "told Gone", Setup::of(&[FULL; 3]), |cluster| {
         let last = overflow_all(cluster);
         cluster.machines[A].is_disk_stalled = true;
         // The thread's next view waits in its queue from now on.
@@ -69,7 +71,7 @@ fn a_full_archive_that_stores_again_after_a_restart_is_not_held_to_its_word() {
 /// C's last report that arrives says that it is full.
 #[test]
 fn a_full_archive_that_stores_again_unheard_is_not_held_to_its_word() {
-    needs_fix(Fix::BoundWordOfFull, "told Gone", Setup::of(&[FULL, FULL, AMPLE]), |cluster| {
+    needs_fix(Fix::ConfirmGone, "told Gone", Setup::of(&[FULL, FULL, AMPLE]), |cluster| {
         let disk = cluster.machines[C].disk.clone();
         disk.condition.set(Condition::Full { capacity: 0 });
         let last = overflow_all(cluster);
@@ -81,6 +83,65 @@ fn a_full_archive_that_stores_again_unheard_is_not_held_to_its_word() {
         cluster.send(PAST_RETENTION);
         let told = cluster.read(A, last);
         is_left_to_c(cluster, last, &told)
+    });
+}
+
+/// Deletes the file with this number in all archives, and waits until it is gone. Returns a copy of C's files from before.
+fn lose_everywhere(cluster: &mut Cluster, number: u64) -> Memory {
+    cluster.send(100);
+    let copy = cluster.machines[C].disk.files.synced();
+    let lost = cluster.delete_file(&[A, B, C], number);
+    for name in copy.clone().list().unwrap().iter().filter(|name| name.first != *lost.start()) {
+        copy.delete(name).unwrap();
+    }
+    cluster.run(3 * SECOND);
+    assert_eq!(cluster.read(A, number), Told::Gone);
+    copy
+}
+
+/// C gets an old file back, and its reports of that are lost. Another reader has rightly heard "gone" a moment before.
+#[test]
+fn what_an_archive_has_got_since_its_last_report_is_not_gone() {
+    for fix in [Fix::ConfirmGone, Fix::ConfirmGoneBehindBarrier, Fix::ConfirmGoneForEachReader] {
+        needs_fix(fix, "told Gone", Setup::of(&[AMPLE; 3]), |cluster| {
+            let copy = lose_everywhere(cluster, 1);
+            cluster.lose(|datagram| {
+                matches!(datagram.for_archive(), Some(ArchiveMessage::Report(report)) if report.oldest.get() == 1)
+            });
+            cluster.machines[C].disk.files.copy_from(&copy);
+            cluster.run_until("C to notice the file", |it| !it.lost.is_empty());
+            let told = cluster.read(A, 1);
+            is_left_to_c(cluster, 1, &told)
+        });
+    }
+}
+
+/// C has told A that it lacks the numbers. The file that brings them back cannot be read yet, so it is not in use.
+#[test]
+fn an_archive_takes_its_denial_back_as_soon_as_a_file_may_have_the_number() {
+    needs_fix(Fix::ReviseDenials, "told Gone", Setup::of(&[AMPLE; 3]), |cluster| {
+        let mut copy = lose_everywhere(cluster, 30);
+        let file = Some(copy.list().unwrap()[0].first);
+        cluster.machines[C].disk.condition.set(Condition::BadSector { file, offset: 0 });
+        cluster.machines[C].disk.files.copy_from(&copy);
+        cluster.run(SECOND);
+        let told = cluster.read(A, 30);
+        is_left_to_c(cluster, 30, &told)
+    });
+}
+
+/// Archives otherwise report ten times a second, so a reader would be sent from server to server meanwhile.
+#[test]
+fn the_peers_confirm_within_a_few_round_trips_that_a_number_is_gone() {
+    needs_fix(Fix::ReportAtBarrier, "waits", Setup::of(&[SHORT; 3]), |cluster| {
+        cluster.send(150);
+        for server in [A, B, C] {
+            let asked_at = cluster.now;
+            let told = cluster.read(server, 1);
+            let waited_ms = (cluster.now - asked_at) / MS;
+            hold!(told == Told::Gone && waited_ms < 10, "R-GONE", "a reader waits {waited_ms} ms for {told:?}");
+        }
+        Ok(())
     });
 }
 
@@ -99,25 +160,27 @@ fn a_subscriber_hears_what_full_archives_lack_beside_a_backlog_of_the_whole_orde
 fn a_reader_that_skips_a_growing_hole_reaches_the_ledger() {
     needs_fix(Fix::EndChase, "is still at", Setup::of(&[FULL; 3]), |cluster| {
         overflow_all(cluster);
-        // No report tells of this one yet.
-        let sender = cluster.begin_send(1);
-        cluster.join(&sender);
-        let mut next = 1;
-        let mut reader = cluster.begin_skip(A, next);
-        let ends_at = cluster.now + 3 * SECOND;
-        // It may be a turn or two behind. The confirmed end of the hole is a report behind, which is ten turns.
-        let is_behind = |cluster: &mut Cluster, next| next + 2 < cluster.roles(A).ledger().retained_from().get();
-        while is_behind(cluster, next) && cluster.now < ends_at {
-            let sender = cluster.begin_send(1);
-            cluster.join(&sender);
-            cluster.run(10 * MS);
-            if reader.is_done() {
-                next = cluster.join(&reader);
-                reader = cluster.begin_skip(A, next);
-            }
+        // With fewer transactions in each second, the script is quicker.
+        for machine in &mut cluster.machines {
+            machine.distance_ns = MS / 2;
         }
+        let sender = cluster.begin_send(1_000);
+        cluster.run(20 * MS);
+        let reader = cluster.spawn(|connector| {
+            let mut reader = open_reader(connector, A);
+            let mut records = Vec::new();
+            let mut next = 1;
+            while records.is_empty() {
+                let page = reader.page(Lookup::Order(OrderNo::new(next)), 1, &mut records);
+                next = page.map_or(next, |page| page.from);
+            }
+        });
+        cluster.run(2 * SECOND);
+        let is_done = reader.is_done();
+        assert!(!sender.is_done(), "the hole still grows");
+        cluster.join(&sender);
         cluster.join(&reader);
-        hold!(!is_behind(cluster, next), "R-GONE", "the reader is still at {next}");
+        hold!(is_done, "R-GONE", "the reader is still at the end of the hole");
         Ok(())
     });
 }
@@ -135,7 +198,7 @@ fn read_what_c_stores_at_its_stop(cluster: &mut Cluster, last: u64) -> Result<()
 
 #[test]
 fn what_a_full_archive_stores_at_its_stop_is_not_gone() {
-    needs_fix(Fix::BoundWordOfFull, "told Gone", Setup::of(&[FULL; 3]), |cluster| {
+    needs_fix(Fix::ConfirmGone, "told Gone", Setup::of(&[FULL; 3]), |cluster| {
         let last = overflow_all(cluster);
         read_what_c_stores_at_its_stop(cluster, last)
     });
@@ -145,7 +208,7 @@ fn what_a_full_archive_stores_at_its_stop_is_not_gone() {
 #[test]
 fn what_an_older_full_archive_stores_at_its_stop_is_not_gone() {
     let setup = Setup { first_speaks: Features::OF_0F955E9, ..Setup::of(&[FULL; 3]) };
-    needs_fix(Fix::BoundWordOfFull, "told Gone", setup, |cluster| {
+    needs_fix(Fix::ConfirmGone, "told Gone", setup, |cluster| {
         let last = overflow_all(cluster);
         assert_eq!(cluster.read(B, 1), Told::Gone, "B relies on the word of the full archives");
         let stopped_at = cluster.now;
@@ -175,7 +238,7 @@ fn set_c_aside(cluster: &mut Cluster) {
 /// C goes on reporting that it is full, and its stop then changes no epoch.
 #[test]
 fn what_a_full_archive_stores_at_its_stop_is_not_gone_if_its_server_was_set_aside() {
-    needs_fix(Fix::BoundWordOfFull, "told Gone", Setup::of(&[FULL; 3]), |cluster| {
+    needs_fix(Fix::ConfirmGone, "told Gone", Setup::of(&[FULL; 3]), |cluster| {
         overflow_all(cluster);
         set_c_aside(cluster);
         let last = cluster.send(1);

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `cluster`, `users` | the harness: servers, disks, network and clock; the programs that call the library |
 //! | `deletions` | which files are deleted when reads fail, disks fill up, or clocks are wrong (R-DELETE, R-REREAD) |
+//! | `expired` | how a sender that keeps its order recovers from a long outage (R-RESUME) |
 //! | `gone` | when a reader is told that a transaction is gone (R-GONE) |
 //! | `reads` | how peers, readers and late retries share the disk and the cache |
 //! | `retries` | what late retries are told (R-LATE) |
@@ -12,6 +13,7 @@
 //! A script sets its situation up with `assert!`, which must hold with the mutation too. It judges with `hold!`.
 mod cluster;
 mod deletions;
+mod expired;
 mod gone;
 mod reads;
 mod retries;

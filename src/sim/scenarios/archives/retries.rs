@@ -1,13 +1,15 @@
 //! R-LATE: what a repeat or a late retry is told, and what that costs.
-use ordain_client::{OrderError, RetryToken, SendError};
+use std::sync::{Arc, Mutex};
+
+use ordain_client::{Options, OrderError, RetryToken, SendError};
 use ordain_os::simulated::Fix;
-use ordain_protocol::mutations::RemovedRule;
-use ordain_types::{Refusal, TxId};
+use ordain_protocol::mutations::{Mutation, RemovedRule};
+use ordain_types::{Refusal, Span, TxId};
 use ordain_wire::archive::ArchiveMessage;
 use ordain_wire::client::ToClient;
 
-use super::cluster::{AMPLE, Cluster, SECOND, SHORT, Setup};
-use super::users::{Attempt, DATA, Task, Told};
+use super::cluster::{AMPLE, Cluster, FULL, OFF, SECOND, SHORT, Setup};
+use super::users::{Attempt, DATA, PARTICIPANT, Task, Told};
 use super::{needs_fix, needs_rule};
 use crate::check::{Broken, hold};
 use crate::journaled::MS;
@@ -411,4 +413,59 @@ fn a_retry_that_was_turned_away_does_not_stay_at_a_server_without_a_quorum() {
         hold!(refusals > 4, "R-LATE", "the retry stays at A: B and C get it {refusals} times in a second");
         Ok(())
     });
+}
+
+/// Retries through a client that gives up after a second, and takes a refusal by all servers as final. Returns its result
+/// and its warnings.
+fn retry_once(cluster: &mut Cluster, tx: TxId, token: RetryToken) -> (Result<u64, SendError>, Vec<String>) {
+    cluster.call(move |connector| {
+        let warnings = Arc::new(Mutex::new(Vec::new()));
+        let heard = Arc::clone(&warnings);
+        let connector = connector.clone().on_warning(move |text| heard.lock().unwrap().push(text.to_owned()));
+        let options = Options { timeout: Span::secs(1), insist: false, ..Options::default() };
+        let result = connector.connect(options).unwrap().send_with(token, tx, &[PARTICIPANT], DATA);
+        (result.map(|place| place.order.get()), warnings.lock().unwrap().clone())
+    })
+}
+
+/// Only C has the retry's place, in a file that it cannot read. B has no archive.
+#[test]
+fn a_late_retry_at_a_gap_that_may_be_filled_stays_undecided() {
+    for fix in [Fix::NameGapInArchives, Fix::AwaitArchivesAtGap] {
+        needs_fix(fix, "is a member", Setup::of(&[AMPLE, OFF, AMPLE]), |cluster| {
+            let (tx, token, place) = forgotten_transaction(cluster);
+            let disk = cluster.machines[C].disk.clone();
+            disk.condition.set(Condition::BadSector { file: Some(*cluster.file_with(C, place).start()), offset: 0 });
+            cluster.delete_file(&[A], place);
+            cluster.run(2 * SECOND);
+
+            let (told, warnings) = retry_once(cluster, tx, token);
+            let is_undecided = matches!(told, Err(SendError::Order(OrderError::Deadline(None))));
+            hold!(is_undecided, "R-LATE", "a retry that has a place is told {told:?}");
+            assert!(warnings.len() == 1 && warnings[0].contains("have a gap after its retry token"), "{warnings:?}");
+
+            disk.repair();
+            cluster.run(2 * SECOND);
+            assert_eq!(retry_once(cluster, tx, token).0.unwrap(), place);
+            Ok(())
+        });
+    }
+}
+
+/// The archives are full, and the order goes on. So no report is ever as new as the gap.
+#[test]
+fn a_late_retry_at_a_growing_gap_is_told_that_no_server_can_tell() {
+    let cluster = &mut Cluster::formed(Setup::of(&[FULL; 3]), 0, Mutation::NONE);
+    let (tx, token, _) = forgotten_transaction(cluster);
+    let sender = cluster.begin_send(500);
+    cluster.run(5 * MS);
+    let before = cluster.arrived.len();
+    let (told, warnings) = retry_once(cluster, tx, token);
+    assert!(!sender.is_done());
+    cluster.join(&sender);
+    assert!(matches!(told, Err(SendError::Order(OrderError::WindowExceeded))) && warnings.is_empty(), "{told:?}");
+    // So a client of an older release gets the same answer.
+    let is_turned_away =
+        |message: &ToClient<'_>| matches!(message, ToClient::Refused(it) if it.reason == Refusal::NotMember);
+    assert!(!cluster.arrived[before..].iter().any(|datagram| datagram.tells(is_turned_away)));
 }

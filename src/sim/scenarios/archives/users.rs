@@ -256,14 +256,6 @@ impl Cluster {
         self.join(&task)
     }
 
-    /// The same, but the reader returns the number at which it may go on.
-    pub(super) fn begin_skip(&mut self, server: usize, number: u64) -> Task<u64> {
-        self.spawn(move |connector| {
-            let page = open_reader(connector, server).page(Lookup::Order(OrderNo::new(number)), 1, &mut Vec::new());
-            page.map_or(number, |page| page.from)
-        })
-    }
-
     /// A bookmark that names no transaction, only the number before this one.
     pub(super) fn before(&self, number: u64) -> Bookmark {
         Position::new(self.instance(), ParticipantSeq::new(number - 1)).into()

@@ -5,10 +5,8 @@
 //!
 //! | cause | exempts | until |
 //! |---|---|---|
-//! | a number has left retention before an archive could report it | that number | all running servers have a later report |
-//! | an archive has fetched a number, which only its report can tell | that number in that archive | all running servers have a later report |
 //! | an archive with files is turned off | that archive | all running servers have a later report |
-//! | a server has not heard an archive for as long as readers wait | that archive | the server hears it |
+//! | a server cannot reach an archive | what that has got since its last report, and all of it once readers wait no longer | the server hears it |
 //! | a release without archives runs | the numbers that it has dropped | it ends |
 //! | a participant was forgotten, so its positions are ambiguous | its sequence | the schedule ends |
 //!
@@ -34,8 +32,9 @@ struct OfArchive {
     off_at: Option<u64>,
     /// When a running server last had no report of it for as long as its readers wait.
     silent_at: Option<u64>,
-    /// When it last got each number that was older than its newest.
-    filled_at: BTreeMap<u64, u64>,
+    /// For each report that was a running server's last: when it was sent, and when the archive was last out of that
+    /// server's reach.
+    out_of_reach: BTreeMap<u64, u64>,
     /// By receiver, the oldest first.
     receipts: [Vec<Receipt>; SERVERS_MAX],
 }
@@ -47,9 +46,6 @@ pub(super) struct BlindSpots {
     stepped_at: [Option<u64>; SERVERS_MAX],
     /// Each number that was the oldest retained one, and since when.
     retained_from: BTreeMap<u64, u64>,
-    /// The numbers that had left retention while no archive could report them, and when that was last seen. They were
-    /// on their way from a backlog, a journal, a server that lagged, or an archive that then lost them.
-    in_transit: BTreeMap<u64, u64>,
     /// A release from before archives has dropped the numbers below this one, and calls them gone while it runs.
     older_retained_from: u64,
     older_ran_at: u64,
@@ -76,12 +72,8 @@ impl BlindSpots {
         self.by_archive[archive].silent_at = Some(now);
     }
 
-    pub(super) fn note_fill(&mut self, archive: usize, order: u64, now: u64) {
-        self.by_archive[archive].filled_at.insert(order, now);
-    }
-
-    pub(super) fn note_transit(&mut self, order: u64, now: u64) {
-        self.in_transit.insert(order, now);
+    pub(super) fn note_out_of_reach(&mut self, archive: usize, heard_at: u64, now: u64) {
+        self.by_archive[archive].out_of_reach.insert(heard_at, now);
     }
 
     pub(super) fn note_older_release(&mut self, retained_from: u64, now: u64) {
@@ -98,21 +90,23 @@ impl BlindSpots {
         self.retained_from.range(order + 1..).next().map_or(0, |(_, at)| *at)
     }
 
+    /// An answer about a number is no older than the reader's process, nor than the number's exit from retention.
+    pub(super) fn told_from(&self, order: u64, started_at: u64) -> u64 {
+        started_at.max(self.left_retention_at(order))
+    }
+
     /// Whether a reader whose process has started at `started_at` may be told that a number is gone, although this
     /// archive has had it since `held_at`.
     pub(super) fn hide(&self, archive: usize, order: u64, held_at: u64, started_at: u64) -> bool {
-        // The answer is no older than the reader's process, nor than the number's exit from retention.
-        let told_from = started_at.max(self.left_retention_at(order));
-        let OfArchive { off_at, silent_at, .. } = self.by_archive[archive];
-        let arrived_at = self.in_transit.get(&order).map(|at| held_at.max(*at));
-        let filled_at = self.by_archive[archive].filled_at.get(&order).copied();
-        // The latest change of which servers can learn only by a report. `None` is less than any time.
-        let changed_at = off_at.max(arrived_at).max(filled_at);
-
+        let told_from = self.told_from(order, started_at);
+        let OfArchive { off_at, silent_at, ref out_of_reach, .. } = self.by_archive[archive];
         let is_dropped_by_older = order < self.older_retained_from && self.older_ran_at >= told_from;
         let is_given_up = silent_at.is_some_and(|at| self.acted_on_at(at) > told_from);
-        let is_unreported = changed_at.is_some_and(|at| !self.is_known(archive, at, told_from));
-        is_dropped_by_older || is_given_up || is_unreported
+        let was_off = off_at.is_some_and(|at| !self.is_known(archive, at, told_from));
+        // A report tells of a number only once the archive's thread has made a status with it.
+        let mut before_number = out_of_reach.range(..self.acted_on_at(held_at));
+        let is_out_of_reach = held_at > 0 && before_number.any(|(_, until)| self.acted_on_at(*until) > told_from);
+        is_dropped_by_older || is_given_up || was_off || is_out_of_reach
     }
 
     /// By when a server's answers follow what it has learnt at this time. A freeze delays that only if it begins before.
@@ -161,30 +155,29 @@ mod tests {
 
     #[test]
     fn an_exemption_covers_only_its_numbers_and_its_time() {
-        let causes: [fn(&mut BlindSpots); 5] = [
+        let causes: [fn(&mut BlindSpots); 4] = [
             |spots| spots.note_off(0, SECOND),
             |spots| spots.note_silent(0, SECOND),
-            |spots| spots.note_transit(5, SECOND),
             |spots| spots.note_older_release(10, SECOND),
-            |spots| spots.note_fill(0, 5, SECOND),
+            |spots| spots.note_out_of_reach(0, 0, SECOND),
         ];
-        assert!(!with_one_report().hide(0, 5, 0, 0));
+        assert!(!with_one_report().hide(0, 5, 1, 0));
         for (cause, note) in causes.into_iter().enumerate() {
             let mut spots = with_one_report();
             note(&mut spots);
-            assert!(spots.hide(0, 5, 0, SECOND), "cause {cause}");
-            assert!(!spots.hide(0, 5, 0, 3 * SECOND), "cause {cause} excuses a later reader");
-            assert!(!spots.hide(0, 15, 0, SECOND), "cause {cause} excuses a number that was still retained");
+            assert!(spots.hide(0, 5, 1, SECOND), "cause {cause}");
+            assert!(!spots.hide(0, 5, 1, 3 * SECOND), "cause {cause} excuses a later reader");
+            assert!(!spots.hide(0, 15, 1, SECOND), "cause {cause} excuses a number that was still retained");
         }
     }
 
     #[test]
-    fn a_fetched_number_is_exempt_only_in_the_archive_that_has_not_reported_it() {
+    fn an_archive_out_of_reach_is_exempt_only_for_what_it_has_got_since_its_last_report() {
         let mut spots = with_one_report();
-        spots.note_fill(0, 5, 3 * SECOND);
-        assert!(spots.hide(0, 5, 0, 4 * SECOND));
-        assert!(!spots.hide(0, 6, 0, 4 * SECOND), "another number is exempt too");
-        assert!(!spots.hide(1, 5, 0, 4 * SECOND), "the archive that it came from is exempt too");
+        spots.note_out_of_reach(0, 2 * SECOND, 4 * SECOND);
+        assert!(spots.hide(0, 5, 3 * SECOND, 4 * SECOND));
+        assert!(!spots.hide(0, 5, SECOND, 4 * SECOND), "a number that it has reported is exempt too");
+        assert!(!spots.hide(1, 5, 3 * SECOND, 4 * SECOND), "another archive is exempt too");
     }
 
     #[test]

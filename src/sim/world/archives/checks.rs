@@ -17,6 +17,17 @@ use crate::world::{Event, World};
 
 /// An archive reports within 100 ms, and the archives of its peers hear of that within another 100 ms.
 pub(in crate::world) const REPORT_NS: u64 = 200_000_000;
+/// An archive is out of a server's reach once that has had no report of it for so long.
+const REACH_NS: u64 = 1_000_000_000;
+
+/// Since when an archive has a number.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Held {
+    pub(super) here_since: u64,
+    /// If it has got the number in the course of the order, and another archive had it first: since when that one had
+    /// it. Peers expect an archive to get those numbers, so they need no word of it.
+    expected_since: u64,
+}
 
 fn has_hole(numbers: &BTreeSet<u64>) -> bool {
     numbers.first().zip(numbers.last()).is_some_and(|(first, last)| last - first >= numbers.len() as u64)
@@ -29,9 +40,9 @@ impl Archive {
         (names, self.disk.files.bytes())
     }
 
-    /// From when its peers can know that it has this number.
-    pub(super) fn reported_from(&self, order: u64) -> Option<u64> {
-        if self.is_hidden { None } else { self.held.get(&order).copied() }
+    /// Whether it has this number, and its server runs with it.
+    pub(super) fn shows(&self, order: u64) -> bool {
+        !self.is_hidden && self.held.contains_key(&order)
     }
 }
 
@@ -53,7 +64,7 @@ impl World {
         Ok(numbers)
     }
 
-    /// Reads the disks that have changed, and notes holes and numbers that have come back.
+    /// Reads the disks that have changed, and notes holes and new numbers.
     pub(super) fn read_archives(&mut self) -> Result<(), Broken> {
         for server in 0..self.servers.len() {
             let has_changed = |archive: &&Archive| Some(archive.listing()) != archive.last_read;
@@ -62,37 +73,27 @@ impl World {
             let remnants = archive.disk.deletions().remnants(&archive.disk.files);
             held.retain(|order| !remnants.contains(*order));
             let Some(archives) = &mut self.archives else { continue };
-            // A number that fills a hole can leave retention before a report tells of it.
-            let newest = archives.by_server[server].held.keys().next_back().copied();
-            for order in held.range(..self.checks.model.retained_from().max(newest.unwrap_or(0))) {
-                if archives.by_server.iter().all(|archive| archive.reported_from(*order).is_none()) {
-                    archives.blind_spots.note_transit(*order, self.now);
-                }
-            }
+            let before = &archives.by_server[server].held;
+            let newest = before.keys().next_back().copied().unwrap_or(0);
+            let held_elsewhere_since = |order: u64| {
+                let holders = archives.by_server.iter().filter(|archive| archive.shows(order));
+                holders.map(|archive| archive.held[&order].expected_since).min()
+            };
+            let since = |order: u64| {
+                before.get(&order).copied().unwrap_or_else(|| {
+                    let elsewhere = held_elsewhere_since(order).filter(|_| order > newest);
+                    Held { here_since: self.now, expected_since: elsewhere.unwrap_or(self.now) }
+                })
+            };
+            let with_times = held.iter().map(|order| (*order, since(*order))).collect();
+
             let archive = &mut archives.by_server[server];
             if !archive.had_hole && has_hole(&held) {
                 archive.had_hole = true;
                 self.tally.archive_holes += 1;
             }
-            let before = std::mem::take(&mut archive.held);
-            // Peers expect an archive to get the next numbers of the order. Of others they learn only with its report.
-            let known_from = |order: &u64| match before.get(order) {
-                Some(known_from) => *known_from,
-                None if newest.is_none_or(|newest| *order > newest) => self.now,
-                None => self.now + REPORT_NS,
-            };
-            archive.held = held.iter().map(|order| (*order, known_from(order))).collect();
+            archive.held = with_times;
             archive.last_read = Some(archive.listing());
-            for filled in held.range(..newest.unwrap_or(0)).filter(|order| !before.contains_key(order)) {
-                archives.blind_spots.note_fill(server, *filled, self.now);
-            }
-            // A number that this archive has lost is in transit again, unless peers can already know of another copy.
-            for lost in before.keys().filter(|order| !held.contains(order)) {
-                let is_reported = |archive: &Archive| archive.reported_from(*lost).is_some_and(|from| from <= self.now);
-                if !archives.by_server.iter().any(is_reported) {
-                    archives.blind_spots.note_transit(*lost, self.now);
-                }
-            }
         }
         Ok(())
     }
@@ -191,17 +192,19 @@ impl World {
             return;
         }
         let body = plain_body(&self.cipher, &datagram.bytes);
-        if let Some(Ok(PeerMessage::Archive(ArchiveMessage::Report(report)))) = messages(&body).next()
-            && report.health.is_readable()
-        {
-            let archive = &mut archives.by_server[peer];
-            let sent_at = datagram.written.unwrap_or(0);
-            if sent_at >= archive.heard_at[server] {
-                archive.heard_at[server] = sent_at;
-                archive.oldest_heard[server] = report.oldest.get();
-            }
-            archives.blind_spots.note_report(peer, server, archive.heard_at[server], self.now);
+        let Some(Ok(PeerMessage::Archive(ArchiveMessage::Report(report)))) = messages(&body).next() else { return };
+        let archive = &mut archives.by_server[peer];
+        if !report.health.is_readable() {
+            archive.is_heard_unreadable[server] = true;
+            return;
         }
+        let sent_at = datagram.written.unwrap_or(0);
+        if sent_at >= archive.heard_at[server] {
+            archive.heard_at[server] = sent_at;
+            archive.oldest_heard[server] = report.oldest.get();
+            archive.is_heard_unreadable[server] = false;
+        }
+        archives.blind_spots.note_report(peer, server, archive.heard_at[server], self.now);
     }
 
     /// After a step of a server: notes what it may rightly call gone, although an archive has it.
@@ -216,22 +219,23 @@ impl World {
         if !replica.sender().supports(Features::RELEASE_0_1_2) {
             archives.blind_spots.note_older_release(replica.ledger().retained_from().get(), self.now);
         }
-        if archives.timeout > SHORT_PATIENCE {
-            // The servers' timeout is longer than a schedule.
-            return;
-        }
-        for (peer, archive) in archives.by_server.iter().enumerate() {
-            // A server may have discarded the latest reports as replays.
-            let silence_ns = self.now - archive.heard_at[server] + REPORT_NS;
-            // No silence is longer than the schedule so far.
-            if peer != server && self.now.min(silence_ns) >= SHORT_PATIENCE.get() {
+        for (peer, archive) in archives.by_server.iter().enumerate().filter(|(peer, _)| *peer != server) {
+            let heard_at = archive.heard_at[server];
+            // A server may have discarded the latest reports as replays. No silence is longer than the schedule so far.
+            let silence_ns = self.now.min(self.now - heard_at + REPORT_NS);
+            let has_restarted = self.servers[peer].started_at > heard_at;
+            if silence_ns >= REACH_NS || has_restarted || archive.is_heard_unreadable[server] {
+                archives.blind_spots.note_out_of_reach(peer, heard_at, self.now);
+            }
+            // A longer timeout than this is longer than a schedule.
+            if archives.timeout <= SHORT_PATIENCE && silence_ns >= SHORT_PATIENCE.get() {
                 archives.blind_spots.note_silent(peer, self.now);
             }
         }
     }
 
-    /// I40: no archive has what a reader is told is gone, of a participant's sequence or of the whole order. The word
-    /// takes time to reach the reader, and may be as old as its process, which has started at `started_at`.
+    /// I40: no archive has what a reader is told is gone, of a participant's sequence or of the whole order. The answer
+    /// may be as old as the reader's process, which has started at `started_at`. It says nothing of what comes later.
     pub(in crate::world) fn check_gone(
         &mut self,
         participant: Option<u32>,
@@ -249,13 +253,14 @@ impl World {
         let first = if participant.is_none() { gone.start.max(model.origin + 1) } else { gone.start };
         let mut is_checked = false;
         for order in (first..gone.end).map_while(|seq| model.order_at(participant, seq)) {
+            let told_from = archives.blind_spots.told_from(order, started_at);
             let mut is_any_exempt = false;
             for (server, archive) in archives.by_server.iter().enumerate() {
-                let known_from = archive.held.get(&order).copied();
+                let held_since = archive.held.get(&order).map(|held| held.expected_since);
                 let is_exempt =
-                    archive.is_hidden || archives.blind_spots.hide(server, order, known_from.unwrap_or(0), started_at);
+                    archive.is_hidden || archives.blind_spots.hide(server, order, held_since.unwrap_or(0), started_at);
                 hold!(
-                    is_exempt || known_from.is_none(),
+                    is_exempt || held_since.is_none_or(|since| since > told_from),
                     "I40",
                     "{gone:?} of {participant:?} are said to be gone, but server {} has number {order}\n{archives:?}\n{:?}",
                     server + 1,

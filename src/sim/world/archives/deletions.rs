@@ -19,12 +19,25 @@ const fn identity(name: &Name) -> (u64, u32) {
     (name.first, name.salt)
 }
 
+/// What an archive could know when it measured its disk.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Measurement {
+    /// The free bytes are within these bounds. They differ only by what the disk has not shown of the archive's changes.
+    pub(super) free_min: i64,
+    pub(super) free_max: i64,
+    /// The size of all its files.
+    pub(super) bytes: u64,
+    pub(super) is_prompt: bool,
+}
+
 /// What an archive has deleted since it has last measured its disk.
 #[derive(Clone, Copy, Debug, Default)]
 struct Round {
-    /// What it has measured, and the size of all its files then.
-    free: i64,
-    bytes: u64,
+    measured: Measurement,
+    /// [`Deletions::shortened_by`] at that time.
+    shortened_by: u64,
+    /// The bytes that it has written since.
+    written: u64,
     /// The sizes of the files that were surplus, and of those that went for the disk.
     surplus: u64,
     for_disk: u64,
@@ -47,8 +60,10 @@ pub(crate) struct Deletions {
     attempted: BTreeSet<Name>,
     /// The numbers that have gone with an oldest file.
     expired: Numbers,
-    /// This process has deleted for the disk, and has closed no file since.
+    /// This process has deleted for the disk. It has closed no file since, and no space has come back.
     has_deleted_for_disk: bool,
+    /// The bytes that this process has deleted for the disk, less those of the files that it has closed since.
+    shortened_by: u64,
     round: Round,
     broken: Option<Broken>,
 }
@@ -71,6 +86,7 @@ impl Deletions {
     pub(crate) fn note_start(&mut self, size: u64) {
         self.size = size;
         self.written.clear();
+        self.shortened_by = 0;
         self.has_deleted_for_disk = false;
     }
 
@@ -79,19 +95,37 @@ impl Deletions {
         self.written_at.insert(identity(name), self.now);
     }
 
-    pub(super) fn note_rename(&mut self, from: &Name, to: &Name) {
+    pub(super) const fn note_bytes_written(&mut self, bytes: u64) {
+        self.round.written += bytes;
+    }
+
+    pub(super) fn note_rename(&mut self, from: &Name, to: &Name, size: u64) {
         if to.closes(from) {
             self.has_deleted_for_disk = false;
+            self.shortened_by = self.shortened_by.saturating_sub(size);
         }
     }
 
-    pub(super) fn note_measurement(&mut self, free: i64, bytes: u64) {
-        self.round = Round { free, bytes, is_after_deletion_for_disk: self.has_deleted_for_disk, ..Round::default() };
+    pub(super) fn note_measurement(&mut self, measured: Measurement) {
+        let has_regained_space = measured.free_min + self.round.written.cast_signed() > self.round.measured.free_min;
+        // A disk that reports late may seem to have regained space at any time.
+        if has_regained_space || !measured.is_prompt {
+            self.has_deleted_for_disk = false;
+        }
+        self.round = Round {
+            measured,
+            shortened_by: self.shortened_by,
+            is_after_deletion_for_disk: self.has_deleted_for_disk,
+            ..Round::default()
+        };
     }
 
-    pub(super) fn note_done(&mut self, deletion: &Deletion) {
+    pub(super) fn note_done(&mut self, deletion: &Deletion, size: u64) {
         self.attempted.remove(&deletion.name());
-        self.has_deleted_for_disk |= deletion.reason() == Reason::Disk;
+        if deletion.reason() == Reason::Disk {
+            self.has_deleted_for_disk = true;
+            self.shortened_by += size;
+        }
     }
 
     /// The numbers that the archive has saved from a damaged file, and has deleted in their turn since. That file stays
@@ -155,7 +189,8 @@ impl Deletions {
 
     /// Checks that a file which is deleted for age, size or a full disk is the oldest, and that this reason holds.
     fn judge_oldest(&self, name: Name, reason: Reason, files: &Memory) -> Result<(), Broken> {
-        let Round { free, bytes, surplus, for_disk, is_after_deletion_for_disk } = self.round;
+        let Round { measured, shortened_by, surplus, for_disk, is_after_deletion_for_disk, .. } = self.round;
+        let Measurement { free_min: free, free_max, bytes, .. } = measured;
         if reason == Reason::Age {
             let age = self.now.since(self.written_at.get(&identity(&name)).copied().unwrap_or_default());
             hold!(age >= AGE, "I43", "{name} is deleted for its age, but was written {age:?} ago");
@@ -181,11 +216,16 @@ impl Deletions {
         if reason == Reason::Disk {
             hold!(free < 2 * file_size.cast_signed(), "I43", "{name} is deleted, but the disk has {free} bytes free");
             // An archive gives up at most a quarter of its bytes for the disk, and only if that leaves some room.
-            let can_help = free + (surplus + bytes / 4).cast_signed() > 0;
+            let can_help = free_max + (surplus + bytes / 4).cast_signed() > 0;
             hold!(
                 can_help && for_disk <= bytes / 4,
                 "I43",
                 "{name} is deleted for a disk with {free} bytes free, which takes more than a quarter of {bytes}"
+            );
+            hold!(
+                shortened_by + for_disk <= (bytes + shortened_by) / 4,
+                "I43",
+                "{name} is deleted for a disk that has taken {shortened_by} bytes before, and left {bytes}"
             );
         }
         Ok(())

@@ -1,4 +1,5 @@
-//! An archive's disk as its server sees it: reads may fail, others may fill it, and its host's clocks may be wrong.
+//! An archive's disk as its server sees it: reads may fail, others may fill it, it may report its free space late, and
+//! its host's clocks may be wrong.
 //!
 //! **Why a wrapper.** The checks read the files underneath, to know what a server really has.
 
@@ -9,10 +10,31 @@ use std::rc::Rc;
 use ordain_archive::{Deletion, Files, Memory, Name, Worker};
 use ordain_types::{Span, Timestamp};
 
-use super::deletions::Deletions;
+use super::deletions::{Deletions, Measurement};
 
 /// The error of a device that cannot give some bytes.
 const EIO: i32 = 5;
+/// The capacity of a disk that nobody fills.
+const LARGE: u64 = 1 << 40;
+
+/// When a disk's figure of free space shows the archive's changes. The space itself is taken and freed at once.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Reporting {
+    #[default]
+    Prompt,
+    /// At commits that are so far apart, as on btrfs.
+    AllLate(Span),
+    /// The same for deletions. Writes show at once.
+    DeletionsLate(Span),
+}
+
+/// What the archive has done since a disk's last commit, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+struct Uncommitted {
+    since: Timestamp,
+    written: u64,
+    freed: u64,
+}
 
 /// What a disk does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -42,6 +64,12 @@ pub(crate) struct Disk {
     pub(crate) clock_error: Rc<Cell<Span>>,
     /// Time that has passed for the archive alone, so that a script need not play it.
     pub(crate) skipped: Rc<Cell<Span>>,
+    pub(crate) reporting: Rc<Cell<Reporting>>,
+    /// The bytes beyond the capacity that the archive should leave to other programs, but could take.
+    pub(crate) left_free: Rc<Cell<u64>>,
+    uncommitted: Rc<Cell<Uncommitted>>,
+    /// The bytes that snapshots have held of deleted files.
+    held_by_snapshots: Rc<Cell<u64>>,
     errors: Rc<Cell<u64>>,
     deletions: Rc<RefCell<Deletions>>,
 }
@@ -85,12 +113,29 @@ impl Disk {
         self.clock_error.set(Span::default());
     }
 
-    fn free_bytes(&self) -> i64 {
-        match self.condition.get() {
-            Condition::Full { capacity } | Condition::Snapshot { capacity } => {
-                capacity.cast_signed() - self.files.bytes().cast_signed()
-            }
-            _ => i64::MAX,
+    /// How much more the archive may take, whatever the disk reports.
+    pub(crate) fn free_bytes(&self) -> i64 {
+        let capacity = match self.condition.get() {
+            Condition::Full { capacity } | Condition::Snapshot { capacity } => capacity,
+            _ => LARGE,
+        };
+        capacity.cast_signed() - self.files.bytes().cast_signed()
+    }
+
+    /// The changes that the disk does not show yet. It first commits if that is due.
+    fn unreported(&self) -> Uncommitted {
+        let now = self.deletions().now;
+        let reporting = self.reporting.get();
+        let delay = match reporting {
+            Reporting::Prompt => Span::default(),
+            Reporting::AllLate(delay) | Reporting::DeletionsLate(delay) => delay,
+        };
+        if now.since(self.uncommitted.get().since) >= delay {
+            self.uncommitted.set(Uncommitted { since: now, ..Uncommitted::default() });
+        }
+        match reporting {
+            Reporting::DeletionsLate(_) => Uncommitted { written: 0, ..self.uncommitted.get() },
+            Reporting::Prompt | Reporting::AllLate(_) => self.uncommitted.get(),
         }
     }
 }
@@ -142,8 +187,11 @@ impl Files for Disk {
 
     fn append(&mut self, name: &Name, bytes: &[u8]) -> io::Result<()> {
         // As on a real disk, what fits is written before the error.
-        let fitting = bytes.len().min(usize::try_from(self.free_bytes()).unwrap_or(0));
+        let available = self.free_bytes().saturating_add_unsigned(self.left_free.get());
+        let fitting = bytes.len().min(usize::try_from(available).unwrap_or(0));
         self.files.append(name, &bytes[..fitting]).or_else(|error| self.fail(error))?;
+        self.uncommitted.update(|it| Uncommitted { written: it.written + fitting as u64, ..it });
+        self.deletions().note_bytes_written(fitting as u64);
         self.deletions().note_write(name);
         if fitting < bytes.len() {
             return self.fail(io::ErrorKind::StorageFull);
@@ -162,7 +210,8 @@ impl Files for Disk {
     fn rename(&mut self, from: &Name, to: &Name) -> io::Result<()> {
         self.enter()?;
         self.files.rename(from, to).or_else(|error| self.fail(error))?;
-        self.deletions().note_rename(from, to);
+        let size = self.files.size(to)?;
+        self.deletions().note_rename(from, to, size);
         Ok(())
     }
 
@@ -171,17 +220,32 @@ impl Files for Disk {
         self.enter()?;
         let size = self.size(&deletion.name())?;
         self.files.remove(deletion).or_else(|error| self.fail(error))?;
-        self.deletions().note_done(deletion);
+        self.deletions().note_done(deletion, size);
         // The file system's snapshot keeps the file's space, so the deletion frees none.
         if let Condition::Snapshot { capacity } = self.condition.get() {
             self.condition.set(Condition::Snapshot { capacity: capacity.saturating_sub(size) });
+            self.held_by_snapshots.update(|held| held + size);
+        } else {
+            self.uncommitted.update(|it| Uncommitted { freed: it.freed + size, ..it });
         }
         Ok(())
     }
 
     fn free(&mut self) -> io::Result<i64> {
+        let Uncommitted { written, freed, .. } = self.unreported();
         let free = self.free_bytes();
-        self.deletions().note_measurement(free, self.files.bytes());
-        Ok(free)
+        let reported = free + written.cast_signed() - freed.cast_signed();
+        self.deletions().note_measurement(Measurement {
+            // The archive cannot tell another program's changes from its own, while the disk has yet to show those.
+            free_min: free - freed.cast_signed(),
+            free_max: free + (written + self.held_by_snapshots.get()).cast_signed(),
+            bytes: self.files.bytes(),
+            is_prompt: self.reporting.get() == Reporting::Prompt,
+        });
+        Ok(reported)
+    }
+
+    fn left_free(&self) -> u64 {
+        self.left_free.get()
     }
 }

@@ -23,8 +23,9 @@ use ordain_types::{DATA_MAX, SERVERS_MAX, Span};
 use ordain_wire::Features;
 
 use self::blind_spots::BlindSpots;
+use self::checks::Held;
 pub(super) use self::checks::REPORT_NS;
-use self::disk::Disk;
+use self::disk::{Disk, Reporting};
 pub(super) use self::timers::{LIVENESS_MORE_NS, Timers};
 use super::data::WATCHED;
 use super::{Event, World};
@@ -33,6 +34,7 @@ use crate::check::Broken;
 use crate::clock::Resolution;
 
 const SALT: u64 = 0x6172_6368_6976;
+const REPORTING_SALT: u64 = 0x62_7472_6673;
 /// How long readers wait for an archive that is silent, in schedules whose servers may stay away.
 pub(super) const SHORT_PATIENCE: Span = Span::secs(1);
 /// The default, which is longer than any schedule.
@@ -76,6 +78,8 @@ struct Archive {
     heard_at: [u64; SERVERS_MAX],
     /// By server: the oldest number in that report, or 0 if that server's process has heard none.
     oldest_heard: [u64; SERVERS_MAX],
+    /// By server: it has since got a report which says that this archive cannot be read.
+    is_heard_unreadable: [bool; SERVERS_MAX],
     loss: Option<Loss>,
     /// The numbers that cursors needed, and that its new host had only in its ledger, when the next was allowed to stop.
     /// Each leaves this set once it is synced here.
@@ -84,8 +88,8 @@ struct Archive {
     had_hole: bool,
     /// The shared hole that its server has reported after its last step.
     reported_hole: Option<Hole>,
-    /// The numbers in its files, each with the time from which its peers can know of it.
-    held: BTreeMap<u64, u64>,
+    /// The numbers in its files.
+    held: BTreeMap<u64, Held>,
     /// The names and the size of the files when they were last read.
     last_read: Option<(Vec<ordain_archive::Name>, u64)>,
 }
@@ -128,6 +132,21 @@ impl std::fmt::Debug for Archives {
     }
 }
 
+/// In a third of the schedules, the disks report their free space late.
+fn draw_reporting(seed: u64, archives: &[Archive]) {
+    let mut random = fastrand::Rng::with_seed(seed ^ REPORTING_SALT);
+    let delay = Span::millis([5, 50, 500, 30_000][random.usize(0..4)]);
+    let reporting = match random.u32(0..6) {
+        0 => Reporting::AllLate(delay),
+        1 => Reporting::DeletionsLate(delay),
+        _ => return,
+    };
+    for archive in archives {
+        archive.disk.reporting.set(reporting);
+        archive.disk.left_free.set(random.u64(0..32 << 10));
+    }
+}
+
 /// Gives a process an archive of this size, with few and small buffers.
 pub(crate) fn start<F: Files>(roles: &mut Roles, files: F, size: u64, random: &mut fastrand::Rng) -> Worker<F> {
     let buffers = Buffers { count: [4, 8][random.usize(0..2)], bytes: [4 << 10, 16 << 10][random.usize(0..2)] };
@@ -163,7 +182,7 @@ impl World {
         let others = self.each_archive().enumerate().filter(|(server, _)| !servers.contains(server));
         let mut numbers: BTreeSet<u64> = (model.origin + 1..model.retained_from()).collect();
         for (_, archive) in others {
-            numbers.retain(|order| archive.reported_from(*order).is_none());
+            numbers.retain(|order| !archive.shows(*order));
         }
         numbers
     }
@@ -209,6 +228,7 @@ impl World {
         };
         let mut by_server: Vec<_> = (0..servers).map(archive).collect();
         random.shuffle(&mut by_server);
+        draw_reporting(self.schedule.seed, &by_server);
         let filling = if awaits_filling { Filling::Awaited } else { Filling::NotAwaited };
         let timeout = if self.is_production() { LONG_PATIENCE } else { SHORT_PATIENCE };
         self.archives = Some(Archives {

@@ -52,12 +52,12 @@ impl World {
         let retained_from = self.checks.model.retained_from();
         hold!(hole.last < retained_from, "I45", "server {} reports {hole:?}, which is still retained", server + 1);
         for (holder, archive) in archives.by_server.iter().enumerate().filter(|(_, archive)| !archive.is_hidden) {
-            for (&order, &held_at) in archive.held.range(hole.first..=hole.last) {
+            for (&order, held) in archive.held.range(hole.first..=hole.last) {
                 // A copy that an archive has fetched is exempt too. The server may have heard from that archive before
                 // the fetch, and from the source only after the source had lost the number.
-                let is_exempt = held_at >= archives.blind_spots.left_retention_at(order)
+                let is_exempt = held.here_since >= archives.blind_spots.left_retention_at(order)
                     || archive.loss.is_some()
-                    || archives.blind_spots.hide(holder, order, held_at, process.started_at);
+                    || archives.blind_spots.hide(holder, order, held.here_since, process.started_at);
                 hold!(
                     is_exempt,
                     "I45",

@@ -43,7 +43,7 @@ pub(super) struct Sender {
     /// The server that gets all its first attempts.
     preferred: Option<ServerId>,
     /// It has just given a transaction up, and gives up those that have failed behind it too. Each refusal costs a sender
-    /// in order a round trip, and a marathon can have thousands.
+    /// in order a round trip, and a marathon can have thousands. Expired requests are not meant: they fail together.
     leaves_rest: bool,
     /// Its next call, if it keeps its order.
     turn: Option<Turn>,
@@ -436,7 +436,8 @@ impl World {
             hold!(sent.early.is_some_and(|early| early.proof == proof), STANDS, "{early:?} ends as {sent:?}");
         }
         let is_given_up_in_order = is_done && sent.result.is_err() && call.turn.is_some();
-        sender.leaves_rest |= is_given_up_in_order && self.is_marathon();
+        let has_expired = matches!(sent.result, Err(SendError::Order(OrderError::WindowExceeded)));
+        sender.leaves_rest |= is_given_up_in_order && !has_expired && self.is_marathon();
         if is_given_up_in_order && self.healed_at.is_some() {
             self.distances.allow_for_resuming();
         }

@@ -1,0 +1,115 @@
+//! R-RESUME: a sender that keeps its order learns of all its expired retries at once, and of no others.
+use ordain_client::{Ask, Connector, Options, OrderError, RetryToken, SendError};
+use ordain_os::simulated::Fix;
+use ordain_types::{Span, TxId};
+use ordain_wire::client::ToClient;
+
+use super::cluster::{Cluster, OFF, SHORT, Setup};
+use super::needs_fix;
+use super::users::{DATA, PARTICIPANT};
+use crate::check::{Broken, hold};
+
+const WITHOUT_ARCHIVES: Setup = Setup::of(&[OFF; 3]);
+const SHORT_ARCHIVES: Setup = Setup::of(&[SHORT; 3]);
+
+/// What a program has made of its outbox.
+#[derive(Debug)]
+struct Recovery {
+    /// For each transaction its order number, or `None` if it has expired.
+    places: Vec<Option<u64>>,
+    /// How often the program has sent what was left.
+    rounds: usize,
+}
+
+/// Sends an outbox as the manual says: after a failure, it goes on with all that has neither a place nor expired.
+fn recover(connector: &Connector, outbox: &[(TxId, RetryToken)]) -> Recovery {
+    let options = Options { timeout: Span::secs(20), ..Options::default() };
+    let mut client = connector.clone().in_order().connect(options).unwrap();
+    let mut recovery = Recovery { places: vec![None; outbox.len()], rounds: 0 };
+    let mut left: Vec<usize> = (0..outbox.len()).collect();
+    while !left.is_empty() {
+        for index in &left {
+            let (tx, token) = outbox[*index];
+            let ask = Ask { tx, participants: &[PARTICIPANT], depth: 0, user: *index as u64 };
+            if client.try_send_with(token, &ask, DATA).is_err() {
+                break;
+            }
+        }
+        if client.in_flight() == 0 {
+            // The servers have asked for a pause.
+            client.poll(Span::millis(1)).unwrap();
+            continue;
+        }
+        recovery.rounds += 1;
+        for sent in client.drain(Span::secs(20)) {
+            let index = usize::try_from(sent.user).unwrap();
+            match sent.result {
+                Ok(place) => recovery.places[index] = Some(place.order.get()),
+                Err(SendError::Order(OrderError::WindowExceeded)) => {}
+                Err(_) => continue,
+            }
+            left.retain(|other| *other != index);
+        }
+        client.resume();
+    }
+    recovery
+}
+
+/// The outbox has transactions whose places are forgotten, three whose places the servers still know, some that were
+/// never ordered, and a new one. `disturb` is called before the program starts.
+fn recover_from_outage(cluster: &mut Cluster, disturb: fn(&mut Cluster)) -> Result<(), Broken> {
+    let token = cluster.token();
+    let order = |cluster: &mut Cluster| {
+        let tx = cluster.new_tx();
+        (tx, cluster.attempt(tx, DATA, None).result.unwrap())
+    };
+    let forgotten: Vec<_> = (0..20).map(|_| order(cluster).0).collect();
+    cluster.send(150);
+    let without_records: Vec<_> = (0..8).map(|_| order(cluster).0).collect();
+    cluster.send(16);
+    let known: Vec<_> = (0..3).map(|_| order(cluster)).collect();
+    let ledger = cluster.roles(0).ledger();
+    assert!(without_records.iter().all(|tx| ledger.has_id(*tx) && ledger.by_tx(*tx).is_none()));
+    let last = ledger.last_order().get();
+
+    let mut ids = [forgotten, without_records].concat();
+    let mut expected = vec![None; ids.len()];
+    ids.extend(known.iter().map(|(tx, _)| *tx));
+    expected.extend(known.iter().map(|(_, place)| Some(*place)));
+    ids.extend((0..30).map(|_| cluster.new_tx()));
+    expected.resize(ids.len(), None);
+    let mut outbox: Vec<_> = ids.into_iter().map(|tx| (tx, token)).collect();
+    outbox.push((cluster.new_tx(), cluster.token()));
+    expected.push(Some(last + 1));
+
+    disturb(cluster);
+    let Recovery { places, rounds } = cluster.call(move |connector| recover(connector, &outbox));
+    assert_eq!(places, expected);
+    assert_eq!(cluster.send(1), last + 2, "no question has got a number");
+    // The first round has only as many as the credit allows, and the last those that have not expired.
+    hold!(rounds <= 4, "R-RESUME", "the program needs {rounds} rounds");
+    Ok(())
+}
+
+#[test]
+fn expired_retries_in_a_senders_order_fail_together() {
+    for setup in [WITHOUT_ARCHIVES, SHORT_ARCHIVES] {
+        needs_fix(Fix::AskAboutFollowers, "rounds", setup, |cluster| recover_from_outage(cluster, |_| {}));
+    }
+}
+
+#[test]
+fn questions_about_expired_retries_are_repeated_if_their_answers_are_lost() {
+    needs_fix(Fix::AskAboutFollowers, "rounds", SHORT_ARCHIVES, |cluster| {
+        recover_from_outage(cluster, |cluster| {
+            let refusals = std::cell::Cell::new(0_u32);
+            cluster.lose(move |datagram| {
+                if !datagram.tells(|message| matches!(message, ToClient::Refused(_))) {
+                    return false;
+                }
+                refusals.update(|count| count + 1);
+                refusals.get().is_multiple_of(3)
+            });
+        })
+    });
+}
