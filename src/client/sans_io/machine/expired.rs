@@ -1,4 +1,4 @@
-//! Finds out at once which requests of a sender that keeps its order are too old for the servers.
+//! Finds out at once which requests of a sender that keeps its order are too old for the servers (R-RESUME).
 //!
 //! **Why.** After a long outage, many retries may have *expired*: the servers would refuse them as `window_exceeded`. But
 //! only the head is ever judged, and its failure ends all behind it. The program would send the rest again for each.
