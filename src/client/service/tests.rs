@@ -185,6 +185,41 @@ fn a_round_counts_as_far_as_all_shards_have_assumed_the_truth() {
     }
 }
 
+/// Each shard reads the messages that name it. They come in every order, and any may be void.
+#[test]
+fn all_shards_end_a_round_at_the_same_call() {
+    let all = [1, 2, 3];
+    let to_all = |message: Message| Message { shards: all.map(NodeId::new).into(), ..message };
+    let give_up = |service, silent| {
+        let witness = Body::Witness { call: call(1), shard: NodeId::new(silent), result: Err("silent".to_owned()) };
+        message(service, &all, witness)
+    };
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut lengths = std::collections::BTreeSet::new();
+    for _ in 0..2_000 {
+        let mut messages =
+            vec![to_all(window(1, 1, "dyyy")), to_all(window(2, 1, "ayyy")), to_all(window(3, 1, "uyyy"))];
+        for _ in 0..random.u8(0..3) {
+            let shard = random.u32(1..=3);
+            messages.push(match random.u8(0..4) {
+                0 => give_up(shard, 1 + (shard + random.u32(0..2)) % 3),
+                1 => message(shard, &all, veto(random.u64(1..=4))),
+                2 => message(shard, &all, no(1, &Rejection::because("no"))),
+                _ => to_all(window(shard, 1, "dyy")),
+            });
+        }
+        random.shuffle(&mut messages);
+        let successes_at = |shard| {
+            let tally = read_as(NodeId::new(shard), Checkpoint::default(), &messages);
+            (1..=4).filter(|number| matches!(tally.decision(call(*number)), Decision::Yes(_))).count()
+        };
+        let successes = all.map(successes_at);
+        assert_eq!(successes, [successes[0]; 3], "{messages:?}");
+        lengths.insert(successes[0]);
+    }
+    assert_eq!(Vec::from_iter(lengths), [0, 1, 2, 3]);
+}
+
 #[test]
 fn a_reader_that_begins_amid_a_round_takes_no_void_window_for_the_first() {
     let messages = [window(2, 1, "yy"), window(1, 1, "yyyy"), window(2, 1, "yyyy")];

@@ -2,7 +2,7 @@
 //!
 //! A script orders its calls while the replicas are paused, and holds each replica before its trial. So it chooses
 //! which window comes first, and what happens between the windows of a round.
-use ordain_client::{Call, Failure};
+use ordain_client::{Call, Failure, Options};
 use ordain_os::poll;
 use ordain_os::simulated::Fix;
 use ordain_types::{NodeId, ParticipantSeq, Span};
@@ -271,29 +271,98 @@ fn a_window_overrules_a_veto_on_a_call_to_one_shard_and_the_operator_is_warned()
     }
 }
 
-#[test]
-fn no_round_begins_at_a_call_for_which_a_shard_was_given_up() {
-    let declines_unwanted: Function = |database, call| match transfer_of(call).kind {
+/// Every shard declines an unwanted call, and not only the last.
+fn declines_unwanted(database: &mut Connection, call: &mut Call<'_>) -> Returned {
+    match transfer_of(call).kind {
         Kind::Unwanted => Err(Failure::Declined("unwanted".to_owned())),
         _ => sound(database, call),
-    };
-    assert_needed_among(speculating(1), &[declines_unwanted; 2], Fix::EndRoundAtWitness, "disagree", |world| {
-        // Both shards decline the first call, so both windows rest on its true outcome.
-        stage(world, "dsss")?;
-        send_window(world, 0)?;
-        wait_ms(world, 9_000 / SPEED)?;
-        step_until(world, "the witness", |world| !world.said('W').is_empty())?;
+    }
+}
 
-        // The silent shard's window comes before the other's next vote.
-        world.replicas[0].process.pause(FOR_EVER);
+#[test]
+fn no_round_begins_at_a_call_for_which_a_shard_was_given_up() {
+    assert_needed_among(
+        speculating(1),
+        &[declines_unwanted as Function; 2],
+        Fix::EndRoundAtWitness,
+        "disagree",
+        |world| {
+            // Both shards decline the first call, so both windows rest on its true outcome.
+            stage(world, "dsss")?;
+            send_window(world, 0)?;
+            wait_ms(world, 9_000 / SPEED)?;
+            step_until(world, "the witness", |world| !world.said('W').is_empty())?;
+
+            // The silent shard's window comes before the other's next vote.
+            world.replicas[0].process.pause(FOR_EVER);
+            send_window(world, 1)?;
+            allow_all_trials(world);
+            wait_ms(world, 20)?;
+            resume(world, 0);
+            await_stop_or_rows(world, 0, 5)?;
+            hold!(!has_stopped(world, 0), "R-GIVE-UP", "the shards disagree about a round");
+            await_stop_or_rows(world, 1, 5)
+        },
+    );
+}
+
+#[test]
+fn a_witness_rules_out_a_round_at_its_own_shard_even_if_it_is_void() {
+    const ALL: [NodeId; 3] = [SHARD, OTHER, NodeId::new(3)];
+    let plan = Plan { shards: 3, ..speculating(1) };
+    assert_needed_among(plan, &[declines_unwanted as Function; 3], Fix::EndRoundAtWitness, "counts a round", |world| {
+        let kinds = [Kind::Sound, Kind::Unwanted, Kind::Sound, Kind::Sound];
+        let staged = kinds.map(|kind| transfer(world, kind, &ALL));
+        stage_transfers(world, staged.into())?;
+        send_window(world, 0)?;
+
+        // The first shard gives up on the second, but its witness is ordered only after that shard's window.
+        wait_ms(world, 9_000 / SPEED)?;
+        world.replicas[0].process.block_newest_socket(FOR_EVER);
+        world.run_until("the wait to run out", |world| has_warned(world, 0, "participant 2 has not voted"))?;
         send_window(world, 1)?;
+        world.replicas[1].process.pause(FOR_EVER);
+        world.replicas[0].process.block_newest_socket(world.cluster.now);
+        step_until(world, "the witness", |world| !world.said('W').is_empty())?;
+        world.replicas[0].process.pause(FOR_EVER);
+        send_window(world, 2)?;
+
+        // Without further votes of the other shards, only the declined call can end.
+        for replica in [1, 2] {
+            world.replicas[replica].process.kill();
+        }
         allow_all_trials(world);
-        wait_ms(world, 20)?;
         resume(world, 0);
-        await_stop_or_rows(world, 0, 5)?;
-        hold!(!has_stopped(world, 0), "R-GIVE-UP", "the shards disagree about a round");
-        await_stop_or_rows(world, 1, 5)
+        wait_ms(world, 40)?;
+        hold!(rows(world, 0) == 3, "R-GIVE-UP", "a shard counts a round that it has ruled out for the others");
+        Ok(())
     });
+}
+
+#[test]
+fn a_shard_with_more_calls_than_it_can_hold_goes_on() {
+    let played = play_in(world_of(0, 1, speculating(1)), |world| {
+        // The second shard gets as many calls, or its vote would tell the first that no round comes about.
+        let staged = transfers(world, "s");
+        let running = queue_transfers(world, staged)?;
+        let connector = world.cluster.connector("shop");
+        let shards = BOTH.into_iter().cycle().take(2 * 1_010);
+        let local: Vec<_> = shards.map(|shard| transfer(world, Kind::Sound, &[shard])).collect();
+        world.add_program(move || {
+            let mut client = connector.connect(Options::default())?;
+            for transfer in local {
+                client.send(transfer.tx, &transfer.shards, &transfer.data())?;
+            }
+            Ok(())
+        });
+        world.run_until("the calls to be ordered", |world| world.cluster.sequence(OTHER).count() == 1_012)?;
+        allow_all_trials(world);
+        for replica in running {
+            resume(world, replica);
+        }
+        Ok(())
+    });
+    played.unwrap();
 }
 
 #[test]

@@ -458,10 +458,8 @@ impl Replica {
         if self.voter.as_ref().is_some_and(|voter| self.audit.settled().seq >= voter.peers.last_call) {
             self.batch_max = BATCH_MAX;
         }
-        // A trial must not end where the subscription happened to cut the calls, since other shards have other cuts.
         let in_hand = self.hand.as_ref().map_or(0, Hand::len);
-        let wants_more = in_hand == 0 || (self.speculation.is_some() && in_hand < BATCH_MAX);
-        if !wants_more {
+        if !self.has_room_for_more(in_hand) {
             // A replica that waits must still hear that its cursor or its order is gone.
             return Ok(self.calls.check()?);
         }
@@ -482,6 +480,12 @@ impl Replica {
         }
         self.batch.originals = originals;
         Ok(())
+    }
+
+    /// A replica that speculates adds to the calls in hand. Its trials must not end where the subscription happened to
+    /// cut the calls, since other shards have other cuts.
+    const fn has_room_for_more(&self, in_hand: usize) -> bool {
+        in_hand == 0 || (self.speculation.is_some() && in_hand < BATCH_MAX)
     }
 
     /// Whether fetched calls are waiting, and a batch of them may be applied now. It may first wait up to `HOLD_MAX`.

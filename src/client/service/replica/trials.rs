@@ -77,7 +77,7 @@ impl Replica {
         let plan = speculation.plan(self.situation(&shards), hand.iter(), self.batch_max, &self.batch.originals);
 
         // The next turn fetches more calls, and finds the batch committed.
-        let needs_more_calls = plan.may_grow && self.calls.is_ready();
+        let needs_more_calls = plan.may_grow && self.has_room_for_more(hand.len()) && self.calls.is_ready();
         if needs_more_calls || (plan.is_worthwhile() && self.batch.is_open) {
             return Ok(Next::Commit);
         }

@@ -192,6 +192,11 @@ impl Tally {
             Vote { shards, author, ..Vote::new(message.service, source, call.seq, says, position) }
         };
         let is_to_shards = !message.shards.is_empty();
+        // R-GIVE-UP: a witness to several shards rules out a round at all of them alike, whether or not it counts as a
+        // vote in its own service. At the others it never does, since older releases skip it there.
+        if matches!(message.body, Body::Witness { .. }) && is_to_shards && !predates_windows() {
+            self.remarks_mut(call).given_up_among.insert(message.shards.clone());
+        }
         match &message.body {
             Body::Yes { first, digest, verdict, is_marked, .. } => {
                 let yes = vote(Source::Replica, Ok(*digest));
@@ -214,10 +219,6 @@ impl Tally {
                 let says = result.as_ref().map(|()| Digest::EMPTY).map_err(|reason| Rejection::because(reason));
                 let source = if is_to_shards { Source::Silence } else { Source::Witness };
                 self.count(call, Vote { service: *shard, ..vote(source, says) });
-            }
-            // Older releases skip another shard's witness, so it is no vote here. It only rules out a round.
-            Body::Witness { .. } if !predates_windows() => {
-                self.remarks_mut(call).given_up_among.insert(message.shards.clone());
             }
             Body::Doubt { .. } if is_own => {
                 self.remarks_mut(call).doubters.insert(message.author.replica.clone());
