@@ -24,6 +24,9 @@ const RESET_COUNTERS: &str = "REPLACE INTO ordain_counters SELECT 0 FROM ordain_
 const DEFERRING_TABLES: &str = "SELECT name FROM sqlite_master WHERE sql LIKE '%INITIALLY%DEFERRED%'";
 const BROKEN_KEYS: &str = "SELECT name, broken.rowid, fkid FROM sqlite_master, pragma_foreign_key_check(name) AS broken \
      WHERE type = 'table' AND (sql LIKE '%INITIALLY%DEFERRED%' OR (SELECT * FROM pragma_defer_foreign_keys))";
+/// Dropping this table deletes its row first, unless SQLite counts no deferred violation. No statement shows that count.
+const CREATE_PROBE: &str =
+    "CREATE TABLE ordain_probe (parent REFERENCES ordain_counters DEFERRABLE INITIALLY DEFERRED)";
 /// In capitals and without spaces. A longer one stands before any that it contains.
 const CLOCKS_AND_DICE: [&str; 10] = [
     "CURRENT_TIMESTAMP",
@@ -45,6 +48,9 @@ pub(super) struct Sqlite {
     /// The version of the schema for which `has_deferred_key` holds.
     schema_version: Option<String>,
     has_deferred_key: bool,
+    /// The same two at the beginning of the transaction.
+    version_at_begin: Option<String>,
+    had_deferred_key_at_begin: bool,
     /// Rows whose keys were broken before the replica started. They fail no commit.
     broken_before: BTreeSet<Row>,
     streak: Streak,
@@ -80,7 +86,25 @@ impl Sqlite {
         if host.query(BROKEN_KEYS)?.iter().any(|row| !self.broken_before.contains(row)) {
             return Err(Exception::found("FOREIGN KEY constraint failed"));
         }
-        Ok(())
+        self.check_migration(host)
+    }
+
+    /// A commit goes by SQLite's running count of violations, and not by the rows. After a migration the two can
+    /// disagree: dropping a parent table counts its children, and renaming a copy into its place does not undo that.
+    fn check_migration(&self, host: &mut dyn Host) -> Sql<()> {
+        let is_schema_unchanged = self.version_at_begin == self.schema_version;
+        if is_schema_unchanged || !self.broken_before.is_empty() || !counts_violations(host)? {
+            return Ok(());
+        }
+        Err(Exception::found(
+            "FOREIGN KEY constraint failed; to rebuild a table that a deferred key refers to, create it anew under its \
+             own name, and then insert its rows",
+        ))
+    }
+
+    /// A deferred key can fail the commit even if a migration has since removed it.
+    fn may_commit_fail(&mut self, host: &mut dyn Host) -> Sql<bool> {
+        Ok(self.defers_keys(host)? || self.had_deferred_key_at_begin)
     }
 
     fn defers_keys(&mut self, host: &mut dyn Host) -> Sql<bool> {
@@ -102,6 +126,19 @@ pub(super) fn has_run_out_of_ids(host: &mut dyn Host) -> Sql<bool> {
         return Ok(false);
     }
     Ok(host.value(&format!("SELECT 1 FROM sqlite_sequence WHERE seq = {}", i64::MAX))?.is_some())
+}
+
+/// Whether SQLite would refuse to commit for a deferred foreign key.
+fn counts_violations(host: &mut dyn Host) -> Sql<bool> {
+    host.run("SAVEPOINT ordain_probe")?;
+    host.run(CREATE_PROBE)?;
+    host.run("INSERT INTO ordain_probe VALUES (NULL)")?;
+    let changes_before = host.value("SELECT total_changes()")?;
+    host.run("DROP TABLE ordain_probe")?;
+    let changes_after = host.value("SELECT total_changes()")?;
+    host.run("ROLLBACK TO ordain_probe")?;
+    host.run("RELEASE ordain_probe")?;
+    Ok(changes_after != changes_before)
 }
 
 fn is_on(host: &mut dyn Host, pragma: &str) -> Sql<bool> {
@@ -169,7 +206,10 @@ impl Dialect for Sqlite {
         self.are_counters_reset = false;
         self.has_shared_savepoint = false;
         let changed = host.execute_bound(lock)?;
-        require_lock(changed == 1)
+        require_lock(changed == 1)?;
+        self.had_deferred_key_at_begin = self.defers_keys(host)?;
+        self.version_at_begin = self.schema_version.clone();
+        Ok(())
     }
 
     fn look_up(&mut self, host: &mut dyn Host, query: &Statement) -> Sql<Vec<Row>> {
@@ -208,7 +248,7 @@ impl Dialect for Sqlite {
         self.streak.end();
         // This fails if the function has left a statement running, as a commit would.
         host.run("SAVEPOINT ordain_check")?;
-        if self.defers_keys(host)? {
+        if self.may_commit_fail(host)? {
             self.check_keys(host)?;
         }
         Ok(Checked::MayHaveEnded)
@@ -226,7 +266,7 @@ impl Dialect for Sqlite {
 
     fn keep_tentatively(&mut self, host: &mut dyn Host) -> Sql<Kept> {
         let mut kept = Kept::Shared;
-        if self.defers_keys(host)? {
+        if self.may_commit_fail(host)? {
             self.check_keys(host)?;
             // The pragma lasts until the transaction ends.
             if is_on(host, "PRAGMA defer_foreign_keys")? {
@@ -256,7 +296,7 @@ impl Dialect for Sqlite {
     }
 
     fn keep(&mut self, host: &mut dyn Host) -> Sql<Kept> {
-        if self.defers_keys(host)? {
+        if self.may_commit_fail(host)? {
             if self.has_deferred_key {
                 self.own_commits.note(&Reason::DeferredKey);
             }

@@ -146,6 +146,21 @@ def test_a_deferred_key_fails_only_its_own_call(speculate, connect):
     assert speculate(among_draws(odd_steps))
 
 
+@on_sqlite
+def test_a_migration_that_sqlite_cannot_commit_fails_only_its_own_call(speculate, connect):
+    create_numbered(connect)
+    db = connect(autocommit=True)
+    db.execute("CREATE TABLE parent (id integer PRIMARY KEY)")
+    db.execute("CREATE TABLE child (id integer REFERENCES parent DEFERRABLE INITIALLY DEFERRED)")
+    db.execute("INSERT INTO parent VALUES (1)")
+    db.execute("INSERT INTO child VALUES (1)")
+    # Neither migration leaves a broken row.
+    by_renaming = "CREATE TABLE new (id integer PRIMARY KEY) & INSERT INTO new VALUES (1) & DROP TABLE parent"
+    by_renaming += " & ALTER TABLE new RENAME TO parent"
+    anew = "DROP TABLE parent & CREATE TABLE parent (id integer PRIMARY KEY) & INSERT INTO parent VALUES (1)"
+    assert speculate(among_draws([(by_renaming, "failed"), (anew, "")], rounds=4))
+
+
 @on_postgres
 def test_a_new_constraint_has_its_own_mode_in_a_trial(speculate, connect):
     create_numbered(connect)
