@@ -11,7 +11,7 @@ use runs::production::client;
 use runs::stages;
 use support::{Args, Failure, Measure, floor};
 
-const BENCHMARKS: [(&str, Measure, &str); 17] = [
+const BENCHMARKS: [(&str, Measure, &str); 18] = [
     ("bindings", runs::bindings::run, "the clients in C, Python and Java, beside Rust's"),
     ("bounds", runs::bounds::run, "fails if a bound on speed or processor time is missed, beside a baseline (as root)"),
     ("calls", runs::calls::run, "calls beside sends, from Rust and Python"),
@@ -29,6 +29,7 @@ const BENCHMARKS: [(&str, Measure, &str); 17] = [
     ("recovery", runs::recovery::run, "how long a backup takes, what it costs clients, and the pause of a resize"),
     ("stages", stages::run, "an entry's instructions and time, stage by stage, without sockets"),
     ("tail", runs::journal::tail::run, "the longest waits through ten checkpoints, beside the host's own stalls"),
+    ("together", runs::together::run, "shards that commit together, on SQLite and PostgreSQL, beside two-phase commit"),
 ];
 
 /// Runs the benchmark that the first argument names, or one of the processes that benchmarks start.

@@ -24,11 +24,12 @@ use crate::support::{Args, Failure, Found, process};
 
 const SERVICE: [NodeId; 1] = [NodeId::new(7)];
 const DATA: [u8; 16] = [0; 16];
-/// It has the packages' profile, and shares the target directory of the bindings' checks and their version of psycopg.
+/// Installs the package `$2` in `$1`.
+/// A build has the packages' profile, and shares the target directory of the bindings' checks and their version of psycopg.
 const BUILD: &str = r#"set -e
 python3 -m venv "$1"
 export CARGO_TARGET_DIR="$PWD/target/bindings" MATURIN_PEP517_ARGS="--profile dist"
-"$1/bin/pip" install --quiet src/bindings/python "$(grep '^psycopg\[' src/bindings/python/tests/requirements.txt)"
+"$1/bin/pip" install --quiet "$2" "$(grep '^psycopg\[' src/bindings/python/tests/requirements.txt)"
 "#;
 /// Each measurement's name, and its load.
 const LOADS: [(&str, Load); 4] = [
@@ -74,7 +75,7 @@ impl Store for Memory {
 pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let python = tempfile::tempdir()?;
     let duration = Span::millis(if args.quick { 1_000 } else { 3_000 });
-    install_python(python.path())?;
+    install_python(python.path(), args.wheel.as_deref())?;
     let mut runs = BTreeMap::<&str, Vec<Metrics>>::new();
     let mut engine = String::new();
     for round in 0..usize::try_from(args.rounds(1, 5))? {
@@ -110,9 +111,13 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     Ok(Found { engine, waiting: "park", floor: json!("sends"), metrics })
 }
 
-/// Makes a virtual environment with the Python package and psycopg in `dir`.
-pub(super) fn install_python(dir: &Path) -> Result<(), Failure> {
-    output(Command::new("sh").args(["-c", BUILD, "sh"]).arg(dir).current_dir(ROOT)).map(drop)
+/// Makes a virtual environment with the Python package and psycopg in `dir`. Without a wheel, it builds the package.
+pub(super) fn install_python(dir: &Path, wheel: Option<&Path>) -> Result<(), Failure> {
+    let package = match wheel {
+        Some(wheel) => wheel.canonicalize().map_err(|error| format!("--wheel {}: {error}", wheel.display()))?,
+        None => "src/bindings/python".into(),
+    };
+    output(Command::new("sh").args(["-c", BUILD, "sh"]).arg(dir).arg(package).current_dir(ROOT)).map(drop)
 }
 
 /// The rate of calls from Python, or their median one at a time, on a fresh cluster after a warm-up.

@@ -3,7 +3,7 @@
 //! **How.** First, all sections check their tools and make their builds. Then each is measured, and written at once into
 //! its region of a page. One that fails keeps its region, which names its own commit, and does not stop the others.
 //! **Invariants**: a rate comes from an unbroken [`STRETCH`] after a warm-up. A number that was not measured is an error.
-//! With `--quick` or `--ordain`, only a copy of the pages is written.
+//! With `--quick`, only a copy of the pages is written. So it is with `--ordain` or `--wheel`, unless `--publish` is given.
 //! **Not here**: what is measured (`sections`), what that needs (`needs`), regions and numbers as text (`text`).
 
 mod needs;
@@ -60,15 +60,17 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     }
     let is_wanted = |section: &&Section| args.cases.is_empty() || args.cases.iter().any(|name| name == section.name);
     let wanted: Vec<&Section> = SECTIONS.iter().filter(is_wanted).collect();
-    let root = if args.quick || args.ordain.is_some() { copy_pages()? } else { Path::new(ROOT).canonicalize()? };
+    let has_given_build = args.ordain.is_some() || args.wheel.is_some();
+    let is_trial = args.quick || (has_given_build && !args.publish);
+    let root = if is_trial { copy_pages()? } else { Path::new(ROOT).canonicalize()? };
     for section in &wanted {
         rewritten(&root, section, "")?;
     }
     let disk = std::path::absolute(args.disk()?)?;
     let images = root.join(IMAGES);
     let python = tempfile::tempdir()?;
-    let conditions = conditions(&disk)?;
-    needs::provide(&wanted, python.path())?;
+    let conditions = conditions(args, &disk)?;
+    needs::provide(&wanted, python.path(), args.wheel.as_deref())?;
     let stretch = if args.quick { Span::secs(1) } else { STRETCH };
     let mut failed = Vec::new();
     for section in &wanted {
@@ -127,16 +129,15 @@ fn rewritten(root: &Path, section: &Section, region: &str) -> Result<String, Fai
 }
 
 /// The commit, the date and the machine.
-fn conditions(disk: &Path) -> Result<String, Failure> {
+fn conditions(args: &Args, disk: &Path) -> Result<String, Failure> {
     let known = |what: &str, text: &str| match text {
         "" => Err(format!("{what} is unknown, and every table must name it")),
         text => Ok(text.to_owned()),
     };
-    // What an earlier run has written does not change what is measured.
-    let commit =
-        support::commit(&[README, PAGE, IMAGES].map(|path| format!(":!{path}")).each_ref().map(String::as_str));
+    let commit = if args.publish { commit_of_program() } else { commit_of_checkout() };
     let changes = if commit.ends_with("-dirty") { " with uncommitted changes" } else { "" };
-    let commit = known("the commit (git rev-parse HEAD)", commit.get(..8).unwrap_or_default())?;
+    let commit = commit.trim_end_matches("-dirty");
+    let commit = known("the commit (git rev-parse HEAD, or ordain --version)", commit.get(..8).unwrap_or(commit))?;
     let date = known("the date (date)", &output_of("date", &["-u", "+%F"]))?;
     let processor = known("the processor's model (/proc/cpuinfo)", &support::processor())?;
     // The rest of a kernel's release may name its builder's host.
@@ -146,6 +147,17 @@ fn conditions(disk: &Path) -> Result<String, Failure> {
     let system = known("the file system of --disk (findmnt)", system["file_system"].as_str().unwrap_or_default())?;
     let cpus = std::thread::available_parallelism()?;
     Ok(format!("commit `{commit}`{changes} on {date}, with {cpus} CPUs ({processor}), Linux {kernel} and {system}"))
+}
+
+fn commit_of_checkout() -> String {
+    // What an earlier run has written does not change what is measured.
+    support::commit(&[README, PAGE, IMAGES].map(|path| format!(":!{path}")).each_ref().map(String::as_str))
+}
+
+/// A given program may be older than the checkout. Empty if it names no commit.
+fn commit_of_program() -> String {
+    let version = output_of(&support::ordain().to_string_lossy(), &["--version"]);
+    version.split_once("commit ").map_or_else(String::new, |(_, commit)| commit.to_owned())
 }
 
 /// The sentences below a section's figures.

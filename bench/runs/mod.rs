@@ -23,3 +23,4 @@ pub(super) mod production;
 pub(super) mod recovery;
 pub(super) mod redis;
 pub(super) mod stages;
+pub(super) mod together;

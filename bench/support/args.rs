@@ -12,12 +12,18 @@ pub(crate) struct Args {
     /// One line, for programs; otherwise indented, for people
     #[arg(long)]
     pub(crate) json: bool,
-    /// Fewer and shorter rounds: ends within 40 s (bounds, networks, tail: two minutes; figures: five)
+    /// Fewer and shorter rounds: ends within 40 s (bounds, networks, tail, together: two minutes; figures: five)
     #[arg(long)]
     pub(crate) quick: bool,
     /// The `ordain` that is measured [default: target/dist/ordain]
     #[arg(long, value_name = "FILE")]
     pub(crate) ordain: Option<PathBuf>,
+    /// The Python package that is measured (calls, figures, together) [default: it is built from this checkout]
+    #[arg(long, value_name = "FILE.whl")]
+    pub(crate) wheel: Option<PathBuf>,
+    /// Write the manual itself although --ordain or --wheel is given. They must be `dist` builds of one commit (figures)
+    #[arg(long, requires = "ordain", conflicts_with = "quick")]
+    pub(crate) publish: bool,
     /// Rounds of everything that is interleaved
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) rounds: Option<u32>,
@@ -33,7 +39,7 @@ pub(crate) struct Args {
     /// Measure these cases or sections alone (bounds, production, figures) [default: all]
     #[arg(long, value_name = "CASE,..", value_delimiter = ',')]
     pub(crate) cases: Vec<String>,
-    /// A directory on the disk that is measured (figures, journal, production, tail) [default: that of this program, under target/]
+    /// A directory on the disk that is measured (figures, journal, production, tail, together) [default: that of this program, under target/]
     #[arg(long, value_name = "DIR")]
     disk: Option<PathBuf>,
     /// Records that a restarted server reads (journal), or that a ledger has (recovery, tail)

@@ -28,7 +28,7 @@ pub(super) enum Need {
 }
 
 /// Checks what all sections need, and names all that is missing. Only then makes the builds, which take minutes.
-pub(super) fn provide(sections: &[&Section], python: &Path) -> Result<(), Failure> {
+pub(super) fn provide(sections: &[&Section], python: &Path, wheel: Option<&Path>) -> Result<(), Failure> {
     let needs = || sections.iter().flat_map(|section| section.needs.iter().map(|need| (section.name, need)));
     let missing: Vec<_> = needs().filter_map(|(name, need)| Some(format!("{name}: {}", need.check().err()?))).collect();
     if !missing.is_empty() {
@@ -36,7 +36,7 @@ pub(super) fn provide(sections: &[&Section], python: &Path) -> Result<(), Failur
             format!("nothing was measured; fix this, or choose sections with --cases\n{}", missing.join("\n")).into()
         );
     }
-    needs().try_for_each(|(name, need)| need.build(python).map_err(|why| format!("{name}: {why}").into()))
+    needs().try_for_each(|(name, need)| need.build(python, wheel).map_err(|why| format!("{name}: {why}").into()))
 }
 
 impl Need {
@@ -58,12 +58,12 @@ impl Need {
         }
     }
 
-    fn build(&self, python: &Path) -> Result<(), Failure> {
+    fn build(&self, python: &Path, wheel: Option<&Path>) -> Result<(), Failure> {
         match *self {
             // Several sections share it.
             Self::Python if !python.join("bin").exists() => {
-                writeln!(io::stderr(), "building the Python package")?;
-                calls::install_python(python)
+                writeln!(io::stderr(), "installing the Python package")?;
+                calls::install_python(python, wheel)
             }
             Self::Example(package, name) if !example("build", package, name)?.status()?.success() => {
                 Err(format!("the example {name} does not build").into())

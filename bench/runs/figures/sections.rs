@@ -16,7 +16,7 @@ use crate::runs::crash::{self, Loss};
 use crate::runs::journal::{self, etcd, restart, scratch, still_writes};
 use crate::runs::production::{self, jetstream, replica, timeline};
 use crate::runs::redis::{Asked, Redis};
-use crate::runs::{calls, case2, clock, crossing, networks, overload, recovery};
+use crate::runs::{calls, case2, clock, crossing, networks, overload, recovery, together};
 use crate::support::Failure;
 use crate::support::cluster::Cluster;
 use crate::support::floor::Floor;
@@ -46,7 +46,7 @@ const PEERS: [Need; 6] = [
 ];
 
 /// Those that are compared follow each other, since a host drifts.
-pub(super) const SECTIONS: [Section; 15] = [
+pub(super) const SECTIONS: [Section; 16] = [
     Section { page: README, ..section("production", Some(3), &REPLICAS, production) },
     section("peak", Some(3), &[], peak),
     section("peers", Some(1), &PEERS, peers),
@@ -64,6 +64,7 @@ pub(super) const SECTIONS: [Section; 15] = [
     section("networks", Some(1), &[Need::Root], networks),
     section("recovery", Some(3), &[], recovery),
     section("postgres", None, &[Need::Postgres, Example("ordain", "postgres")], postgres),
+    section("together", Some(3), &REPLICAS, together),
     section("crossing", Some(3), &[], crossing),
     section("case2", None, &[], case2),
     section("clock", None, &[], clock),
@@ -99,11 +100,17 @@ fn row(label: &str, runs: &[Metrics], metrics: &[(&str, f64)]) -> Text {
     metrics.iter().try_fold(label.to_owned(), |row, (name, unit)| Ok(format!("{row} | {}", cell(runs, name, *unit)?)))
 }
 
-fn production(run: &Run<'_>) -> Text {
+/// The sentence below a section names only one file system, so the databases must be on that of the journals.
+fn check_databases_disk(run: &Run<'_>) -> Result<(), Failure> {
     let databases = replica::databases_dir();
     if !run.args.quick && databases.metadata()?.dev() != run.disk.metadata()?.dev() {
         return Err(format!("{} is not on the disk that is measured: set TMPDIR or --disk", databases.display()).into());
     }
+    Ok(())
+}
+
+fn production(run: &Run<'_>) -> Text {
+    check_databases_disk(run)?;
     let measure = |mode| production::sustained(mode, run.disk, run.stretch, run.rounds);
     let through = |database| replica::sustained(database, run.python, run.disk, run.stretch, run.rounds);
     let cases = [
@@ -310,6 +317,21 @@ fn postgres(run: &Run<'_>) -> Text {
         "clients | accounts | Ordain's rate, times that of two-phase commit | Ordain's p99, ms | the other's p99, ms",
         rows,
     )
+}
+
+fn together(run: &Run<'_>) -> Text {
+    check_databases_disk(run)?;
+    let cases = together::measure(run.args, run.python, run.rounds)?;
+    let row_of = |case: &together::Case, metrics: [&str; 2]| {
+        let speculate = if case.speculate { "on" } else { "off" };
+        row(&format!("{} | {speculate}", case.name), &case.rounds, &metrics.map(|name| (name, 1.0)))
+    };
+    let rows = cases.iter().map(|case| row_of(case, ["sqlite_per_s", "postgres_per_s"]));
+    let rates = table("load | `speculate` | SQLite, calls/s | PostgreSQL, calls/s", rows)?;
+    let compared = cases.iter().filter(|case| case.rounds.iter().any(|round| round.contains_key("two_phase_per_s")));
+    let rows = compared.map(|case| row_of(case, ["two_phase_per_s", "times_two_phase"]));
+    let head = "load on PostgreSQL | `speculate` | two-phase commit, transfers/s | Ordain's rate as a multiple of that";
+    Ok(format!("{rates}\n\n{}", table(head, rows)?))
 }
 
 fn crossing(run: &Run<'_>) -> Text {

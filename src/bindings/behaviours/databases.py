@@ -52,7 +52,7 @@ def sqlite() -> Iterator[Sqlite]:
 
 
 @contextlib.contextmanager
-def postgres(fsync: str = "off") -> Iterator[Postgres]:
+def postgres(fsync: str = "off", prepared_max: int = 0) -> Iterator[Postgres]:
     programs = max(Path("/usr/lib/postgresql").glob("*/bin"))
     user = "nobody" if os.geteuid() == 0 else None
     with socket.create_server(("127.0.0.1", 0)) as probe:
@@ -66,7 +66,8 @@ def postgres(fsync: str = "off") -> Iterator[Postgres]:
         if user:
             shutil.chown(folder, user)
         run("initdb", "--no-sync", "--auth=trust", "--username=test", "--encoding=UTF8", "--locale=C")
-        run("pg_ctl", "-l", "log", "-o", f"-k {folder} -h 127.0.0.1 -p {port} -c fsync={fsync}", "start")
+        settings = f"-c fsync={fsync} -c max_prepared_transactions={prepared_max}"
+        run("pg_ctl", "-l", "log", "-o", f"-k {folder} -h 127.0.0.1 -p {port} {settings}", "start")
         try:
             yield Postgres(programs, port)
         finally:
