@@ -41,7 +41,8 @@
 //! it.
 //!
 //! **One bit for each release.** Up to `8ceff1d` each feature took a bit, and that list is closed. All that a later
-//! release adds between servers shares that release's bit, which its servers always send.
+//! release adds between servers shares that release's bit, which its servers always send. Only bits 27 and 31 are
+//! still free, so a release that adds nothing between servers takes none. A released bit gains no new meaning.
 //!
 //! **When it is in force** (R-FEATURES). A server understands all of its release at any time, so only senders wait.
 //! They use something new once every member is known to have the bit, and no process without it asks to join. So a
@@ -124,7 +125,10 @@ impl Features {
     #[doc(hidden)]
     pub const RELEASE_0_1_4: Self = Self(1 << 23);
     /// All features that this release supports.
-    pub const ALL: Self = Self::OF_80DC09F.with(Self::RELEASE_0_1_4);
+    pub const ALL: Self = Self::OF_332EA33;
+    /// Those of release `332ea33`.
+    #[doc(hidden)]
+    pub const OF_332EA33: Self = Self::OF_80DC09F.with(Self::RELEASE_0_1_4);
     /// Those of release `80dc09f`.
     #[doc(hidden)]
     pub const OF_80DC09F: Self = Self::OF_0F955E9.with(Self::RELEASE_0_1_3);
@@ -320,10 +324,12 @@ mod tests {
     use crate::{ClientEnvelope, ENVELOPE_LEN, OVERHEAD, Opened, PeerEnvelope, envelope, open_peer, open_server};
 
     #[test]
-    fn the_released_bits_are_frozen_and_a_release_adds_one() {
+    fn the_released_bits_are_frozen() {
         assert_eq!(Features::OF_8CEFF1D.0, 0x3452_1faf);
         assert_eq!(Features::OF_80DC09F.0, 0x345e_1faf);
-        assert_eq!(Features::ALL.without(Features::OF_80DC09F).0.count_ones(), 1);
+        assert_eq!(Features::OF_332EA33.0, 0x34de_1faf);
+        // When the next release takes its bit, this becomes 1, and `OF_332EA33` joins the simulator's `BUILDS`.
+        assert_eq!(Features::ALL.without(Features::OF_332EA33).0.count_ones(), 0);
     }
 
     #[test]
