@@ -162,6 +162,19 @@ def test_a_migration_that_sqlite_cannot_commit_fails_only_its_own_call(speculate
 
 
 @on_postgres
+def test_a_deferred_trigger_runs_while_deferred_keys_are_still_deferred(speculate, connect):
+    create_numbered(connect)
+    connect(autocommit=True).execute(f"""{TREE % "DEFERRED"}; CREATE TABLE asked (id integer);
+        CREATE FUNCTION grow() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
+            INSERT INTO tree VALUES (1, 2); INSERT INTO tree VALUES (new.id, 1); RETURN NULL; END$$;
+        CREATE CONSTRAINT TRIGGER grow AFTER INSERT ON asked INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION grow()""")
+    odd_steps = [("INSERT INTO asked VALUES (3)", "failed")]
+    for prefix in ("", "SET LOCAL work_mem = '9MB' & "):
+        odd_steps += [(f"{prefix}INSERT INTO asked VALUES (2)", ""), ("DELETE FROM tree", "")]
+    assert speculate(among_draws(odd_steps, rounds=4))
+
+
+@on_postgres
 def test_a_new_constraint_has_its_own_mode_in_a_trial(speculate, connect):
     create_numbered(connect)
     connect(autocommit=True).execute(TREE % "DEFERRED")

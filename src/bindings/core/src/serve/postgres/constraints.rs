@@ -7,7 +7,18 @@
 //! deferred too, whatever it declares. Such a call therefore runs again, in a transaction of its own.
 use crate::serve::host::{Host, Sql};
 
-pub(super) const CHECK_CONSTRAINTS: &str = "SET CONSTRAINTS ALL IMMEDIATE";
+const CHECK_ALL: &str = "SET CONSTRAINTS ALL IMMEDIATE";
+/// A commit runs deferred triggers while the deferred keys are still deferred, so a trigger may write a child before
+/// its parent. The names are looked up each time, since the call itself may have dropped a trigger.
+const CHECK_TRIGGERS_FIRST: &str = "DO $ordain$ DECLARE names text; BEGIN \
+       SELECT string_agg(DISTINCT format('%s.%I', connamespace::regnamespace, conname), ', ') INTO names \
+         FROM pg_constraint WHERE oid >= 16384 AND contype = 't' AND condeferred \
+           AND has_schema_privilege(connamespace, 'USAGE') AND NOT pg_is_other_temp_schema(connamespace); \
+       IF names IS NOT NULL THEN EXECUTE 'SET CONSTRAINTS ' || names || ' IMMEDIATE'; END IF; \
+     END $ordain$; SET CONSTRAINTS ALL IMMEDIATE";
+/// NULL unless a constraint trigger is initially deferred.
+pub(super) const ANY_DEFERRED_TRIGGER: &str =
+    "(SELECT 1 FROM pg_constraint WHERE oid >= 16384 AND contype = 't' AND condeferred LIMIT 1)";
 /// Which initial modes the deferrable constraints have: `deferred`, `mixed`, or NULL if none is initially deferred.
 pub(super) const INITIAL_MODES: &str = "(SELECT CASE WHEN bool_and(condeferred) THEN 'deferred' \
      WHEN bool_or(condeferred) THEN 'mixed' END FROM pg_constraint WHERE oid >= 16384 AND condeferrable)";
@@ -32,7 +43,7 @@ pub(super) enum Deferred {
     /// Nothing, since no constraint is initially deferred.
     #[default]
     None,
-    /// [`CHECK_CONSTRAINTS`], and then these statements, which imitate the initial modes.
+    /// [`check_constraints`], and then these statements, which imitate the initial modes.
     Imitate(String),
     /// A commit, since the initial mode of the constraint with this name cannot be imitated.
     Inimitable(String),
@@ -62,6 +73,11 @@ impl Deferred {
     pub(super) const fn has_any(&self) -> bool {
         !matches!(self, Self::None)
     }
+}
+
+/// The statements that do what a commit would do about the deferred constraints.
+pub(super) const fn check_constraints(has_deferred_triggers: bool) -> &'static str {
+    if has_deferred_triggers { CHECK_TRIGGERS_FIRST } else { CHECK_ALL }
 }
 
 /// A statement that changes nothing, but makes the newest savepoint remember the modes.

@@ -33,7 +33,9 @@ use std::collections::BTreeSet;
 
 use ordain::{Transaction, TrialStart};
 
-use self::constraints::{CHECK_CONSTRAINTS, Deferred, INITIAL_MODES, TRIGGER_CHANGES, remember_modes};
+use self::constraints::{
+    ANY_DEFERRED_TRIGGER, Deferred, INITIAL_MODES, TRIGGER_CHANGES, check_constraints, remember_modes,
+};
 use self::plans::{CATALOG_CHANGES, Plans, SCHEMA_HASH, Schema};
 use self::reach::{SCHEMA_CODE, SchemaCode};
 use self::sequences::{COUNT_UNLESS_CACHED, FORGET_NUMBERS, Sequences};
@@ -118,6 +120,8 @@ struct Batch {
     /// Why none of its further calls can share a commit.
     reason_for_commits: Option<Reason>,
     deferred: Deferred,
+    /// Whether the schema had a deferred constraint trigger after the last kept call.
+    has_deferred_triggers: bool,
     /// Whether a kept call has left the constraints in an imitation of their initial modes.
     are_modes_imitated: bool,
     /// Whether a savepoint in the open transaction was set without [`remember_modes`].
@@ -160,6 +164,7 @@ struct Survey {
     /// Whether the locking `UPDATE` has found its row.
     has_lock: bool,
     has_temporary: bool,
+    has_deferred_triggers: bool,
     /// The values of `INITIAL_MODES`, `TRIGGER_CHANGES`, `COUNT_UNLESS_CACHED`, `SCHEMA_HASH` and `CATALOG_CHANGES`.
     initial_modes: String,
     trigger_changes: String,
@@ -171,6 +176,7 @@ struct Survey {
 /// What a reset of the session has found.
 struct Found {
     has_sequences: bool,
+    has_deferred_triggers: bool,
     catalog_changes: String,
 }
 
@@ -198,7 +204,7 @@ impl Postgres {
             survey_query: format!(
                 "SELECT {BOOKMARK} AS bookmark, {ANY_TEMPORARY} AS temporary, {INITIAL_MODES} AS modes, \
                  {TRIGGER_CHANGES} AS triggers, {COUNT_UNLESS_CACHED} AS sequences, {SCHEMA_HASH} AS hash, \
-                 {CATALOG_CHANGES} AS changes"
+                 {CATALOG_CHANGES} AS changes, {ANY_DEFERRED_TRIGGER} AS deferring"
             ),
             hazards_of_calls: BTreeSet::new(),
             own_commits: OwnCommits::default(),
@@ -207,12 +213,21 @@ impl Postgres {
 
     /// Reads, in one round trip, what a batch must know before its first call.
     fn survey(&self, host: &mut dyn Host) -> Sql<Survey> {
-        let [bookmark, temporary, initial_modes, trigger_changes, sequence_count, schema_hash, catalog_changes] =
-            one_row(host, &self.survey_query)?;
+        let [
+            bookmark,
+            temporary,
+            initial_modes,
+            trigger_changes,
+            sequence_count,
+            schema_hash,
+            catalog_changes,
+            deferring,
+        ] = one_row(host, &self.survey_query)?;
         Ok(Survey {
             // The locking `UPDATE` puts this prefix before the stored bookmark.
             has_lock: bookmark.starts_with(OPEN),
             has_temporary: !temporary.is_empty(),
+            has_deferred_triggers: !deferring.is_empty(),
             initial_modes,
             trigger_changes,
             sequence_count,
@@ -315,9 +330,10 @@ impl Postgres {
         let may_forget_modes = !self.has_needed_modes && self.batch.has_plain_sequences;
         self.batch.has_forgetful_savepoint |= may_forget_modes;
         let savepoint = if may_forget_modes { SAVEPOINT.to_owned() } else { self.new_savepoint() };
+        let check = check_constraints(self.batch.has_deferred_triggers);
         let statements = match &self.batch.deferred {
             // A failed check comes before the release, so the call can still be undone.
-            Deferred::Imitate(modes) => format!("{CHECK_CONSTRAINTS}; {RELEASE}; {modes}; {savepoint}"),
+            Deferred::Imitate(modes) => format!("{check}; {RELEASE}; {modes}; {savepoint}"),
             Deferred::None | Deferred::Inimitable(_) => format!("{RELEASE}; {savepoint}"),
         };
         if self.sequences.is_empty() {
@@ -332,11 +348,13 @@ impl Postgres {
     /// resets the session: settings, cursors, and the values that it remembers of SQL sequences (`FORGET_NUMBERS`).
     fn keep_with_unknown_effects(&mut self, host: &mut dyn Host) -> Sql<()> {
         // Deferred triggers come first: they may need the call's settings, and may call `nextval`.
-        let steps = [CHECK_CONSTRAINTS, &self.session.settings.restore(), CLOSE_CURSORS, RELEASE, FORGET_NUMBERS];
+        let check = check_constraints(self.batch.has_deferred_triggers);
+        let steps = [check, &self.session.settings.restore(), CLOSE_CURSORS, RELEASE, FORGET_NUMBERS];
         let found = self.reset_session_after(host, &steps.join("; "))?;
         self.plans.on_kept(found.catalog_changes);
         // The call may have been a migration, after which the survey no longer holds.
         self.batch.reason_for_commits = Some(Reason::EarlierCall);
+        self.batch.has_deferred_triggers = found.has_deferred_triggers;
         // Its savepoint is released, so the call can no longer be undone alone, and an error here is fatal.
         self.sequences = Sequences::read_if(host, found.has_sequences).map_err(Exception::fatal)?;
         Ok(())
@@ -346,17 +364,22 @@ impl Postgres {
     fn reset_session_after(&self, host: &mut dyn Host, statements: &str) -> Sql<Found> {
         let Session { reset, leftovers, .. } = &self.session;
         let discard = if self.plans.keep_constants() { "DISCARD PLANS; " } else { "" };
-        let [any_sequence, catalog_changes, drops] = one_row(
+        let [any_sequence, catalog_changes, deferring, drops] = one_row(
             host,
             &format!(
                 "{statements}; {reset}; {discard}SELECT {ANY_SEQUENCE} AS sequences, {CATALOG_CHANGES} AS changes, \
+                 {ANY_DEFERRED_TRIGGER} AS deferring, \
                  (SELECT string_agg(command, '; ') FROM ({leftovers}) AS leftovers (command)) AS drops"
             ),
         )?;
         if !drops.is_empty() {
             host.run(&drops).map_err(Exception::fatal)?;
         }
-        Ok(Found { has_sequences: !any_sequence.is_empty(), catalog_changes })
+        Ok(Found {
+            has_sequences: !any_sequence.is_empty(),
+            has_deferred_triggers: !deferring.is_empty(),
+            catalog_changes,
+        })
     }
 
     /// Notes what the schema's own code needs of the session.
@@ -478,6 +501,7 @@ impl Dialect for Postgres {
         self.batch = Batch {
             reason_for_commits: None,
             deferred: Deferred::read(host, &survey.initial_modes)?,
+            has_deferred_triggers: survey.has_deferred_triggers,
             are_modes_imitated: false,
             has_forgetful_savepoint: false,
             trigger_changes: survey.trigger_changes,
@@ -549,13 +573,14 @@ impl Dialect for Postgres {
     /// What this does to the constraints' modes ends in `keep` or `undo`.
     fn check(&mut self, host: &mut dyn Host) -> Sql<Checked> {
         self.streak.end();
+        let check = check_constraints(self.batch.has_deferred_triggers);
         if self.last_run.effects() == Effects::Any || !self.last_run.is_transaction_sound {
             // The library reads its bookmark next, whatever role or path the call has set.
-            host.query(&format!("{CHECK_CONSTRAINTS}; {}", self.session.settings.restore()))?;
+            host.query(&format!("{check}; {}", self.session.settings.restore()))?;
             return Ok(Checked::MayHaveEnded);
         }
         if self.batch.deferred.has_any() {
-            host.run_savepoint_command(CHECK_CONSTRAINTS)?;
+            host.run_savepoint_command(check)?;
         }
         Ok(Checked::StillOpen)
     }
