@@ -8,7 +8,7 @@
 //! `trust_through`, but none beyond the calls that it has received, so that a mistyped number does not end the
 //! comparison for good (R-TRUST).
 mod hand;
-mod notices;
+mod split_warnings;
 mod trials;
 
 use std::os::fd::AsFd as _;
@@ -18,7 +18,7 @@ use ordain_os::{clock, poll};
 use ordain_types::{Instance, LocalTime, OrderNo, ParticipantSeq, Span};
 
 use self::hand::Hand;
-use self::notices::Notices;
+use self::split_warnings::SplitWarnings;
 use super::answers::{Answers, Through};
 use super::attempt::run::Program;
 use super::attempt::{Attempt, Next, Turn};
@@ -70,7 +70,7 @@ pub(super) struct Replica {
     attempt: Option<Attempt>,
     /// `None` unless it has started, and speculates.
     speculation: Option<Speculation>,
-    notices: Notices,
+    split_warnings: SplitWarnings,
     /// The last call that was committed at the start.
     started_after: ParticipantSeq,
     /// Doubles with each batch after a start. If a call kills the process, a few restarts bring its cursor right before it.
@@ -107,7 +107,7 @@ impl Replica {
             hand: None,
             attempt: None,
             speculation: None,
-            notices: Notices::default(),
+            split_warnings: SplitWarnings::default(),
             started_after: ParticipantSeq::default(),
             batch_max: 1,
             yes_at: LocalTime::NEVER,
@@ -585,7 +585,7 @@ impl Replica {
         let records = self.batch.commit(store, self.settings.keep_results)?;
         let count = records.len();
         for (_, record) in records {
-            self.notices.on_committed(&self.settings, &record);
+            self.split_warnings.on_committed(&self.settings, &record);
             self.answers.committed.push_back(record);
         }
         if count > 0 && !self.batch.progress.keeps_votes {

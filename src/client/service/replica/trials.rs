@@ -121,9 +121,6 @@ impl Replica {
         let end =
             trial.run(self.situation(shards), hand.iter().take(plan.calls), begun_at.plus(BATCH_TIME), program)?;
         let took = clock::monotonic().since(begun_at);
-        if end == TrialEnd::Unshared {
-            self.notices.on_unshared_call(&self.settings);
-        }
         if let Some(window) = trial.window(took, BATCH_TIME) {
             let hold = Span::new(HOLD_MAX.get() + 2 * took.get());
             self.await_round(window, shards, clock::monotonic().plus(hold))?;

@@ -30,10 +30,8 @@ pub(crate) enum TrialEnd {
     Full,
     /// The function needs this shard's verdict for the next call.
     LacksVerdict(NodeId),
-    /// The next call has failed, perhaps only because of a false assumption.
-    Failure,
-    /// The store cannot let a call share its transaction with the next.
-    Unshared,
+    /// A call has failed, perhaps only because of a false assumption, or cannot share its transaction with another.
+    Unusual,
 }
 
 type Step = Result<ControlFlow<TrialEnd>, ServeError>;
@@ -101,7 +99,7 @@ impl Trial {
             },
             // R-DECLINE: at one shard, a decline is a result.
             Run::Declined(reason) => (Record::new(call.ticket(), Err(reason), None), Continue(())),
-            Run::Raised(_) | Run::Lacks { .. } => return Ok(Break(TrialEnd::Failure)),
+            Run::Raised(_) | Run::Lacks { .. } => return Ok(Break(TrialEnd::Unusual)),
         };
         let sum = self.local_digest.unwrap_or_default().wrapping_add(digest(&record, None).outputs);
         self.local_digest = Some(sum);
@@ -129,7 +127,7 @@ impl Trial {
             Run::Raised(reason) if Fix::EndTrialAtFailure.is_undone() => {
                 return Ok(self.add_without_effects(&call, Answer::Decline(reason), assumed));
             }
-            Run::Raised(_) => return Ok(Break(TrialEnd::Failure)),
+            Run::Raised(_) => return Ok(Break(TrialEnd::Unusual)),
             Run::Lacks { participant, .. } => return Ok(Break(TrialEnd::LacksVerdict(participant))),
         };
         let yes = Answer::Yes { digest: digest(&record, None).outputs, verdict: record.verdict.clone(), is_kept };
@@ -138,7 +136,7 @@ impl Trial {
             // The other shard may not decline after all. The yes then counts, so the effects must be fit to commit.
             if let Err(failure) = store.check() {
                 undo(store, failure)?;
-                return Ok(Break(TrialEnd::Failure));
+                return Ok(Break(TrialEnd::Unusual));
             }
             store.undo()?;
             return Ok(self.add_without_effects(&call, yes, assumed));
@@ -300,14 +298,14 @@ enum Effects {
 fn keep(store: &mut dyn Store) -> Result<Effects, ServeError> {
     match store.keep_tentatively() {
         Ok(Tentative::Kept) => Ok(Effects::Kept(Continue(()))),
-        Ok(Tentative::KeptAsLast) => Ok(Effects::Kept(Break(TrialEnd::Unshared))),
+        Ok(Tentative::KeptAsLast) => Ok(Effects::Kept(Break(TrialEnd::Unusual))),
         Ok(Tentative::NeedsOwnCommit) => {
             store.undo()?;
-            Ok(Effects::Undone(TrialEnd::Unshared))
+            Ok(Effects::Undone(TrialEnd::Unusual))
         }
         Err(failure) => {
             undo(store, failure)?;
-            Ok(Effects::Undone(TrialEnd::Failure))
+            Ok(Effects::Undone(TrialEnd::Unusual))
         }
     }
 }

@@ -1,4 +1,5 @@
-//! The warnings that a replica gives only once, because their cause would bring them up with every call.
+//! Warns of calls that may be split for lack of `together`. It names each participant only once, since a service that
+//! commits separately on purpose would otherwise fill its log.
 //!
 //! **Limits**: it names [`SEPARATE_MAX`] participants that commit separately.
 use std::collections::BTreeSet;
@@ -12,13 +13,12 @@ use crate::service::together::listed;
 const SEPARATE_MAX: usize = 64;
 
 #[derive(Debug, Default)]
-pub(super) struct Notices {
+pub(super) struct SplitWarnings {
     /// The participants that were named as committing separately.
     separate: BTreeSet<NodeId>,
-    has_told_of_unshared_call: bool,
 }
 
-impl Notices {
+impl SplitWarnings {
     /// Warns if a call has no effect here, and names participants that may have applied it all the same. That is what
     /// a forgotten `together` looks like, and nothing else would show it.
     pub(super) fn on_committed(&mut self, settings: &Settings, record: &Record) {
@@ -39,15 +39,5 @@ impl Notices {
             listed(&separate)
         ));
         self.separate.extend(separate);
-    }
-
-    pub(super) fn on_unshared_call(&mut self, settings: &Settings) {
-        if !self.has_told_of_unshared_call {
-            self.has_told_of_unshared_call = true;
-            settings.warn(
-                "a call needs a database transaction of its own, so speculation gains little around such calls. This \
-                 is logged once",
-            );
-        }
     }
 }
