@@ -843,3 +843,39 @@ tests:
       - expr: group by (alertname, job, cluster, namespace) (ALERTS{alertstate="firing"})
         eval_time: 30m
         exp_samples: [{labels: '{alertname="OrdainNotScraped",job="pods",namespace="production"}', value: 1}]
+
+  - name: seven servers may restart one after the other, but not flap
+    interval: 1m
+    input_series:
+      - {series: 'ordain_epochs_total{job="ordain",server="1"}', values: "1x10 3+2x6 15x12 18+3x10"}
+      - {series: 'ordain_epochs_total{job="ordain",server="2"}', values: "1x10 3+2x6 15x12 18+3x10"}
+      - {series: 'ordain_epochs_total{job="ordain",server="3"}', values: "1x10 3+2x6 15x12 18+3x10"}
+      - {series: 'ordain_epochs_total{job="ordain",server="4"}', values: "1x10 3+2x6 15x12 18+3x10"}
+      - {series: 'ordain_epochs_total{job="ordain",server="5"}', values: "1x10 3+2x6 15x12 18+3x10"}
+      - {series: 'ordain_epochs_total{job="ordain",server="6"}', values: "1x10 3+2x6 15x12 18+3x10"}
+      - {series: 'ordain_epochs_total{job="ordain",server="7"}', values: "1x10 3+2x6 15x12 18+3x10"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="OrdainChangesOften"}', eval_time: 18m}
+      - expr: count(ALERTS{alertname="OrdainChangesOften"})
+        eval_time: 40m
+        exp_samples: [{labels: '{}', value: 7}]
+
+  - name: unrelated pods get the address of a replaced server, and fail or leave
+    interval: 1m
+    input_series:
+      - {series: 'up{job="pods",namespace="ordain",pod="one",instance="a"}', values: "1x4 stale"}
+      - {series: 'ordain_orders{job="pods",namespace="ordain",pod="one",instance="a"}', values: "1x4 stale"}
+      - {series: 'up{job="pods",namespace="ordain",pod="one",instance="b"}', values: "_x5 1x25"}
+      - {series: 'ordain_orders{job="pods",namespace="ordain",pod="one",instance="b"}', values: "_x5 1x25"}
+      - {series: 'up{job="pods",namespace="shop",instance="a"}', values: "_x7 1x4 stale"}
+      - {series: 'up{job="pods",namespace="ordain",pod="web",instance="a"}', values: "_x15 0x15"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 25m}
+
+  - name: targets gain the label namespace
+    interval: 1m
+    input_series:
+      - {series: 'up{job="ordain",instance="a"}', values: "1x4 stale"}
+      - {series: 'up{job="ordain",namespace="ordain",instance="a"}', values: "_x5 1x10"}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: OrdainNotScraped}

@@ -8,7 +8,10 @@ groups:
     rules:
       - record: ordain:up
         # `up` of Ordain's servers: the targets of a job named after it, and any other that has shown its metrics.
-        expr: up{job=~"ordain.*"} or (up and on (job, instance) last_over_time(ordain_orders[1d]))
+        # The address alone does not identify a target, since another pod may get it after a server has gone.
+        expr: |
+          up{job=~"ordain.*"}
+          or (up and on (job, cluster, namespace, pod, instance) last_over_time(ordain_orders[1d]))
       - alert: OrdainDoesNotOrder
         expr: max by (job, cluster, namespace) (ordain_orders) == 0
         for: 10s
@@ -20,11 +23,13 @@ groups:
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaindoesnotorder
       - alert: OrdainNotScraped
         # A target that discovery drops, such as a deleted pod, has no `up` at all. So a cluster is remembered for a
-        # day, unless its targets have only gained the label `cluster`. The last line is for a job that finds nothing.
+        # day, unless its targets have only gained the label `cluster` or `namespace`. The last line is for a job that
+        # finds nothing.
         expr: |
           group by (job, cluster, namespace) (
             last_over_time(ordain:up[1d])
               unless (last_over_time(ordain:up{cluster=""}[1d]) and on (job, instance) ordain:up{cluster!=""})
+              unless (last_over_time(ordain:up{namespace=""}[1d]) and on (job, instance) ordain:up{namespace!=""})
           ) unless on (job, cluster, namespace) ordain:up == 1
           or (absent(up{job="ordain"}) unless on () last_over_time(ordain:up[1d]))
         for: 10s
@@ -158,7 +163,13 @@ groups:
           description: The server's log names the cause and the fix, such as a firewall rule or a route.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainhostrefusessends
       - alert: OrdainChangesOften
-        expr: increase(ordain_epochs_total[10m]) > 10
+        # A rolling restart takes two changes for each server, and `increase` extrapolates. So the limit is three
+        # changes for each server that was seen, and at least ten.
+        expr: |
+          increase(ordain_epochs_total[10m]) > 10
+            > on (job, cluster, namespace) group_left () 3 * count by (job, cluster, namespace) (
+              group by (job, cluster, namespace, server) (last_over_time(ordain_epochs_total[10m]))
+            )
         labels:
           severity: warning
         annotations:
