@@ -3,6 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `reader`, `error` | [`Reader`]: timeouts and failover |
+//! | `patience` | how long to wait for one server on a slow path |
 //! | `range_read` | many queries in flight, with selective repeat |
 //! | `subscriber` | [`Subscriber`]: the records of a [`crate::Subscription`] |
 //! | `registry` | [`Registry`]: adds, lists and removes registered participants |
@@ -32,6 +33,7 @@ pub(crate) mod error;
 mod instances;
 pub(super) mod link;
 pub mod pages;
+mod patience;
 mod range_read;
 mod read;
 pub(crate) mod reader;

@@ -13,7 +13,7 @@ use ordain_wire::transfer::{RttEstimator, Transfer};
 
 use super::pages::{Broken, Joiner, Record};
 
-/// One server is given this long to answer before another is asked, or [`TIMEOUTS`] RTOs if that is longer.
+/// One server is given at least this long to answer before another is asked, and at least [`TIMEOUTS`] RTOs.
 pub(super) const SERVER_TIMEOUT: Span = Span::millis(250);
 pub(super) const TIMEOUTS: u64 = 4;
 

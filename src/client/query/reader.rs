@@ -15,7 +15,8 @@ use ordain_wire::{BodyWriter, Full, PAYLOAD_MAX, PAYLOAD_MIN};
 use super::error::QueryError;
 use super::link::{Heard, Link};
 use super::pages::{Joiner, Record};
-use super::range_read::{RangeRead, Retry, SERVER_TIMEOUT, TIMEOUTS};
+use super::patience::Patience;
+use super::range_read::{RangeRead, Retry, TIMEOUTS};
 use super::with_data::{Step, WithData};
 use crate::channel::{CLEAR_TTL, is_unreadable};
 use crate::cluster::Cluster;
@@ -85,6 +86,7 @@ pub struct Reader {
     server: usize,
     pub(super) is_fixed: bool,
     pub(super) timeout: Span,
+    patience: Patience,
     pub(super) instance: Instance,
     pub(super) other: OtherInstance,
     /// The id of the latest query.
@@ -193,6 +195,7 @@ impl Reader {
             server: index,
             is_fixed: server.is_some(),
             timeout,
+            patience: Patience::new(),
             instance: connector.instance,
             other: OtherInstance::default(),
             id: u32::from_le_bytes([id[0], id[1], id[2], id[3]]),
@@ -255,8 +258,11 @@ impl Reader {
             let begun = clock::monotonic();
             let server_timeout = self.server_timeout();
             match attempt(self, Span::new(self.timeout.get() - waited.get())) {
-                Ok(Some(answer)) => return Ok(answer),
-                Ok(None) => {}
+                Ok(Some(answer)) => {
+                    self.patience.on_answer(clock::monotonic().since(begun));
+                    return Ok(answer);
+                }
+                Ok(None) => self.patience.on_timeout(self.server()),
                 Err(error @ (QueryError::NotMember(_) | QueryError::Overloaded(_))) => {
                     // Another server may be able to answer; this one is asked again in a moment.
                     last_error = error;
@@ -279,7 +285,7 @@ impl Reader {
     }
 
     pub(super) fn server_timeout(&self) -> Span {
-        SERVER_TIMEOUT.max(Span::new(self.range_read.transfer.round_trip.timeout(0).get() * TIMEOUTS))
+        self.patience.wait().max(Span::new(self.range_read.transfer.round_trip.timeout(0).get() * TIMEOUTS))
     }
 
     /// Asks one server; `None` if it does not answer within its timeout, or within `time_left`.
@@ -486,6 +492,9 @@ impl Reader {
         for _ in 0..BATCH {
             let Some((from, datagram)) = self.link.receive(&mut self.buffer)? else { break };
             let len = datagram.len();
+            if let Some(server) = from {
+                self.patience.on_datagram(server);
+            }
             match self.on_datagram(len, from, on_page)? {
                 Received::Nothing => {}
                 page @ (Received::Pages | Received::Piece) => heard = page,

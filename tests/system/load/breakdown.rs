@@ -56,8 +56,7 @@ fn a_slow_link_of_the_client_is_named() {
 #[test]
 fn a_slow_link_of_the_client_is_not_charged_to_the_participant_of_calls() {
     on_wan(|wan| {
-        // The load's participants begin with a query, and a reader gives each server only 250 ms for that.
-        wan.set(&[CLIENTS], &[1, 2, 3], Span::millis(50), 0.0).unwrap();
+        wan.set(&[CLIENTS], &[1, 2, 3], DELAY, 0.0).unwrap();
         let cluster = Cluster::start_on(wan, 3, &WAITING);
         let report = Load::start(&cluster, &[&LOAD[..], &["--workload", "calls"]].concat()).report();
         let median = &report["breakdown"]["median"];

@@ -1,0 +1,104 @@
+//! How long a reader waits for one server, on a path whose round trip it has not been able to measure.
+//!
+//! **Why.** A reader ignores a server once it has given up on it. If every reply takes longer than [`SERVER_TIMEOUT`],
+//! it would never take one, and so never learn the round trip.
+//! **Invariants**: only a late reply lengthens the wait. Silence does not, so dead servers are passed over as quickly as
+//! ever.
+//! **Not here**: the timeout that follows from a measured round trip (`reader`).
+
+use ordain_types::{ServerId, ServerSet, Span};
+
+use super::range_read::SERVER_TIMEOUT;
+
+const WAIT_MAX: Span = Span::secs(4);
+
+#[derive(Debug)]
+pub(super) struct Patience {
+    wait: Span,
+    /// The servers that have let their time pass since the last answer.
+    given_up: ServerSet,
+    /// One of those has been heard during the current attempt.
+    has_late_reply: bool,
+}
+
+impl Patience {
+    pub(super) const fn new() -> Self {
+        Self { wait: SERVER_TIMEOUT, given_up: ServerSet::EMPTY, has_late_reply: false }
+    }
+
+    pub(super) const fn wait(&self) -> Span {
+        self.wait
+    }
+
+    pub(super) const fn on_datagram(&mut self, from: ServerId) {
+        if self.given_up.contains(from) {
+            self.has_late_reply = true;
+        }
+    }
+
+    /// Takes note that `server` has not answered in time.
+    pub(super) fn on_timeout(&mut self, server: ServerId) {
+        if self.has_late_reply {
+            self.wait = Span::new(2 * self.wait.get()).min(WAIT_MAX);
+        }
+        self.has_late_reply = false;
+        self.given_up.insert(server);
+    }
+
+    /// Takes note of an attempt that has succeeded. The wait stays long only while answers need that.
+    pub(super) fn on_answer(&mut self, took: Span) {
+        let needed = Span::new(2 * took.get()).max(SERVER_TIMEOUT);
+        *self = Self { wait: self.wait.min(needed), ..Self::new() };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Asks the servers in turn until one answers in time. Returns how many milliseconds that has taken.
+    fn ask(patience: &mut Patience, servers: usize, round_trip_ms: u64) -> u64 {
+        let mut now_ms = 0;
+        let mut replies: Vec<(u64, ServerId)> = Vec::new();
+        for server in ServerSet::all(servers).into_iter().collect::<Vec<_>>().repeat(20) {
+            if Span::millis(round_trip_ms) < patience.wait() {
+                patience.on_answer(Span::millis(round_trip_ms));
+                return now_ms + round_trip_ms;
+            }
+            replies.push((now_ms + round_trip_ms, server));
+            now_ms += patience.wait().get() / 1_000_000;
+            for (_, from) in replies.extract_if(.., |(at_ms, _)| *at_ms <= now_ms) {
+                patience.on_datagram(from);
+            }
+            patience.on_timeout(server);
+        }
+        panic!("no answer at a round trip of {round_trip_ms} ms");
+    }
+
+    #[test]
+    fn late_replies_lengthen_the_wait_for_as_long_as_the_path_is_slow() {
+        for servers in [1, 3, 5] {
+            for round_trip_ms in [260, 400, 900] {
+                let mut patience = Patience::new();
+                assert!(ask(&mut patience, servers, round_trip_ms) < 3_000);
+                assert_eq!(ask(&mut patience, servers, round_trip_ms), round_trip_ms);
+                ask(&mut patience, servers, 1);
+                assert_eq!(patience.wait(), SERVER_TIMEOUT);
+            }
+        }
+    }
+
+    #[test]
+    fn dead_servers_do_not_lengthen_the_wait() {
+        let mut patience = Patience::new();
+        for server in ServerSet::all(3) {
+            // This may be a leftover of the poll for the instance.
+            patience.on_datagram(server);
+            patience.on_timeout(server);
+        }
+        for server in ServerSet::all(3) {
+            patience.on_timeout(server);
+        }
+        assert_eq!(patience.wait(), SERVER_TIMEOUT);
+    }
+}
