@@ -13,6 +13,20 @@ use ordain_os::sandbox;
 pub(super) const ASIDE: &str = "aside-";
 /// tmpfs and ramfs, by their types in `statfs`.
 const IN_MEMORY: [i128; 2] = [0x0102_1994, 0x8584_58f6];
+/// proc, sysfs, devpts, cgroup, cgroup2, debugfs, tracefs, securityfs, configfs, bpf and pstore.
+const KERNEL_INTERFACES: [i128; 11] = [
+    0x9fa0,
+    0x6265_6572,
+    0x1cd1,
+    0x0027_e0eb,
+    0x6367_7270,
+    0x6462_6720,
+    0x7472_6163,
+    0x7363_6673,
+    0x6265_6570,
+    0xcafe_4a11,
+    0x6165_676c,
+];
 
 /// `path`, or the directory in which it would be created.
 #[must_use]
@@ -34,6 +48,12 @@ fn kind(path: &Path) -> i128 {
 #[must_use]
 pub fn is_in_memory(path: &Path) -> bool {
     IN_MEMORY.contains(&kind(path))
+}
+
+/// Whether the file system only shows the kernel's state. Nobody can store a file there, whatever its permissions say.
+#[must_use]
+pub fn is_kernel_interface(path: &Path) -> bool {
+    KERNEL_INTERFACES.contains(&kind(path))
 }
 
 /// The name of the file system, if it copies on write.

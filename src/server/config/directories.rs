@@ -5,6 +5,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
+use ordain_journal::space::is_kernel_interface;
 use ordain_types::ServerId;
 
 use super::Config;
@@ -40,6 +41,9 @@ impl Directory {
     fn obstacle(&self) -> Option<String> {
         let nearest = self.path.ancestors().find(|path| path.symlink_metadata().is_ok())?;
         let what = match nearest.metadata() {
+            Ok(_) if is_kernel_interface(nearest) => {
+                "belongs to the kernel, and cannot hold files; name a directory on a disk"
+            }
             Ok(found) if found.is_dir() => return None,
             Ok(_) => "is a file; name a directory",
             // The server's user may see more than this one.
@@ -143,6 +147,7 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         std::fs::write(home.path().join("file"), "").unwrap();
         symlink("missing", home.path().join("dangling")).unwrap();
+        symlink("/proc/sys", home.path().join("kernel")).unwrap();
         symlink(".", home.path().join("alias")).unwrap();
         let server = |id| {
             format!("[[server]]\nid = {id}\nhost = \"127.0.0.{id}\"\npeer_port = 710{id}\nclient_port = 720{id}\n")
@@ -154,9 +159,13 @@ mod tests {
             format!("{:?}", check(&config.unwrap()))
         };
         for key in ["state_dir", "journal.dir", "archive.dir"] {
-            for (value, words) in
-                [("file/{id}", "is a file"), ("dangling/{id}", "leads nowhere"), ("one", "put {id} into it")]
-            {
+            for (value, words) in [
+                ("file/{id}", "is a file"),
+                ("dangling/{id}", "leads nowhere"),
+                ("one", "put {id} into it"),
+                ("/proc/ordain/{id}", "cannot hold files"),
+                ("kernel/{id}", "cannot hold files"),
+            ] {
                 let found = finding(&format!("{key}={value}"));
                 assert!(found.contains(key) && found.contains(words), "{key} = {value}: {found}");
             }
