@@ -43,7 +43,8 @@ the duration, and confirms it in steps of a fifth. In JSON, its result is best_r
 
 A run meets no target if it was interrupted, if the service declined more than half of the calls, or if a server \
 answered none of the requests or was avoided for 90 % of the time. To test while a server is down, name another with --server. \
-In JSON, see workload.declined, servers, and warnings, which has every warning that is printed.
+The servers that were not used are then noted beside the targets. In JSON, see workload.declined, servers, and \
+warnings, which has every warning that is printed.
 
 `host hiccups` shows how late an idle thread of the load ran, which it tries every millisecond. Pauses of this host \
 are in the latency too, and are never subtracted. The interval log has them under the tag host_hiccups.

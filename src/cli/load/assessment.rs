@@ -76,12 +76,19 @@ impl Assessment {
             warnings.push(format!("{}; {ABOUT_SERVERS}", remark.text()));
             remarks.push(remark);
         }
+        let has_targets = targets.text().is_some();
+        for remark in unused_servers(&conditions) {
+            // Using one server is no fault. But whoever reads only that the targets are met must learn of it.
+            if has_targets {
+                warnings.push(format!("{}; check with `ordain status`", remark.text()));
+            }
+            remarks.push(remark);
+        }
         if interrupted {
             warnings.push(INTERRUPTED.to_owned());
             remarks.push(Remark::Caveat("the run was interrupted".to_owned()));
         }
 
-        let has_targets = targets.text().is_some();
         let mut targets_missed = targets.missed(result);
         if has_targets {
             let flaws = remarks.iter().filter(|remark| remark.is_flaw());
@@ -134,6 +141,15 @@ fn servers(conditions: &Conditions, seconds: f64) -> Vec<Remark> {
         Some(if share >= AVOIDED_THROUGHOUT { Remark::Flaw(text) } else { Remark::Caveat(text) })
     };
     conditions.servers.iter().filter_map(remark).collect()
+}
+
+/// A caveat on each server that the load has not tried, as with `--server`. The results look the same if it is dead.
+fn unused_servers(conditions: &Conditions) -> Vec<Remark> {
+    if conditions.servers.iter().all(|server| server.answered == 0) {
+        return Vec::new();
+    }
+    let unused = conditions.servers.iter().filter(|server| server.state == Participation::NotAsked);
+    unused.map(|server| Remark::Caveat(format!("server {} was not used, and may be down", server.id))).collect()
 }
 
 /// The part that each server has had in the run, as a name and a text. The first row is of all.

@@ -62,6 +62,22 @@ fn a_server_that_is_dead_throughout_is_in_every_output_and_misses_the_targets() 
 }
 
 #[test]
+fn targets_that_are_met_at_one_server_do_not_hide_that_another_may_be_dead() {
+    const CAVEAT: &str = "server 3 was not used, and may be down";
+    let mut cluster = Cluster::start_with(3, &[UNLIMITED]);
+    wait_all_safe(&cluster);
+    cluster.kill(3);
+    let flags = format!("{BRIEF} {FILES} --server 1 --target-ordered 100%");
+    let Output { stdout, stderr, .. } = load(&cluster, &flags).output().unwrap();
+    let targets = text(&stdout).lines().find(|line| line.starts_with("targets")).unwrap().to_owned();
+    let page = fs::read_to_string(file(&cluster, "run.html")).unwrap();
+    for output in [targets, text(&stderr), page, printed(&cluster, "hist show run.hlog")] {
+        // On a busy host the load may fail over, and so find out that the server is dead.
+        assert!(output.contains(CAVEAT) || output.contains("server 3 answered none"), "{output}");
+    }
+}
+
+#[test]
 fn results_reach_the_page_and_stderr_if_the_reader_of_stdout_has_gone() {
     let cluster = Cluster::start_with(1, &[UNLIMITED]);
     for flags in ["", " --json", " --target-p99 1us"] {
