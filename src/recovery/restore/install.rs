@@ -332,6 +332,8 @@ impl<'a> Install<'a> {
         let was_there = server.holding.named == instance;
         let moved = server.replace(match step {
             Step::First => Next::FirstState(first.expect("the plan has the first state")),
+            // The successor itself turns away an id that it does not have.
+            Step::Retire if id.index() < self.header.servers.len() => Next::Replaced(instance),
             Step::Keep | Step::Fetch | Step::Retire => Next::Instance(instance),
         })?;
         if step != Step::Retire {

@@ -7,13 +7,13 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use ordain_journal::{Dir, JournalError, install, move_aside};
 use ordain_protocol::restore::Successor;
 use ordain_server::config::Config;
 use ordain_server::startup::first_start::Marker;
-use ordain_server::startup::holding::{Holding, Location, unfinished, unfinished_path};
+use ordain_server::startup::holding::{Holding, Location, retired_path, unfinished, unfinished_path};
 use ordain_server::startup::instance_file::{InstanceFile, InstanceFileError, Remembered};
 use ordain_types::{Instance, ServerId};
 
@@ -28,6 +28,8 @@ pub enum Next<'a> {
     Nothing,
     /// An instance of which it keeps the journal that it has, if any.
     Instance(Instance),
+    /// The same, but another host has its id in that instance, so it must not start.
+    Replaced(Instance),
     /// The first state of a successor, in the place of all its journals.
     FirstState(&'a Successor),
 }
@@ -36,14 +38,14 @@ impl Next<'_> {
     fn instance(self) -> Option<Instance> {
         match self {
             Self::Nothing => None,
-            Self::Instance(instance) => Some(instance),
+            Self::Instance(instance) | Self::Replaced(instance) => Some(instance),
             Self::FirstState(successor) => Some(successor.configuration().instance),
         }
     }
 
     /// Whether a file of this instance stays in its place.
     fn keeps(self, held: Option<Instance>) -> bool {
-        matches!(self, Self::Instance(instance) if held == Some(instance))
+        matches!(self, Self::Instance(instance) | Self::Replaced(instance) if held == Some(instance))
     }
 }
 
@@ -65,6 +67,20 @@ fn lock(config: &Config, id: ServerId) -> Result<InstanceFile, Error> {
         }
         other => other.into(),
     })
+}
+
+/// Creates or removes the file that keeps a replaced server from starting.
+fn update_retired_mark(state_dir: &Path, next: Next<'_>) -> io::Result<()> {
+    let path = retired_path(state_dir);
+    if matches!(next, Next::Replaced(_)) {
+        File::options().append(true).create(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(path)?;
+        return sync_dir(state_dir);
+    }
+    match fs::remove_file(path) {
+        Ok(()) => sync_dir(state_dir),
+        Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(cause) => Err(cause),
+    }
 }
 
 impl<'a> Stopped<'a> {
@@ -125,6 +141,7 @@ impl<'a> Stopped<'a> {
             File::options().append(true).create(true).custom_flags(flags).open(unfinished_file).map_err(failed)?;
             sync_dir(dir).map_err(failed)?;
         }
+        update_retired_mark(dir, next).map_err(failed)?;
         let mut moved = Vec::new();
         let lineage = &self.holding.lineage;
         for held in self.holding.journals.iter().filter(|held| held.location != Location::Aside) {

@@ -58,6 +58,28 @@ pub(super) fn check_is_finished(state_dir: &Path, named: Instance) -> Result<(),
     Err(StartError::Journal { text, is_transient: false, is_denied: false })
 }
 
+/// The empty file that marks a server whose id belongs to another host since a restore.
+#[must_use]
+pub fn retired_path(state_dir: &Path) -> PathBuf {
+    state_dir.join("retired")
+}
+
+/// Keeps a retired server from starting. Without its state it looks like a server with a new disk, so the successor
+/// would admit it as soon as the rightful one is down, and then keep that one out.
+pub(super) fn check_is_not_retired(state_dir: &Path) -> Result<(), StartError> {
+    let path = retired_path(state_dir);
+    let (text, is_transient) = match ReadRetries::default().read(|| path.try_exists()) {
+        Ok(false) => return Ok(()),
+        Ok(true) => {
+            let text = "this server was retired after a restore, and another host has its id. Disable its unit. To use \
+                        this host again, give it the new configuration, and run `ordain install-successor`";
+            (text.to_owned(), false)
+        }
+        Err(cause) => (format!("{cause}; check the disk and the kernel's log"), true),
+    };
+    Err(StartError::Journal { text: format!("{}: {text}", path.display()), is_transient, is_denied: false })
+}
+
 /// Where a journal lies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]

@@ -29,7 +29,7 @@ use ordain_types::{Instance, LocalTime, Span};
 use tracing::info;
 
 use super::first_start::Marker;
-use super::holding::check_is_finished;
+use super::holding::{check_is_finished, check_is_not_retired};
 use super::retry::is_shortage;
 use super::sizing::Plan;
 use super::{StartError, seed};
@@ -60,6 +60,7 @@ pub(super) fn start(
 ) -> Result<Started, StartError> {
     // The server must not start if the install of a successor instance was interrupted.
     check_is_finished(&plan.config.state_dir(plan.id), settings.remembered)?;
+    check_is_not_retired(&plan.config.state_dir(plan.id))?;
     let loaded = Recovery::new(plan).load(settings, stats, &mut fastrand::Rng::with_seed(seed()?));
     let (mut started, journal_job) = match loaded {
         Ok(loaded) => loaded,
@@ -99,6 +100,7 @@ pub(super) fn start(
 /// What a start would warn of, or why it would fail. Changes nothing, and works while the server runs.
 pub(super) fn preflight(plan: &Plan<'_>, settings: &Settings, keyring: &Keyring) -> Result<Vec<String>, StartError> {
     check_is_finished(&plan.config.state_dir(plan.id), settings.remembered)?;
+    check_is_not_retired(&plan.config.state_dir(plan.id))?;
     let mut recovery = Recovery::new(plan);
     let mut warnings = Vec::new();
     if let Some(objection) = Marker::new(plan.config, plan.id, keyring).objection()

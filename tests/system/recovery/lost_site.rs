@@ -20,6 +20,13 @@ fn lose_site(settings: &[&'static str], network: &str) -> Site {
 
 /// Starts the old hosts with the old configuration.
 fn assert_old_site_orders_nothing(site: &mut Site) {
+    // One that ran would take the place of the successor's server with its id, as soon as that is down.
+    for id in 1..=3 {
+        site.expect(&format!("! ordain config check --id {id}"), 0, "this server was retired");
+        site.expect(&format!("! timeout 60 ordain serve --id {id}"), 0, "this server was retired");
+    }
+    // Earlier releases do not know the mark, and must not go on with the parent either.
+    site.expect("rm state-*/retired", 0, "");
     for id in 1..=3 {
         site.spawn(id);
     }
@@ -75,4 +82,18 @@ fn the_operator_retires_hosts_with_their_old_configuration() {
         assert_eq!(said.matches("is retired").count(), 3, "{said}");
         assert_old_site_orders_nothing(&mut site);
     }
+}
+
+#[test]
+fn a_retired_host_starts_again_once_the_successor_is_installed_there() {
+    let mut site = lose_site(&[JOURNAL], "127.0.0");
+    site.expect("ordain install-successor successor --retire --id 3", 0, "server 3 is retired");
+    site.expect("cp new.toml ordain.toml", 0, "");
+    for id in [1, 2] {
+        site.expect(&format!("rm -r state-{id}; ordain install-successor successor --id {id}"), 0, "is ready");
+        site.spawn(id);
+    }
+    site.repeat("ordain install-successor successor --id 3 | grep 'server 3 is ready'");
+    site.spawn(3);
+    site.repeat("ordain status --check");
 }
