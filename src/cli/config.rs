@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use ordain_os::net::SocketError;
 use ordain_os::resolver::listed;
 use ordain_server::config::directories::{self, Finding};
 use ordain_server::config::schema::find;
@@ -10,7 +11,7 @@ use ordain_server::config::server_list::{LOOKUP_TIMEOUT, mixed_families, names};
 use ordain_server::config::value::{Kind, literal, quoted};
 use ordain_server::config::{Config, environment};
 use ordain_server::startup::listen_addresses::{is_here, translation_advice};
-use ordain_server::startup::{LastRun, preflight};
+use ordain_server::startup::{LastRun, StartError, preflight};
 use ordain_types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, ServerSet, WINDOW};
 use serde_json::{Value as Json, json};
 
@@ -121,7 +122,9 @@ fn check(file: &File, id: Option<u8>) -> Result<ExitCode, Error> {
         Some(_) => ServerSet::of(config.whoami(id)?),
         None => servers_to_check(&config, hosts)?,
     };
+    let neighbours = hosts.here | preflight::running_here(&config).filter(|id| id.index() < config.servers().len());
     for id in here {
+        check_ports(&config, id, neighbours)?;
         check_start(&config, id)?;
         check_archive(&config, id)?;
     }
@@ -178,6 +181,20 @@ fn servers_to_check(config: &Config, hosts: Hosts) -> Result<ServerSet, Error> {
         translation_advice(config)
     ));
     Ok(ServerSet::EMPTY)
+}
+
+/// Fails, with the status of a start whose port is in use, if another server of this host needs one of its ports.
+fn check_ports(config: &Config, id: ServerId, neighbours: ServerSet) -> Result<(), Error> {
+    let Some((other, address)) = preflight::port_clash(config, id, neighbours) else { return Ok(()) };
+    let status = Error::from(StartError::Socket(SocketError::InUse { address })).status();
+    let or_else = if config.listens_at_all_addresses() { ", or remove `listen = \"all\"`" } else { "" };
+    Err(Error::new(
+        status,
+        format!(
+            "server {id} would not start here beside server {other}, since both would listen at {address}: give each \
+             server of this host its own ports{or_else}"
+        ),
+    ))
 }
 
 /// Fails with the text and the status with which the start of a server on this host would.

@@ -25,6 +25,9 @@ pub const RATE: &str = "rate";
 /// Its value in the log of a search, whose steps have different rates.
 pub const SEARCH: &str = "max";
 
+/// The caveat of a run that ended before its time.
+pub const INTERRUPTED: &str = "the run was interrupted";
+
 /// The settings of a load by name. Neither names nor values have spaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Load(BTreeMap<String, String>);
@@ -116,6 +119,12 @@ impl About {
     #[must_use]
     pub fn has_flaw(&self) -> bool {
         self.remarks.iter().any(Remark::is_flaw)
+    }
+
+    /// Whether a run in this log ended before its time.
+    #[must_use]
+    pub fn was_interrupted(&self) -> bool {
+        self.remarks.iter().any(|remark| remark.text() == INTERRUPTED)
     }
 
     /// Whether this is the log of a search for the highest rate.

@@ -12,8 +12,8 @@
 
 use std::collections::BTreeSet;
 
-use super::percentiles::{NAMES, Percentile, Percentiles};
-use super::series::Log;
+use super::percentiles::{NAMES, Percentile, Percentiles, requests_needed};
+use super::series::{Log, Series};
 
 /// The allowed probability of calling equal sides different.
 pub const CHANCE_MAX: f64 = 0.005;
@@ -25,6 +25,8 @@ const SPLITS_MAX: usize = 20_000;
 const FAR: f64 = 2.0;
 /// How many of the percentiles are compared: up to p99.
 const POINTS: usize = 3;
+/// A tag has vanished only if its requests fell by this factor. A rare tag may just miss what a median needs.
+const VANISHED_FACTOR: u64 = 10;
 /// What stands for an infinite latency in sums, in nanoseconds.
 const LOST_NS: f64 = 1e18;
 
@@ -129,6 +131,23 @@ pub fn measures_and_left_out(before: &[Log], after: &[Log]) -> (Vec<Measure>, Ve
         }
     }
     (found, left_out)
+}
+
+/// The tags that every earlier run has measured, but of which a later run has too few requests even for a median.
+#[must_use]
+pub fn vanished_tags(before: &[Log], after: &[Log]) -> Vec<Option<String>> {
+    let needed = requests_needed("p50");
+    let mut vanished = Vec::new();
+    for Series { tag, .. } in before.first().into_iter().flat_map(Log::latencies) {
+        let requests = |log: &Log| log.series.iter().find(|series| series.tag == *tag).map_or(0, Series::requests);
+        let fewest = |side: &[Log]| side.iter().map(requests).min().unwrap_or(0);
+        let earlier = fewest(before);
+        let later = fewest(after);
+        if later < needed && earlier >= VANISHED_FACTOR * later.max(1) {
+            vanished.push(tag.clone());
+        }
+    }
+    vanished
 }
 
 #[expect(clippy::cast_precision_loss, reason = "nanoseconds of an hour fit a double")]

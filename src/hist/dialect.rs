@@ -2,7 +2,7 @@
 //!
 //! **The unit of the values** is not in the format. The column of maxima does not tell it either, since most writers
 //! divide by their library's default whatever their unit is. So it is never guessed: the user gives it, or is told that
-//! nanoseconds were assumed.
+//! nanoseconds were assumed. A merge of such logs says so too, so that the user can still give the unit later.
 //! **The second column** is a row's length, but some writers put the row's end there. The names of the columns do not
 //! settle it, since both kinds of rows occur under both names. So the rows decide: each begins where the last has ended.
 //! **Times** are seconds, but some writers count milliseconds since 1970, or less.
@@ -18,6 +18,9 @@ use super::{losses, runs};
 const ABSOLUTE_S: f64 = 20.0 * 365.0 * 86_400.0;
 /// A time since 1970 beyond this is not in seconds. As milliseconds, it is in 1973.
 const SECONDS_MAX: f64 = 1e11;
+
+/// The comment, without its `#`, that follows our header if the values are another program's, in an unknown unit.
+pub(super) const UNIT_UNKNOWN: &str = "[Unit: unknown]";
 
 /// The unit of a log's values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +71,9 @@ pub(super) enum Origin {
 impl Origin {
     /// What a comment, given without its `#`, shows.
     pub(super) fn of(comment: &str) -> Option<Self> {
+        if comment.starts_with(UNIT_UNKNOWN) {
+            return Some(Self::Unknown);
+        }
         // The first is in our header. A log that has lost its header may still have the others.
         let ours = ["[MaxValueDivisor: 1000000.000]", runs::BEGAN, losses::COMMENT];
         if ours.iter().any(|start| comment.starts_with(start)) {
@@ -91,6 +97,8 @@ pub(super) struct Dialect {
     /// It applies only to a log whose own unit is unknown.
     pub(super) unit: Option<Unit>,
     pub(super) second_column: SecondColumn,
+    /// Whether an earlier pass has found that neither the log nor the user states the unit.
+    pub(super) is_unit_assumed: bool,
 }
 
 /// Whether so many seconds are a time since 1970.

@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use hdrhistogram::Histogram;
 use ordain_types::{Span, Timestamp};
 
+use super::about::Remark;
 use super::events;
 use super::losses::Losses;
 use super::read::{Item, ReadError, Reader, Row};
@@ -95,6 +96,7 @@ pub fn merge_from(readers: Vec<Reader>, out: File) -> Result<Merged, MergeError>
     let mut merger = Merger::new(readers)?;
     let base = merger.base;
     let mut writer = Writer::begin(out, base)?;
+    note_assumed_units(&merger.sources, &mut writer)?;
     let merged = merger.run(|item| -> Result<(), MergeError> {
         match item {
             Item::Row(Row { tag, start, length, histogram, losses, .. }) => {
@@ -114,6 +116,22 @@ pub fn merge_from(readers: Vec<Reader>, out: File) -> Result<Merged, MergeError>
         }
     }
     Ok(merged)
+}
+
+/// Keeps an assumed unit from becoming a fact, which the header of the merged log would make it.
+fn note_assumed_units(sources: &[Source], writer: &mut Writer) -> io::Result<()> {
+    let readers = sources.iter().filter(|source| source.next.is_some()).map(|source| &source.reader);
+    let (assumed, known): (Vec<&Reader>, Vec<&Reader>) = readers.partition(|reader| reader.is_unit_assumed());
+    if known.is_empty() && !assumed.is_empty() {
+        return writer.disclaim_unit();
+    }
+    // Once they are mixed with true nanoseconds, these values cannot be converted any more.
+    for reader in assumed {
+        let path = reader.path().display();
+        let text = format!("the merge assumed nanoseconds for {path}; for another unit, merge again with --unit");
+        writer.remark(&Remark::Caveat(text))?;
+    }
+    Ok(())
 }
 
 /// Merges what `readers` return, in memory.

@@ -137,6 +137,8 @@ pub struct Reader {
     number: u64,
     deserializer: Deserializer,
     start_s: Option<f64>,
+    /// The earliest `StartTime` of all headers so far.
+    stated_start: Option<Timestamp>,
     base_s: Option<f64>,
     /// The base, where no header names it: the first row decides.
     implied_base_s: Option<f64>,
@@ -200,6 +202,7 @@ impl Reader {
             number: 0,
             deserializer: Deserializer::new(),
             start_s: None,
+            stated_start: None,
             base_s: None,
             implied_base_s: None,
             last_start_s: 0.0,
@@ -252,6 +255,16 @@ impl Reader {
     /// Whether the log has shown that its values are nanoseconds.
     pub(super) fn is_unit_known(&self) -> bool {
         self.origin != Origin::Unknown
+    }
+
+    /// Whether its values are taken for nanoseconds only because nobody has stated their unit.
+    pub(super) const fn is_unit_assumed(&self) -> bool {
+        self.dialect.is_unit_assumed
+    }
+
+    /// When the log began, if a header has said so.
+    pub(super) const fn stated_start(&self) -> Option<Timestamp> {
+        self.stated_start
     }
 
     /// Returns only events.
@@ -468,6 +481,8 @@ impl Reader {
             self.base_s = None;
         } else if let Some(seconds) = seconds_after(comment, "[StartTime:") {
             self.start_s = Some(seconds);
+            let start = timestamp(seconds);
+            self.stated_start = Some(self.stated_start.map_or(start, |earlier| earlier.min(start)));
             self.implied_base_s = None;
         } else if let Some(seconds) = seconds_after(comment, "[BaseTime:") {
             self.base_s = Some(seconds);

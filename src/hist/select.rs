@@ -39,6 +39,7 @@ pub struct Source {
     pub about: About,
     /// Whether it shows that its values are nanoseconds.
     pub is_unit_known: bool,
+    stated_start: Option<Timestamp>,
     dialect: Dialect,
     filter: Filter,
 }
@@ -66,7 +67,12 @@ impl Source {
             assumed_base: None,
             about: reader.about().clone(),
             is_unit_known: reader.is_unit_known(),
-            dialect: Dialect { unit, second_column: reader.second_column() },
+            stated_start: reader.stated_start(),
+            dialect: Dialect {
+                unit,
+                second_column: reader.second_column(),
+                is_unit_assumed: unit.is_none() && !reader.is_unit_known(),
+            },
             filter: Filter::default(),
         };
         if source.dialect.second_column == SecondColumn::End {
@@ -122,14 +128,22 @@ impl Source {
         self.chosen_rows().next().is_some()
     }
 
-    /// The time that its first rows count from; the first row's own, if rows have the wall clock.
+    /// When it began: the time that its first rows count from, or its `StartTime` if that is later. If rows have the
+    /// wall clock, it is the first row's own.
     #[must_use]
     pub fn beginning(&self) -> Timestamp {
         let base = |point: &Point| match Timestamp::new(point.start.get()) {
             start if is_dated(start) => point.at,
             start => Timestamp::new(point.at.since(start).get()),
         };
-        self.log.points().map(base).min().unwrap_or_default()
+        let base = self.log.points().map(base).min().unwrap_or_default();
+        // A header says nothing about the rows before it.
+        let stated = self.stated_start.filter(|_| self.assumed_base.is_none());
+        match stated.zip(self.extent()) {
+            // Some writers count from long before the log, such as from the start of their process.
+            Some((stated, extent)) => stated.min(extent.start).max(base),
+            None => base,
+        }
     }
 
     /// From the beginning of its first row to the end of its last.

@@ -217,10 +217,18 @@ impl Series {
         Percentiles::of(&self.total, self.losses().total())
     }
 
-    /// How long all rows lasted together.
+    /// How much time the rows cover. Where they overlap, as after a merge of long and short rows, it counts once.
     #[must_use]
     pub fn length(&self) -> Span {
-        Span::new(self.points.iter().map(|point| point.length.get()).fold(0, u64::saturating_add))
+        let mut rows: Vec<_> = self.points.iter().map(|point| (point.at, point.end())).collect();
+        rows.sort_unstable();
+        let mut covered = 0;
+        let mut covered_until = Timestamp::default();
+        for (start, end) in rows {
+            covered += end.since(start.max(covered_until)).get();
+            covered_until = covered_until.max(end);
+        }
+        Span::new(covered)
     }
 }
 

@@ -20,6 +20,7 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use ordain_types::{Span, Timestamp};
 
 use super::about::{Load, Remark, within_comment};
+use super::dialect::UNIT_UNKNOWN;
 use super::losses::Losses;
 use super::runs;
 
@@ -117,6 +118,12 @@ impl Writer {
     /// If the file cannot be written.
     pub fn event(&mut self, at: Span, text: &str) -> io::Result<()> {
         self.line = format!("#[Event: {} {}]\n", decimal(at.get() / 1_000_000), within_comment(text));
+        self.write_line()
+    }
+
+    /// Says that the values of the rows that follow need not be nanoseconds.
+    pub(super) fn disclaim_unit(&mut self) -> io::Result<()> {
+        self.line = format!("#{UNIT_UNKNOWN}\n");
         self.write_line()
     }
 

@@ -21,7 +21,7 @@ use ordain_workload::load::report::{float, seconds};
 use serde::Serialize;
 
 use super::lost;
-use super::part::{Part, chosen, own_zeros};
+use super::part::{Part, check_distinct, chosen, own_zeros};
 use crate::error::{Error, Status};
 use crate::out;
 
@@ -33,8 +33,9 @@ Two single logs show a difference, but not whether it is more than noise: that t
 them (old, new, old, new, ..), so that whatever else changes on the machine affects both sides alike. If nothing has \
 changed, a slowdown is falsely reported at most once in 200 times. Exit status 1: the later runs are slower, \
 or any of them has a refused or unanswered request, or an unfinished log. It is also 1 if the runs cannot be \
-compared: their logs record different rates or workloads, one is of `--rate max`, or only the later runs had a flaw, \
-such as a server that did not answer. The hiccups of the load's host are shown, but not judged.";
+compared: their logs record different rates or workloads, one is of `--rate max`, only the later runs were \
+interrupted or had a flaw, such as a server that did not answer, or a later run lacks the requests of a tag that all \
+earlier runs have. The hiccups of the load's host are shown, but not judged.";
 
 /// If logs do not record their loads, a note is given where one side's requests per second exceed the other's by this
 /// factor.
@@ -74,19 +75,15 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
         }
         _ => (&args.before[..], &args.after[..]),
     };
-    let paths: Vec<PathBuf> = before.iter().chain(after).filter_map(|path| path.canonicalize().ok()).collect();
-    for (index, path) in paths.iter().enumerate() {
-        if path.is_file() && paths[..index].contains(path) {
-            return Err(Error::usage(format!("{}: given twice; each run counts once", path.display())));
-        }
-    }
+    check_distinct(before.iter().chain(after))?;
     let (sources, _) = args.part.choose(before.iter().chain(after), own_zeros)?;
     let on_units = args.part.note_on_units(&sources);
     let abouts: Vec<About> = sources.iter().map(|source| source.about.clone()).collect();
     let (abouts_before, abouts_after) = abouts.split_at(before.len());
     let logs = chosen(sources)?;
     let (logs_before, logs_after) = logs.split_at(before.len());
-    let comparison = Comparison::of(logs_before, logs_after, Loads::of(abouts_before, abouts_after));
+    let loads = Loads::of(abouts_before, abouts_after, compare::vanished_tags(logs_before, logs_after));
+    let comparison = Comparison::of(logs_before, logs_after, loads);
     // Losses in the later runs fail the comparison even if no latency can be compared.
     if comparison.measures.is_empty() && !comparison.may_have_later_losses() {
         let needed = requests_needed("p50");
@@ -120,16 +117,22 @@ struct Loads {
     has_search: bool,
     /// Runs that all lack a server can be compared with each other.
     has_new_flaw: bool,
+    /// So can runs that were all ended by hand.
+    has_new_interruption: bool,
+    vanished_tags: Vec<Option<String>>,
 }
 
 impl Loads {
-    fn of(before: &[About], after: &[About]) -> Self {
+    fn of(before: &[About], after: &[About], vanished_tags: Vec<Option<String>>) -> Self {
         let all = || before.iter().chain(after);
         Self {
             differences: about::differences(before, after),
             are_all_recorded: all().all(|about| !about.loads.is_empty()),
             has_search: all().any(About::is_search),
             has_new_flaw: after.iter().any(About::has_flaw) && !before.iter().all(About::has_flaw),
+            has_new_interruption: after.iter().any(About::was_interrupted)
+                && !before.iter().all(About::was_interrupted),
+            vanished_tags,
         }
     }
 
@@ -144,6 +147,16 @@ impl Loads {
         }
         if self.has_search {
             return Some("a search with --rate max chooses its own rates; compare runs at one rate".to_owned());
+        }
+        if self.has_new_interruption {
+            return Some("a later run was interrupted; repeat it".to_owned());
+        }
+        if let Some(tag) = self.vanished_tags.first() {
+            let which = tag.as_ref().map_or_else(|| "without a tag".to_owned(), |tag| format!("with the tag {tag}"));
+            return Some(format!(
+                "the requests {which} are in every earlier run, but missing from a later one; if that is intended, \
+                 choose the other tags with --tag"
+            ));
         }
         self.has_new_flaw.then(|| "a later run did not measure the whole load or cluster; repeat it".to_owned())
     }

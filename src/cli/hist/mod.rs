@@ -17,7 +17,7 @@ use ordain_hist::plot::{self, Servers, Subjects};
 use ordain_hist::select::Source;
 use ordain_workload::output_file::{Kind, Output, OutputError};
 
-use self::part::{Part, shared_zeros, tell};
+use self::part::{Part, check_distinct, shared_zeros, tell};
 use crate::error::{Error, Status};
 use crate::out;
 
@@ -130,6 +130,7 @@ fn merged(args: &Merge) -> Result<ExitCode, Error> {
             args.output.display()
         )));
     }
+    check_distinct(&args.files)?;
     let (sources, _) = args.part.choose(&args.files, shared_zeros)?;
     tell(args.part.note_on_units(&sources).as_deref());
     let readers = sources.iter().map(Source::reader).collect::<Result<_, _>>()?;

@@ -1,5 +1,7 @@
 //! Reads interval logs, and chooses the part that `--from`, `--to` and `--tag` name.
 
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use ordain_hist::dialect::Unit;
@@ -71,6 +73,20 @@ impl Part {
             _ => None,
         }
     }
+}
+
+/// Fails if a file is given twice, under whatever names, because its requests would count twice.
+pub(super) fn check_distinct<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Result<(), Error> {
+    let mut seen = BTreeSet::new();
+    for path in paths {
+        // Reading the file will report why it cannot be found.
+        let Ok(file) = path.metadata() else { continue };
+        let is_new = seen.insert((file.dev(), file.ino()));
+        if file.is_file() && !is_new {
+            return Err(Error::usage(format!("{}: given twice; each run counts once", path.display())));
+        }
+    }
+    Ok(())
 }
 
 /// Prints a note for a command whose output has no place for it.

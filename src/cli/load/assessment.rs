@@ -4,7 +4,7 @@
 //! without one of the servers, or one in which the service mostly declined, shows nothing about that.
 //! **Not here**: the thresholds (`targets`), advice on refusals and timeouts ([`super::show`]).
 
-use ordain_hist::about::Remark;
+use ordain_hist::about::{self, Remark};
 use ordain_types::Instance;
 use ordain_workload::load::conditions::{Conditions, Participation, ServerUse};
 use ordain_workload::load::report::{Report, float};
@@ -86,7 +86,7 @@ impl Assessment {
         }
         if interrupted {
             warnings.push(INTERRUPTED.to_owned());
-            remarks.push(Remark::Caveat("the run was interrupted".to_owned()));
+            remarks.push(Remark::Caveat(about::INTERRUPTED.to_owned()));
         }
 
         let mut targets_missed = targets.missed(result);

@@ -3,6 +3,7 @@
 //! **Files**: `args` has the flags, `data` reads the user's data, `incomplete` describes a workload,
 //! `search` finds the highest rate, [`results`] holds what was measured, `targets`
 //! has the thresholds, `assessment` judges the run, `description` is what its log says of it,
+//! `roll_call` checks the servers that the load has not used,
 //! `harm` warns of side effects, [`cpu`] measures processor time, [`show`] prints text and JSON,
 //! `report` and `charts` write the HTML page, and `breakdown` adds where the time goes to both.
 //! **Why files come first.** A terminal or a pipe may have gone, or may block, by the end of a long run.
@@ -19,6 +20,7 @@ mod harm;
 mod incomplete;
 mod report;
 pub mod results;
+mod roll_call;
 mod search;
 pub mod show;
 mod targets;
@@ -109,7 +111,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         out::note(format_args!("ordain: {note}"));
     }
 
-    let (result, conditions) = match args.rate {
+    let (result, mut conditions) = match args.rate {
         Rate::PerSecond(rate) => {
             let phase = Phase { rate, warmup: args.warmup, duration: args.duration };
             let report = one(&mut generator, phase, &processes, &stop)?;
@@ -122,6 +124,10 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let failure = generator.take_failure().or_else(|| workload?.forbidden_in(&result.report));
     let last_instance = generator.machine().instance();
     let instances = (last_instance != first_instance).then_some((first_instance, last_instance));
+    // `--server N` is the way to test while another server is down, and an interrupted run should end at once.
+    if args.server == Choice::Spread && !stop.is_set() {
+        roll_call::mark_missing(&mut conditions, &connector, last_instance);
+    }
     let course = Course { conditions, interrupted: stop.is_set() || failure.is_some(), instances };
     let mut verdict = Assessment::of(&result, course, targets, ids);
     finish_log(args, &mut generator, config.as_ref(), &verdict);

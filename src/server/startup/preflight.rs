@@ -42,7 +42,7 @@ pub fn check(config: &Config, id: ServerId) -> Result<Vec<String>, StartError> {
     plan.own = listen_addresses::addresses(config, id, &peers)?;
     let own = plan.own[0].address;
 
-    let mut warnings = ports(&plan, own, &service)?;
+    let mut warnings = ports(&plan, &service)?;
     let known_peer = peers.into_iter().flatten().find(|peer| *peer != NOWHERE);
     plan.path().check(own, known_peer)?;
     let settings = plan.settings(0, 0, &Remembered::default())?;
@@ -61,6 +61,35 @@ pub fn check(config: &Config, id: ServerId) -> Result<Vec<String>, StartError> {
         Err(_) => warnings.push("its directories were not checked, since it runs as another user: use sudo".to_owned()),
     }
     Ok(warnings)
+}
+
+/// Finds one of the `neighbours`, which are the servers of this host, that needs a port of server `id`. Returns it, and
+/// the address that only the first of the two to start can bind.
+///
+/// Binding does not show this: the neighbour may not run yet, and if it does, it may be taken for server `id`.
+#[must_use]
+pub fn port_clash(config: &Config, id: ServerId, neighbours: ServerSet) -> Option<(ServerId, SocketAddr)> {
+    let ports = |id| [config.server(id).peer_port, config.server(id).client_port];
+    let addresses = |id| {
+        let peers = Plan::new(config, id, &|| true).peers();
+        // A server without an address binds nothing, and its own check says why.
+        let found = listen_addresses::addresses(config, id, &peers).unwrap_or_default();
+        found.into_iter().filter(|own| own.is_here).map(|own| own.address).collect::<Vec<_>>()
+    };
+    for other in neighbours.into_iter().filter(|other| *other != id) {
+        let Some(port) = ports(id).into_iter().find(|port| ports(other).contains(port)) else { continue };
+        let taken = addresses(other);
+        if let Some(own) = addresses(id).into_iter().find(|own| taken.iter().any(|taken| overlap(*own, *taken))) {
+            return Some((other, with_port(own, port)));
+        }
+    }
+    None
+}
+
+/// Whether sockets at these addresses cannot have the same port.
+fn overlap(one: SocketAddr, two: SocketAddr) -> bool {
+    let has_wildcard = one.ip().is_unspecified() || two.ip().is_unspecified();
+    with_port(one, 0) == with_port(two, 0) || (has_wildcard && one.is_ipv4() == two.is_ipv4())
 }
 
 /// Sets up the engine for the worker with the most sockets, on any free ports. Returns a warning if it falls back.
@@ -138,11 +167,16 @@ fn archive_capacity(dir: &Path) -> io::Result<u64> {
 
 /// Tries to bind each port that the running server does not hold, and returns the warnings. A port in use is only a
 /// warning if its holder may be this very server.
-fn ports(plan: &Plan<'_>, own: SocketAddr, service: &Service) -> Result<Vec<String>, StartError> {
+fn ports(plan: &Plan<'_>, service: &Service) -> Result<Vec<String>, StartError> {
     let server = plan.config.server(plan.id);
     let mut warnings = Vec::new();
     for port in [server.peer_port, server.client_port].into_iter().filter(|port| !service.may_hold(*port)) {
-        let bind = || Socket::bind(with_port(own, port), SocketOptions::default()).map(drop);
+        let bind = || -> Result<(), SocketError> {
+            for own in plan.own.iter().filter(|own| own.is_here) {
+                Socket::bind(with_port(own.address, port), SocketOptions::default())?;
+            }
+            Ok(())
+        };
         let mut bound = bind();
         if bound.is_err() {
             // Another check may hold the port for a moment.

@@ -46,7 +46,7 @@ pub struct ServerUse {
 pub enum Participation {
     /// It has answered requests.
     Answered,
-    /// It has answered none, although the load has tried it.
+    /// It has answered none, although the load has tried it, or has asked after the run whether it is up.
     Missing,
     /// The load has sent it too little to tell.
     NotAsked,

@@ -149,3 +149,20 @@ fn lost_answers_are_not_drawn_as_an_outage_of_their_server() {
         assert!(picture.contains(mark) && !picture.contains("stopped"), "{picture}");
     });
 }
+
+#[test]
+fn fewer_sessions_than_servers_meet_their_targets_only_while_all_servers_are_up() {
+    let mut cluster = Cluster::start_with(3, &[UNLIMITED]);
+    wait_all_safe(&cluster);
+    let run = |cluster: &Cluster, sessions: &str| {
+        load(cluster, &format!("{BRIEF} {sessions} --target-ordered 100%")).output().unwrap()
+    };
+    let healthy = run(&cluster, "--clients 1");
+    assert_eq!(healthy.status.code(), Some(0), "{}", text(&healthy.stderr));
+    cluster.kill(3);
+    for sessions in ["--clients 1", "--clients 2"] {
+        let Output { status, stderr, .. } = run(&cluster, sessions);
+        let said = text(&stderr);
+        assert!(status.code() == Some(1) && said.contains("server 3 answered none"), "{sessions}: {said}");
+    }
+}

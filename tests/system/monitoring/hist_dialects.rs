@@ -143,3 +143,51 @@ fn a_unit_is_never_assumed_in_silence_and_never_applied_to_a_log_that_has_its_ow
     assert!(!folder.done("hist show ours").contains("unit"));
     assert!(folder.done("hist show --unit us ours").contains("--unit is ignored"));
 }
+
+/// A log with so many rows of this length, for each tag. A tag is written with its comma.
+fn steady(rows: u64, length: u64, tags: &[&str]) -> Vec<u8> {
+    let histogram = field(&zlib(&plain(1, 3)));
+    let mut lines = Vec::new();
+    for start in (0..rows).map(|row| BASE_S + row * length) {
+        lines.extend(tags.iter().map(|tag| format!("{tag}{start}.000,{length}.000,0.005,{histogram}\n")));
+    }
+    lines.concat().into_bytes()
+}
+
+#[test]
+fn a_merge_counts_no_second_and_no_file_twice() {
+    let folder = Folder::with(&[("long", &steady(3, 10, &[""])), ("short", &steady(30, 1, &[""]))]);
+    folder.done("hist merge long short -o both");
+    assert_eq!(folder.shown("both", "/seconds"), [30.0]);
+    assert_eq!(folder.shown("both", "/count"), [330]);
+    folder.refused("hist merge short ./short -o twice", &["given twice"]);
+}
+
+#[test]
+fn a_merge_keeps_an_assumed_unit_open_or_says_that_it_could_not() {
+    let folder = log_of("0.000,1.000,5.003,@\n", &zlib(&plain(1, 3)));
+    folder.done("hist merge log -o once");
+    folder.done("hist merge once -o again");
+    assert!(folder.done("hist show again").contains("nanoseconds are assumed"));
+    assert!((5_003.0..5_010.0).contains(&max_us(&folder, "--unit us again")));
+    folder.done("hist merge --unit ns log -o known");
+    folder.done("hist merge known log -o mixed");
+    assert!(folder.done("hist show mixed").contains("the merge assumed nanoseconds for log"));
+}
+
+#[test]
+fn diff_fails_if_the_requests_of_a_tag_have_vanished() {
+    let both = steady(3, 1, &["Tag=read,", "Tag=write,"]);
+    let folder = Folder::with(&[("both", &both), ("reads", &steady(3, 1, &["Tag=read,"]))]);
+    let (status, said, _) = folder.piped("hist diff both reads", b"");
+    assert!(status == 1 && said.contains("failed: the requests with the tag write"), "{said}");
+    folder.done("hist diff --tag read both reads");
+    folder.done("hist diff reads both");
+}
+
+#[test]
+fn seconds_count_from_the_start_time_if_the_base_is_earlier() {
+    let header = format!("#[StartTime: {BASE_S}.000 (seconds)]\n#[BaseTime: {}.000 (seconds)]\n", BASE_S - 100);
+    let folder = log_of(&format!("{header}101.000,1.000,0.005,@\n105.000,1.000,0.005,@\n"), &zlib(&plain(1, 3)));
+    assert_eq!(folder.shown("--from 5s --to 6s log", "/rows/0/offset_s"), [5.0]);
+}

@@ -3,7 +3,7 @@ use std::fs;
 
 use ordain::types::{Span, Timestamp};
 use ordain_hist::HICCUPS;
-use ordain_hist::about::{Load, Remark};
+use ordain_hist::about::{INTERRUPTED, Load, Remark};
 use ordain_hist::losses::Losses;
 use ordain_hist::write::Writer;
 use serde_json::{Value, json};
@@ -50,7 +50,11 @@ impl Run {
 fn diff_passes_only_runs_of_one_load_and_does_not_judge_hiccups() {
     let flawed = Run { remark: Some(Remark::Flaw("server 3 answered none".to_owned())), ..USUAL };
     let search = Run { load: Some(("max", "sends")), ..USUAL };
+    let interrupted = Run { remark: Some(Remark::Caveat(INTERRUPTED.to_owned())), ..USUAL };
     let cases = [
+        (USUAL, interrupted.clone(), 1, "a later run was interrupted"),
+        (flawed.clone(), interrupted.clone(), 1, "a later run was interrupted"),
+        (interrupted.clone(), interrupted, 0, INTERRUPTED),
         (USUAL, Run { load: Some(("200", "sends")), ..USUAL }, 1, "different loads (rate 600 before, 200 after)"),
         (USUAL, Run { load: Some(("600", "calls")), ..USUAL }, 1, "workload sends before, calls after"),
         (search.clone(), search, 1, "--rate max chooses its own rates"),

@@ -170,3 +170,19 @@ fn an_address_that_the_servers_host_does_not_have_is_found() {
         expect_of_file(&cluster, &[&public[..], &["--set", "listen=all"]].concat(), 0, "");
     });
 }
+
+#[test]
+fn servers_of_one_host_may_share_a_port_only_at_different_addresses() {
+    in_own_network(|_| {
+        let cluster = Cluster::prepare(3, &SMALL);
+        let shared = format!("server.2.peer_port={}", cluster.peer_address(1).port());
+        let check = |more: &str, code, words| {
+            let flags = format!("--set server.1.host=127.0.0.1 --set {shared} {more}");
+            expect_of_file(&cluster, &flags.split(' ').collect::<Vec<_>>(), code, words);
+        };
+        check("--set server.2.host=127.0.0.2", 0, "");
+        check("--set server.2.host=127.0.0.2 --set listen=all", 69, "beside server 2");
+        check("--set server.2.host=127.0.0.2 --set listen=all --id 2", 69, "beside server 1");
+        check("--set server.2.host=localhost", 69, "both would listen at 127.0.0.1");
+    });
+}
