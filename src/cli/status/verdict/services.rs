@@ -51,8 +51,9 @@ fn stopped_replicas(servers: &[Report]) -> Option<String> {
         return None;
     }
     Some(format!(
-        "{}: its log says why. Fix that and start it again, from a copy of a healthy replica's database if its data \
-         differs, or retire it with `ordain participant remove ID --cursor NAME`",
+        "{}: its log says why. If a peer's decline has overruled it, compare the programs of the two. If it has \
+         stopped, fix the cause and start it again, from a copy of a healthy replica's database if its data differs, \
+         or retire it with `ordain participant remove ID --cursor NAME`",
         stopped.join(", and ")
     ))
 }
