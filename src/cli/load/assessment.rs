@@ -140,7 +140,13 @@ fn servers(conditions: &Conditions, seconds: f64) -> Vec<Remark> {
         let text = format!("the load failed over from server {id} for {avoided_s:.2} s of {seconds:.2} s");
         Some(if share >= AVOIDED_THROUGHOUT { Remark::Flaw(text) } else { Remark::Caveat(text) })
     };
-    conditions.servers.iter().filter_map(remark).collect()
+    let mut remarks: Vec<_> = conditions.servers.iter().filter_map(remark).collect();
+    let are_all_affected = conditions.servers.len() > 1 && remarks.len() == conditions.servers.len();
+    if are_all_affected && conditions.servers.iter().all(|server| server.answered > 0) {
+        let advice = "the load failed over from every server, so check its own link before any one server";
+        remarks.push(Remark::Caveat(advice.to_owned()));
+    }
+    remarks
 }
 
 /// A caveat on each server that the load has not tried, as with `--server`. The results look the same if it is dead.

@@ -100,7 +100,7 @@ pub(crate) fn table_of_replicas(lags: &[Lag]) -> String {
         // A replica reports its stop by creating this cursor. It is a companion only if `cursor` can be a replica's.
         let stop_marker = votes::stopped_cursor(cursor);
         let has_stopped = companions.contains(&stop_marker) && listed.contains(&stop_marker);
-        if has_stopped { format!("{} (stopped)", cursor.name()) } else { cursor.name().to_owned() }
+        if has_stopped { format!("{} (stopped or overruled)", cursor.name()) } else { cursor.name().to_owned() }
     });
     let left_out = listed.intersection(&companions).filter(|cursor| votes::is_vote_cursor(**cursor));
     table + &hint_at_votes(&left_out.map(CursorId::name).collect())

@@ -76,7 +76,7 @@ fn the_list_has_a_row_for_each_replica_and_points_to_a_function_that_hangs() {
     }
     let rows = list(&cluster, "");
     let names: Vec<_> = rows.lines().filter_map(|row| row.rsplit("  ").next()).collect();
-    assert_eq!(names, ["cursor", "a", "b (stopped)", "(--votes also shows votes.a)"]);
+    assert_eq!(names, ["cursor", "a", "b (stopped or overruled)", "(--votes also shows votes.a)"]);
     assert_eq!(list(&cluster, "--votes").lines().count(), 1 + 4);
     assert_eq!(list(&cluster, "--json").lines().count(), 4);
 

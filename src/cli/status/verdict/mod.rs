@@ -146,8 +146,9 @@ impl Verdict {
         let slow = |server: &Report| slowness(server.id?, servers);
         if let Some(careful) = trouble::careful(servers) {
             let line = format!(
-                "orders, but no server may be stopped now: server {careful} does not find all others up to date; wait a moment, \
-                 and if this lasts, use `ordain top` to find the one that is behind"
+                "orders, but no server may be stopped now: server {careful} does not find all others up to date; \
+                 another server is behind, or was lately silent. Wait a moment. If this lasts or recurs, the log of \
+                 server {careful} names a silent one, and `ordain top` shows one that is behind"
             );
             return Self { status: Status::No, line };
         }
