@@ -298,8 +298,10 @@ pub enum Fix {
     AwaitArchivesAtGap,
     /// A client that keeps its order finds out at once which of its retries have expired.
     AskAboutFollowers,
-    /// A reader that has followed a growing hole for a second skips to the ledger.
+    /// A server copies the ledger's oldest transactions for a reader that follows a growing hole.
     EndChase,
+    /// A reader skips a growing hole only as far as the peers have confirmed it.
+    ConfirmEndOfHole,
     /// An older peer is not told "full" of an archive whose files may reach further.
     HideFullFromOlder,
     /// A server that cannot hear a peer's fetches does not report its archive to that peer.
@@ -320,6 +322,12 @@ pub enum Fix {
     DeleteWhileAside,
     /// An archive deletes a file that it cannot read only when that is the oldest.
     DeleteInTurn,
+    /// An archive does not keep a fetched file that it cannot read back.
+    ScrapUnreadableFetch,
+    /// It then fetches less and less often.
+    PauseUnreadableFetches,
+    /// It stores no third copy of what the ledger retains, if it can read neither of the other two.
+    LimitUnreadableCopies,
     /// An archive deletes for a full disk only if a quarter of its files makes the room.
     DeleteQuarterAtMost,
     /// An archive that has deleted for a full disk stores a file before it deletes more.

@@ -15,8 +15,6 @@ use ordain_os::simulated::Fix;
 use ordain_protocol::requests::barriers::Barriers;
 use ordain_types::{LocalTime, NodeId, Span, TxId};
 
-use crate::jobs::Asker;
-
 const SUSPICIONS: usize = 64;
 /// A reader waits so long for the peers. After that it is sent elsewhere, and gets the answer when it comes back.
 const WAIT_MAX: Span = Span::millis(50);
@@ -24,9 +22,6 @@ const WAIT_MAX: Span = Span::millis(50);
 const KEPT_FOR: Span = Span::secs(10);
 /// It then serves that reader for so long. The reply may be lost, and a sequence may have many holes.
 const SERVES_FOR: Span = Span::secs(1);
-/// For so long, a reader follows the confirmed end of a hole that keeps growing. It would never reach the ledger that
-/// way. So it then skips the whole hole, whose latest numbers a full archive may just have stored.
-const CHASE_MAX: Span = Span::secs(1);
 /// The `peers_seen` of a server that hears no other archive.
 const NO_PEER: u64 = u64::MAX;
 
@@ -45,7 +40,6 @@ pub enum Sought {
 #[derive(Clone, Copy, Debug)]
 pub struct Suspicion {
     pub reader: SocketAddr,
-    pub asker: Asker,
     pub sought: Sought,
     pub asked: u64,
     /// The numbers before this one had left the ledger.
@@ -82,8 +76,6 @@ enum Stage {
 struct Case {
     first: Suspicion,
     stage: Stage,
-    /// Since when its reader has gone from the end of one confirmation to the next.
-    chased_since: LocalTime,
 }
 
 impl Case {
@@ -109,12 +101,11 @@ impl Case {
         match &mut self.stage {
             Stage::Confirmed { entries, until } if *entries <= new.peers_seen => {
                 *until = (*until).min(new.at.plus(SERVES_FOR));
-                let has_chased = new.at.since(self.chased_since) >= CHASE_MAX && self.chased_since < self.first.at;
-                let mut ends_chase = has_chased && new.asker == Asker::Reader;
-                if Fix::EndChase.is_undone() {
-                    ends_chase = false;
+                if Fix::ConfirmEndOfHole.is_undone() {
+                    return Confirmation::GoneBefore(new.before);
                 }
-                Confirmation::GoneBefore(if ends_chase { new.before } else { self.first.before })
+                // Later numbers were still in the ledger, and a full archive may have stored them since its report.
+                Confirmation::GoneBefore(self.first.before)
             }
             _ if new.at.since(self.first.at) < WAIT_MAX => Confirmation::Awaited,
             _ => Confirmation::Missing,
@@ -142,11 +133,11 @@ impl Suspicions {
         if new.peers_seen == NO_PEER {
             return Confirmation::GoneBefore(new.before);
         }
-        let fresh = Case { first: new, stage: Stage::NeedsBarrier, chased_since: new.at };
+        let fresh = Case { first: new, stage: Stage::NeedsBarrier };
         match self.cases.iter_mut().flatten().find(|case| case.is_about(&new)) {
             Some(case) if case.is_over(new.at) => *case = fresh,
             Some(case) if new.asked < case.first.before => return case.judge(&new),
-            Some(case) if case.is_confirmed() => *case = Case { chased_since: case.chased_since, ..fresh },
+            Some(case) if case.is_confirmed() => *case = fresh,
             // If a waiting case were replaced, none might last until it is confirmed.
             Some(_) => return Confirmation::Missing,
             None => {
@@ -157,6 +148,13 @@ impl Suspicions {
         self.has_waiting = true;
         self.has_new = true;
         Confirmation::Awaited
+    }
+
+    /// Whether the reader has skipped all that was confirmed, only to find that the hole has grown meanwhile.
+    #[must_use]
+    pub fn has_hole_grown(&self, new: &Suspicion) -> bool {
+        let case = self.cases.iter().flatten().find(|case| case.is_about(new));
+        case.is_some_and(|case| case.is_confirmed() && new.asked >= case.first.before)
     }
 
     /// An empty place, or else that of the confirmation which ends first.
@@ -242,15 +240,7 @@ mod tests {
 
     fn suspicion(port: u16, asked: u64, before: u64, peers_seen: u64, ms: u64) -> Suspicion {
         let reader = SocketAddr::from(([127, 0, 0, 1], port));
-        Suspicion {
-            reader,
-            asker: Asker::Reader,
-            sought: Sought::Sequence(None),
-            asked,
-            before,
-            peers_seen,
-            at: at(ms),
-        }
+        Suspicion { reader, sought: Sought::Sequence(None), asked, before, peers_seen, at: at(ms) }
     }
 
     /// All waiting cases are confirmed by reports that have seen so many entries.
@@ -281,15 +271,15 @@ mod tests {
     }
 
     #[test]
-    fn only_a_reader_without_a_cursor_skips_what_is_not_confirmed_and_only_after_a_chase() {
-        for (asker, after_chase) in [(Asker::Reader, 35), (Asker::Cursor, 30)] {
-            let mut suspicions = Suspicions::default();
-            for (ms, asked, before, expected) in [(0, 5, 10, 10), (600, 10, 20, 20), (1_200, 20, 30, after_chase)] {
-                assert_eq!(suspicions.confirm(Suspicion { asker, ..suspicion(1, asked, before, 0, ms) }), Awaited);
-                report(&mut suspicions, before, ms);
-                let repeat = Suspicion { asker, ..suspicion(1, asked, before + 5, before, ms) };
-                assert_eq!(suspicions.confirm(repeat), GoneBefore(expected), "{asker:?} at {ms} ms");
-            }
+    fn a_growing_hole_is_skipped_only_as_far_as_it_is_confirmed() {
+        let mut suspicions = Suspicions::default();
+        for (ms, asked, before, has_grown) in [(0, 5, 10, false), (600, 10, 20, true), (1_200, 20, 30, true)] {
+            let first = suspicion(1, asked, before, 0, ms);
+            assert_eq!(suspicions.has_hole_grown(&first), has_grown);
+            assert_eq!(suspicions.confirm(first), Awaited);
+            assert!(!suspicions.has_hole_grown(&first));
+            report(&mut suspicions, before, ms);
+            assert_eq!(suspicions.confirm(suspicion(1, asked, before + 5, before, ms)), GoneBefore(before));
         }
     }
 

@@ -22,8 +22,6 @@ use crate::writer::Writer;
 const RETRY_AFTER: Span = Span::secs(1);
 /// A time that has always passed.
 const AT_ONCE: LocalTime = LocalTime::new(0);
-/// The longest pause before a file that has failed is read again.
-const READ_PAUSE_MAX: Span = Span::secs(60);
 /// How often the log repeats trouble that lasts.
 pub(super) const NOTE_EVERY: Span = Span::secs(60);
 
@@ -54,11 +52,7 @@ impl<F: Files> Store<F> {
         let now = self.view.now;
         self.withdraw(name, Standing::Unreadable);
         let spare = self.history.spares.get(&name).expect("it was just withdrawn");
-        let since = spare.failure.map_or(now, |failure| failure.since);
-        // Each pause is an eighth of the time since the first failure, so retries thin out, yet add little to an
-        // outage.
-        let retry_at = now.plus(Span::new(now.since(since).get() / 8).min(READ_PAUSE_MAX));
-        self.history.spares.put(Spare { failure: Some(Failure { what, since, retry_at }), ..spare });
+        self.history.spares.put(Spare { failure: Some(Failure::after(spare.failure, what, now)), ..spare });
 
         if cause.kind() == io::ErrorKind::NotFound && spare.failure.is_none() {
             // Other files may have gone with it. If it is still listed, it is a link that leads nowhere.
@@ -68,6 +62,32 @@ impl<F: Files> Store<F> {
             let fix = if what == Failed::Medium { "Check the disk" } else { "Check its type, owner and mode" };
             self.log.notes.push(format!("{name} cannot be read or deleted: {cause}. It is tried again. {fix}"));
         }
+    }
+
+    /// Gives up a fetched file that cannot be read back, and puts the next fetch off (R-REREAD).
+    ///
+    /// As a spare it would fill no hole. So its numbers would be fetched again and again, and the copies would push
+    /// the oldest files out of the archive, although no peer may have those.
+    pub(super) fn drop_unreadable_fetch(&mut self, name: Name, cause: &io::Error) -> Result<(), Trouble> {
+        let now = self.view.now;
+        self.pause_fetches(cause);
+        if let Some(fetch) = self.history.fetch.take() {
+            self.history.peers.postpone(&fetch.question);
+        }
+        if now >= self.log.unreadable_at {
+            self.log.unreadable_at = now.plus(NOTE_EVERY);
+            self.log.notes.push(format!(
+                "a file that it has just fetched cannot be read: {cause}. The fetch is tried again. Check the disk, and \
+                 the owner and mode of new files"
+            ));
+        }
+        self.scrap(name)
+    }
+
+    /// Puts the next fetch off, because a read of this archive's files has ended the last one.
+    pub(super) fn pause_fetches(&mut self, cause: &io::Error) {
+        let failure = Failure::after(self.history.failed_fetches, Failed::of_read(cause), self.view.now);
+        self.history.failed_fetches = Some(failure);
     }
 
     /// Gives up the head after an error of the disk, and sets the time of the next attempt.

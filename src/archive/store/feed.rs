@@ -110,7 +110,8 @@ impl<F: Files> Store<F> {
         }
         let feed_id = self.feed_id;
         let stores_from = self.history.feed.stores_from.max(self.history.expired_through + 1);
-        if self.write(Source::Feed, batch, records, &(stores_from..=last).into())? == Written::NoRoom {
+        let wanted = Numbers::from(stores_from..=last).without(&self.stored_in_vain());
+        if self.write(Source::Feed, batch, records, &wanted)? == Written::NoRoom {
             self.history.writing = Writing::Full;
             return Ok(());
         }
@@ -127,6 +128,18 @@ impl<F: Files> Store<F> {
             self.log.notes.push("it works again".to_owned());
         }
         Ok(())
+    }
+
+    /// R-REREAD: the numbers that the feed has passed before, and that two unreadable files have.
+    ///
+    /// The feed begins again whenever a file in use cannot be read. If no file can, it would write the same
+    /// transactions again and again, and those copies would push the oldest files out of the archive.
+    fn stored_in_vain(&self) -> Numbers {
+        if Fix::LimitUnreadableCopies.is_undone() {
+            return Numbers::default();
+        }
+        // The end of an open file may be a guess, which must not keep new transactions from being stored.
+        self.history.spares.unreadable_twice().within(1..=self.history.feed.through)
     }
 
     /// Has later files name the first transaction that was ordered after the load. The first that was stored may be older,

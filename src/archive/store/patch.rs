@@ -141,8 +141,13 @@ impl<F: Files> Store<F> {
         }
         let purposes =
             if is_turn_of_search { [Purpose::Search, Purpose::Store] } else { [Purpose::Store, Purpose::Search] };
+        let mut is_storing_paused = self.history.failed_fetches.is_some_and(|failure| self.view.now < failure.retry_at);
+        if Fix::PauseUnreadableFetches.is_undone() {
+            is_storing_paused = false;
+        }
         for purpose in purposes {
             let question = match purpose {
+                Purpose::Store if is_storing_paused => None,
                 Purpose::Store => self.history.peers.next_question(&missing, most),
                 Purpose::Search => self.history.peers.any_question(&to_search, &mut self.random),
             };
@@ -161,7 +166,10 @@ impl<F: Files> Store<F> {
         let is_answered = next > *question.numbers.end();
         let lacked = Numbers::from(question.numbers.clone()).without(&received);
         match purpose {
-            Purpose::Store if is_answered => history.peers.note_answer(&question, &lacked),
+            Purpose::Store if is_answered => {
+                history.failed_fetches = None;
+                history.peers.note_answer(&question, &lacked);
+            }
             Purpose::Store => history.peers.postpone(&question),
             Purpose::Search if is_answered => history.peers.note_lack(&question, &lacked),
             Purpose::Search => history.inquiries.pause(self.view.now),
@@ -172,7 +180,11 @@ impl<F: Files> Store<F> {
     /// Compares a peer's batch with this history. Then searches it, or stores what was asked for and is new.
     fn append_fetched(&mut self, batch: &mut Batch) -> Result<(), Trouble> {
         let records = batch.records();
-        let received = self.compare_batch(batch, &records)?;
+        let compared = self.compare_batch(batch, &records);
+        if let Err(Trouble::Unreadable(_, cause)) = &compared {
+            self.pause_fetches(cause);
+        }
+        let received = compared?;
         // A dispute has ended the fetch.
         let Some(fetch) = &mut self.history.fetch else { return Ok(()) };
         let wanted = received.within(fetch.question.numbers.clone()).without(&fetch.received);

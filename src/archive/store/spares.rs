@@ -3,13 +3,16 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use ordain_types::{LocalTime, Timestamp};
+use ordain_types::{LocalTime, Span, Timestamp};
 use ordain_wire::transaction::TRANSACTION_HEAD_LEN;
 
 use crate::chain::Fork;
 use crate::format::CHECK_LEN;
 use crate::name::Name;
 use crate::numbers::Numbers;
+
+/// The longest pause before a read that has failed is tried again.
+const READ_PAUSE_MAX: Span = Span::secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Standing {
@@ -58,6 +61,17 @@ pub(super) struct Failure {
     pub(super) what: Failed,
     pub(super) since: LocalTime,
     pub(super) retry_at: LocalTime,
+}
+
+impl Failure {
+    /// Adds one more failed attempt to the `earlier` ones.
+    pub(super) fn after(earlier: Option<Self>, what: Failed, now: LocalTime) -> Self {
+        let since = earlier.map_or(now, |failure| failure.since);
+        // Each pause is an eighth of the time since the first failure, so retries thin out, yet add little to an
+        // outage.
+        let retry_at = now.plus(Span::new(now.since(since).get() / 8).min(READ_PAUSE_MAX));
+        Self { what, since, retry_at }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -137,6 +151,18 @@ impl Spares {
         for spare in self.0.values_mut().filter(|spare| is_due(spare.standing)) {
             spare.standing = Standing::Unjudged;
         }
+    }
+
+    /// The numbers that at least two spares may have, neither of which can be read.
+    pub(super) fn unreadable_twice(&self) -> Numbers {
+        let mut twice = Numbers::default();
+        let mut covered_through = 0;
+        // The spares come by their first numbers, so an earlier one that reaches into this one covers its beginning.
+        for spare in self.iter().filter(|spare| spare.has_failed(Failed::Access) || spare.has_failed(Failed::Medium)) {
+            twice.insert(spare.name.first..=spare.last.min(covered_through));
+            covered_through = covered_through.max(spare.last);
+        }
+        twice
     }
 
     /// The numbers of this history that spares may still yield.

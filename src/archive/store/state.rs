@@ -10,7 +10,7 @@ use super::in_use::{FilesInUse, Index};
 use super::inquiries::Inquiries;
 use super::peers::{Peers, Question};
 use super::roster::Roster;
-use super::spares::{Doubts, Spares};
+use super::spares::{Doubts, Failure, Spares};
 use crate::chain::{Mark, Origin};
 use crate::files::{FailedRead, Fault, Files};
 use crate::holdings::{Extent, Survey};
@@ -168,6 +168,8 @@ pub(super) struct History {
     pub(super) fetch: Option<Fetch>,
     /// The last transactions that a peer has sent for a hole have found no room.
     pub(super) is_short: bool,
+    /// The last fetches have ended because files could not be read here.
+    pub(super) failed_fetches: Option<Failure>,
     /// That of the fetch which has begun last.
     pub(super) last_purpose: Option<Purpose>,
     /// The settings have asked to delete all up to this number.

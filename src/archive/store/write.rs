@@ -5,6 +5,7 @@
 //! **Terms.** A *spare* is a file that is not in use. The *head* is the open file for the ledger's transactions. The
 //! *feed* is their source.
 
+use ordain_os::simulated::Fix;
 use ordain_types::Timestamp;
 
 use super::in_use::{FileInUse, Index};
@@ -22,6 +23,8 @@ use crate::writer::Writer;
 pub(super) enum Written {
     All,
     NoRoom,
+    /// The rest is not wanted any more.
+    Abandoned,
 }
 
 impl<F: Files> Store<F> {
@@ -59,6 +62,10 @@ impl<F: Files> Store<F> {
             if next < past_range {
                 // The file is full, or the next number does not follow its last.
                 self.close_file(source)?;
+                if source == Source::Peer && self.history.fetch.is_none() {
+                    // The file was given up, and the fetch with it.
+                    return Ok(Written::Abandoned);
+                }
             }
         }
         if let Some(last) = records.last() {
@@ -211,7 +218,16 @@ impl<F: Files> Store<F> {
         // List the file as a spare (known, but not in use) first, so that it stays one if `judge_fetched` fails.
         self.history.spares.put(Spare::new(name, size, Standing::Unjudged));
         if source == Source::Peer {
-            if let Fit::Forked(fork) = self.judge_fetched(name)? {
+            let fit = match self.judge_fetched(name) {
+                Err(Trouble::Unreadable(failed, cause)) if failed == name => {
+                    if Fix::ScrapUnreadableFetch.is_undone() {
+                        return Err(Trouble::Unreadable(name, cause));
+                    }
+                    return self.drop_unreadable_fetch(name, &cause);
+                }
+                judged => judged?,
+            };
+            if let Fit::Forked(fork) = fit {
                 self.refuse_fetch(fork);
                 return self.scrap(name);
             }

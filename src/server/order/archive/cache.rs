@@ -2,6 +2,8 @@
 //!
 //! **Limits**: [`Buffers::count`] chunks. Readers wait while half of them are being read. A first read is short, and
 //! each read ahead is twice as long. The searches of late retries have [`SEARCH_CHUNKS`] small ones of their own.
+//! **Growing holes.** If all archives are full, the ledger drops more transactions while the peers confirm a hole. Its
+//! reader would never get a transaction, so the ledger's oldest ones are copied into a chunk beforehand.
 //! **Not here**: what a reader is told of a transaction that is not found (`ordain_archive::rules::miss`).
 //!
 //! **Terms.** A *slot* holds one *chunk*, the result of one read. A *suspicion* is a finding of "gone" that the peers
@@ -269,7 +271,9 @@ impl Cache {
             // A peer has an archive, or has yet to say whether it has one.
             Access::NotHere | Access::Unheard => return Err(self.refuse_read()),
         }
-        let index = match self.slots.iter().position(|slot| slot.has(position)) {
+        // A peer would take a copy from the ledger for part of this archive, and send its own readers here.
+        let may_serve = |slot: &Slot| slot.has(position) && !(asker == Asker::Peer && slot.is_from_ledger);
+        let index = match self.slots.iter().position(may_serve) {
             Some(index) => index,
             None => self.find_or_queue_read(self.ask_for(ledger, position, asker, FIRST_READ))?,
         };
@@ -314,7 +318,9 @@ impl Cache {
     ) -> Result<Lack, Unread> {
         let Position { participant, number: asked } = position;
         let slot = &self.slots[index];
-        let Chunk { found, ask, .. } = slot.loaded().expect("it has answered");
+        let Chunk { found, ask, .. } = *slot.loaded().expect("it has answered");
+        // Where the ledger begins now, which may be later than when the read was sent.
+        let in_ledger = position.first_for(ask.asker, ledger);
         // `resumes` is the first number after `asked` that may exist. The read says nothing of what has left the ledger
         // since it was sent, so that is at most where the ledger began then.
         let mut resumes = slot.ledger_first_at_send;
@@ -325,12 +331,17 @@ impl Cache {
         let mut presence = found.presence;
         if let (Presence::Gone, Recipient::Client(reader, asker)) = (presence, recipient) {
             let sought = Sought::Sequence(participant);
-            let before = slot.ledger_first_at_send;
             let peers_seen = found.peers_seen;
-            match self.suspicions.confirm(Suspicion { reader, asker, sought, asked, before, peers_seen, at: self.now })
-            {
+            let suspicion = Suspicion { reader, sought, asked, before: in_ledger, peers_seen, at: self.now };
+            let has_hole_grown = self.suspicions.has_hole_grown(&suspicion);
+            match self.suspicions.confirm(suspicion) {
                 Confirmation::GoneBefore(confirmed) => resumes = resumes.min(confirmed),
-                Confirmation::Awaited => return Err(Unread::Pending),
+                Confirmation::Awaited => {
+                    if has_hole_grown {
+                        self.copy_from_ledger(ledger, Position { participant, number: in_ledger }, asker);
+                    }
+                    return Err(Unread::Pending);
+                }
                 Confirmation::Missing => presence = Presence::Unknown,
             }
         }
@@ -340,10 +351,28 @@ impl Cache {
             resumes,
             // An empty chunk has no first number.
             in_chunk: (found.from < found.next).then_some(found.from),
-            // Where the ledger begins now, which may be later than when the read was sent.
-            in_ledger: position.first_for(ask.asker, ledger),
+            in_ledger,
             needed_from: ledger.slowest(participant).map(|cursor| cursor.acked.get() + 1),
         })
+    }
+
+    /// Keeps the ledger's transactions from `position` on for a reader that will be told to go on there. If no slot is
+    /// free, this is tried again when the reader finds that the hole has grown once more.
+    #[cold]
+    fn copy_from_ledger(&mut self, ledger: &Ledger, position: Position, asker: Asker) {
+        if Fix::EndChase.is_undone() {
+            return;
+        }
+        let now = self.now;
+        if now < self.kept_for_peer_until || self.slots.iter().any(|slot| slot.has(position)) {
+            return;
+        }
+        let ask = self.ask_for(ledger, position, asker, self.chunk_bytes);
+        let slots = self.slots[..self.reader_slots].iter_mut();
+        let reusable = slots.filter_map(|slot| Some((slot.cost_of_reuse(Purpose::Awaited, now)?, slot)));
+        if let Some((_, slot)) = reusable.min_by_key(|(cost, _)| *cost) {
+            slot.copy_from_ledger(ledger, position, ask, now);
+        }
     }
 
     /// Searches the archive for an id's first place after the number `after`, or without one for its last place.
@@ -371,8 +400,7 @@ impl Cache {
             Presence::Held if chunk.bytes.is_empty() => return Ok(Search::Absent { through }),
             Presence::Held => return Ok(Search::Found(&chunk.bytes)),
             Presence::Gone => {
-                let asker = Asker::Reader;
-                self.suspicions.confirm(Suspicion { reader, asker, sought, asked, before, peers_seen, at: self.now })
+                self.suspicions.confirm(Suspicion { reader, sought, asked, before, peers_seen, at: self.now })
             }
             Presence::Unknown => Confirmation::Missing,
         };

@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-use ordain_archive::{Ask, Asker, Chunk};
+use ordain_archive::holdings::Presence;
+use ordain_archive::{Ask, Asker, Chunk, Found};
 use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::Ledger;
 use ordain_types::{LocalTime, NodeId, OrderNo, ParticipantSeq, Span};
@@ -81,6 +82,8 @@ pub(super) struct Slot {
     pub(super) purpose: Purpose,
     /// The first number of the sequence that the ledger had when the read was sent.
     pub(super) ledger_first_at_send: u64,
+    /// Its transactions were copied from the ledger, and the archive may not have them.
+    pub(super) is_from_ledger: bool,
     first_used_at: Option<LocalTime>,
     /// When it was loaded, or a page was last served from it.
     touched_at: LocalTime,
@@ -96,6 +99,7 @@ impl Slot {
             state: State::Void,
             purpose: Purpose::Awaited,
             ledger_first_at_send: 0,
+            is_from_ledger: false,
             first_used_at: None,
             touched_at: LocalTime::default(),
             next_number: 0,
@@ -126,7 +130,38 @@ impl Slot {
         debug_assert!(self.chunk.is_some(), "the thread has the chunk");
         self.state = State::Queued(ask);
         self.purpose = purpose;
+        self.is_from_ledger = false;
         self.first_used_at = None;
+    }
+
+    /// Loads as many of the ledger's transactions as fit the chunk, from `first` on. The ledger must have that one.
+    pub(super) fn copy_from_ledger(&mut self, ledger: &Ledger, first: Position, ask: Ask, now: LocalTime) {
+        self.begin_read(ask, Purpose::Awaited);
+        let mut chunk = self.take_queued(ledger).expect("a slot that may be reused has its chunk");
+        let bytes = &mut chunk.bytes;
+        bytes.clear();
+        let mut next = first;
+        // The ledger reads one page at a time. The loop ends with the room, or with the ledger's transactions.
+        while next.first_in(ledger) == next.number {
+            let page = ledger.read(next.lookup(), usize::MAX, |transaction| {
+                let fits = transaction.len() <= bytes.capacity() - bytes.len();
+                if fits {
+                    bytes.extend_from_slice(transaction);
+                }
+                fits
+            });
+            if page.next <= next.number {
+                break;
+            }
+            next.number = page.next;
+        }
+        chunk.found = Found { presence: Presence::Held, from: first.number, next: next.number, ..Found::default() };
+        self.is_from_ledger = true;
+        self.take_back(chunk, now);
+        if next.number == first.number {
+            // An empty chunk would say that the archive lacks the number.
+            self.forget();
+        }
     }
 
     /// The chunk for the thread, if a read is queued.

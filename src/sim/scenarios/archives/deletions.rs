@@ -1,13 +1,17 @@
 //! S280. R-DELETE and R-REREAD: no single reading of a file, a disk or a clock costs a transaction.
+use std::collections::BTreeSet;
+
 use ordain_archive::Files as _;
 use ordain_os::simulated::Fix;
 use ordain_types::Span;
+use ordain_wire::archive::ArchiveMessage;
+use ordain_wire::records::Lookup;
 
-use super::cluster::{AMPLE, Cluster, OFF, SECOND, Setup};
+use super::cluster::{AMPLE, Cluster, OFF, SECOND, SHORT, Setup};
 use super::needs_fix;
-use super::users::Told;
+use super::users::{Told, open_reader};
 use crate::check::{Broken, hold};
-use crate::script::A;
+use crate::script::{A, B, C};
 use crate::world::archives::deletions::AGE;
 use crate::world::archives::disk::{Condition, Reporting};
 
@@ -56,6 +60,64 @@ fn a_file_that_cannot_be_read_waits_for_its_turn() {
         cluster.send(200);
         assert!(oldest(cluster) > Some(100));
         check_deletions(cluster)
+    });
+}
+
+/// Restarts A, which can then write files but read none. Its peers have only the newer part of its archive. Returns the
+/// numbers that it has.
+fn restart_without_reads(cluster: &mut Cluster) -> BTreeSet<u64> {
+    cluster.send(150);
+    cluster.stop(A);
+    assert_eq!([A, B, C].map(|server| cluster.archived(server).contains(&1)), [true, false, false]);
+    let archived = cluster.archived(A);
+    cluster.machines[A].disk.condition.set(Condition::FilesUnreadable);
+    cluster.start(A);
+    archived
+}
+
+/// For half an hour, A tries to replace what it cannot read, while the order hardly grows.
+fn try_to_replace_files(cluster: &mut Cluster) -> Result<(), Broken> {
+    let before = restart_without_reads(cluster);
+    cluster.send(1);
+    for _ in 0..30 {
+        cluster.machines[A].disk.skipped.update(|skipped| Span::new(skipped.get() + Span::secs(60).get()));
+        cluster.run(SECOND / 5);
+        // A search for an unknown id reads the newest file, and so takes it out of use.
+        let lookup = Lookup::Tx(cluster.new_tx());
+        cluster.call(move |connector| _ = open_reader(connector, A).page(lookup, 1, &mut Vec::new()));
+    }
+    let after = cluster.archived(A);
+    let lost: Vec<_> = before.difference(&after).collect();
+    hold!(lost.is_empty(), "R-REREAD", "A has lost {lost:?}");
+
+    cluster.machines[A].disk.repair();
+    skip(cluster, Span::secs(60));
+    let last = cluster.send(5);
+    assert!(cluster.archived(A).into_iter().eq(1..=last));
+    assert_eq!(cluster.read(A, 1), Told::Transaction);
+    check_deletions(cluster)
+}
+
+#[test]
+fn copies_that_cannot_be_read_push_no_older_files_out() {
+    for fix in [Fix::ScrapUnreadableFetch, Fix::LimitUnreadableCopies] {
+        needs_fix(fix, "has lost", Setup::of(&[Some(96 << 10), SHORT, SHORT]), try_to_replace_files);
+    }
+}
+
+#[test]
+fn an_archive_that_can_read_no_file_fetches_less_and_less_often() {
+    needs_fix(Fix::PauseUnreadableFetches, "goes on fetching", Setup::of(&[AMPLE, SHORT, SHORT]), |cluster| {
+        restart_without_reads(cluster);
+        cluster.send(1);
+        cluster.run(SECOND);
+        skip(cluster, Span::secs(600));
+        cluster.arrived.clear();
+        cluster.run(3 * SECOND);
+        let has_fetched =
+            cluster.arrived.iter().any(|datagram| matches!(datagram.for_archive(), Some(ArchiveMessage::Fetch(_))));
+        hold!(!has_fetched, "R-REREAD", "after ten minutes, A goes on fetching every few seconds");
+        Ok(())
     });
 }
 

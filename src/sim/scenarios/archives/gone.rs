@@ -1,4 +1,7 @@
 //! R-GONE: a reader is never told that a transaction is gone while an archive has it, and is told if none has.
+use std::cell::Cell;
+use std::rc::Rc;
+
 use ordain_archive::{Files as _, Memory};
 use ordain_client::{CursorOptions, QueryError, Registry, RegistryError};
 use ordain_os::simulated::Fix;
@@ -181,6 +184,48 @@ fn a_reader_that_skips_a_growing_hole_reaches_the_ledger() {
         cluster.join(&sender);
         cluster.join(&reader);
         hold!(is_done, "R-GONE", "the reader is still at the end of the hole");
+        Ok(())
+    });
+}
+
+/// C stores again just after it has confirmed the hole, and its reports of that are lost. The ledger then moves on.
+#[test]
+fn a_reader_skips_a_growing_hole_only_as_far_as_it_is_confirmed() {
+    needs_fix(Fix::ConfirmEndOfHole, "told to skip", Setup::of(&[FULL, FULL, AMPLE]), |cluster| {
+        let disk = cluster.machines[C].disk.clone();
+        disk.condition.set(Condition::Full { capacity: 0 });
+        overflow_all(cluster);
+        // The first question gets no answer in time, so its confirmation is kept for the second.
+        cluster.lose(|datagram| datagram.for_archive().is_some());
+        let has_asked = Rc::new(Cell::new(false));
+        let may_repeat = Rc::new(Cell::new(false));
+        let signals = (Rc::clone(&has_asked), Rc::clone(&may_repeat));
+        let reader = cluster.spawn(move |connector| {
+            let (has_asked, may_repeat) = signals;
+            let mut reader = open_reader(connector, A);
+            let mut page_from = |number| reader.page(Lookup::Order(OrderNo::new(number)), 1, &mut Vec::new());
+            assert!(page_from(1).is_err());
+            has_asked.set(true);
+            while !may_repeat.get() {
+                // Only time passes, since the order does not reach this number.
+                page_from(1_000).unwrap();
+            }
+            page_from(1).unwrap().from
+        });
+        cluster.run_until("the first question to fail", |_| has_asked.get());
+        cluster.heal();
+        cluster.run(200 * MS);
+        cluster.lose(|datagram| {
+            matches!(datagram.for_archive(), Some(ArchiveMessage::Report(report)) if report.health != Health::Full)
+        });
+        disk.repair();
+        cluster.run_until("C to store again", |it| !it.lost.is_empty());
+        cluster.send(PAST_RETENTION);
+        may_repeat.set(true);
+        let skipped_to = cluster.join(&reader);
+        let first = cluster.archived(C).pop_first().unwrap();
+        assert!(skipped_to > 1, "the reader has heard of the hole");
+        hold!(skipped_to <= first, "R-GONE", "a reader is told to skip to {skipped_to}, but C has {first}");
         Ok(())
     });
 }
