@@ -200,6 +200,9 @@ impl Refused {
     /// its token. The archive is searched if the transaction comes again under a new number, with the same token.
     #[doc(hidden)]
     pub const ASK_ARCHIVE: u8 = 3;
+    /// `detail` of `window_exceeded`, in reply to `Landmark::ANY_PLACE`: the request would be refused so in its turn.
+    #[doc(hidden)]
+    pub const EXPIRED: u8 = 4;
 
     /// Whether it says that the state of the instance its envelope names is lost.
     #[must_use]

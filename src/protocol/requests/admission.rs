@@ -54,6 +54,8 @@ enum LandmarkCheck {
     Fits,
     /// The ledger cannot tell before it has delivered a barrier. The request is dropped, and its retry is judged.
     AwaitsBarrier,
+    /// The request only asks whether it has expired, and it has.
+    Expired,
     Refused(Why),
 }
 
@@ -188,6 +190,10 @@ impl<W: Copy> Replica<W> {
         match self.judge_landmark(now, new, landmark) {
             LandmarkCheck::Fits => true,
             LandmarkCheck::AwaitsBarrier => false,
+            LandmarkCheck::Expired => {
+                self.refuse_as_expired(new.request.key(), waiter, out);
+                false
+            }
             LandmarkCheck::Refused(why) => {
                 self.refuse(new.request.key(), waiter, why, Some(NO_DELAY), out);
                 false
@@ -195,11 +201,20 @@ impl<W: Copy> Replica<W> {
         }
     }
 
+    /// R-RESUME: the detail shows that this server has understood the question. Older ones take it for a restore's cut.
+    #[cold]
+    fn refuse_as_expired(&mut self, key: RequestKey, waiter: W, out: &mut impl Outbox<W>) {
+        let why = Why::from(Refusal::WindowExceeded);
+        self.counters.count_refusal(why);
+        let refused = Refused::new(key, why, Some(NO_DELAY), self.flow.grant_of(key.principal));
+        out.refuse(waiter, &Refused { detail: ordain_wire::client::Refused::EXPIRED, ..refused });
+    }
+
     /// Compares a landmark with the ledger, and orders a barrier if only that can tell.
     #[inline]
     fn judge_landmark(&mut self, now: Now, new: &Submission<'_>, landmark: Landmark) -> LandmarkCheck {
         if landmark == Landmark::ANY_PLACE && new.request.request.is_in_order() {
-            return LandmarkCheck::Refused(answer_whether_expired(&self.ledger, new));
+            return answer_whether_expired(&self.ledger, new);
         }
         // A request that was first sent before a restore has a special landmark, which names only the restore's cut.
         let names_only_cut = landmark == Landmark::only_through(landmark.order);
@@ -517,7 +532,7 @@ fn has_forgotten_ids_after(ledger: &Ledger, token: Option<OrderNo>) -> bool {
 
 /// R-TURN: tells a sender that keeps its order whether a request would be refused as `window_exceeded` in its turn.
 #[cold]
-fn answer_whether_expired(ledger: &Ledger, new: &Submission<'_>) -> Why {
+fn answer_whether_expired(ledger: &Ledger, new: &Submission<'_>) -> LandmarkCheck {
     let tx = new.request.tx;
     let has_expired = if ledger.has_id(tx) {
         // The answer to a retry needs the record too.
@@ -526,7 +541,7 @@ fn answer_whether_expired(ledger: &Ledger, new: &Submission<'_>) -> Why {
     } else {
         has_forgotten_ids_after(ledger, new.since)
     };
-    if has_expired { Refusal::WindowExceeded.into() } else { Cause::OutOfTurn.into() }
+    if has_expired { LandmarkCheck::Expired } else { LandmarkCheck::Refused(Cause::OutOfTurn.into()) }
 }
 
 /// A request that was first sent before a restore gets only a place from before its `cut`.

@@ -77,8 +77,9 @@ impl Machine {
         let ends_at = now.plus(self.patience_for_questions(server));
         let flight = self.pool.get_mut(slot);
         let Some(questions) = self.order.questions.as_mut().filter(|_| flight.expiry == Expiry::Asked) else { return };
-        // A server before 0.1.5 gives a request without a place the detail "beyond the cut", which is no expiry.
-        if refused.reason == Refusal::WindowExceeded && refused.detail == 0 {
+        // A server before 0.1.5 takes the question for a retry across a restore. Its `window_exceeded` is no answer:
+        // release 0.1.2 says that without a search of its archive, which may have the place.
+        if refused.reason == Refusal::WindowExceeded && refused.detail == Refused::EXPIRED {
             flight.expiry = Expiry::Expired;
             flight.last_refusal = Some(Verdict { refusal: refused.reason, retry_after: Span::default(), detail: 0 });
         } else {
