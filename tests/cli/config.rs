@@ -82,7 +82,7 @@ fn init_over_hosts_gives_each_the_same_ports() {
 fn init_turns_the_journal_on_for_real_hosts_and_says_so() {
     for (flags, is_on) in [
         ("--servers 3", false),
-        ("--hosts 127.0.0.1,127.0.0.2,localhost", false),
+        ("--hosts localhost,127.0.0.2,127.0.0.3", false),
         ("--hosts ::1", false),
         ("--hosts 10.0.0.1,10.0.0.2,10.0.0.3", true),
         ("--hosts 10.0.0.1,10.0.0.2,10.0.0.3 --no-journal", false),
