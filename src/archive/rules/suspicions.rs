@@ -5,7 +5,7 @@
 //! is heard has reported anew.
 //! **How.** The server orders a barrier. A report that has seen this entry was made after the reader's question, and
 //! after the suspected numbers had left that peer's ledger. Every release with an archive says what it has seen.
-//! **Limits**: [`SUSPICIONS`] at once, and one for each reader and sequence. Other readers are sent elsewhere.
+//! **Limits**: `SUSPICIONS` at once, and one for each reader and sequence. Other readers are sent elsewhere.
 //!
 //! **Terms.** `peers_seen` counts entries. `asked` and `before` are numbers of transactions.
 
