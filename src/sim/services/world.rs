@@ -111,7 +111,7 @@ impl World {
         self.check()
     }
 
-    /// Starts the replicas once the servers are up. Unless they may be late, waits until each has added its cursor.
+    /// Starts the replicas once the servers are up. Unless they may be late, waits until each has started.
     pub(super) fn start_replicas(&mut self) -> Result<(), Broken> {
         self.run_until("the servers", |world| world.cluster.is_durable())?;
         let may_be_late = self.plan.has_crashes && self.plan.retention != Retention::Few;
@@ -123,7 +123,11 @@ impl World {
             let has_started = |replica: &Replica| {
                 // A replica that votes has started once it has its vote cursor. A `Released` one does not vote.
                 let cursor = votes::vote_cursor(replica.cursor).filter(|_| replica.health != Health::Released);
-                world.cluster.ledger().is_some_and(|ledger| ledger.backlog(cursor.unwrap_or(replica.cursor)).is_some())
+                let cursor = cursor.unwrap_or(replica.cursor);
+                let has_cursor = world.cluster.ledger().is_some_and(|ledger| ledger.backlog(cursor).is_some());
+                // A shard's replica cannot answer before it reads its votes. Amid a burst of calls, the servers may refuse
+                // its first reads for longer than its peers wait, since all replicas share one key's share of reading.
+                has_cursor && (replica.together.is_empty() || world.has_announced(replica.shard, replica.cursor.name()))
             };
             may_be_late || world.replicas.iter().all(has_started)
         })

@@ -279,6 +279,12 @@ impl World {
         messages.map(|message| (message.replica, message.call)).collect()
     }
 
+    /// Whether a replica has sent a message, which it does only once it has read the earlier ones.
+    pub(super) fn has_announced(&self, shard: NodeId, replica: &str) -> bool {
+        let mut messages = self.cluster.order.iter().filter_map(Message::of);
+        messages.any(|message| message.service == shard && message.replica == replica)
+    }
+
     /// How many windows a shard has sent.
     #[cfg(test)]
     pub(super) fn windows_of(&self, shard: NodeId) -> usize {
