@@ -442,15 +442,9 @@ fn the_changelog_begins_with_the_version_of_all_packages() {
         let text = fs::read_to_string(root().join(file)).unwrap();
         text.lines().find_map(|line| line.strip_prefix(start)).unwrap().trim_matches('"').to_owned()
     };
-    let version = after("Cargo.toml", "version = ");
-    assert_eq!(after("src/bindings/Cargo.toml", "version = "), version);
-    // The next release's section may come first, while its changes are being collected.
-    let (series, patch) = version.rsplit_once('.').unwrap();
-    let next = format!("{series}.{}", patch.parse::<u32>().unwrap() + 1);
-    let changelog = fs::read_to_string(root().join("docs/reference/changelog.md")).unwrap();
-    let mut sections = changelog.lines().filter_map(|line| line.strip_prefix("## ")).peekable();
-    sections.next_if_eq(&next.as_str());
-    assert_eq!(sections.next(), Some(version.as_str()));
+    for manifest in ["Cargo.toml", "src/bindings/Cargo.toml"] {
+        assert_eq!(after(manifest, "version = "), after("docs/reference/changelog.md", "## "), "{manifest}");
+    }
     for (file, start) in [
         ("Containerfile", "org.opencontainers.image.version="),
         ("kubernetes.yaml", "registry.example/ordain:"),
