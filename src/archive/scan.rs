@@ -6,7 +6,7 @@ use std::io;
 use std::ops::ControlFlow;
 
 use ordain_disk::is_media_error;
-use ordain_os::simulated::Fix;
+use ordain_types::Fix;
 use ordain_wire::transaction::TransactionView;
 
 use crate::chain::origin::Origin;

@@ -9,8 +9,7 @@
 
 use std::collections::VecDeque;
 
-use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, Span};
+use ordain_types::{LocalTime, Span, mutate};
 
 /// Twice the time between two commits of btrfs.
 const REPORT_DELAY_MAX: Span = Span::secs(60);
@@ -92,17 +91,13 @@ pub(crate) struct Space {
 
 impl Space {
     pub(crate) fn note_written(&mut self, bytes: u64, now: LocalTime) {
-        if Fix::CountUnreportedWrites.is_undone() {
-            return;
-        }
+        mutate!(CountUnreportedWrites => return);
         self.written.add(bytes, now);
     }
 
     /// A file was deleted, for whatever reason.
     pub(crate) fn note_deleted(&mut self, bytes: u64, now: LocalTime) {
-        if Fix::CountUnreportedDeletions.is_undone() {
-            return;
-        }
+        mutate!(CountUnreportedDeletions => return);
         self.deleted.add(bytes, now);
     }
 
@@ -144,10 +139,8 @@ impl Space {
         let is_overdue = self.deleted.total() < awaited && reading.at.since(self.regained_at) >= REPORT_DELAY_MAX;
         // A figure that stands still also fits a disk on which writes and deletions cancel out.
         let shows_writes = self.written.total() < noise;
-        let mut is_in_vain = is_overdue && shows_writes;
-        if Fix::GiveUpUnreportedDeletions.is_undone() {
-            is_in_vain = false;
-        }
+        let is_in_vain = is_overdue && shows_writes;
+        mutate!(GiveUpUnreportedDeletions => let is_in_vain = false);
         if is_in_vain {
             self.outcome = Outcome::InVain;
         }
@@ -175,11 +168,8 @@ impl Space {
     /// Whether so many bytes fit, and the next file would do no harm even if the deletions had freed nothing.
     pub(crate) fn fits(&self, wanted: u64) -> bool {
         let Some(reading) = self.last else { return false };
-        let mut is_safe =
-            reading.free.saturating_add_unsigned(reading.left_free / 2) >= reading.file_size.cast_signed();
-        if Fix::LimitUnreportedDeletions.is_undone() {
-            is_safe = true;
-        }
+        let is_safe = reading.free.saturating_add_unsigned(reading.left_free / 2) >= reading.file_size.cast_signed();
+        mutate!(LimitUnreportedDeletions => let is_safe = true);
         self.lacking(wanted) == 0 && is_safe
     }
 
@@ -191,9 +181,7 @@ impl Space {
     /// How much more an archive of this size may lose for its disk. All such losses together stay within a quarter of
     /// the size that it would have without them.
     pub(crate) fn loss_max(&self, archive: u64) -> u64 {
-        if Fix::AddUpLossesForDisk.is_undone() {
-            return archive / 4;
-        }
+        mutate!(AddUpLossesForDisk => return archive / 4);
         (archive.saturating_add(self.shortened_by) / 4).saturating_sub(self.shortened_by)
     }
 }

@@ -9,8 +9,7 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 use std::{fmt, io};
 
-use ordain_os::simulated::Fix;
-use ordain_types::Span;
+use ordain_types::{Span, mutate};
 use rtrb::{Consumer, Producer, RingBuffer};
 
 use crate::files::Files;
@@ -186,9 +185,7 @@ impl<F: Files> Worker<F> {
     }
 
     fn queue_for(&mut self, chunk: &Chunk) -> &mut VecDeque<Read> {
-        if Fix::QueueSearchesApart.is_undone() {
-            return &mut self.reads;
-        }
+        mutate!(QueueSearchesApart => return &mut self.reads);
         if chunk.ask.is_search() { &mut self.searches } else { &mut self.reads }
     }
 
@@ -211,9 +208,7 @@ impl<F: Files> Worker<F> {
                 None => self.give_back(Job::Read(chunk), wake),
                 walk => self.searches.push_back(Read { chunk, walk }),
             }
-            if Fix::ShareSliceOfSearches.is_undone() {
-                return;
-            }
+            mutate!(ShareSliceOfSearches => return);
         }
     }
 

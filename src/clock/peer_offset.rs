@@ -14,7 +14,7 @@
 //! on it.
 //! **Not here**: who is followed, what time it is (`machine`).
 
-use ordain_types::{Reading, Span};
+use ordain_types::{Reading, Span, mutate};
 
 use super::line::BILLION;
 use super::mutations::{Mutation, OmittedTerm};
@@ -61,9 +61,7 @@ impl Drift {
 
     /// How far two oscillators can drift apart within `span`.
     pub(super) fn over(self, span: Span) -> i64 {
-        if self.mutation.is(OmittedTerm::NoDrift) {
-            return 0;
-        }
+        mutate!(OmittedTerm::NoDrift in self.mutation => return 0);
         let drifted = u128::from(span.get()) * u128::from(self.pair_ppb.unsigned_abs()) / BILLION.unsigned_abs();
         i64::try_from(drifted).unwrap_or(i64::MAX).saturating_add(1)
     }

@@ -9,7 +9,7 @@
 //! speed until cluster time has caught up (R-PACE). It needs evidence, since a reset clock is behind too.
 //! **Not here**: which time a majority's clocks show (`wall_clocks`).
 
-use ordain_types::{Span, Timestamp};
+use ordain_types::{Span, Timestamp, mutate};
 
 use crate::mutations::{Mutation, OmittedTerm};
 use crate::wall_clocks::WallClocks;
@@ -45,18 +45,14 @@ pub(super) fn judge(
     patience: Patience,
     mutation: Mutation,
 ) -> Start {
-    let mut is_trusted = clocks.trusted_one_shows(wall_time);
-    if mutation.is(OmittedTerm::BootDoubt) {
-        is_trusted = true;
-    }
+    let is_trusted = clocks.trusted_one_shows(wall_time);
+    mutate!(OmittedTerm::BootDoubt in mutation => let is_trusted = true);
     if is_trusted {
         // An older release cannot slow its timestamps down. It is recognised by not telling whether it trusts its
         // clock.
         let may_go_back = clocks.majority_agrees() && clocks.all_tell_trust();
-        let mut goes_back = may_go_back && last_ordered.since(wall_time) > SMALL_LEAD;
-        if mutation.is(OmittedTerm::WayBack) {
-            goes_back = false;
-        }
+        let goes_back = may_go_back && last_ordered.since(wall_time) > SMALL_LEAD;
+        mutate!(OmittedTerm::WayBack in mutation => let goes_back = false);
         return Start::At(if goes_back { wall_time } else { wall_time.max(last_ordered) });
     }
     // No trusted clock shows that time. A wait is worthwhile only for a large step, and if a clock may yet be set.

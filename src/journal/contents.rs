@@ -1,9 +1,8 @@
 //! Sums up the records of a journal, without replaying them.
 
-use ordain_os::simulated::Fix;
 use ordain_protocol::configuration::Configuration;
 use ordain_protocol::journal::record::{Kind, Record};
-use ordain_types::{Epoch, Instance, OrderNo, Timestamp};
+use ordain_types::{Epoch, Instance, OrderNo, Timestamp, mutate};
 use ordain_wire::frame::FrameView;
 use ordain_wire::snapshot::{Row, rows};
 
@@ -47,10 +46,8 @@ impl Contents {
                 let Ok(frame) = FrameView::again(body) else { return };
                 self.entries += u64::from(frame.count());
                 // A backup can end within a frame, and only the frame's last entry shows that the journal has more.
-                let mut newest_ts = frame.last_ts();
-                if Fix::CountWholeLastFrame.is_undone() {
-                    newest_ts = frame.first_ts();
-                }
+                let newest_ts = frame.last_ts();
+                mutate!(CountWholeLastFrame => let newest_ts = frame.first_ts());
                 self.max_ts = self.max_ts.max(newest_ts);
             }
             Kind::Delivered => {
@@ -94,6 +91,7 @@ pub(super) fn split_head(body: &[u8]) -> (&[u8], &[u8]) {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::Fix;
     use ordain_types::{FrameNo, Mutated, Participants, Principal, RequestNo, SessionId, StreamId, TxId};
     use ordain_wire::builder::FrameBuilder;
     use ordain_wire::frame::EntryView;

@@ -9,13 +9,12 @@
 //! A reader of an instance that the ledger does not list goes on if the ledger has its landmark, at or before the
 //! latest cut.
 
-use ordain_types::{Cut, Instance, NodeId, OrderNo, ParticipantSeq, TxId};
+use ordain_types::{Cut, Instance, NodeId, OrderNo, ParticipantSeq, TxId, mutate};
 use ordain_wire::history::{Ancestry, CUTS_MAX, Fit, History, Landmark};
 use ordain_wire::records::Lookup;
 use ordain_wire::transaction::TransactionView;
 
 use super::state::Ledger;
-use ordain_types::RemovedRule;
 
 /// The last transaction that a reader has seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,9 +93,7 @@ impl Ledger {
     /// How a landmark fits the remembered ids.
     #[must_use]
     pub fn fit(&self, landmark: Landmark) -> Fit {
-        if self.data.backlogs.mutation.is(RemovedRule::IgnoreLandmarks) {
-            return Fit::Held;
-        }
+        mutate!(IgnoreLandmarks in self.data.backlogs.mutation => return Fit::Held);
         if landmark == Landmark::NONE {
             return Fit::Held;
         }
@@ -115,9 +112,7 @@ impl Ledger {
     /// read.
     #[must_use]
     pub fn fit_of_reader(&self, participant: Option<NodeId>, seen: Seen, cut: Option<Cut>) -> Fit {
-        if self.data.backlogs.mutation.is(RemovedRule::IgnoreLandmarks) {
-            return Fit::Held;
-        }
+        mutate!(IgnoreLandmarks in self.data.backlogs.mutation => return Fit::Held);
         if cut.is_some_and(|cut| !self.is_reader_within(participant, seen, cut)) {
             return Fit::BeyondCut;
         }

@@ -5,13 +5,12 @@
 //! **Why no larger window.** Within a chain, all requests below the highest have a place, which their ids find.
 //! **Not here**: keeping hopeless requests out of the order (`requests::admission`), and sending them again (the client).
 
-use ordain_types::{OrderNo, Participants, Principal, RequestNo, SessionId, TxId};
+use ordain_types::{OrderNo, Participants, Principal, RequestNo, SessionId, TxId, mutate};
 use ordain_wire::Features;
 
 use super::sessions::RequestOutcome;
 use super::state::Ledger;
 use super::state::verdict::InSession;
-use ordain_types::RemovedRule;
 
 impl Ledger {
     /// Whether R-TURN applies to a request. It does not while older builds may take part, since those ignore it.
@@ -23,9 +22,7 @@ impl Ledger {
     /// Whether a request that is new to its session must be refused.
     #[inline(always)]
     pub(super) fn is_out_of_turn(&self, row: u32, request: RequestNo) -> bool {
-        if self.data.backlogs.mutation.is(RemovedRule::IgnoreTurn) {
-            return false;
-        }
+        mutate!(IgnoreTurn in self.data.backlogs.mutation => return false);
         self.keeps_order_of(request) && request.predecessor().is_some_and(|before| !self.is_answered(row, before))
     }
 

@@ -31,9 +31,8 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use ordain_clock::mutations::OmittedTerm;
-use ordain_os::simulated::Fix;
 use ordain_protocol::mutations::{Mutation, RemovedRule};
-use ordain_types::Mutated;
+use ordain_types::{Fix, Mutated};
 
 use super::world::World;
 use super::world::disasters::Disasters;

@@ -10,15 +10,19 @@
 //! | `server_set` | sets of servers, and the size of a majority |
 //! | `shell` | quoting for the commands that messages offer |
 //! | `round_trip`, `prefetch` | a windowed minimum; a cache hint |
-//! | `mutation`, `removed_rule` | the hook for mutation tests; the rules of the protocol and the ledger that they remove |
+//! | `mutation` | the macro `mutate!`, which plants a deliberate bug for the tests to catch |
+//! | `removed_rule`, `fix` | the list of those bugs: in the protocol and the ledger, and everywhere else |
 //!
 //! **Budget**: 260 instructions an entry for numbers, ids and lists of participants (`bench/budget.rs`).
 #![cfg_attr(not(test), no_std)]
 
 extern crate alloc;
+#[cfg(all(feature = "mutations", not(test)))]
+extern crate std;
 
 mod cause;
 mod cut;
+mod fix;
 mod ids;
 mod macros;
 mod mutation;
@@ -46,6 +50,8 @@ pub use cause::Cause;
 #[doc(hidden)]
 pub use compat::*;
 pub use cut::Cut;
+#[doc(hidden)]
+pub use fix::Fix;
 pub use ids::{Incarnation, Instance, Principal, ServerId, SessionId, StreamId, TxId};
 pub use mutation::Mutated;
 pub use numbers::{

@@ -3,8 +3,7 @@
 //!
 //! **Why.** A simulator that finds nothing may be looking at nothing. Each mutation below is a rule of the protocol
 //! taken away; a scenario or a run of random schedules has to notice.
-//! **Spelling.** A mutation begins the condition of an `if` or of a match arm of its own, which overrides or skips what
-//! the rule does. So no rule's condition has a mutation in it. `tests/tidy.rs` checks that.
+//! **Spelling.** A mutation is one line with [`mutate!`](crate::mutate). `tests/tidy.rs` allows no other way.
 //! **Not here**: faults of the environment (loss, crashes, clocks), which the simulator injects.
 
 /// A rule that can be removed in test builds.

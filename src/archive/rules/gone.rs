@@ -5,8 +5,7 @@
 //! defers to those that have one, and a subscriber counts it towards the majority for "gone". A participant's sequence
 //! is read across a hole only if it cannot have restarted there.
 
-use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, OrderNo, Span, majority_of};
+use ordain_types::{Fix, LocalTime, OrderNo, Span, majority_of, mutate};
 use ordain_wire::archive::{Health, Report};
 
 use crate::jobs::{Asker, Claim, PeerArchive};
@@ -126,13 +125,9 @@ fn evidence_for_reader(
     timeout: Span,
     now: LocalTime,
 ) -> Evidence {
-    if Fix::AskPeersBeforeGone.is_undone() {
-        return Evidence::Ignored;
-    }
-    let mut timeout_if_expired = PATIENCE_IF_EXPIRED;
-    if Fix::OutlastRestart.is_undone() {
-        timeout_if_expired = Span::secs(2);
-    }
+    mutate!(AskPeersBeforeGone => return Evidence::Ignored);
+    let timeout_if_expired = PATIENCE_IF_EXPIRED;
+    mutate!(OutlastRestart => let timeout_if_expired = Span::secs(2));
     let is_given_up_after =
         |silence: Span| now.since(peer.heard_at) >= silence && is_majority_without(PeerArchive::Silent, peers);
     match peer.archive {
@@ -182,10 +177,8 @@ pub(crate) fn is_any_silent(peers: &[&Witness]) -> bool {
 /// files may reach further, it is told "waiting", or it would tell readers that their transactions are gone.
 #[must_use]
 pub fn without_holding(report: Report, may_hold_through: OrderNo) -> Report {
-    let mut hides_files = report.health == Health::Full && may_hold_through > report.synced;
-    if Fix::HideFullFromOlder.is_undone() {
-        hides_files = false;
-    }
+    let hides_files = report.health == Health::Full && may_hold_through > report.synced;
+    mutate!(HideFullFromOlder => let hides_files = false);
     if hides_files { Report { health: Health::Waiting, ..report } } else { report }
 }
 

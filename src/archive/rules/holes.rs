@@ -9,8 +9,7 @@
 //! oldest order number that was still in memory then. A peer has *passed* it once its archive has seen that many
 //! entries.
 
-use ordain_os::simulated::Fix;
-use ordain_types::majority_of;
+use ordain_types::{Fix, majority_of};
 
 use super::gone::{Witness, is_any_silent, seen};
 use crate::jobs::PeerArchive;

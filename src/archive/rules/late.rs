@@ -16,7 +16,7 @@
 use ordain_protocol::ledger::{InSession, Ledger};
 use ordain_protocol::mutations::{Mutation, RemovedRule};
 use ordain_protocol::requests::in_flight::RequestKey;
-use ordain_types::{OrderNo, TxId};
+use ordain_types::{OrderNo, TxId, mutate};
 
 /// What the archive has for a retry's id, after the number up to which it was searched before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,10 +66,8 @@ impl InLedger {
         // to rule an id out. For an id that it has, it needs the record too.
         let first_judged =
             if ledger.has_id(tx) { ledger.retained_from().max(ledger.ids_from()) } else { ledger.ids_from() };
-        let mut session = ledger.in_session(key.principal, key.session, key.request);
-        if mutation.is(RemovedRule::SearchOnlyAfterToken) {
-            session = InSession::Open;
-        }
+        let session = ledger.in_session(key.principal, key.session, key.request);
+        mutate!(SearchOnlyAfterToken in mutation => let session = InSession::Open);
         Self {
             has_record: ledger.by_tx(tx).is_some(),
             least_token: OrderNo::new(first_judged.get().saturating_sub(1)),
@@ -84,9 +82,7 @@ impl InLedger {
 #[must_use]
 pub fn search_after(token: OrderNo, ledger: InLedger) -> Option<OrderNo> {
     let mutation = ledger.mutation;
-    if mutation.is(RemovedRule::SearchOnlyAfterToken) {
-        return Some(token);
-    }
+    mutate!(SearchOnlyAfterToken in mutation => return Some(token));
     // A repeat that has lost its token brings a new one, which is later than its place. So if the ledger knows a number
     // that may be that place, the search must begin before it.
     let place = match (ledger.session, ledger.number) {
@@ -123,10 +119,8 @@ pub fn judge_match(found: Match, token: Option<OrderNo>, cut: Option<OrderNo>, l
     if token.is_some_and(|token| found.order <= token) {
         return judge_match_up_to_token(found, ledger);
     }
-    let mut is_refused = ledger.session == InSession::Refused;
-    if ledger.mutation.is(RemovedRule::PlaceAfterRefusal) {
-        is_refused = false;
-    }
+    let is_refused = ledger.session == InSession::Refused;
+    mutate!(PlaceAfterRefusal in ledger.mutation => let is_refused = false);
     if is_refused {
         return Finding::AfterRefusal;
     }

@@ -1,7 +1,6 @@
 //! What all archives have last reported, this server's included, and what follows for a majority of them.
 
-use ordain_os::simulated::Fix;
-use ordain_types::{Incarnation, LocalTime, OrderNo, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
+use ordain_types::{Fix, Incarnation, LocalTime, OrderNo, SERVERS_MAX, ServerId, ServerSet, Span, majority_of, mutate};
 use ordain_wire::archive::{ArchiveRedundancy, Health, Holding, Keeping, Report};
 
 use super::gone::PATIENCE;
@@ -359,20 +358,16 @@ impl Reports {
     fn keeping_of_older(&self, report: Report) -> Keeping {
         let judged_by_own = held::keeping_of_older(report, self.own(), self.needed_from);
         let spans_need = self.own().is_some_and(|(own, _)| held::spans_need(own, self.needed_from));
-        let mut can_own_tell = spans_need && !self.is_short;
-        if Fix::JudgeOlderByOwnLack.is_undone() {
-            can_own_tell = false;
-        }
+        let can_own_tell = spans_need && !self.is_short;
+        mutate!(JudgeOlderByOwnLack => let can_own_tell = false);
         if can_own_tell {
             // The other may share any hole of this archive, since a report shows only the newest.
             return judged_by_own;
         }
         let is_covered =
             |server| self.current(server).is_some_and(|other| held::covers(report, other.report, self.needed_from));
-        let mut has_all_there_is = ServerSet::all(self.servers).into_iter().all(is_covered);
-        if Fix::CompareOlderWithPeers.is_undone() {
-            has_all_there_is = false;
-        }
+        let has_all_there_is = ServerSet::all(self.servers).into_iter().all(is_covered);
+        mutate!(CompareOlderWithPeers => let has_all_there_is = false);
         if judged_by_own == Keeping::Partial && has_all_there_is { Keeping::Whole } else { judged_by_own }
     }
 

@@ -8,8 +8,7 @@
 //! again only once an archive has kept up. Commands are ordered meanwhile. Until some archive has said what it has
 //! synced, a server that has joined takes half of retention to have been unsynced at that moment.
 
-use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, OrderNo, Span};
+use ordain_types::{LocalTime, OrderNo, Span, mutate};
 use ordain_wire::archive::{Health, STALL_MAX};
 
 use super::reports::{Progress, Reports};
@@ -46,10 +45,8 @@ impl Pace {
     /// after the number `joined_after`.
     pub fn of(reports: &Reports, joined_after: OrderNo, quarters_after: impl Fn(OrderNo) -> usize) -> Self {
         let unsynced_quarters = |synced: OrderNo| {
-            let mut is_loading = synced.get() == 0;
-            if Fix::SendWhileLoading.is_undone() {
-                is_loading = false;
-            }
+            let is_loading = synced.get() == 0;
+            mutate!(SendWhileLoading => let is_loading = false);
             if !is_loading {
                 return quarters_after(synced);
             }
@@ -116,13 +113,9 @@ impl Stall {
 
     #[must_use]
     pub fn holds_senders(&self) -> bool {
-        if Fix::WaitForOneArchive.is_undone() {
-            return false;
-        }
-        let mut limit = self.limit;
-        if Fix::LimitStall.is_undone() {
-            limit = Span::new(u64::MAX);
-        }
+        mutate!(WaitForOneArchive => return false);
+        let limit = self.limit;
+        mutate!(LimitStall => let limit = Span::new(u64::MAX));
         self.pace == Pace::Behind && self.lasted < limit
     }
 }

@@ -11,9 +11,8 @@
 
 use std::net::SocketAddr;
 
-use ordain_os::simulated::Fix;
 use ordain_protocol::requests::barriers::Barriers;
-use ordain_types::{LocalTime, NodeId, Span, TxId};
+use ordain_types::{LocalTime, NodeId, Span, TxId, mutate};
 
 const SUSPICIONS: usize = 64;
 /// A reader waits so long for the peers. After that it is sent elsewhere, and gets the answer when it comes back.
@@ -89,10 +88,8 @@ impl Case {
 
     /// Whether it is about the same question. A confirmation may be older than the question of another reader.
     fn is_about(&self, new: &Suspicion) -> bool {
-        let mut is_same_reader = self.first.reader == new.reader;
-        if Fix::ConfirmGoneForEachReader.is_undone() {
-            is_same_reader = true;
-        }
+        let is_same_reader = self.first.reader == new.reader;
+        mutate!(ConfirmGoneForEachReader => let is_same_reader = true);
         is_same_reader && self.first.sought == new.sought
     }
 
@@ -101,9 +98,7 @@ impl Case {
         match &mut self.stage {
             Stage::Confirmed { entries, until } if *entries <= new.peers_seen => {
                 *until = (*until).min(new.at.plus(SERVES_FOR));
-                if Fix::ConfirmEndOfHole.is_undone() {
-                    return Confirmation::GoneBefore(new.before);
-                }
+                mutate!(ConfirmEndOfHole => return Confirmation::GoneBefore(new.before));
                 // Later numbers were still in the ledger, and a full archive may have stored them since its report.
                 Confirmation::GoneBefore(self.first.before)
             }
@@ -191,9 +186,7 @@ impl Suspicions {
     /// Advances the cases that wait for a barrier, and returns whether any still does. `barriers` is `None` if a member
     /// is too old to read one. The peers must then have seen the entries that are `delivered` now.
     pub fn follow_barriers(&mut self, mut barriers: Option<&Barriers>, delivered: u64) -> bool {
-        if Fix::ConfirmGoneBehindBarrier.is_undone() {
-            barriers = None;
-        }
+        mutate!(ConfirmGoneBehindBarrier => barriers = None);
         self.has_new = false;
         let mut awaits_barrier = false;
         for case in self.cases.iter_mut().flatten() {

@@ -13,7 +13,7 @@ use std::io;
 use std::ops::ControlFlow;
 use std::slice;
 
-use ordain_os::simulated::Fix;
+use ordain_types::mutate;
 
 use super::deletion::Goal;
 use super::in_use::{FileInUse, Index};
@@ -277,9 +277,7 @@ impl<F: Files> Store<F> {
         let name = piece.name;
         let lacking = Numbers::from(piece.runs[0].clone()).within(1..=through).without(self.history.in_use.numbers());
         let Some(numbers) = lacking.range_of(name.first) else { return Ok(()) };
-        if Fix::LoadWithoutWrite.is_undone() {
-            return Ok(());
-        }
+        mutate!(LoadWithoutWrite => return Ok(()));
         let trouble = |fault| Trouble::of_read(name, fault);
         let mut writer = Writer::new(name, scan::first_offset(&mut self.files, name).map_err(trouble)?);
         let scanned = scan::for_each(&mut self.files, name, piece.size, &mut |bytes, transaction| {

@@ -14,8 +14,7 @@
 //! **Terms.** A *spare* is a file that is not in use. It is *surplus* if this history loses nothing with it. Other
 //! files go *in turn*: the oldest first. Numbers are order numbers.
 
-use ordain_os::simulated::Fix;
-use ordain_types::{Span, Timestamp};
+use ordain_types::{Fix, Span, Timestamp, mutate};
 
 use super::directory::COPY_STALL_MAX;
 use super::spares::{Failed, Spare, Standing};
@@ -82,9 +81,7 @@ pub(super) fn looks_old(
     if !is_old(last_ts, view.clock) || !is_old(last_ts, view.wall) {
         return false;
     }
-    if Fix::CheckModificationTime.is_undone() {
-        return true;
-    }
+    mutate!(CheckModificationTime => return true);
     modified().is_some_and(|time| is_old(time, view.wall))
 }
 
@@ -138,10 +135,8 @@ impl Evidence<'_> {
     /// The files that may go, and have looked older than `age` for long enough.
     fn for_age(self, age: Span) -> Vec<Deletion> {
         let Self { view, history } = self;
-        let mut wait = age.min(AGE_CONFIRMED_AFTER);
-        if Fix::ConfirmAge.is_undone() {
-            wait = Span::default();
-        }
+        let wait = age.min(AGE_CONFIRMED_AFTER);
+        mutate!(ConfirmAge => let wait = Span::default());
         let is_old = |name: &Name| history.old_since.get(name).is_some_and(|since| view.now.since(*since) >= wait);
         let mut chosen = self.out_of_turn(|spare| is_old(&spare.name));
         chosen.extend(self.in_turn(Reason::Age, |name, _| is_old(name)));
@@ -152,17 +147,13 @@ impl Evidence<'_> {
     fn for_disk(self, shortage: Shortage, before: u64) -> Vec<Deletion> {
         // If the last deletions have made no room, a snapshot may hold their space, and would hold that of all
         // others too.
-        let mut is_in_vain = !shortage.has_deleting_helped;
-        if Fix::DeleteForDiskOnce.is_undone() {
-            is_in_vain = false;
-        }
+        let is_in_vain = !shortage.has_deleting_helped;
+        mutate!(DeleteForDiskOnce => let is_in_vain = false);
         if is_in_vain {
             return Vec::new();
         }
         let wanted = shortage.lacking.saturating_add(shortage.margin);
-        if Fix::DeleteQuarterAtMost.is_undone() {
-            return self.enough(Reason::Disk, wanted, before, u64::MAX);
-        }
+        mutate!(DeleteQuarterAtMost => return self.enough(Reason::Disk, wanted, before, u64::MAX));
         // A disk that asks for more than a quarter of the archive, at once or little by little, is being filled by
         // another program. That would take all the rest too, and will probably give its space back.
         let chosen = self.enough(Reason::Disk, wanted, before, shortage.loss_max);

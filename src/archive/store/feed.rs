@@ -8,7 +8,7 @@
 //! *fork*, `ours` is from the ledger, `theirs` is from a file, and `shared` is the last number known to be in both.
 //! Numbers are order numbers.
 
-use ordain_os::simulated::Fix;
+use ordain_types::mutate;
 
 use super::state::{Source, Store, Trouble, Unconfirmed, Writing};
 use super::write::Written;
@@ -79,10 +79,8 @@ impl<F: Files> Store<F> {
         let first = first.order;
         let last = last.order;
         assert_eq!(last + 1 - first, records.len() as u64, "the feed skips numbers only between batches");
-        let mut fork = self.find_fork(batch, &records)?;
-        if Fix::CompareFilesWithLedger.is_undone() {
-            fork = None;
-        }
+        let fork = self.find_fork(batch, &records)?;
+        mutate!(CompareFilesWithLedger => let fork = None);
         if let Some(fork) = fork {
             self.leave_lost_branch(fork, first);
             return Ok(());
@@ -116,10 +114,8 @@ impl<F: Files> Store<F> {
             return Ok(());
         }
         // Making room may have withdrawn a file, for which the feed begins again.
-        let mut is_same_feed = self.feed_id == feed_id;
-        if Fix::FetchPassedHoles.is_undone() {
-            is_same_feed = false;
-        }
+        let is_same_feed = self.feed_id == feed_id;
+        mutate!(FetchPassedHoles => let is_same_feed = false);
         if is_same_feed {
             self.history.feed.stores_from = stores_from.max(last + 1);
         }
@@ -135,9 +131,7 @@ impl<F: Files> Store<F> {
     /// The feed begins again whenever a file in use cannot be read. If no file can, it would write the same
     /// transactions again and again, and those copies would push the oldest files out of the archive.
     fn stored_in_vain(&self) -> Numbers {
-        if Fix::LimitUnreadableCopies.is_undone() {
-            return Numbers::default();
-        }
+        mutate!(LimitUnreadableCopies => return Numbers::default());
         // The end of an open file may be a guess, which must not keep new transactions from being stored.
         self.history.spares.unreadable_twice().within(1..=self.history.feed.through)
     }

@@ -11,8 +11,7 @@
 
 use std::slice;
 
-use ordain_os::simulated::Fix;
-use ordain_types::Span;
+use ordain_types::{Span, mutate};
 
 use super::peers::Question;
 use super::spares::Standing;
@@ -135,16 +134,12 @@ impl<F: Files> Store<F> {
         let missing = self.worth_asking();
         let to_search = self.history.inquiries.wanted(self.view.now).without(self.history.in_use.numbers());
         // Readers wait for searches, and backlogs for what is stored. Either kind may never end, so they take turns.
-        let mut is_turn_of_search = self.history.last_purpose == Some(Purpose::Store);
-        if Fix::SearchInTurn.is_undone() {
-            is_turn_of_search = false;
-        }
+        let is_turn_of_search = self.history.last_purpose == Some(Purpose::Store);
+        mutate!(SearchInTurn => let is_turn_of_search = false);
         let purposes =
             if is_turn_of_search { [Purpose::Search, Purpose::Store] } else { [Purpose::Store, Purpose::Search] };
-        let mut is_storing_paused = self.history.failed_fetches.is_some_and(|failure| self.view.now < failure.retry_at);
-        if Fix::PauseUnreadableFetches.is_undone() {
-            is_storing_paused = false;
-        }
+        let is_storing_paused = self.history.failed_fetches.is_some_and(|failure| self.view.now < failure.retry_at);
+        mutate!(PauseUnreadableFetches => let is_storing_paused = false);
         for purpose in purposes {
             let question = match purpose {
                 Purpose::Store if is_storing_paused => None,

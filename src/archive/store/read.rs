@@ -11,8 +11,7 @@
 
 use std::ops::RangeInclusive;
 
-use ordain_os::simulated::Fix;
-use ordain_types::{NodeId, OrderNo, TxId};
+use ordain_types::{Fix, NodeId, OrderNo, TxId};
 use ordain_wire::archive::SequenceStart;
 use ordain_wire::records::Lookup;
 use ordain_wire::transaction::{TRANSACTION_HEAD_LEN, TransactionView};

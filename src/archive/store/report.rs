@@ -4,8 +4,7 @@
 //! *view* is what the server has last told this thread. A *survey* sorts the numbers that cursors need into held, gone
 //! and unknown. Numbers are order numbers, unless they are said to be of a sequence.
 
-use ordain_os::simulated::Fix;
-use ordain_types::{OrderNo, Timestamp};
+use ordain_types::{OrderNo, Timestamp, mutate};
 use ordain_wire::archive::{ArchiveNeed, Health, Keeping};
 
 use super::faults::NOTE_EVERY;
@@ -96,9 +95,7 @@ impl<F: Files> Store<F> {
     /// R-GONE: takes back what the peers were told this archive lacks, if a file may have some of it by now. That can be
     /// long before the file comes into use.
     fn revise_denials(&mut self, may_hold: &Numbers) {
-        if Fix::ReviseDenials.is_undone() {
-            return;
-        }
+        mutate!(ReviseDenials => return);
         if !self.history.denied.shared_with(may_hold).is_empty() {
             self.history.denied = Numbers::default();
             self.revision += 1;
@@ -142,9 +139,7 @@ impl<F: Files> Store<F> {
         let index = self.history.in_use.seek(first);
         let mut low = first;
         let mut high = self.history.in_use[index].extent.last;
-        if Fix::FindFirstNeeded.is_undone() {
-            return Ok(high);
-        }
+        mutate!(FindFirstNeeded => return Ok(high));
         self.look_into(index, |segment, _| {
             while low < high {
                 let middle = low.midpoint(high);
@@ -178,9 +173,7 @@ impl<F: Files> Store<F> {
 
     /// Updates the holes that all archives share (R-HOLE), and returns the newest.
     fn update_shared_holes(&mut self) -> Option<Hole> {
-        if Fix::ReportSharedHoles.is_undone() {
-            return None;
-        }
+        mutate!(ReportSharedHoles => return None);
         // For this asker, `gone` ignores the other archives, and so gives what this one lacks.
         let lacking = self.gone(Asker::Peer);
         let history = &mut self.history;
@@ -194,10 +187,8 @@ impl<F: Files> Store<F> {
     /// Whether this archive can count on storing what the ledger still retains, or needs it in its files already.
     fn retained(&self) -> Retained {
         // Until the feed's first transactions are stored, nothing shows that the disk takes writes.
-        let mut is_storing = self.history.writing == Writing::Working && self.history.feed.through > 0;
-        if Fix::DoubtLedgerOfStoppedArchive.is_undone() {
-            is_storing = true;
-        }
+        let is_storing = self.history.writing == Writing::Working && self.history.feed.through > 0;
+        mutate!(DoubtLedgerOfStoppedArchive => let is_storing = true);
         if is_storing { Retained::WillBeStored } else { Retained::NeededThrough(self.view.freed_seq) }
     }
 
@@ -237,10 +228,7 @@ impl<F: Files> Store<F> {
     /// Syncs the open file if it has some of the numbers in `relied_on` only in the page cache, where a power cut would
     /// lose them. Cursors need old numbers, but a slow disk may not have synced even those.
     fn sync_relied_on(&mut self, relied_on: &Numbers) -> Result<(), Trouble> {
-        // Only a mutation test skips the sync.
-        if Fix::SyncBeforeWhole.is_undone() {
-            return Ok(());
-        }
+        mutate!(SyncBeforeWhole => return Ok(()));
         let Some(head) = self.head() else { return Ok(()) };
         let first_unsynced = head.writer.name.first.max(head.writer.synced + 1);
         if relied_on.within(first_unsynced..=head.writer.last).is_empty() {

@@ -5,8 +5,7 @@
 //! **Terms.** A *spare* is a file that is not in use. The *head* is the open file for the ledger's transactions. The
 //! *feed* is their source.
 
-use ordain_os::simulated::Fix;
-use ordain_types::Timestamp;
+use ordain_types::{Timestamp, mutate};
 
 use super::in_use::{FileInUse, Index};
 use super::spares::{Spare, Standing};
@@ -220,9 +219,7 @@ impl<F: Files> Store<F> {
         if source == Source::Peer {
             let fit = match self.judge_fetched(name) {
                 Err(Trouble::Unreadable(failed, cause)) if failed == name => {
-                    if Fix::ScrapUnreadableFetch.is_undone() {
-                        return Err(Trouble::Unreadable(name, cause));
-                    }
+                    mutate!(ScrapUnreadableFetch => return Err(Trouble::Unreadable(name, cause)));
                     return self.drop_unreadable_fetch(name, &cause);
                 }
                 judged => judged?,

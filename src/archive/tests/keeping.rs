@@ -1,6 +1,5 @@
 //! When an archive says that it has all that cursors need (R-HELD).
-use ordain_os::simulated::Fix;
-use ordain_types::Mutated;
+use ordain_types::{Fix, Mutated};
 
 use super::*;
 

@@ -7,8 +7,7 @@
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use ordain_os::simulated::Fix;
-use ordain_types::{Instance, LocalTime, NodeId, OrderNo, ServerId, ServerSet, Span, majority_of};
+use ordain_types::{Instance, LocalTime, NodeId, OrderNo, ServerId, ServerSet, Span, majority_of, mutate};
 use ordain_wire::data::relay::{Asker, Relay, Subject, Verb};
 
 use super::error::OutcomeError;
@@ -91,9 +90,7 @@ impl Open {
         self.pieces.is_stale = true;
         self.unattended.remove(asked);
         self.due = now.plus(self.pause).min(self.deadline);
-        if Fix::AskAgain.is_undone() {
-            self.due = self.deadline;
-        }
+        mutate!(AskAgain => self.due = self.deadline);
         self.pause = Span::new(2 * self.pause.get()).min(pause_max);
         self.server = (self.server + 1) % servers;
     }

@@ -4,8 +4,7 @@
 //! neighbouring buckets here, so they are in the processor's cache, and dropping the oldest changes no bucket.
 //! **Invariant**: each bucket is a chain from its newest entry to older ones. It ends at the first that was overwritten.
 //! **Limits**: [`KEPT_MAX`] entries.
-use ordain_os::simulated::Fix;
-use ordain_types::OrderNo;
+use ordain_types::{OrderNo, mutate};
 use ordain_wire::history::Landmark;
 
 use super::limits::KEPT_MAX;
@@ -26,10 +25,8 @@ pub(super) struct Key {
 
 impl Key {
     pub(super) fn new(landmark: Landmark, number: u8) -> Self {
-        let mut stamp = landmark.stamp;
-        if Fix::MatchTicket.is_undone() {
-            stamp = 0;
-        }
+        let stamp = landmark.stamp;
+        mutate!(MatchTicket => let stamp = 0);
         Self { order: landmark.order, number, stamp }
     }
 

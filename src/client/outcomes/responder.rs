@@ -5,8 +5,7 @@
 //! **Limits**: [`KEPT_MAX`] each of outcomes, waiting askers, and questions for the program. Askers repeat what is dropped.
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordain_os::simulated::Fix;
-use ordain_types::{Instance, LocalTime, NodeId, OrderNo, Participants, ServerId, ServerSet, Span, Timestamp};
+use ordain_types::{Instance, LocalTime, NodeId, OrderNo, Participants, ServerId, ServerSet, Span, Timestamp, mutate};
 use ordain_wire::data::relay::{Asker, BYTES_MAX, OUTCOME_MAX, Piece, Relay, Subject, Verb};
 use ordain_wire::history::Landmark;
 
@@ -118,9 +117,7 @@ impl Responder {
     }
 
     pub(super) fn answers(&self, instance: Instance) -> bool {
-        if Fix::AnswerOwnInstance.is_undone() {
-            return true;
-        }
+        mutate!(AnswerOwnInstance => return true);
         self.instance.is_none_or(|own| own == instance)
     }
 

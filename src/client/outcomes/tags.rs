@@ -5,8 +5,7 @@
 //! **Why for each server.** One server of another instance must not void the answers that come through the others.
 //!
 //! If a reply has the id for the server's previous instance, the asker asks that server again at once.
-use ordain_os::simulated::Fix;
-use ordain_types::{Instance, SERVERS_MAX, ServerId};
+use ordain_types::{Instance, SERVERS_MAX, ServerId, mutate};
 
 #[derive(Debug, Default)]
 pub(super) struct Tags {
@@ -27,9 +26,7 @@ impl Tags {
             return;
         }
         let first = *self.first.get_or_insert(instance);
-        if Fix::TagQuestions.is_undone() {
-            return;
-        }
+        mutate!(TagQuestions => return);
         if instance != first {
             self.has_seen_restore = true;
         }
@@ -41,10 +38,7 @@ impl Tags {
     pub(super) fn note(&mut self, server: ServerId, instance: Instance) {
         // This sets `self.first`, if no instance was known yet.
         self.begin_in(instance);
-        // Only a mutation test leaves all tags at 0.
-        if Fix::TagQuestions.is_undone() {
-            return;
-        }
+        mutate!(TagQuestions => return);
         if let Some(first) = self.first
             && instance != Instance::NONE
         {

@@ -18,8 +18,7 @@
 //! wasted. So both sizes drop to the smallest as soon as a follower is lost a second time.
 //! **What the kernel knows** of a path, from its device or from ICMP, is a ceiling for both directions.
 //! **Not here**: how the server learns the size ([`ordain_wire::path`]).
-use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, Span};
+use ordain_types::{LocalTime, Span, mutate};
 use ordain_wire::PAYLOAD_MIN;
 
 use super::in_flight::InFlight;
@@ -65,10 +64,8 @@ impl SizeLimit {
     /// The size that is so many steps below the current limit.
     pub(crate) fn below(&self, full: usize, steps: u8) -> usize {
         let full = self.ceiling.map_or(full, |(ceiling, _)| full.min(ceiling));
-        let mut down = self.level + usize::from(steps);
-        if Fix::ShortenDatagrams.is_undone() {
-            down = 0;
-        }
+        let down = self.level + usize::from(steps);
+        mutate!(ShortenDatagrams => let down = 0);
         if down == 0 {
             return full;
         }

@@ -10,8 +10,7 @@
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
-use ordain_os::simulated::Fix;
-use ordain_types::OrderNo;
+use ordain_types::{Fix, OrderNo, mutate};
 
 use super::error::{Difference, ServeError};
 use super::store::{Record, StoredId};
@@ -53,10 +52,8 @@ pub(super) fn digest(record: &Record, id: Option<&StoredId>) -> Digest {
         // No result has such a length, so none is taken for a decline.
         Err(reason) => (reason.as_bytes(), !(reason.len() as u64)),
     };
-    let mut verdict = record.verdict().unwrap_or_default();
-    if Fix::CompareVerdicts.is_undone() {
-        verdict = &[];
-    }
+    let verdict = record.verdict().unwrap_or_default();
+    mutate!(CompareVerdicts => let verdict = &[]);
     let mut bytes = Vec::with_capacity(16 + result.len() + verdict.len());
     put_words(&mut bytes, &[record.order().get(), length]);
     bytes.extend(result);
@@ -135,9 +132,7 @@ impl Audit {
         let mut sum = Digest::EMPTY;
         for (call, effect) in self.unsettled.range(..count) {
             if let Effect::Rejected(Rejection::Failed { reason, .. }) = effect {
-                if Fix::StopDespiteYes.is_undone() {
-                    return Ok(());
-                }
+                mutate!(StopDespiteYes => return Ok(()));
                 return Err(ServeError::Differs { order: call.order, how: Difference::Raised(reason.clone()) });
             }
             sum = sum.plus(effect.digest().unwrap_or(Digest::EMPTY));
@@ -189,10 +184,7 @@ fn difference(own: Digest, voted: Digest, other_outputs: Difference) -> Option<D
 
 /// Fails if this replica has applied a call that a no-vote rejects.
 fn compare_with_no(call: CallNo, effect: &Effect, rejection: &Rejection) -> Result<(), ServeError> {
-    // Only a mutation test undoes a fix.
-    if Fix::StopAfterFailedCall.is_undone() {
-        return Ok(());
-    }
+    mutate!(StopAfterFailedCall => return Ok(()));
     let agrees = match effect {
         Effect::Declined(_) if Fix::FollowNoAfterDecline.is_undone() => false,
         Effect::Rejected(_) | Effect::Declined(_) => true,

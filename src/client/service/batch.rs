@@ -1,8 +1,7 @@
 //! The calls since a replica's last commit, and the ids that they may repeat (R-SERVE, R-ID-ONCE).
 use std::collections::{HashMap, HashSet};
 
-use ordain_os::simulated::Fix;
-use ordain_types::{NodeId, OrderNo, ParticipantSeq, Span, Timestamp, TxId};
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, Span, Timestamp, TxId, mutate};
 use ordain_wire::history::Landmark;
 
 use super::error::ServeError;
@@ -207,11 +206,8 @@ impl OpenBatch {
     /// is the timestamp of the call that the vote decides, if shards commit that call together.
     pub(super) fn rest_on(&mut self, vote: Bookmark, together_at: Option<Timestamp>) {
         let Some(vote_progress) = &mut self.progress.votes else { return };
-        let mut is_later = vote_progress.basis.position().seq < vote.position().seq;
-        // Only a mutation test undoes a fix.
-        if Fix::StoreVotePosition.is_undone() {
-            is_later = false;
-        }
+        let is_later = vote_progress.basis.position().seq < vote.position().seq;
+        mutate!(StoreVotePosition => let is_later = false);
         if is_later {
             vote_progress.basis = vote;
         }
@@ -225,10 +221,8 @@ impl OpenBatch {
         let previous = CallNo::from(self.progress.bookmark);
         let Some(position) = &mut self.progress.votes else { return };
         let was_amid_round = position.rounds.is_some_and(|rounds| rounds.is_amid_round);
-        let mut is_marked_success = vote.is_marked && has_succeeded;
-        if Fix::StoreMark.is_undone() {
-            is_marked_success = false;
-        }
+        let is_marked_success = vote.is_marked && has_succeeded;
+        mutate!(StoreMark => let is_marked_success = false);
         let whole_through = match (was_amid_round, vote.continues_round) {
             (false, true) => previous,
             (true, false) => call,
@@ -260,9 +254,7 @@ impl OpenBatch {
 
     /// R-ID-ONCE: lets the next commit record that all replicas store the ids of calls, so that none applies a repeat.
     pub(super) fn note_all_store_ids(&mut self) {
-        if Fix::RecordStoredIds.is_undone() {
-            return;
-        }
+        mutate!(RecordStoredIds => return);
         let notes = &mut self.progress.notes;
         if !notes.all_store_ids {
             notes.all_store_ids = true;
@@ -272,10 +264,7 @@ impl OpenBatch {
 
     /// R-TRUST: makes the next commit due, and lets it store that the calls up to this one are not compared.
     pub(super) fn note_trusted(&mut self, order: OrderNo) {
-        // Only a mutation test undoes a fix.
-        if Fix::StoreTrust.is_undone() {
-            return;
-        }
+        mutate!(StoreTrust => return);
         let notes = &mut self.progress.notes;
         if notes.trusted < order {
             notes.trusted = order;

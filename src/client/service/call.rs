@@ -5,8 +5,7 @@
 use std::fmt;
 use std::ops::Deref;
 
-use ordain_os::simulated::Fix;
-use ordain_types::{NodeId, Timestamp};
+use ordain_types::{NodeId, Timestamp, mutate};
 use ordain_wire::data::relay::OUTCOME_MAX;
 
 use super::store::Failure;
@@ -130,9 +129,7 @@ impl Verdicts {
                 "participant {participant} does not commit this call together with this shard; add it to `together`"
             ));
         }
-        if Fix::ReadEarlierVerdicts.is_undone() {
-            return Ok(());
-        }
+        mutate!(ReadEarlierVerdicts => return Ok(()));
         // A verdict leaves only with its shard's vote, so two shards cannot wait for each other.
         if is_later {
             return Err(format!(

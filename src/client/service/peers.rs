@@ -1,8 +1,7 @@
 //! What the cursors tell of a service's other replicas, and the cursor by which this one reports that it has
 //! stopped or was overruled.
 use ordain_os::clock;
-use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, NodeId, ParticipantSeq, Span};
+use ordain_types::{LocalTime, NodeId, ParticipantSeq, Span, mutate};
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
 
@@ -39,10 +38,7 @@ struct Timeout {
 impl Timeout {
     /// Whether `peer` was not to blame for this timeout.
     fn excuses(&self, peer: &Peer) -> bool {
-        // Only a mutation test undoes a fix.
-        if Fix::AwaitDoubters.is_undone() {
-            return false;
-        }
+        mutate!(AwaitDoubters => return false);
         self.blameless.iter().any(|name| name == peer.cursor.name())
     }
 }
@@ -177,10 +173,7 @@ impl Peers {
 
     /// Whether a peer was to blame for this replica's last timeout, and has still not acknowledged that call.
     pub(super) fn is_late(&self, peer: &Peer) -> bool {
-        // Only a mutation test undoes a fix.
-        if Fix::SkipLatePeers.is_undone() {
-            return false;
-        }
+        mutate!(SkipLatePeers => return false);
         let Some(timeout) = &self.last_timeout else { return false };
         let was_blameless = timeout.excuses(peer);
         peer.acked < timeout.call && !was_blameless
@@ -225,9 +218,7 @@ impl Peers {
 
     /// R-DECLINE: notes that a peer has declined a call that succeeds here.
     pub(super) fn note_overruled(&mut self) {
-        if Fix::ReportOverruled.is_undone() {
-            return;
-        }
+        mutate!(ReportOverruled => return);
         self.overruled_until = clock::monotonic().plus(OVERRULED_FOR);
     }
 

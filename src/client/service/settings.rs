@@ -2,8 +2,8 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use ordain_os::simulated::{Fix, predates_windows};
-use ordain_types::{Instance, NodeId, OrderNo, ParticipantSeq, Span, Timestamp};
+use ordain_os::simulated::predates_windows;
+use ordain_types::{Instance, NodeId, OrderNo, ParticipantSeq, Span, Timestamp, mutate};
 use ordain_wire::data::cursor::CursorId;
 
 use super::store::{Store, StoreError};
@@ -84,9 +84,7 @@ pub(super) struct CheckpointFilter {
 impl CheckpointFilter {
     /// `voted` is from the checkpoint, and `is_of_window_reader` from the author of its message.
     pub(super) fn admits(self, voted: ParticipantSeq, is_of_window_reader: bool) -> bool {
-        if Fix::DistrustOlderCheckpoints.is_undone() {
-            return true;
-        }
+        mutate!(DistrustOlderCheckpoints => return true);
         is_of_window_reader || self.first_marked.is_none_or(|marked| voted < marked)
     }
 
@@ -202,9 +200,7 @@ impl Progress {
     /// R-WHOLE-ROUND: `call`, unless the store is amid a round. Then it is the last call before that round, since the
     /// rest can be decided only by a reader that has read the round from its beginning.
     pub(super) fn resume_point(&self, call: CallNo) -> CallNo {
-        if Fix::ResumeBeforeRound.is_undone() {
-            return call;
-        }
+        mutate!(ResumeBeforeRound => return call);
         match self.rounds() {
             Some(rounds) if rounds.is_amid_round && rounds.whole_through.seq < call.seq => rounds.whole_through,
             _ => call,

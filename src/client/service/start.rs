@@ -1,9 +1,8 @@
 //! What a replica does before it applies or answers anything, and again after a restore.
 use std::os::fd::AsFd as _;
 
-use ordain_os::simulated::Fix;
 use ordain_os::{clock, poll};
-use ordain_types::{Instance, LocalTime, OrderNo, ParticipantSeq, Span, Timestamp};
+use ordain_types::{Fix, Instance, LocalTime, OrderNo, ParticipantSeq, Span, Timestamp};
 use ordain_wire::data::votes;
 
 use super::audit::{Audit, Effect, UNSETTLED_MAX, digest};

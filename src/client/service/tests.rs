@@ -1,6 +1,5 @@
 //! The tally and the audit, on made-up vote sequences.
-use ordain_os::simulated::Fix;
-use ordain_types::{Mutated, NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
+use ordain_types::{Fix, Mutated, NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
 
 use super::audit::{Audit, Effect};
 use super::batch::with_verdict;

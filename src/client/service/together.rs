@@ -4,8 +4,7 @@
 //! when it starts. If shard A lists B, but B has no list, B waits up to 3 s for A's vote, and answers it with a no. If
 //! B has committed alone all the same, A's replica records B's result in place of the missing vote, and stops. A store
 //! of 0.1.3 shows only that it has decided a call together, and refuses an empty list.
-use ordain_os::simulated::Fix;
-use ordain_types::{NodeId, PARTICIPANTS_MAX, ServerId, Timestamp};
+use ordain_types::{NodeId, PARTICIPANTS_MAX, ServerId, Timestamp, mutate};
 use ordain_wire::data::votes;
 
 use crate::query::votes::NoVotes;
@@ -42,9 +41,7 @@ impl Together {
 
     /// Refuses a list that lacks one of these shards, which have committed a call together.
     pub(super) fn check_partners<'a>(&self, partners: impl IntoIterator<Item = &'a NodeId>) -> Result<(), String> {
-        if Fix::KeepPartners.is_undone() {
-            return Ok(());
-        }
+        mutate!(KeepPartners => return Ok(()));
         let missing: Vec<_> = partners.into_iter().filter(|id| !self.shards.contains(id)).copied().collect();
         if missing.is_empty() {
             return Ok(());
@@ -59,10 +56,7 @@ impl Together {
     /// Refuses settings under which a shard that has committed with others would commit alone again. `together_at` is
     /// the timestamp of its last such commit, or 0 if it has had none.
     pub(super) fn check_continues(&self, together_at: Timestamp) -> Result<(), String> {
-        // Only mutation tests skip this check.
-        if Fix::KeepPartners.is_undone() {
-            return Ok(());
-        }
+        mutate!(KeepPartners => return Ok(()));
         let has_always_committed_alone = together_at == Timestamp::default();
         if has_always_committed_alone {
             return Ok(());

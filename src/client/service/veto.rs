@@ -3,8 +3,7 @@ use std::error::Error;
 use std::fmt;
 
 use ordain_os::clock;
-use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, NodeId, ParticipantSeq, Span};
+use ordain_types::{Fix, LocalTime, NodeId, ParticipantSeq, Span, mutate};
 use ordain_wire::command::BacklogState;
 use ordain_wire::data::votes;
 
@@ -177,9 +176,7 @@ impl Observer {
 
     /// R-WHOLE-ROUND: the first call of a round that may cover `call`, and that began before this reader did.
     fn unread_round_over(&self, call: CallNo) -> Option<CallNo> {
-        if Fix::ObserveWholeRound.is_undone() {
-            return None;
-        }
+        mutate!(ObserveWholeRound => return None);
         self.tally.unread_round_over(call).filter(|first| first.seq > self.acknowledged)
     }
 

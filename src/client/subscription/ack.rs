@@ -7,8 +7,7 @@
 //! does so by acknowledging 0, which changes nothing.
 //! **Why it keeps asking.** A cursor that is removed and added again may start further back, with a full backlog too.
 
-use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, ParticipantSeq, Span};
+use ordain_types::{LocalTime, ParticipantSeq, Span, mutate};
 use ordain_wire::command::Declined;
 use ordain_wire::data::backlog::BacklogsView;
 use ordain_wire::data::cursor::CursorId;
@@ -178,10 +177,8 @@ impl Acks {
         }
         self.has_backlog = reply.states().next().is_some();
         if let Some(state) = reply.states().next() {
-            let mut shown = state.acked;
-            if Fix::ConfirmAck.is_undone() {
-                shown = self.sent;
-            }
+            let shown = state.acked;
+            mutate!(ConfirmAck => let shown = self.sent);
             // Replies to acknowledgements overtake each other, so they never lower `confirmed`. The reply to a query
             // may: the cursor may have been added again, further back.
             self.confirmed = if query_sent_at.is_some() { shown } else { self.confirmed.max(shown) };

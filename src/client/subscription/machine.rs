@@ -12,9 +12,9 @@
 //! again. If the caller has taken it, the subscription ends for good.
 //! **Not here**: the messages and the server's side ([`ordain_wire::data::read`]).
 
-use ordain_os::simulated::Fix;
 use ordain_types::{
-    Cut, Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, ServerSet, SessionId, Span, updated,
+    Cut, Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, ServerSet, SessionId, Span, mutate,
+    updated,
 };
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::{Refused, ToClient};
@@ -386,9 +386,7 @@ impl Machine {
     /// A server without an archive counts towards the majority for "gone". Its stalled pages do not say that it has
     /// none; only its refusal of a READ does.
     fn probes_own_server(&self) -> bool {
-        if Fix::ProbeOwnServer.is_undone() {
-            return false;
-        }
+        mutate!(ProbeOwnServer => return false);
         self.is_stalled && self.search.has_any_said_gone(self.stream.next())
     }
 
@@ -664,10 +662,7 @@ impl Machine {
         self.stream.rewind();
         self.resubscribe_after_loss(now);
         self.current.expects_gone = true;
-        // Only in mutation tests: feign failures, which keep the pages short afterwards too.
-        if Fix::ShortenOnlyForGone.is_undone() {
-            self.current.restarts = FAILURES_FOR_SHORTEST;
-        }
+        mutate!(ShortenOnlyForGone => self.current.restarts = FAILURES_FOR_SHORTEST);
     }
 
     fn fill(&mut self, now: LocalTime, page: &Transactions<'_>) {
@@ -735,9 +730,7 @@ impl Machine {
 
     /// Whether any of the pages is missing on which the server has spent this much credit.
     fn has_missed_pages(&self, spent: u64) -> bool {
-        if Fix::NoticeMissedPages.is_undone() {
-            return false;
-        }
+        mutate!(NoticeMissedPages => return false);
         spent > self.current.spent || self.stream.has_gap()
     }
 
@@ -774,9 +767,7 @@ impl Machine {
     /// Whether this page has come only because it is of the shortest size. Longer ones would be lost again, and leave a
     /// gap that takes as many attempts to repair.
     fn needs_shortest_pages(&self, page: &Transactions<'_>) -> bool {
-        if Fix::KeepShortestPages.is_undone() {
-            return false;
-        }
+        mutate!(KeepShortestPages => return false);
         self.current.restarts >= FAILURES_FOR_SHORTEST && !page.bytes.is_empty()
     }
 

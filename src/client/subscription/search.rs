@@ -8,8 +8,7 @@
 
 use std::mem::discriminant;
 
-use ordain_os::simulated::Fix;
-use ordain_types::{Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
+use ordain_types::{Fix, Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
 
 /// The interval between the probes of a subscriber that is served well.
 const PROBE_EVERY: Span = Span::secs(1);

@@ -1,8 +1,7 @@
 //! Retry tokens in a [`Client`]: those that the program passes, and those that the client keeps by itself.
 
 use ordain_os::clock;
-use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, TxId};
+use ordain_types::{LocalTime, TxId, mutate};
 
 use super::client::Client;
 use super::error::OrderError;
@@ -72,9 +71,7 @@ impl Client {
 
     /// The earlier of the token that the program passes and the one that is kept.
     pub(super) fn earliest(&self, tx: TxId, given: Option<RetryToken>) -> Option<RetryToken> {
-        if Fix::KeepToken.is_undone() {
-            return given;
-        }
+        mutate!(KeepToken => return given);
         let Some(kept) = self.retry_token_of(tx) else { return given };
         let Some(given) = given else { return Some(kept) };
         let is_kept_earlier = if kept.instance() == given.instance() {

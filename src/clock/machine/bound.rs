@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: every term errs on the wide side. The crate's head lists the terms.
 
-use ordain_types::{Reading, Span};
+use ordain_types::{Reading, Span, mutate};
 
 use super::{Clock, DatedBound, Followers, ROUNDING, Role};
 use crate::correction::Correction;
@@ -25,9 +25,7 @@ impl Clock {
                 Span::new(eps.get().saturating_add(self.max_divergence(now.since(at))))
             }
         };
-        if self.settings.mutation().is(OmittedTerm::HalvedBound) {
-            return Some(Span::new(whole.get() / 2));
-        }
+        mutate!(OmittedTerm::HalvedBound in self.settings.mutation() => return Some(Span::new(whole.get() / 2)));
         Some(whole)
     }
 

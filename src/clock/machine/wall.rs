@@ -5,7 +5,7 @@
 //! **Not here**: what a majority shows (`wall_clocks`), whether that is believed (`start`), and how fast it is
 //! followed (`correction`).
 
-use ordain_types::{Reading, ServerId, ServerSet, Span, Timestamp};
+use ordain_types::{Reading, ServerId, ServerSet, Span, Timestamp, mutate};
 use ordain_wire::clock::{Wall, WallTrust};
 
 use super::{Clock, Now, Role, UNTRUSTED_INTERVAL};
@@ -59,9 +59,7 @@ impl Clock {
     /// then pass while those wait for one more server.
     #[doc(hidden)]
     pub fn note_majority_in_touch(&mut self, here: Reading) {
-        if self.settings.mutation().is(OmittedTerm::WaitSideBySide) {
-            return;
-        }
+        mutate!(OmittedTerm::WaitSideBySide in self.settings.mutation() => return);
         self.in_touch_since.get_or_insert(here);
     }
 
@@ -154,9 +152,7 @@ impl Clock {
     fn poll_wait(&mut self, here: Reading) -> Span {
         let in_touch_since = *self.in_touch_since.get_or_insert(here);
         let listened = here.since(*self.listens_since.get_or_insert(here));
-        if self.settings.mutation().is(OmittedTerm::ListenFirst) {
-            return here.since(in_touch_since);
-        }
+        mutate!(OmittedTerm::ListenFirst in self.settings.mutation() => return here.since(in_touch_since));
         // Only members tell their wall clocks. So even if the wait is long over, the one good clock may be on its way.
         if listened < LISTEN_FOR { listened } else { here.since(in_touch_since) }
     }

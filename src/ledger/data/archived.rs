@@ -12,7 +12,7 @@
 //!
 //! If the beginning of a backlog lies in a hole of the archives, each server first writes it from its own ledger.
 
-use ordain_types::{NodeId, OrderNo, Participants, Timestamp};
+use ordain_types::{NodeId, OrderNo, Participants, Timestamp, mutate};
 use ordain_wire::Features;
 use ordain_wire::archive::ArchiveNeed;
 use ordain_wire::command::QUOTA_MIN;
@@ -24,7 +24,6 @@ use super::commands::Archived;
 use super::limits::DataLimits;
 use super::state::DataState;
 use crate::state::Ledger;
-use ordain_types::RemovedRule;
 
 /// A backlog that the archives should relieve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -167,9 +166,7 @@ impl Ledger {
     #[must_use]
     pub fn keep_from(&self) -> Option<Timestamp> {
         let data = &self.data;
-        if data.backlogs.mutation.is(RemovedRule::DeleteNeeded) {
-            return None;
-        }
+        mutate!(DeleteNeeded in data.backlogs.mutation => return None);
         if !data.has_archive_format {
             return None;
         }

@@ -8,7 +8,7 @@
 //! **Numbers.** `seq`, `after` and `reach` count in a backlog's sequence. `seen`, `changed_at` and a row's `added_at`
 //! are positions: counts of delivered entries, commands included. A cell is the unit of a backlog's memory (`backlog`).
 //! A cursor's *rule* is its `drop_after`.
-use ordain_types::{NodeId, OrderNo, ParticipantSeq, Span, Timestamp};
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, Span, Timestamp, mutate};
 use ordain_wire::command::{Change, Declined, NO_QUOTA, QUOTA_MIN, REGISTERED_MAX};
 use ordain_wire::data::cursor::{CURSORS_MAX, CursorId};
 use ordain_wire::snapshot::{BacklogRow, CELL, CursorRow, Mark};
@@ -20,7 +20,6 @@ use super::limits::DataLimits;
 use super::state::DataState;
 use crate::records::{Record, Records};
 use crate::state::Ledger;
-use ordain_types::RemovedRule;
 
 /// The number of a new backlog's end. It leaves room for the retained transactions that are put before it.
 pub(super) const FIRST_CELL: u64 = 1 << 32;
@@ -100,9 +99,7 @@ fn backwards(
 impl DataState {
     /// Whether a later add has overtaken a remove.
     fn is_overtaken(&self, backlog: &Backlog, cursor: &CursorRow, seen: u64) -> bool {
-        if self.backlogs.mutation.is(RemovedRule::RemoveUnseen) {
-            return false;
-        }
+        mutate!(RemoveUnseen in self.backlogs.mutation => return false);
         let added_at = if self.has_archive_format { cursor.added_at } else { backlog.row.changed_at };
         seen < added_at
     }

@@ -12,7 +12,7 @@
 //! A server requires R-DROP-VOTER once a backlog of votes with a `drop_after` is half full. With archives, it waits
 //! until the backlog is full, or the archives are.
 
-use ordain_types::{Cause, NodeId, Participants, Span, Timestamp};
+use ordain_types::{Cause, NodeId, Participants, Span, Timestamp, mutate};
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
 use ordain_wire::snapshot::CursorRow;
@@ -22,7 +22,6 @@ use super::backlog::{Backlog, cells_of, narrow};
 use super::state::DataState;
 use crate::state::Ledger;
 use crate::state::verdict::Why;
-use ordain_types::RemovedRule;
 
 /// A longer gap between entries is an outage.
 const OUTAGE: Span = Span::secs(1);
@@ -62,10 +61,8 @@ impl DataState {
         if self.has_archive_format {
             let gap = ts.since(self.service.last);
             self.service.last = ts;
-            let mut is_outage = gap > OUTAGE;
-            if self.backlogs.mutation.is(RemovedRule::CountOutages) {
-                is_outage = false;
-            }
+            let is_outage = gap > OUTAGE;
+            mutate!(CountOutages in self.backlogs.mutation => let is_outage = false);
             if is_outage {
                 self.service.paused = self.service.paused.saturating_add(gap.get());
             }
@@ -92,9 +89,7 @@ impl DataState {
             full_for = now.since(*full_since);
         }
         let is_in_grace = self.has_archive_format && full_for < GRACE;
-        if self.backlogs.mutation.is(RemovedRule::RetryWithoutBackoff) {
-            full_for = Span::default();
-        }
+        mutate!(RetryWithoutBackoff in self.backlogs.mutation => full_for = Span::default());
         let backlog = self.backlogs.all()[index];
         if is_in_grace && self.is_archived(&backlog) {
             // The archives can free it without the loss of a cursor.
@@ -165,9 +160,7 @@ impl DataState {
     /// Whether a cursor has a rule, and has been behind without moving for as long as that says.
     fn has_timed_out(&self, cursor: &CursorRow, now: Timestamp) -> bool {
         let is_over = |cursor: &CursorRow| {
-            if self.backlogs.mutation.is(RemovedRule::DropEarly) {
-                return true;
-            }
+            mutate!(DropEarly in self.backlogs.mutation => return true);
             now.since(cursor.since) >= cursor.drop_after
         };
         let has_rule = cursor.drop_after.get() > 0;
@@ -200,9 +193,7 @@ impl DataState {
         let participant = self.backlogs.all()[index].row.participant();
         // Each round drops one replica's cursor in the calls. That also removes its vote cursor, so the loop ends.
         while let Some(voter) = self.first_voter(participant, &is_in_the_way) {
-            if self.backlogs.mutation.is(RemovedRule::DropVotesAlone) {
-                break;
-            }
+            mutate!(DropVotesAlone in self.backlogs.mutation => break);
             // `judge_drop` has found a replica that stays. Its cursors keep both backlogs, so `index` remains valid.
             let calls_index = self.backlogs.index(voter.participant()).expect("a cursor has a backlog");
             self.drop_from_backlog(calls_index, position, |cursor| cursor.id == voter);
@@ -261,9 +252,7 @@ impl Ledger {
     #[inline(never)]
     pub(crate) fn first_full(&mut self, participants: Participants<'_>, data_len: usize) -> Option<Why> {
         let why = self.find_room_in_all(participants, data_len).err();
-        if self.data.backlogs.mutation.is(RemovedRule::IgnoreQuota) {
-            return None;
-        }
+        mutate!(IgnoreQuota in self.data.backlogs.mutation => return None);
         why
     }
 

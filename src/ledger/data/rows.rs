@@ -5,7 +5,7 @@
 //! **Why backlogs never overtake a snapshot.** A cell is overwritten only after it was acknowledged, and then nobody needs
 //! it. So the sender leaves it out, and says how much is `gone`. The receiver counts such cells until it delivers that
 //! ack itself, but never reads them.
-use ordain_types::{DATA_MAX, Principal, Timestamp};
+use ordain_types::{DATA_MAX, Principal, Timestamp, mutate};
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::snapshot::{
     BacklogRow, CELL, Cap, CellsRow, CursorRow, DataRow, Mark, PIECE_BYTES, Piece, RecordDataRow, Row, ServiceRow,
@@ -19,7 +19,6 @@ use super::limits::{DataLimits, smallest};
 use super::state::DataState;
 use crate::records::Record;
 use crate::state::Ledger;
-use ordain_types::RemovedRule;
 
 /// Rows that the data of a record may need.
 pub(crate) const DATA_ROWS: u64 = DATA_MAX.div_ceil(PIECE_BYTES) as u64;
@@ -77,10 +76,8 @@ impl Backlogs {
             return CellsRow::from_parts(ALL_GONE, bytes);
         };
         // The snapshot's backlog begins at `kept.acked`, even if a new cursor has made the live one begin earlier.
-        let mut gone = live.row.gone.max(kept.acked);
-        if self.mutation.is(RemovedRule::SnapshotOfFreedCells) {
-            gone = kept.gone;
-        }
+        let gone = live.row.gone.max(kept.acked);
+        mutate!(SnapshotOfFreedCells in self.mutation => let gone = kept.gone);
         let end = kept.end.cell.min(first_cell + ROW_CELLS);
         for cell in first_cell.max(gone.cell)..end {
             bytes.push(self.cell(live, cell));

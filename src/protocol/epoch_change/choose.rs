@@ -11,7 +11,7 @@
 //! **Policy**: close the stream of a server that a majority of reports suspects, that asked to leave, or that is
 //! replaced. Never close the stream of a server that reported, unless it asked. Open streams for members that ask.
 //! **Not here**: values adopted from an earlier ballot (`accept`).
-use ordain_types::{FrameNo, Incarnation, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet, StreamId, Timestamp};
+use ordain_types::{FrameNo, Incarnation, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet, StreamId, Timestamp, mutate};
 use ordain_wire::Few;
 use ordain_wire::peer::Reason;
 
@@ -73,9 +73,7 @@ impl Reports<'_> {
 
     /// The next base of a stream that stays open: its largest reported length. Only a mutation keeps `old_base`.
     fn base_of_open(&self, row: usize, old_base: FrameNo) -> FrameNo {
-        if self.mutation.is(RemovedRule::NoBaseForOpen) {
-            return old_base;
-        }
+        mutate!(NoBaseForOpen in self.mutation => return old_base);
         self.longest(row)
     }
 
@@ -115,10 +113,8 @@ pub fn choose(
     let suspected = unreported.filter(|server| reports.accusers(server) >= current.majority());
     // A promoted learner gets a new stream, and its predecessor's is closed. So its server may get two rows.
     let opening = promoted | ServerSet::from_bits(wishes.open);
-    let mut replaced = promoted;
-    if mutation.is(RemovedRule::ContinueStream) {
-        replaced = ServerSet::EMPTY;
-    }
+    let replaced = promoted;
+    mutate!(ContinueStream in mutation => let replaced = ServerSet::EMPTY);
     let closing = suspected | replaced | ServerSet::from_bits(wishes.drain);
 
     // The open rows come first, by server.

@@ -10,12 +10,12 @@
 //! announced that it stops, and has answered after the last one did. A silent server may only be paused (S62), and one
 //! that has left may have a successor that is not heard here.
 //! **Limits**: none here; the caller decides how long a server may stay.
-use ordain_types::{Incarnation, SERVERS_MAX, ServerId, ServerSet, Timestamp};
+use ordain_types::{Incarnation, SERVERS_MAX, ServerId, ServerSet, Timestamp, mutate};
 
 use super::roster::Roster;
 use crate::configuration::Configuration;
 use crate::interface::io::Sender;
-use crate::mutations::{Mutation, RemovedRule};
+use crate::mutations::Mutation;
 use crate::peer::Peer;
 
 /// Why a server that was asked to leave must keep running for now.
@@ -103,10 +103,8 @@ impl Drain {
     pub(crate) fn stays(&self, roster: &Roster, peers: &[Peer], is_behind: bool, mutation: Mutation) -> Stays {
         let me = roster.quorum.me();
         // A peer counts only if it has echoed a header that was sent in this epoch, and after the request to stop.
-        let mut alive = roster.healthy().filter(|peer| peers[peer.index()].echoed > self.since);
-        if mutation.is(RemovedRule::LeaveOnOldNews) {
-            alive = roster.installed - roster.suspects;
-        }
+        let alive = roster.healthy().filter(|peer| peers[peer.index()].echoed > self.since);
+        mutate!(LeaveOnOldNews in mutation => let alive = roster.installed - roster.suspects);
         let other_writers = (alive & roster.writers).without(me);
         if !roster.quorum.is_majority(other_writers) {
             Stays::UntilReplaced

@@ -9,7 +9,7 @@
 //! **Invariants**: the next configuration is installed only when every base is held (I3), so a closed stream is
 //! complete up to its cut; nothing past a cut is delivered or acknowledged again.
 //! **Limits**: twice as many streams as servers. Installing waits while undelivered closed ones fill all spare slots.
-use ordain_types::{DATA_MAX, Instance, PARTICIPANTS_MAX, ServerSet};
+use ordain_types::{DATA_MAX, Instance, PARTICIPANTS_MAX, ServerSet, mutate};
 
 use super::choose::is_idle;
 use super::describe::{Excused, describe_step, report_streams};
@@ -44,10 +44,8 @@ impl<W: Copy> Replica<W> {
     /// Installs the next configuration if it is decided and all its bases are held. Returns whether it did.
     pub(super) fn try_install(&mut self, now: Now, out: &mut impl Outbox<W>) -> bool {
         let Some(&next) = self.state.change.decided() else { return false };
-        let mut holds_bases = self.streams.holds(&next);
-        if self.settings.mutation().is(RemovedRule::EnterWithoutBase) {
-            holds_bases = true;
-        }
+        let holds_bases = self.streams.holds(&next);
+        mutate!(EnterWithoutBase in self.settings.mutation() => let holds_bases = true);
         if !holds_bases {
             return false;
         }
@@ -185,10 +183,8 @@ impl<W: Copy> Replica<W> {
         // A change that changes nothing must not restart the timeouts, or a series of them would hide a crash (the
         // simulator's scenario S253).
         let changes_nothing = old.is_some_and(|old| new.follows(old) && is_idle(old, new));
-        let mut keeps_timeouts = changes_nothing;
-        if self.settings.mutation().is(RemovedRule::RestartAllTimeouts) {
-            keeps_timeouts = false;
-        }
+        let keeps_timeouts = changes_nothing;
+        mutate!(RestartAllTimeouts in self.settings.mutation() => let keeps_timeouts = false);
         // Even then, the timeouts that had expired when this server joined the change do restart: the change has
         // considered those suspicions, and closed no stream for them.
         self.state.failure_detector.on_install(now.local, new, keeps_timeouts.then_some(joined_change_at));
@@ -197,10 +193,8 @@ impl<W: Copy> Replica<W> {
     /// Lets each mechanism drop what the new configuration outdates.
     fn notify_mechanisms(&mut self, now: Now, old: Option<&Configuration>, new: &Configuration) {
         let is_replaced = |server| old.and_then(|old| old.incarnation(server)) != new.incarnation(server);
-        let mut replaced = self.quorum.all().filter(is_replaced);
-        if self.settings.mutation().is(RemovedRule::KeepOldJoiners) {
-            replaced = ServerSet::EMPTY;
-        }
+        let replaced = self.quorum.all().filter(is_replaced);
+        mutate!(KeepOldJoiners in self.settings.mutation() => let replaced = ServerSet::EMPTY);
         self.forget_joiners(now, replaced);
         // A process that has a ledger and installs a configuration shows that the instance goes on.
         if !self.awaits_first_snapshot() {

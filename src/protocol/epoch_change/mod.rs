@@ -29,7 +29,7 @@
 //! **Not here**: a server that lags by more than [`CHAIN`] epochs, or needs frames that all have discarded, installs a
 //! snapshot (`state_transfer`).
 
-use ordain_types::{Epoch, FrameNo, LocalTime, ServerId, ServerSet, Span};
+use ordain_types::{Epoch, FrameNo, LocalTime, ServerId, ServerSet, Span, mutate};
 use ordain_wire::peer::PeerMessage;
 
 use self::paxos::{Phase, Voter};
@@ -140,9 +140,7 @@ impl<W: Copy> Replica<W> {
         if is_heir {
             self.state.change.note_heir(from.server, from.incarnation);
         }
-        if self.settings.mutation().is(RemovedRule::LearnerVotes) {
-            return true;
-        }
+        mutate!(LearnerVotes in self.settings.mutation() => return true);
         is_heir || self.is_named(from)
     }
 
@@ -247,9 +245,7 @@ impl<W: Copy> Replica<W> {
     /// Or it has long been without a stream (S255). Its clients must fail over, whatever the cause.
     #[inline]
     pub(crate) fn is_left_behind(&self, now: LocalTime) -> bool {
-        if self.settings.mutation().is(RemovedRule::OverloadedWhileBehind) {
-            return false;
-        }
+        mutate!(OverloadedWhileBehind in self.settings.mutation() => return false);
         let history = &self.state.history;
         // Between distant servers catching up takes longer, so each deadline is extended by four round trips.
         let is_long_past = |due: LocalTime| now >= due && now.since(due).get() >= 4 * self.majority_round_trip().get();

@@ -11,14 +11,14 @@
 use core::fmt;
 
 use ordain_types::{
-    FrameNo, Incarnation, LocalTime, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet, Span, StreamId, Timestamp,
+    FrameNo, Incarnation, LocalTime, ROWS_MAX, SERVERS_MAX, ServerId, ServerSet, Span, StreamId, Timestamp, mutate,
 };
 use ordain_wire::peer::Reason;
 
 use super::takeover::Takeover;
 use crate::configuration::Configuration;
 use crate::membership::heirs::suffice;
-use crate::mutations::{Mutation, RemovedRule};
+use crate::mutations::Mutation;
 use crate::quorum::Quorum;
 
 /// The server that may lead a change under `ballot`: the one with index `ballot mod n`.
@@ -54,9 +54,7 @@ pub(crate) struct Voter {
 impl Voter {
     /// A journal that was set back lacks ballots that the predecessor has led, and a ballot has only one value (S93).
     fn may_lead_old_ballots(self) -> bool {
-        if self.mutation.is(RemovedRule::HeirLeadsOldBallots) {
-            return true;
-        }
+        mutate!(HeirLeadsOldBallots in self.mutation => return true);
         !self.is_heir
     }
 }
@@ -209,9 +207,7 @@ impl Change {
     /// R-ACK: whether this server acknowledges nothing more in this epoch.
     #[inline]
     pub(super) fn is_fenced(&self, mutation: Mutation) -> bool {
-        if mutation.is(RemovedRule::AcknowledgeFenced) {
-            return false;
-        }
+        mutate!(AcknowledgeFenced in mutation => return false);
         self.promised != 0
     }
 
@@ -259,9 +255,7 @@ impl Change {
     /// Gives up the promised ballot if its owner is the `server` that has restarted: an heir never finishes it.
     /// A timeout would not do, since a server that keeps restarting begins its next ballot sooner (S240).
     pub(crate) fn note_restart(&mut self, voter: Voter, server: ServerId) {
-        if voter.mutation.is(RemovedRule::AwaitRestartedOwner) {
-            return;
-        }
+        mutate!(AwaitRestartedOwner in voter.mutation => return);
         // Once a value is accepted, the votes go to all and decide it without the owner.
         let needs_owner = self.votes().ballots().accepted < self.promised;
         let is_owner = self.promised_here(voter.quorum) == Promised::To(server);
@@ -324,10 +318,8 @@ impl Change {
     }
 
     fn check_fence(&self, voter: Voter, ballot: u32) -> Result<(), Objection> {
-        let mut is_outdated = ballot < self.promised;
-        if voter.mutation.is(RemovedRule::TakeLowerBallots) {
-            is_outdated = false;
-        }
+        let is_outdated = ballot < self.promised;
+        mutate!(TakeLowerBallots in voter.mutation => let is_outdated = false);
         if is_outdated {
             return Err(Objection::Outdated);
         }
@@ -342,10 +334,8 @@ impl Change {
         from: ServerId,
         proposal: Proposal,
     ) -> Result<(), Objection> {
-        let mut is_from_owner = owner_of(proposal.ballot, voter.quorum) == from;
-        if voter.mutation.is(RemovedRule::TakeForeignBallots) {
-            is_from_owner = true;
-        }
+        let is_from_owner = owner_of(proposal.ballot, voter.quorum) == from;
+        mutate!(TakeForeignBallots in voter.mutation => let is_from_owner = true);
         if !is_from_owner {
             return Err(Objection::Defect);
         }
@@ -373,12 +363,8 @@ impl Change {
     ) {
         let mutation = voter.mutation;
         let can_install = |value: &Configuration| {
-            if mutation.is(RemovedRule::AcceptWithoutBase) {
-                return has_room(value);
-            }
-            if mutation.is(RemovedRule::AcceptWithoutRoom) {
-                return holds(value);
-            }
+            mutate!(AcceptWithoutBase in mutation => return has_room(value));
+            mutate!(AcceptWithoutRoom in mutation => return holds(value));
             holds(value) && has_room(value)
         };
         self.try_propose(now, voter.quorum.me(), can_install);
@@ -418,10 +404,8 @@ impl Change {
 
     /// The message to send now. A vote waits until it `is_synced` (R-SYNC).
     pub(super) fn phase(&self, voter: Voter, is_synced: bool) -> Option<Phase> {
-        let mut may_accept = is_synced;
-        if voter.mutation.is(RemovedRule::AcceptUnsynced) {
-            may_accept = true;
-        }
+        let may_accept = is_synced;
+        mutate!(AcceptUnsynced in voter.mutation => let may_accept = true);
         if self.is_leading() && self.chosen.is_none() {
             Some(Phase::Prepare)
         } else if self.is_leading() {
@@ -431,10 +415,8 @@ impl Change {
         } else {
             // A ballot that this server owns and does not lead is its predecessor's, and nobody collects its reports.
             let is_awaited = self.promised != 0 && owner_of(self.promised, voter.quorum) != voter.quorum.me();
-            let mut may_report = is_synced;
-            if voter.mutation.is(RemovedRule::ReportUnsynced) {
-                may_report = true;
-            }
+            let may_report = is_synced;
+            mutate!(ReportUnsynced in voter.mutation => let may_report = true);
             (is_awaited && may_report).then_some(Phase::Report)
         }
     }
@@ -516,9 +498,7 @@ impl Change {
     pub(super) fn count_reports(&mut self, voter: Voter, own: &Reported) -> Option<ServerSet> {
         self.reports[voter.quorum.me().index()].get_or_insert(*own);
         let mut enough = voter.quorum.majority();
-        if voter.mutation.is(RemovedRule::TooFewReports) {
-            enough -= 1;
-        }
+        mutate!(TooFewReports in voter.mutation => enough -= 1);
         let reporters = self.reporters();
         (reporters.len() >= enough).then_some(reporters)
     }
@@ -541,9 +521,7 @@ impl Change {
 
     /// The reported value with the highest ballot, which the proposer must adopt.
     pub(super) fn highest_reported_value(&self, mutation: Mutation) -> Option<Configuration> {
-        if mutation.is(RemovedRule::ForgetAccepted) {
-            return None;
-        }
+        mutate!(ForgetAccepted in mutation => return None);
         let accepted = self.reports.iter().flatten().filter_map(|report| report.accepted);
         accepted.max_by_key(|(ballot, _)| *ballot).map(|(_, value)| value)
     }
@@ -579,17 +557,13 @@ impl Change {
     /// counts once it `is_synced`.
     pub(super) fn majority_vote(&self, voter: Voter, is_synced: bool) -> Option<(ServerSet, u64)> {
         let Voter { quorum, mutation, .. } = voter;
-        let mut among = if is_synced { quorum.all() } else { quorum.peers() };
-        if mutation.is(RemovedRule::AcceptUnsynced) {
-            among = quorum.all();
-        }
+        let among = if is_synced { quorum.all() } else { quorum.peers() };
+        mutate!(AcceptUnsynced in mutation => let among = quorum.all());
         let voted = among.filter(|server| self.votes[server.index()].ballot != 0);
         for server in voted {
             let vote = self.votes[server.index()];
-            let mut voters = voted.filter(|other| self.votes[other.index()] == vote);
-            if mutation.is(RemovedRule::AddUpBallots) {
-                voters = voted;
-            }
+            let voters = voted.filter(|other| self.votes[other.index()] == vote);
+            mutate!(AddUpBallots in mutation => let voters = voted);
             if quorum.is_majority(voters) {
                 return Some((voters, vote.digest));
             }
@@ -662,9 +636,7 @@ impl Change {
 
     /// Whether the reports or votes of this majority suffice without a further wait.
     pub(crate) fn suffices(&self, voter: Voter, voters: ServerSet) -> bool {
-        if voter.mutation.is(RemovedRule::NoOneMore) {
-            return true;
-        }
+        mutate!(NoOneMore in voter.mutation => return true);
         !self.relies_on_journals(voter.quorum, voters) || self.trusts_journals
     }
 
@@ -677,9 +649,7 @@ impl Change {
     /// Whether a later epoch exists, yet a bare majority with heirs reports no value. Either a higher ballot has
     /// decided it since, or a journal was set back, and a new value would give that epoch two configurations (S122).
     pub(super) fn may_have_forgotten_a_value(&self, voter: Voter, has_seen_later_epoch: bool) -> bool {
-        if voter.mutation.is(RemovedRule::IgnoreLaterEpoch) {
-            return false;
-        }
+        mutate!(IgnoreLaterEpoch in voter.mutation => return false);
         (has_seen_later_epoch || self.is_outcome_requested)
             && self.relies_on_journals(voter.quorum, self.reporters())
             && self.highest_reported_value(voter.mutation).is_none()

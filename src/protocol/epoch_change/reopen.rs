@@ -7,13 +7,13 @@
 //! **Why it never delays recovery.** It holds only while a majority writes, keeps up and stays. Otherwise the order
 //! waits for the flapping server anyway, so that gets its stream at once (S64).
 //! **Limits**: the back-off doubles from 10 ms to 10 s, and halves with every quiet minute.
-use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span};
+use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span, mutate};
 
 use super::choose::Wishes;
 use super::roster::Roster;
 use crate::configuration::Configuration;
 use crate::membership::promotion::{Candidate, Candidates};
-use crate::mutations::{Mutation, RemovedRule};
+use crate::mutations::Mutation;
 
 const BACKOFF_MIN: Span = Span::millis(10);
 const BACKOFF_MAX: Span = Span::secs(10);
@@ -77,10 +77,8 @@ impl Reopen {
         }
         let Backoff { closed_at, wait, .. } = self.backoff[server.index()];
         // Without enough writers the order waits for this server anyway, so it gets its stream without a back-off.
-        let mut is_needed = !roster.has_enough_writers();
-        if mutation.is(RemovedRule::BackOffAlways) {
-            is_needed = false;
-        }
+        let is_needed = !roster.has_enough_writers();
+        mutate!(BackOffAlways in mutation => let is_needed = false);
         if is_needed {
             return Some(closed_at);
         }
@@ -100,10 +98,8 @@ impl Reopen {
         let Backoff { opened_at, closed_at, wait } = self.backoff[server.index()];
         // The back-off holds only while the order goes on without this server. That takes a majority of writers that
         // are not about to leave, and also a majority of writers that can vote in this epoch.
-        let mut can_wait = roster.has_enough_writers() && roster.quorum.is_majority(roster.healthy() & roster.writers);
-        if mutation.is(RemovedRule::PromoteWithoutBackoff) {
-            can_wait = false;
-        }
+        let can_wait = roster.has_enough_writers() && roster.quorum.is_majority(roster.healthy() & roster.writers);
+        mutate!(PromoteWithoutBackoff in mutation => let can_wait = false);
         let Some(opened_at) = opened_at else { return Some(candidate) };
         if !can_wait {
             return Some(candidate);

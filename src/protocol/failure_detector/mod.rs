@@ -20,7 +20,7 @@ pub mod quantile;
 pub(crate) mod sampling;
 pub mod timeout;
 
-use ordain_types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp};
+use ordain_types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, mutate};
 
 use super::configuration::Configuration;
 use super::interface::events::Waited;
@@ -28,7 +28,6 @@ use super::interface::io::Now;
 use super::interface::settings::Settings;
 use super::log::Streams;
 use super::log::stream::Stream;
-use super::mutations::RemovedRule;
 use super::peer::Peer;
 use super::quorum::Quorum;
 use super::replication::acks::Acks;
@@ -403,10 +402,8 @@ impl FailureDetector {
         // Count only up to the time until which input has been read: an unread datagram may show that the writer hears.
         let waited = self.read_until.since(deaf_since);
         let bound = timeouts.recent().max(DEAF_MIN);
-        let mut is_deaf = waited > bound;
-        if timeouts.settings.mutation().is(RemovedRule::TolerateDeafWriters) {
-            is_deaf = false;
-        }
+        let is_deaf = waited > bound;
+        mutate!(TolerateDeafWriters in timeouts.settings.mutation() => let is_deaf = false);
         is_deaf.then_some(Waited { waited, bound, silent: false })
     }
 

@@ -9,7 +9,7 @@
 use alloc::boxed::Box;
 use alloc::vec;
 
-use ordain_types::{Epoch, FrameNo, Incarnation, LocalTime, ServerId, ServerSet, Span, Timestamp};
+use ordain_types::{Epoch, FrameNo, Incarnation, LocalTime, ServerId, ServerSet, Span, Timestamp, mutate};
 use ordain_wire::BodyWriter;
 use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN};
 use ordain_wire::snapshot::Row;
@@ -242,9 +242,7 @@ impl Journal {
         if self.is_on() {
             return self.is_whole() && self.ballots == votes.ballots() && self.ballots_end <= self.synced;
         }
-        if self.mutation.is(RemovedRule::KeepStopFile) {
-            return true;
-        }
+        mutate!(KeepStopFile in self.mutation => return true);
         !is_heir || (!self.has_state && self.synced == self.appended)
     }
 }
@@ -373,10 +371,8 @@ impl Journal {
         // of streams that are fully delivered. Without the position, recovery would have to deliver those streams
         // again, might wait for a dead server's promise to do so, and could then never install that configuration.
         let has_voted = self.ballots != source.votes.ballots();
-        let mut vote_needs_position = has_voted;
-        if self.mutation.is(RemovedRule::VoteWithoutDelivered) {
-            vote_needs_position = false;
-        }
+        let vote_needs_position = has_voted;
+        mutate!(VoteWithoutDelivered in self.mutation => let vote_needs_position = false);
         let delivery =
             if vote_needs_position || self.is_delivered_due { Delivery::Always } else { Delivery::WithFrames };
         self.is_delivered_due = false;
@@ -638,9 +634,7 @@ impl Journal {
         // Recovery begins here, so the undelivered frames and the votes are appended again.
         self.mark_undelivered_as_unwritten(streams);
         self.ballots = Ballots::default();
-        if self.mutation.is(RemovedRule::CheckpointWithoutVotes) {
-            self.ballots = votes.ballots();
-        }
+        mutate!(CheckpointWithoutVotes in self.mutation => self.ballots = votes.ballots());
         // This counts the appended changes of the profiles, so zero has the profiles appended again too.
         self.profiles = 0;
         // R-STAGGER: servers take turns at checkpoints. If the journal has grown by the full distance between two
@@ -659,9 +653,7 @@ impl Journal {
     fn mark_undelivered_as_unwritten(&self, streams: &mut Streams) {
         for stream in streams.live_mut() {
             stream.journaled = FrameNo::new(stream.head_frame().get() - 1);
-            if self.mutation.is(RemovedRule::CheckpointWithoutFrames) {
-                stream.journaled = stream.len();
-            }
+            mutate!(CheckpointWithoutFrames in self.mutation => stream.journaled = stream.len());
         }
     }
 

@@ -32,7 +32,7 @@ pub(crate) mod truncation;
 use alloc::vec::Vec;
 use core::ops::{Index, IndexMut, Range};
 
-use ordain_types::{Epoch, FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId, Timestamp};
+use ordain_types::{Epoch, FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId, Timestamp, mutate};
 use ordain_wire::Few;
 use ordain_wire::builder::FrameWriter;
 use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, IdShare, Since, Tail, data_len, id_share};
@@ -80,10 +80,8 @@ impl Streams {
         let count = Self::streams_max(settings);
         let mutation = settings.mutation();
         let ring_bytes = settings.frames / count;
-        let mut undelivered_max = ring_bytes / 2;
-        if mutation.is(RemovedRule::NoReserve) {
-            undelivered_max = ring_bytes;
-        }
+        let undelivered_max = ring_bytes / 2;
+        mutate!(NoReserve in mutation => let undelivered_max = ring_bytes);
         let stream =
             |_| Stream::new(StreamId::default(), Timestamp::default(), ring_bytes, settings.body_max, mutation);
         Self {
@@ -491,9 +489,7 @@ impl Streams {
 
     /// Where a closed stream ends.
     fn cut(&self, slot: usize, row: &Row) -> FrameNo {
-        if self.mutation.is(RemovedRule::KeepPastCut) {
-            return self.all[slot].len();
-        }
+        mutate!(KeepPastCut in self.mutation => return self.all[slot].len());
         row.base
     }
 

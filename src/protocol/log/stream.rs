@@ -8,7 +8,7 @@
 //! **Not here**: which streams there are (`configuration`), when an entry may be delivered (`replication::delivery`).
 //!
 //! **Budget**: 400 instructions an entry to check, hold and read frames at three servers (`bench/budget.rs`).
-use ordain_types::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp};
+use ordain_types::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp, mutate};
 use ordain_wire::builder::FrameWriter;
 use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, LONG_FRAME_MAX};
 use ordain_wire::peer::PULL_MAX;
@@ -175,10 +175,8 @@ impl Stream {
     /// R-SNAP: moves the delivery position forward to a snapshot's. Frames that are held beyond it stay, because they
     /// may have been acknowledged (S25).
     pub(crate) fn skip_to(&mut self, position: &StreamRow, now: LocalTime) {
-        let mut covers_all_frames = self.store.len().next() < position.next;
-        if self.mutation.is(RemovedRule::SnapshotDropsFrames) {
-            covers_all_frames = true;
-        }
+        let covers_all_frames = self.store.len().next() < position.next;
+        mutate!(SnapshotDropsFrames in self.mutation => let covers_all_frames = true);
         if covers_all_frames {
             self.store.skip_to(position.next);
         }
@@ -291,9 +289,7 @@ impl Stream {
 
     /// R-ROOM: the frames before this one give way to a new one.
     fn first_needed(&self) -> FrameNo {
-        if self.mutation.is(RemovedRule::KeepDelivered) {
-            return self.store.first();
-        }
+        mutate!(KeepDelivered in self.mutation => return self.store.first());
         self.next
     }
 
@@ -441,9 +437,7 @@ impl Stream {
 
     /// Updates `head` after the delivery position has moved, or frames have come or gone.
     fn find_head(&mut self) {
-        if self.mutation.is(RemovedRule::AcceptGaps) {
-            self.next = self.next.max(self.store.first());
-        }
+        mutate!(AcceptGaps in self.mutation => self.next = self.next.max(self.store.first()));
         // The ring of an own stream may hold frames past the cut, which are never delivered from there.
         let frame = if self.is_delivered() { None } else { self.store.bytes(self.next) };
         let Some(bytes) = frame else {
@@ -573,10 +567,8 @@ impl Stream {
     /// The promise counts only once all frames up to `last` are held (S16). Until then the newest such promise is kept,
     /// and the missing frames are pulled after `pull_delay`.
     pub fn take_promise(&mut self, last: FrameNo, promise: Timestamp, now: LocalTime, pull_delay: Span) {
-        let mut holds_prefix = self.len() >= last;
-        if self.mutation.is(RemovedRule::PromiseWithoutPrefix) {
-            holds_prefix = true;
-        }
+        let holds_prefix = self.len() >= last;
+        mutate!(PromiseWithoutPrefix in self.mutation => let holds_prefix = true);
         if holds_prefix {
             self.promise = self.promise.max(promise);
             return;

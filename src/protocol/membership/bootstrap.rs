@@ -11,7 +11,7 @@
 //! **Why every server sends HELLO.** HELLO carries the settings that must match (`settings_exchange`). So a server that
 //! restarts with an edited file learns of the difference before it takes anything from a member.
 //! **Limits**: one HELLO every [`ASK_EVERY`]. **Not here**: joining a running instance (`rejoin`).
-use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
+use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, mutate};
 
 use crate::mutations::{Mutation, RemovedRule};
 use crate::quorum::Quorum;
@@ -68,10 +68,8 @@ impl Bootstrap {
 
     /// Handles the coordinator's HELLO. Returns whether this process votes for it.
     pub(crate) fn on_hello(&mut self, now: LocalTime, coordinator: Incarnation, mutation: Mutation) -> bool {
-        let mut votes = self.voted_for.is_none_or(|vote| vote.incarnation == coordinator);
-        if mutation.is(RemovedRule::PledgeToAnyone) {
-            votes = true;
-        }
+        let votes = self.voted_for.is_none_or(|vote| vote.incarnation == coordinator);
+        mutate!(PledgeToAnyone in mutation => let votes = true);
         if votes {
             self.voted_for = Some(Pledge { incarnation: coordinator, renewed: now });
         }

@@ -5,7 +5,7 @@
 //! features is heard long before it is promoted. From then on nothing is sent that it would not understand, and its
 //! snapshot covers everything earlier. So a cluster can be upgraded and downgraded one server at a time.
 //! **Not here**: how features are advertised ([`ordain_wire::features`]).
-use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
+use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, mutate};
 use ordain_wire::{Features, StateFlags};
 
 use super::profiles::Profiles;
@@ -14,7 +14,6 @@ use crate::interface::events::Event;
 use crate::interface::io::{Now, Sender};
 use crate::interface::settings::Settings;
 use crate::ledger::Ledger;
-use crate::mutations::RemovedRule;
 use crate::quorum::Quorum;
 
 /// The maximum interval between the messages of a joining process.
@@ -186,11 +185,8 @@ impl Negotiation<'_> {
             }
             supports(member, heard)
         };
-        let mut judged_at = now.local;
-        if self.settings.mutation().is(RemovedRule::RememberOlderBuilds) {
-            // This mutation never forgets an older build: seen from time 0, no time has passed since one was heard.
-            judged_at = LocalTime::default();
-        }
+        let judged_at = now.local;
+        mutate!(RememberOlderBuilds in self.settings.mutation() => let judged_at = LocalTime::default());
         self.settings.supports(feature)
             && self.features.members_support(feature, judged_at, self.quorum.peers(), configuration, judge_member)
     }
@@ -231,10 +227,8 @@ impl Negotiation<'_> {
 
 /// Why a process must stay out, if it does not know a feature that is in force.
 pub(crate) fn why_kept_out(from: Sender, ledger: &Ledger, settings: &Settings) -> Option<Event> {
-    let mut has_data = ledger.data_limits().is_some();
-    if settings.mutation().is(RemovedRule::AdmitWithoutData) {
-        has_data = false;
-    }
+    let has_data = ledger.data_limits().is_some();
+    mutate!(AdmitWithoutData in settings.mutation() => let has_data = false);
     if has_data && !from.supports(Features::DATA) {
         return Some(Event::PeerLacksData { server: from.server });
     }

@@ -12,7 +12,7 @@
 //! **Invariants**: a learner acknowledges, reports and accepts nothing; it delivers nothing before its ledger is whole.
 //!
 //! A learner whose disk has stalled or failed asks for promotion although its state is not synced, to serve clients.
-use ordain_types::{Epoch, Instance, LocalTime, ServerId, ServerSet};
+use ordain_types::{Epoch, Instance, LocalTime, ServerId, ServerSet, mutate};
 use ordain_wire::StateFlags;
 use ordain_wire::peer::{Challenge, Exists, Join};
 
@@ -21,7 +21,6 @@ use super::promotion::Candidates;
 use crate::interface::events::{Event, SnapshotReason};
 use crate::interface::io::{Now, Outbox, Sender, To};
 use crate::journal::Health;
-use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 
 impl<W: Copy> Replica<W> {
@@ -145,10 +144,8 @@ impl<W: Copy> Replica<W> {
         let is_due = self.state.promotion.poll_join(now.local);
         // R-JOIN: the journal must hold this incarnation first, or the next process would not know that it is its heir.
         // A server whose disk has stalled or failed joins anyway, to serve clients.
-        let mut awaits_journal = self.journal.health() == Health::Rewriting;
-        if self.settings.mutation().is(RemovedRule::JoinBeforeJournal) {
-            awaits_journal = false;
-        }
+        let awaits_journal = self.journal.health() == Health::Rewriting;
+        mutate!(JoinBeforeJournal in self.settings.mutation() => let awaits_journal = false);
         if is_due && !awaits_journal {
             for peer in self.quorum.peers() {
                 self.send_join(peer, out);

@@ -3,7 +3,7 @@
 //!
 //! **Not here**: what the archives decide (`archive::rules`), and when each of these is due (`server::order::archive`).
 
-use ordain_types::{Cause, NodeId, OrderNo, Refusal, ServerId, Span};
+use ordain_types::{Cause, NodeId, OrderNo, Refusal, ServerId, Span, mutate};
 use ordain_wire::archive::Health;
 use ordain_wire::command::Declined;
 use ordain_wire::{Features, StateFlags};
@@ -12,7 +12,7 @@ use crate::interface::io::{Now, Outbox, Refused};
 use crate::ledger::{Command, Why};
 use crate::log::stream::Stream;
 use crate::membership::features::Consent;
-use crate::mutations::{Mutation, RemovedRule};
+use crate::mutations::Mutation;
 use crate::replica::Replica;
 use crate::requests::in_flight::RequestKey;
 use crate::requests::submission::Submission;
@@ -177,9 +177,7 @@ impl<W: Copy> Replica<W> {
         if self.require(now, DROP_VOTER_RULE).is_err() {
             return;
         }
-        if self.settings.mutation().is(RemovedRule::NoSignOfLife) {
-            return;
-        }
+        mutate!(NoSignOfLife in self.settings.mutation() => return);
         let service = self.ledger.awaiting_sign_of_life().find(|service| listens(*service));
         if let Some(service) = service {
             self.append_command(now, Command::Listens(service));
@@ -220,9 +218,7 @@ impl<W: Copy> Replica<W> {
         // The ledger gives this refusal, among other cases, if it remembers an id but has dropped the record with its
         // place.
         let mut may_lack_record = why == Why::Plain(Refusal::WindowExceeded);
-        if self.settings.mutation().is(RemovedRule::WithholdTokenTooOld) {
-            may_lack_record |= why == Why::TokenTooOld;
-        }
+        mutate!(WithholdTokenTooOld in self.settings.mutation() => may_lack_record |= why == Why::TokenTooOld);
         // In a sender's order the refusal stands, since it has put the requests behind it out of turn.
         may_lack_record && has_ids_without_records && self.commands.knows_archive && !key.request.is_in_order()
     }

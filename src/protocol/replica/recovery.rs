@@ -10,7 +10,7 @@
 //! A journal whose reads keep failing for 5 s counts as damaged (R-READ). If the host lacks the memory for its ledger,
 //! recovery fails, and names the amount (R-MEMORY).
 
-use ordain_types::{Epoch, Incarnation, Instance, LocalTime, OrderNo, ServerId, Span, Timestamp};
+use ordain_types::{Epoch, Incarnation, Instance, LocalTime, OrderNo, ServerId, Span, Timestamp, mutate};
 use ordain_wire::frame::FrameView;
 use ordain_wire::peer::{PeerMessage, messages};
 use ordain_wire::snapshot::{Row, rows};
@@ -171,9 +171,7 @@ impl<W: Copy, O: Outbox<W>> Recovery<'_, W, O> {
             if begins_gap {
                 // The records from here on build on a state that is lost, and are skipped.
                 is_past_gap = true;
-                if self.replica.settings.mutation().is(RemovedRule::ReplayPastGap) {
-                    is_past_gap = false;
-                }
+                mutate!(ReplayPastGap in self.replica.settings.mutation() => is_past_gap = false);
             } else if record.kind == Kind::Start {
                 // The process that started here skipped them too, so its records build on the state before the gap.
                 is_past_gap = false;
@@ -379,9 +377,7 @@ impl<W: Copy, O: Outbox<W>> Recovery<'_, W, O> {
 
         let value_len = accepted.map_or(0, |(_, value)| Row::Configuration(value.body()).bytes());
         let profiles = rest.get(value_len..).ok_or(INVALID)?;
-        if self.replica.settings.mutation().is(RemovedRule::ForgetProfiles) {
-            return Ok(());
-        }
+        mutate!(ForgetProfiles in self.replica.settings.mutation() => return Ok(()));
         for message in messages(profiles) {
             if let Ok(PeerMessage::Profile(profile)) = message {
                 self.replica.learn_profile(profile);

@@ -1,7 +1,7 @@
 //! Appends to the log: own entries (R-STAMP) and peers' frames (R-ACCEPT), and acknowledges them (R-ACK).
 //!
 //! **Invariants**: a server acknowledges only frames that it holds without a gap.
-use ordain_types::{OrderNo, ServerId, Span, Timestamp};
+use ordain_types::{OrderNo, ServerId, Span, Timestamp, mutate};
 use ordain_wire::frame::{EntryView, FrameView};
 
 use crate::interface::events::Event;
@@ -14,9 +14,7 @@ impl<W: Copy> Replica<W> {
     /// The cluster time to stamp with: this server's clock, capped by the peers' clocks (S36), or the paced time.
     #[inline(always)]
     pub(crate) fn capped_clock(&self, now: Now) -> Timestamp {
-        if self.settings.mutation().is(RemovedRule::StampFarAhead) {
-            return now.clock;
-        }
+        mutate!(StampFarAhead in self.settings.mutation() => return now.clock);
         let max_ahead = self.settings.max_ahead.get() + self.settings.eps.get();
         let capped = self.peer_clocks.hold(now.clock, now.local, Span::new(max_ahead));
         self.half_speed.at_least(capped, now.local)
@@ -34,9 +32,7 @@ impl<W: Copy> Replica<W> {
     /// R-PACE: whether timestamps run at half speed. They then say nothing about an entry's age.
     #[inline(always)]
     pub(crate) fn is_paced(&self) -> bool {
-        if self.settings.mutation().is(RemovedRule::IgnoreLead) {
-            return false;
-        }
+        mutate!(IgnoreLead in self.settings.mutation() => return false);
         self.half_speed.is_on()
     }
 
@@ -92,10 +88,8 @@ impl<W: Copy> Replica<W> {
         if self.settings.mutation().is(RemovedRule::RefuseCarried) && row >= self.streams.listed().len() {
             return None;
         }
-        let mut is_past_cut = stream.fin().is_some_and(|cut| frame.number() > cut);
-        if self.settings.mutation().is(RemovedRule::TakeFramesPastCut) {
-            is_past_cut = false;
-        }
+        let is_past_cut = stream.fin().is_some_and(|cut| frame.number() > cut);
+        mutate!(TakeFramesPastCut in self.settings.mutation() => let is_past_cut = false);
         if is_past_cut {
             // R-ACCEPT: a stream accepts no frames past its cut (S13).
             self.counters.frames_past_cut += 1;

@@ -14,7 +14,7 @@
 //!
 //! **Budget**: 1,600 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
 use ordain_types::prefetch::prefetch_bytes;
-use ordain_types::{Cause, OrderNo, Refusal, ServerId, SessionId, Span, StreamId, Timestamp};
+use ordain_types::{Cause, OrderNo, Refusal, ServerId, SessionId, Span, StreamId, Timestamp, mutate};
 use ordain_wire::frame::{ENTRY_HEAD_LEN, Entries, EntryView, FRAME_HEAD_LEN, Tail, TailEntry};
 
 use super::blocked::{Blocked, Delivery};
@@ -406,9 +406,7 @@ impl<W: Copy> Replica<W> {
     }
 
     fn is_memory_granted(&self, bytes: usize, out: &mut impl Outbox<W>) -> bool {
-        if self.settings.mutation().is(RemovedRule::AllocateUnasked) {
-            return true;
-        }
+        mutate!(AllocateUnasked in self.settings.mutation() => return true);
         out.has_memory(bytes)
     }
 
@@ -455,9 +453,7 @@ impl<W: Copy> Replica<W> {
             }
             // R-CONFIRM: the answer or the refusal below is the correction.
             self.counters.corrected += 1;
-            if self.settings.mutation().is(RemovedRule::WithholdCorrections) {
-                return count;
-            }
+            mutate!(WithholdCorrections in self.settings.mutation() => return count);
         }
         match verdict {
             DetailedOutcome::Numbered(order) | DetailedOutcome::Repeated(order) => {
@@ -489,10 +485,8 @@ impl<W: Copy> Replica<W> {
 fn retry_after(ledger: &Ledger, settings: &Settings, why: Why, session: SessionId) -> Option<Span> {
     // A session that was created after the ledger's time is only unknown so far, unless it has been ended.
     let is_early = || {
-        let mut has_ended = ledger.has_ended(session);
-        if settings.mutation().is(RemovedRule::RetryEndedSessions) {
-            has_ended = false;
-        }
+        let has_ended = ledger.has_ended(session);
+        mutate!(RetryEndedSessions in settings.mutation() => let has_ended = false);
         session.created > ledger.time() && !has_ended
     };
     match why {

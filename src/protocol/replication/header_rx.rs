@@ -3,7 +3,7 @@
 //!
 //! **Why two steps.** [`Replica::on_header`] runs when the header is parsed. The rest waits for the frames of the same
 //! datagram, because the promise refers to them.
-use ordain_types::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp};
+use ordain_types::{FrameNo, LocalTime, ServerId, Span, StreamId, Timestamp, mutate};
 use ordain_wire::StateFlags;
 use ordain_wire::header::Header;
 
@@ -15,7 +15,6 @@ use crate::interface::io::{Now, Outbox, Sender, Stamps};
 use crate::interface::settings::Settings;
 use crate::log::Streams;
 use crate::log::stream::Stream;
-use crate::mutations::RemovedRule;
 use crate::peer::HeaderKind;
 use crate::replica::Replica;
 
@@ -130,10 +129,8 @@ impl<W: Copy> Replica<W> {
         let is_direct = route == Route::Direct;
         let is_current =
             header.epoch == configuration.epoch && configuration.incarnation(header.from) == Some(header.inc);
-        let mut do_acks_count = is_current;
-        if self.settings.mutation().is(RemovedRule::CountForeignAcks) {
-            do_acks_count = true;
-        }
+        let do_acks_count = is_current;
+        mutate!(CountForeignAcks in self.settings.mutation() => let do_acks_count = true);
         if do_acks_count {
             if header.flags.draining {
                 let left = self.state.peers.on_leaving(header.from, configuration);
@@ -244,9 +241,7 @@ pub(crate) fn take_promise(
     let omega = settings.delays.omega;
     let own = streams.own_id();
     let is_meant = |held: &&mut Stream| {
-        if settings.mutation().is(RemovedRule::PromiseOfOtherStream) {
-            return held.id.server == stream.server;
-        }
+        mutate!(PromiseOfOtherStream in settings.mutation() => return held.id.server == stream.server);
         held.id == stream
     };
     if let Some(held) = streams.open_mut().iter_mut().find(is_meant)

@@ -1,5 +1,5 @@
 //! R-DELIVER's conditions: which entries may be delivered now. `delivery` acts on the answer.
-use ordain_types::{FrameNo, Timestamp};
+use ordain_types::{FrameNo, Timestamp, mutate};
 
 use super::acks::Acks;
 use super::blocked::Blocked;
@@ -7,7 +7,6 @@ use super::hlc::Hlc;
 use crate::epoch_change::paxos::{Change, base_in};
 use crate::interface::settings::Settings;
 use crate::log::Streams;
-use crate::mutations::RemovedRule;
 
 /// All that decides whether an entry may be delivered. It holds only references, so building it reads nothing.
 pub(crate) struct Merge<'a> {
@@ -23,9 +22,7 @@ impl Merge<'_> {
     /// A closed or carried stream whose next frame is not held.
     #[inline]
     pub(super) fn row_missing_frames(&self) -> Option<usize> {
-        if self.settings.mutation().is(RemovedRule::DeliverPastLacking) {
-            return None;
-        }
+        mutate!(DeliverPastLacking in self.settings.mutation() => return None);
         self.streams.closed_rows().find(|row| self.streams[*row].is_lacking())
     }
 
@@ -49,10 +46,8 @@ impl Merge<'_> {
     #[inline]
     pub(super) fn blocked_at(&self, row: usize, ts: Timestamp) -> Blocked {
         let mutation = self.settings.mutation();
-        let mut needed = ts;
-        if mutation.is(RemovedRule::DeliverWithEarlierPromise) {
-            needed = Timestamp::new(ts.get().saturating_sub(1));
-        }
+        let needed = ts;
+        mutate!(DeliverWithEarlierPromise in mutation => let needed = Timestamp::new(ts.get().saturating_sub(1)));
         // Bit k is set if the open stream in row k has not promised this far.
         let mut unpromised = 0_u16;
         for (open_row, promise) in self.promises().enumerate() {
@@ -60,13 +55,9 @@ impl Merge<'_> {
                 unpromised |= 1 << open_row;
             }
         }
-        if mutation.is(RemovedRule::DeliverWithoutPromise) {
-            unpromised = 0;
-        }
-        let mut undecided = !self.is_decided(row, self.streams[row].head_frame());
-        if mutation.is(RemovedRule::DeliverUndecided) {
-            undecided = false;
-        }
+        mutate!(DeliverWithoutPromise in mutation => unpromised = 0);
+        let undecided = !self.is_decided(row, self.streams[row].head_frame());
+        mutate!(DeliverUndecided in mutation => let undecided = false);
         Blocked::Head { row, ts, unpromised, undecided }
     }
 

@@ -12,7 +12,7 @@
 //! A server refuses requests as `no_quorum` also if it has not reached a peer's epoch or order number within a second
 //! and four round trips, or has had no stream for that long. In a sender's order (R-TURN), it admits a request only if
 //! the one before has a place or is in flight here, which saves work but proves nothing.
-use ordain_types::{Cause, DATA_MAX, Instance, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId};
+use ordain_types::{Cause, DATA_MAX, Instance, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, TxId, mutate};
 use ordain_wire::Features;
 use ordain_wire::command::Declined;
 use ordain_wire::frame::Tail;
@@ -26,7 +26,6 @@ use crate::interface::io::{Now, Outbox, Refused, Request};
 use crate::interface::settings::Settings;
 use crate::ledger::{Ledger, Participants, Why};
 use crate::log::Streams;
-use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 
 /// The retry delays given to a client when there is no room for a frame, and when this server cannot order at all.
@@ -128,10 +127,8 @@ impl<W: Copy> Replica<W> {
             return;
         }
         // R-ONCE: an order number from before the transaction's first attempt, if the client has named one.
-        let mut since_order = new.since;
-        if self.settings.mutation().is(RemovedRule::IgnoreFirstAttempt) {
-            since_order = None;
-        }
+        let since_order = new.since;
+        mutate!(IgnoreFirstAttempt in self.settings.mutation() => let since_order = None);
         if !self.ledger.checks_retries() {
             // While an older build takes part, delivery cannot refuse a late retry. This server still can.
             core::hint::cold_path();
@@ -409,13 +406,9 @@ impl<W: Copy> Replica<W> {
 
     /// Stamps a request in flight again. It keeps its retry token, because its first attempt is as old as before.
     pub(crate) fn restamp(&mut self, now: Now, request: &Request<'_>, mut data: &[u8]) -> bool {
-        let mut since = self.in_flight.since(&request.key()).unwrap_or_default();
-        if self.settings.mutation().is(RemovedRule::RestampAsNew) {
-            since = self.last_given();
-        }
-        if self.settings.mutation().is(RemovedRule::RestampWithoutData) {
-            data = &[];
-        }
+        let since = self.in_flight.since(&request.key()).unwrap_or_default();
+        mutate!(RestampAsNew in self.settings.mutation() => let since = self.last_given());
+        mutate!(RestampWithoutData in self.settings.mutation() => data = &[]);
         self.stamp(now, request, since, data)
     }
 
@@ -580,8 +573,6 @@ fn why_forbidden(ledger: &Ledger, streams: &Streams, settings: &Settings, new: &
 /// Whether the log may hold an undelivered request that this server admitted before a restart or a snapshot. The
 /// in-flight table does not show such a request. The simulator's scenarios S150 and S246 test this.
 fn may_hold_untracked_attempt(streams: &Streams, settings: &Settings) -> bool {
-    if settings.mutation().is(RemovedRule::ForbidAdmitted) {
-        return false;
-    }
+    mutate!(ForbidAdmitted in settings.mutation() => return false);
     streams.may_hold_unawaited()
 }

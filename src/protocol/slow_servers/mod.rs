@@ -23,7 +23,7 @@ mod score;
 
 pub use detector::Policy;
 use ordain_flow::window::UNIT;
-use ordain_types::{LocalTime, SERVERS_MAX, ServerId, ServerSet, Span};
+use ordain_types::{LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, mutate};
 use ordain_wire::StateFlags;
 use ordain_wire::ping::{Ping, Pong, Slow};
 
@@ -32,7 +32,7 @@ use super::configuration::Configuration;
 use super::failure_detector::FailureDetector;
 use super::interface::io::{Now, Sender};
 use super::interface::settings::Settings;
-use super::mutations::{Mutation, RemovedRule};
+use super::mutations::Mutation;
 use super::peer::Peer;
 use super::quorum::Quorum;
 
@@ -186,10 +186,8 @@ impl SlowServers {
     pub(crate) fn verdict_on(&self, server: ServerId, leaving: ServerSet, view: &View<'_>) -> Option<Slow> {
         let slow = self.quorum.peers().filter(|peer| self.detector.verdict(peer).is_some());
         let quick = view.writers - slow - view.failure_detector.silent() - leaving;
-        let mut can_spare = self.quorum.is_majority(quick);
-        if view.settings.mutation().is(RemovedRule::AsideThoughNeeded) {
-            can_spare = true;
-        }
+        let can_spare = self.quorum.is_majority(quick);
+        mutate!(AsideThoughNeeded in view.settings.mutation() => let can_spare = true);
         if can_spare { self.detector.verdict(server) } else { None }
     }
 
@@ -251,11 +249,8 @@ impl SlowServers {
         // The verdict that completes a majority stands for all.
         let of_majority = self.verdicts.iter().flatten().nth(self.quorum.majority() - 1).copied();
         // With a broken link, a majority of verdicts may never arrive. So it is enough if all reachable peers agree.
-        let mut verdict = of_majority.or_else(|| self.verdict_of_all_linked());
-        if mutation.is(RemovedRule::AwaitUnheardVerdicts) {
-            // This test mutation insists on a majority.
-            verdict = of_majority;
-        }
+        let verdict = of_majority.or_else(|| self.verdict_of_all_linked());
+        mutate!(AwaitUnheardVerdicts in mutation => let verdict = of_majority);
         self.joint_verdict = if self.is_enabled { verdict } else { None };
     }
 

@@ -6,12 +6,11 @@
 //! **Limits**: one spare, which is kept for [`KEPT_FOR`] after a transfer, since a failed one is soon repeated.
 use alloc::boxed::Box;
 
-use ordain_types::{LocalTime, Span};
+use ordain_types::{LocalTime, Span, mutate};
 
 use crate::interface::io::Outbox;
 use crate::interface::ledger_plan::LedgerPlan;
 use crate::ledger::{DataLimits, Ledger};
-use crate::mutations::RemovedRule;
 
 const KEPT_FOR: Span = Span::secs(1);
 
@@ -59,10 +58,8 @@ impl Spare {
 
     /// Asks the host for the spare.
     pub(super) fn acquire<W>(&mut self, now: LocalTime, out: &mut impl Outbox<W>) -> Acquired {
-        let mut must_ask = self.is_released();
-        if self.plan.mutation.is(RemovedRule::SpareUnasked) {
-            must_ask = false;
-        }
+        let must_ask = self.is_released();
+        mutate!(SpareUnasked in self.plan.mutation => let must_ask = false);
         if must_ask && !out.has_memory(self.plan.bytes()) {
             return Acquired::NoMemory { bytes: self.plan.bytes() };
         }

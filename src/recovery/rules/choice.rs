@@ -9,9 +9,8 @@ use ordain_archive::Files;
 use ordain_archive::chain::Mark;
 use ordain_archive::offline::Lineage;
 use ordain_journal::backup::Header;
-use ordain_os::simulated::Fix;
 use ordain_protocol::restore::RecoveredState;
-use ordain_types::{Instance, Timestamp};
+use ordain_types::{Instance, Timestamp, mutate};
 use ordain_wire::history::Ancestry;
 
 use super::request::{Point, Request};
@@ -230,10 +229,8 @@ fn base_for<F: Files>(
     {
         let is_before_cut =
             newest.lineage.shared_with(earlier.header.instance).is_some_and(|cut| earlier.last.order <= cut);
-        let mut is_in_history = is_before_cut && !archives.read(|copies| copies.rules_out(&history, earlier.last))?;
-        if Fix::StartInOwnHistory.is_undone() {
-            is_in_history = true;
-        }
+        let is_in_history = is_before_cut && !archives.read(|copies| copies.rules_out(&history, earlier.last))?;
+        mutate!(StartInOwnHistory => let is_in_history = true);
         if is_in_history {
             base = earlier;
         }

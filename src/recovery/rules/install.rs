@@ -19,9 +19,8 @@ use std::path::{Path, PathBuf};
 use ordain_hist::time::rfc3339;
 use ordain_journal::Storage;
 use ordain_journal::backup::Header;
-use ordain_os::simulated::Fix;
 use ordain_server::startup::holding::Holding;
-use ordain_types::{Instance, ServerId, ServerSet, Span, majority_of};
+use ordain_types::{Fix, Instance, ServerId, ServerSet, Span, majority_of, mutate};
 
 use super::request::Running;
 use crate::error::{Error, refused};
@@ -88,10 +87,7 @@ impl<S> Target<'_, S> {
             Receipt::Unknown(failure) => failure,
             Receipt::None | Receipt::In(_) => self.holding.failed_read.as_ref()?,
         };
-        // Only a mutation test undoes this safeguard.
-        if Fix::DoubtUnreadFiles.is_undone() {
-            return None;
-        }
+        mutate!(DoubtUnreadFiles => return None);
         Some(failure.clone())
     }
 }
@@ -188,17 +184,13 @@ impl<S: Storage> Evidence<'_, S> {
             return false;
         }
         // This state directory is locked, so the process that answers has another.
-        let mut runs_elsewhere = self.answer_of(*id).is_some();
-        if Fix::RetireReplacedServer.is_undone() {
-            runs_elsewhere = false;
-        }
+        let runs_elsewhere = self.answer_of(*id).is_some();
+        mutate!(RetireReplacedServer => let runs_elsewhere = false);
         // A missing address alone proves nothing: the command may run in a container beside the server's. Nor does a new
         // address alone, which this host may have got.
         let has_other_host = last_host.as_ref().is_some_and(|last| !last.eq_ignore_ascii_case(&place.host));
-        let mut has_moved = place.is_elsewhere && has_other_host;
-        if Fix::RetireMovedServer.is_undone() {
-            has_moved = false;
-        }
+        let has_moved = place.is_elsewhere && has_other_host;
+        mutate!(RetireMovedServer => let has_moved = false);
         runs_elsewhere || has_moved
     }
 

@@ -4,10 +4,9 @@ use std::path::PathBuf;
 
 use ordain_journal::Storage;
 use ordain_journal::backup::Header;
-use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::Ledger;
 use ordain_server::startup::holding::{Holding, Location};
-use ordain_types::Instance;
+use ordain_types::{Instance, mutate};
 use ordain_wire::history::Ancestry;
 
 use super::sources::replay;
@@ -88,9 +87,7 @@ impl LeftBehind {
                 "from it alone",
             ),
         };
-        if Fix::HeedLaterJournal.is_undone() {
-            return Ok(());
-        }
+        mutate!(HeedLaterJournal => return Ok(()));
         let newer = format!("the journal in {} goes beyond the cut", dir.display());
         if is_lossless {
             return Err(refused(format!("{newer}{refusal}")));

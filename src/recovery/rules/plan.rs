@@ -7,10 +7,9 @@ use std::path::PathBuf;
 use ordain_archive::{Dir, Files};
 use ordain_journal::Storage;
 use ordain_journal::backup::Header;
-use ordain_os::simulated::Fix;
 use ordain_protocol::restore::{RecoveredState, Successor};
 use ordain_server::startup::holding::Holding;
-use ordain_types::{Instance, Timestamp, majority_of};
+use ordain_types::{Instance, Timestamp, majority_of, mutate};
 use ordain_wire::history::Ancestry;
 
 use super::inherited::InheritedArchives;
@@ -195,9 +194,7 @@ fn check_later_archive<F: Files>(
     notices: Notices,
 ) -> Result<(), Error> {
     let Some((dir, last)) = inherited.beyond() else { return Ok(()) };
-    if Fix::HeedLaterArchive.is_undone() {
-        return Ok(());
-    }
+    mutate!(HeedLaterArchive => return Ok(()));
     let newer = format!("the archive in {} goes beyond the cut, to number {last}", dir.display());
     if is_lossless {
         let fix = "Restore from the current ones, or with that archive as a source and without --lossless";

@@ -9,10 +9,9 @@ use ordain_archive::holdings::Numbers;
 use ordain_archive::offline::{History, Lineage, Rival, numbers_in};
 use ordain_archive::{Files, Kind, Loose};
 use ordain_hist::time::rfc3339;
-use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::restore::{RecoveredState, Roster};
-use ordain_types::{OrderNo, ParticipantSeq, Timestamp};
+use ordain_types::{Fix, OrderNo, ParticipantSeq, Timestamp};
 use ordain_wire::records::Lookup;
 use ordain_wire::transaction::{TRANSACTION_MAX, TransactionView};
 

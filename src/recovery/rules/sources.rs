@@ -9,11 +9,10 @@ use std::path::{Path, PathBuf};
 use ordain_hist::time::rfc3339;
 use ordain_journal::backup::Header;
 use ordain_journal::{Damage, Storage};
-use ordain_os::simulated::Fix;
 use ordain_protocol::restore::RecoveredState;
 use ordain_server::startup::holding::{Held, Holding};
 use ordain_server::startup::lineage_file::LineageFile;
-use ordain_types::Instance;
+use ordain_types::{Fix, Instance, mutate};
 
 use crate::error::{Error, refused};
 use crate::notices::Notices;
@@ -197,9 +196,7 @@ impl Newest {
     /// Adds a journal that the operator has not given, if it is ahead of the best source, and of the same history.
     /// While there is no source yet, it must be of the instance `named`.
     fn add_if_further<S: Storage>(&mut self, other: Candidate<S>, named: Instance) -> Result<(), Error> {
-        if Fix::ReadJournalsAside.is_undone() {
-            return Ok(());
-        }
+        mutate!(ReadJournalsAside => return Ok(()));
         let notices = self.notices;
         let Some(contents) = other.held.journal.found().checkpoint else { return Ok(()) };
         let best = self.furthest.as_ref().map(|best| &best.recovered);

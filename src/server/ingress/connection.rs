@@ -9,7 +9,7 @@
 //!
 //! For clients up to 0.1.1, which have no connections, a server drops the copies of its last 8,192 datagrams, and
 //! discards what comes in its first 250 ms.
-use ordain_os::simulated::Fix;
+use ordain_types::{Fix, mutate};
 use ordain_wire::connection::Packet;
 
 const WINDOW: u64 = u128::BITS as u64;
@@ -57,9 +57,7 @@ impl ReplayWindow {
         let after = before | 1 << behind;
         self.highest += ahead;
         self.seen = [after as u64, (after >> 64) as u64];
-        if Fix::DropDuplicates.is_undone() {
-            return Seen::Never;
-        }
+        mutate!(DropDuplicates => return Seen::Never);
         if after == before { Seen::Before } else { Seen::Never }
     }
 

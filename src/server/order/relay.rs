@@ -8,8 +8,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
 
 use ordain_engine::ring::Full;
-use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, NodeId, Participants, Principal, Span};
+use ordain_types::{LocalTime, NodeId, Participants, Principal, Span, mutate};
 use ordain_wire::PAYLOAD_MIN;
 use ordain_wire::data::relay::{Asker, Piece, Relay, Verb};
 use ordain_wire::history::{Fit, Landmark};
@@ -170,9 +169,7 @@ impl Relays {
 /// may order a barrier to find out which. It is not told of a `Lost` one, which it would count as a rollback: a client
 /// may well ask about a transaction that a restore has cut off.
 fn check_landmark(replica: &mut Replica<Waiter>, now: Now, landmark: Landmark) -> Fit {
-    if Fix::RelayOwnHistory.is_undone() {
-        return Fit::Held;
-    }
+    mutate!(RelayOwnHistory => return Fit::Held);
     let fit = replica.ledger().fit(landmark);
     if fit == Fit::Ahead {
         replica.note_fit(now, landmark, fit);

@@ -10,8 +10,7 @@ use std::io::Read as _;
 use std::sync::Arc;
 
 use ordain_keys::{decode, regular};
-use ordain_os::simulated::Fix;
-use ordain_types::{NodeId, Principal};
+use ordain_types::{NodeId, Principal, mutate};
 
 use crate::config::acl::{self, Allowed, Voters};
 use crate::config::schema::Settings;
@@ -112,9 +111,7 @@ impl Rights {
     }
 
     pub(crate) fn may_respond(&self, principal: Principal, id: NodeId) -> bool {
-        if Fix::SeparateResponders.is_undone() {
-            return self.to(Right::Read).names(principal, id);
-        }
+        mutate!(SeparateResponders => return self.to(Right::Read).names(principal, id));
         self.responders.names(principal, id)
     }
 

@@ -3,8 +3,7 @@
 //! Where a faulty replica may win, no serial execution tells what is right. Those scripts have their own checks.
 use ordain_client::{Call, CursorOptions, Failure, Registry};
 use ordain_os::poll;
-use ordain_os::simulated::Fix;
-use ordain_types::{NodeId, OrderNo, ParticipantSeq, Span};
+use ordain_types::{Fix, NodeId, OrderNo, ParticipantSeq, Span};
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
 

@@ -1,9 +1,8 @@
 //! Scripts of cases that random schedules seldom reach. Each passes with all rules, and fails without its own.
 use ordain_client::Ticket;
 use ordain_journal::memory::Memory;
-use ordain_os::simulated::Fix;
 use ordain_protocol::mutations::RemovedRule;
-use ordain_types::{Mutated, NodeId, ParticipantSeq, Span};
+use ordain_types::{Fix, Mutated, NodeId, ParticipantSeq, Span};
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
 

@@ -1,7 +1,6 @@
 //! The functions, steps and observations of which scripts with several replicas or shards are made.
 use ordain_client::{Call, Failure};
-use ordain_os::simulated::Fix;
-use ordain_types::NodeId;
+use ordain_types::{Fix, NodeId};
 
 use super::bank::{Kind, Outcome, Transfer, failure_of};
 use super::callers::deposit;

@@ -1,6 +1,5 @@
 //! Services pass their schedules, and fail them without any one of their rules.
-use ordain_os::simulated::Fix;
-use ordain_types::Mutated;
+use ordain_types::{Fix, Mutated};
 
 use super::plan::{Coupling, Plan, Retention, Trouble};
 use super::{replay, run, run_all};

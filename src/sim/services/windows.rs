@@ -4,8 +4,7 @@
 //! which window comes first, and what happens between the windows of a round.
 use ordain_client::{Call, Failure, Options};
 use ordain_os::poll;
-use ordain_os::simulated::Fix;
-use ordain_types::{NodeId, ParticipantSeq, Span};
+use ordain_types::{Fix, NodeId, ParticipantSeq, Span};
 
 use super::bank::{Kind, Transfer};
 use super::coverage::Tried;

@@ -9,8 +9,7 @@
 //! **Limits**: a round of questions is repeated only if one of them was answered. Without an answer, a request ends as
 //! any follower does.
 
-use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, OrderNo, Refusal, ServerId, ServerSet, Span};
+use ordain_types::{LocalTime, OrderNo, Refusal, ServerId, ServerSet, Span, mutate};
 use ordain_wire::client::Refused;
 #[cfg(doc)]
 use ordain_wire::history::Landmark;
@@ -33,9 +32,7 @@ impl Machine {
 
     /// Whether to ask about the followers before the failure of this expired request is reported.
     pub(super) fn has_followers_to_ask_about(&self, slot: u32) -> bool {
-        if Fix::AskAboutFollowers.is_undone() {
-            return false;
-        }
+        mutate!(AskAboutFollowers => return false);
         let is_head = self.order.is_on && !self.is_follower(slot);
         let mut followers = std::iter::successors(self.pool.ages.after(slot), |slot| self.pool.ages.after(*slot));
         is_head && self.before_loss.is_none() && followers.any(|slot| self.may_have_expired(slot))

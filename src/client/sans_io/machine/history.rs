@@ -6,8 +6,7 @@
 //! **After a loss** the client sends all requests with its last token from before. So the servers refuse them, and the
 //! program is told by each, until it accepts the loss.
 
-use ordain_os::simulated::Fix;
-use ordain_types::{Cut, Instance, OrderNo, Refusal, Span, Timestamp};
+use ordain_types::{Cut, Instance, OrderNo, Refusal, Span, Timestamp, mutate};
 use ordain_wire::client::Refused;
 use ordain_wire::history::{Ancestry, Fit, History, HistoryView, Landmark};
 
@@ -210,10 +209,7 @@ impl Machine {
     /// need not show that. A retry with the landmark 24 finds out.
     #[inline(always)]
     fn token_to_check_number(&self, slot: u32, order: OrderNo) -> Option<RetryToken> {
-        // Only a mutation test skips the check.
-        if Fix::CheckKnownNumbers.is_undone() {
-            return None;
-        }
+        mutate!(CheckKnownNumbers => return None);
         // This is the client's landmark from before a silence (24 above), unless a server has confirmed it since.
         let unconfirmed = self.latest.doubted()?;
         let token = self.pool.token(slot)?;
@@ -260,6 +256,7 @@ impl Machine {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::Fix;
     use ordain_types::Mutated;
     use ordain_wire::auth::PrincipalKey;
 

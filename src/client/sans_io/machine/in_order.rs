@@ -10,8 +10,7 @@
 //! **Invariants.** The held requests are the youngest, and those without a number the youngest of these. All others are
 //! at the head's server, and were sent there in order.
 
-use ordain_os::simulated::Fix;
-use ordain_types::{Cause, LocalTime, OrderNo, Refusal, RequestNo, ServerId, Span, WINDOW};
+use ordain_types::{Cause, LocalTime, OrderNo, Refusal, RequestNo, ServerId, Span, WINDOW, mutate};
 use ordain_wire::auth::NameError;
 
 use super::{Machine, Route};
@@ -290,9 +289,7 @@ impl Machine {
         }
         // No request is accepted until the program resumes.
         self.order.is_stopped = true;
-        if Fix::StopAtFailure.is_undone() {
-            self.order.is_stopped = false;
-        }
+        mutate!(StopAtFailure => self.order.is_stopped = false);
         // The first request after that must begin a new chain of numbers, since its predecessor may have no place.
         self.order.is_broken = true;
         if self.pool.get(slot).request >= HALF_OF_NUMBERS_USED {

@@ -5,8 +5,7 @@
 //! verdict.
 //! **Not here**: what each refusal means to a user of the library ([`crate::tx_host`]).
 
-use ordain_os::simulated::Fix;
-use ordain_types::{Cause, Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span, TxId};
+use ordain_types::{Cause, Instance, LocalTime, OrderNo, Refusal, ServerId, SessionId, Span, TxId, mutate};
 use ordain_wire::client::Refused;
 
 use super::{MOVES_MAX, Machine, next};
@@ -67,10 +66,7 @@ fn is_no_attempt_pending(flight: &InFlight, refused: &Refused, now: LocalTime) -
 /// Whether a `window_exceeded` advises a search of the archive, which each request tries only once.
 #[inline(always)]
 fn may_ask_archive(flight: &InFlight, refused: &Refused) -> bool {
-    // Only a mutation test undoes a fix.
-    if Fix::AskArchiveWhenOvertaken.is_undone() {
-        return false;
-    }
+    mutate!(AskArchiveWhenOvertaken => return false);
     refused.detail == Refused::ASK_ARCHIVE && !flight.has_asked_archive
 }
 
@@ -144,9 +140,7 @@ impl Machine {
         let flight = self.pool.get_mut(slot);
         flight.last_refusal = Some(verdict);
         flight.has_met_gap |= verdict.is_at_gap();
-        if Fix::AwaitArchivesAtGap.is_undone() {
-            flight.has_met_gap = false;
-        }
+        mutate!(AwaitArchivesAtGap => flight.has_met_gap = false);
         if refused.reason == Refusal::WindowExceeded {
             return self.on_window_exceeded(now, server, slot, refused, sink);
         }
@@ -217,11 +211,9 @@ impl Machine {
     #[inline(always)]
     fn settle_forbidden_attempts(&mut self, server: ServerId, slot: u32, packet: Option<u32>) {
         let latest = *self.pool.repeated_in(slot, server);
-        let mut forbids_all_attempts =
+        let forbids_all_attempts =
             packet.is_some_and(|packet| self.connections[server.index()].answers(packet, latest));
-        if Fix::DoubtRefusalOfRetry.is_undone() {
-            forbids_all_attempts = true;
-        }
+        mutate!(DoubtRefusalOfRetry => let forbids_all_attempts = true);
         if forbids_all_attempts {
             self.pool.get_mut(slot).retried.remove(server);
         }

@@ -21,8 +21,7 @@
 //! **Invariants.** Refused requests come before new ones. Every request ends by its timeout.
 //! **Not here**: what a refusal means (`refusals`).
 
-use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, ServerId, Span};
+use ordain_types::{LocalTime, ServerId, Span, mutate};
 
 use super::{Machine, Route, next, server};
 use crate::sans_io::backoff::{CONFIRMING, LEVELS, REFUSED_LEVELS, backoff};
@@ -56,10 +55,7 @@ enum Retry {
 /// Whether a request's last refusal came from a server that could serve no request at all.
 #[inline(always)]
 fn was_server_unavailable(last_refusal: Option<Verdict>) -> bool {
-    // Only a mutation test undoes a fix.
-    if Fix::AskAllThatRespond.is_undone() {
-        return false;
-    }
+    mutate!(AskAllThatRespond => return false);
     last_refusal.is_some_and(Verdict::is_of_unavailable_server)
 }
 

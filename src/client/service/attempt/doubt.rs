@@ -5,8 +5,7 @@
 //! **Limits**: it waits [`PEER_TIMEOUT`] while it is in touch with the servers, and before that up to
 //! [`VERDICT_TIMEOUT`] for earlier shards. No peer can extend that.
 use ordain_os::clock;
-use ordain_os::simulated::Fix;
-use ordain_types::Span;
+use ordain_types::{Fix, Span, mutate};
 
 use super::run::Run;
 use super::{LocalResult, Next, PEER_TIMEOUT, Turn};
@@ -97,10 +96,7 @@ impl Turn<'_> {
     /// Whether a call that has failed here is rejected without consulting the peers.
     #[inline(always)]
     fn may_reject_without_peers(&self) -> bool {
-        // Only a mutation test undoes a fix.
-        if Fix::DoubtFirst.is_undone() {
-            return true;
-        }
+        mutate!(DoubtFirst => return true);
         // Without votes, no peer can hear of the failure. If another shard has voted no, the call fails in any case.
         self.voter.is_none() || self.no_of_shard().is_some()
     }
@@ -108,10 +104,7 @@ impl Turn<'_> {
     /// Whether `poll_peers` has found a peer to wait for, in an earlier step. A replica that is alone asks nobody.
     #[inline(always)]
     fn is_waiting_for_peers(&self) -> bool {
-        // Only a mutation test undoes a fix.
-        if Fix::AskPeers.is_undone() {
-            return false;
-        }
+        mutate!(AskPeers => return false);
         self.attempt.doubted_at.is_some()
     }
 
@@ -120,10 +113,7 @@ impl Turn<'_> {
     /// The peer's function may read the verdict of a shard that the call names before this one, and that verdict comes
     /// only with the shard's vote. Waiting for the vote costs nothing, since the call cannot be decided without it.
     fn peers_may_lack_verdict(&self) -> bool {
-        // Only a mutation test undoes a fix.
-        if Fix::AwaitEarlierShards.is_undone() {
-            return false;
-        }
+        mutate!(AwaitEarlierShards => return false);
         self.has_time_for_earlier_shards() && self.is_earlier_shard_silent()
     }
 
@@ -132,10 +122,7 @@ impl Turn<'_> {
     #[inline(always)]
     fn has_time_for_earlier_shards(&self) -> bool {
         let waited = clock::monotonic().since(self.attempt.begun_at);
-        // Only a mutation test undoes a fix.
-        if Fix::GiveUpEarlierShards.is_undone() {
-            return true;
-        }
+        mutate!(GiveUpEarlierShards => return true);
         waited < VERDICT_TIMEOUT
     }
 
@@ -162,11 +149,8 @@ impl Turn<'_> {
         if may_lack_verdict {
             *waits_since = now;
         }
-        let mut has_time = now.since(*waits_since) < PEER_TIMEOUT;
-        // Only a mutation test undoes a fix.
-        if Fix::EndDoubt.is_undone() {
-            has_time = true;
-        }
+        let has_time = now.since(*waits_since) < PEER_TIMEOUT;
+        mutate!(EndDoubt => let has_time = true);
         if has_time {
             return Ok(PeerWait::GoesOn);
         }

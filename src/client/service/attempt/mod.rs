@@ -15,8 +15,7 @@ pub(super) mod run;
 mod shards;
 
 use ordain_os::clock;
-use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, NodeId, OrderNo, Span};
+use ordain_types::{Fix, LocalTime, NodeId, OrderNo, Span, mutate};
 
 use self::run::{Program, Run, Surroundings};
 use super::answers::{Answers, RESULT, VERDICT};
@@ -394,10 +393,7 @@ impl Turn<'_> {
         let number = self.attempt.number;
         let voter = self.voter();
         let may_have_failed = voter.tally.doubters(number).next().is_some() || !voter.may_commit_at_once();
-        // Only a mutation test undoes a fix.
-        if Fix::HeedDoubt.is_undone() {
-            return false;
-        }
+        mutate!(HeedDoubt => return false);
         may_have_failed
     }
 
@@ -515,10 +511,8 @@ impl Turn<'_> {
     /// Handles a call that has failed here although the vote on it is yes. This replica then differs, and stops. If the
     /// operator has excused the call (R-TRUST), it is finished without effects instead.
     fn raised_despite_yes(&mut self, reason: String) -> Result<Next, ServeError> {
-        let mut is_excused = self.is_trusted();
-        if Fix::StopDespiteYes.is_undone() {
-            is_excused = true;
-        }
+        let is_excused = self.is_trusted();
+        mutate!(StopDespiteYes => let is_excused = true);
         if !is_excused {
             return Err(self.differs(Difference::Raised(reason)));
         }
@@ -564,9 +558,7 @@ impl Turn<'_> {
 
     /// R-ID-ONCE: the earlier call with this id, if every replica that votes knows it.
     fn original(&self) -> Option<StoredId> {
-        if Fix::ApplyIdOnce.is_undone() {
-            return None;
-        }
+        mutate!(ApplyIdOnce => return None);
         let original = self.batch.originals.get(self.call.tx)?;
         let is_known_to_all = original.order > self.voter.as_ref()?.ids_after();
         let has_expired = self.call.ts.since(original.ts) > self.settings.keep_results;
@@ -647,9 +639,7 @@ impl Turn<'_> {
 
     /// R-FIRST-VOTE: a replica votes on a call only when the earlier ones are settled.
     fn is_in_turn(&self) -> bool {
-        if Fix::VoteInTurn.is_undone() {
-            return true;
-        }
+        mutate!(VoteInTurn => return true);
         self.audit.unsettled() == 0
     }
 

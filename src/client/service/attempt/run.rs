@@ -1,8 +1,7 @@
 //! Runs the user's function once, and classifies how it has ended.
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use ordain_os::simulated::Fix;
-use ordain_types::NodeId;
+use ordain_types::{Fix, NodeId};
 use ordain_wire::data::relay::OUTCOME_MAX;
 
 use crate::outcomes::decline;

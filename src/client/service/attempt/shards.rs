@@ -3,8 +3,8 @@
 //! A *declaration* is a replica's `together`. A call is *split* if it takes effect at some of its shards only. A
 //! *witness* records another shard's result in place of that shard's missing vote.
 use ordain_os::clock;
-use ordain_os::simulated::{Fix, predates_windows};
-use ordain_types::{NodeId, Span};
+use ordain_os::simulated::predates_windows;
+use ordain_types::{NodeId, Span, mutate};
 
 use super::run::Run;
 use super::{Attempt, LocalResult, Next, PEER_TIMEOUT, Turn};
@@ -54,9 +54,7 @@ impl Turn<'_> {
         if !self.has_shard_voted(shard) && self.no_of_shard().is_none() && self.shards_in_force().contains(&shard) {
             return self.await_shard(shard);
         }
-        if Fix::KeepVerdictsOutOfIds.is_undone() {
-            self.attempt.id = with_verdict(self.attempt.id, shard, None);
-        }
+        mutate!(KeepVerdictsOutOfIds => self.attempt.id = with_verdict(self.attempt.id, shard, None));
         // Clear the local result, so that the next step begins the call anew, and can run the function again.
         Ok(self.adopt(LocalResult::None))
     }
@@ -96,9 +94,7 @@ impl Turn<'_> {
             LocalResult::Doubt(_) | LocalResult::Declines(_) | LocalResult::No(_) => return Ok(false),
             LocalResult::None | LocalResult::LacksVerdict(_) | LocalResult::LacksVote(_) => {}
         }
-        if Fix::CheckPeersDecline.is_undone() {
-            return Ok(false);
-        }
+        mutate!(CheckPeersDecline => return Ok(false));
         if self.is_ramping_up || self.is_trusted() {
             return Ok(false);
         }
@@ -109,9 +105,7 @@ impl Turn<'_> {
 
     /// Whether the round that has decided the call has also decided the next.
     pub(super) fn is_in_round(&self) -> bool {
-        if Fix::RequireStoredVotes.is_undone() {
-            return false;
-        }
+        mutate!(RequireStoredVotes => return false);
         let own_vote = self.voter.as_ref().and_then(|voter| voter.tally.own_vote(self.attempt.number));
         own_vote.is_some_and(|(_, vote)| vote.continues_round)
     }
@@ -166,15 +160,11 @@ impl Turn<'_> {
 
     /// R-GIVE-UP: whether the call has a no already, and has waited long enough for this shard.
     fn may_give_up_on(&self, shard: NodeId) -> bool {
-        if Fix::GiveUpSilentShard.is_undone() {
-            return false;
-        }
+        mutate!(GiveUpSilentShard => return false);
         let Some(voter) = self.voter.as_ref().filter(|_| !predates_windows()) else { return false };
         let fails_anyway = voter.tally.deciding_no(self.attempt.number).is_some();
-        let mut was_given_up = voter.silent_shards.contains(&shard);
-        if Fix::RememberSilentShard.is_undone() {
-            was_given_up = false;
-        }
+        let was_given_up = voter.silent_shards.contains(&shard);
+        mutate!(RememberSilentShard => let was_given_up = false);
         let has_waited = clock::monotonic().since(self.attempt.begun_at) >= GIVE_UP_AFTER;
         fails_anyway && voter.can_send() && self.shards_in_force().contains(&shard) && (was_given_up || has_waited)
     }

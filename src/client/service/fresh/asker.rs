@@ -6,9 +6,8 @@
 //! majority has named.
 use std::os::fd::{AsFd, BorrowedFd};
 
-use ordain_os::simulated::Fix;
 use ordain_types::{
-    Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, ServerSet, Span, majority_of,
+    Fix, Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, ServerSet, Span, majority_of, mutate,
 };
 use ordain_wire::PAYLOAD_MAX;
 use ordain_wire::client::{Open, ToClient};
@@ -187,10 +186,8 @@ impl Asker {
             self.server = ServerId::from_index((self.server.index() + 1) % self.server_count()).unwrap_or_default();
         }
         question.is_sent = true;
-        let mut bookmark = question.bookmark;
-        if Fix::ConfirmBookmark.is_undone() {
-            bookmark = Bookmark::START;
-        }
+        let bookmark = question.bookmark;
+        mutate!(ConfirmBookmark => let bookmark = Bookmark::START);
         let position = bookmark.position();
         let message = Backlog::long(self.id, question.service.into(), question.action);
         let session = self.link.session;
@@ -344,9 +341,7 @@ impl Asker {
 
 fn last_call(reply: &BacklogsView<'_>, service: NodeId) -> Option<ParticipantSeq> {
     let state = reply.states().find(|state| state.cursor.participant() == Some(service))?;
-    if Fix::AwaitLastCall.is_undone() {
-        return Some(state.acked);
-    }
+    mutate!(AwaitLastCall => return Some(state.acked));
     Some(state.last)
 }
 

@@ -5,9 +5,8 @@
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::sync::Arc;
 
-use ordain_os::simulated::Fix;
 use ordain_os::{clock, poll};
-use ordain_types::{Instance, LocalTime, NodeId, Span};
+use ordain_types::{Instance, LocalTime, NodeId, Span, mutate};
 use ordain_wire::history::Ancestry;
 
 use super::asker::{Answer, Asker, Question};
@@ -144,10 +143,8 @@ impl FreshWait {
     pub fn on_votes(&mut self, text: &str) -> Result<(), FreshError> {
         let Phase::CheckVotes { running, ref ancestry } = self.phase else { return Ok(()) };
         let position = self.bookmark.position().seq;
-        let mut votes = VotePosition::read(text)?;
-        if Fix::ConfirmVotes.is_undone() {
-            votes = None;
-        }
+        let votes = VotePosition::read(text)?;
+        mutate!(ConfirmVotes => let votes = None);
         if let Some(VotePosition { basis, .. }) = votes
             && let Some(cut) = ancestry.cut_of(basis.position().instance)
             && basis.landmark.order > cut.order

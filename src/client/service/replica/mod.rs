@@ -13,9 +13,8 @@ mod trials;
 
 use std::os::fd::AsFd as _;
 
-use ordain_os::simulated::Fix;
 use ordain_os::{clock, poll};
-use ordain_types::{Instance, LocalTime, OrderNo, ParticipantSeq, Span};
+use ordain_types::{Fix, Instance, LocalTime, OrderNo, ParticipantSeq, Span, mutate};
 
 use self::hand::Hand;
 use self::split_warnings::SplitWarnings;
@@ -145,10 +144,8 @@ impl Replica {
             return Ok(());
         }
         // A cursor that was added after the cut of a restore is lost with it. The start adds it again.
-        let mut has_lost_cursor = error.is_missing_cursor() && self.has_other_history();
-        if Fix::AddLostCursor.is_undone() {
-            has_lost_cursor = false;
-        }
+        let has_lost_cursor = error.is_missing_cursor() && self.has_other_history();
+        mutate!(AddLostCursor => let has_lost_cursor = false);
         let has_history_changed = error.is_loss() || has_lost_cursor;
         if has_history_changed && self.start.is_none() && !self.batch.is_open {
             // The start finds out whether the store is affected, or only what the replica had read ahead.
@@ -267,9 +264,7 @@ impl Replica {
     /// Always false, except in the mutation test in which a replica overlooks a restore while it has calls to apply.
     #[inline(always)]
     fn mutation_test_ignores_restore(&self) -> bool {
-        if Fix::CheckHeldCalls.is_undone() {
-            return self.hand.is_some();
-        }
+        mutate!(CheckHeldCalls => return self.hand.is_some());
         false
     }
 
@@ -351,10 +346,7 @@ impl Replica {
     /// verdict of this replica, so withholding any could be a deadlock (R-FOLLOW).
     #[inline(always)]
     fn must_give_all_verdicts(&self) -> bool {
-        // Only a mutation test undoes a fix.
-        if Fix::GiveVerdictsWhileWaiting.is_undone() {
-            return false;
-        }
+        mutate!(GiveVerdictsWhileWaiting => return false);
         self.attempt.as_ref().is_some_and(Attempt::lacks_verdict)
     }
 
@@ -436,12 +428,8 @@ impl Replica {
         }
         let now = clock::monotonic();
         self.yes_at = self.yes_at.min(now.plus(YES_AFTER));
-        let mut is_due =
-            now >= self.yes_at || self.audit.unsettled() >= YES_AFTER_CALLS || self.calls.is_backlog_filling();
-        // Only a mutation test undoes a fix.
-        if Fix::VoteAfterCommit.is_undone() {
-            is_due = false;
-        }
+        let is_due = now >= self.yes_at || self.audit.unsettled() >= YES_AFTER_CALLS || self.calls.is_backlog_filling();
+        mutate!(VoteAfterCommit => let is_due = false);
         if (blocks_progress || is_due)
             && let Some(vote) = self.audit.next_vote(&voter.tally)
         {
@@ -493,10 +481,7 @@ impl Replica {
         if self.hand.is_none() || self.audit.unsettled() + BATCH_MAX > UNSETTLED_MAX {
             return Ok(false);
         }
-        // Only a mutation test undoes a fix.
-        if Fix::CheckHeldCalls.is_undone() {
-            return Ok(true);
-        }
+        mutate!(CheckHeldCalls => return Ok(true));
         // After a start, the next call may be one that kills the process. So let the cursor pass all earlier calls
         // before a new one begins. A few restarts then leave the cursor right before that call, which shows it to the
         // operator.

@@ -4,8 +4,7 @@
 //! **Limits**: it runs for [`BATCH_TIME`], and then waits for [`HOLD_MAX`] plus twice its own duration. Otherwise a dead
 //! shard would keep the database's locks held.
 use ordain_os::clock;
-use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, NodeId, Span};
+use ordain_types::{LocalTime, NodeId, Span, mutate};
 
 use super::hand::Hand;
 use super::{BATCH_TIME, HOLD_MAX, Replica};
@@ -144,9 +143,7 @@ impl Replica {
 
     /// Sends the window as soon as it is its turn, and waits until its first call is decided, or until `until`.
     fn await_round(&mut self, window: Window, shards: &[NodeId], mut until: LocalTime) -> Result<(), ServeError> {
-        if Fix::EndTrial.is_undone() {
-            until = LocalTime::NEVER;
-        }
+        mutate!(EndTrial => until = LocalTime::NEVER);
         let first = window.first_call();
         let mut unsent = Some(window);
         loop {

@@ -9,8 +9,7 @@ mod trial;
 
 use std::collections::{BTreeSet, HashSet};
 
-use ordain_os::simulated::Fix;
-use ordain_types::{NodeId, OrderNo, ParticipantSeq};
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, mutate};
 
 pub(super) use self::situation::Situation;
 pub(super) use self::trial::{Trial, TrialEnd};
@@ -152,9 +151,7 @@ impl Speculation {
     }
 
     fn are_all_marked(&self, shards: &[NodeId]) -> bool {
-        if Fix::AwaitMarks.is_undone() {
-            return true;
-        }
+        mutate!(AwaitMarks => return true);
         shards.iter().all(|shard| self.marked.contains(shard))
     }
 
@@ -181,9 +178,7 @@ impl Speculation {
 
 /// R-ID-ONCE: whether a call may have the id of a stored call, or of a planned one with one of these keys.
 fn may_be_repeat(call: &Transaction<'_>, planned_keys: &HashSet<i64>, originals: &Originals) -> bool {
-    if Fix::EndTrialAtRepeat.is_undone() {
-        return false;
-    }
+    mutate!(EndTrialAtRepeat => return false);
     let key = key_of(call);
     planned_keys.contains(&key) || originals.get(call.tx).is_some() || originals.is_shared(key)
 }

@@ -1,6 +1,5 @@
 //! What a replica knows when it plans and runs a trial, and which calls can share a window (R-WINDOW).
-use ordain_os::simulated::Fix;
-use ordain_types::NodeId;
+use ordain_types::{NodeId, mutate};
 
 use crate::service::settings::Settings;
 use crate::service::tally::{Source, Tally};
@@ -21,9 +20,7 @@ impl Situation<'_> {
     /// from the trial, and another shard would not see the votes on the calls before.
     pub(super) fn is_shared(&self, call: &Transaction<'_>) -> bool {
         let together = self.settings.together.shards_of(call);
-        if Fix::KeepWindowToShards.is_undone() {
-            return !together.is_empty();
-        }
+        mutate!(KeepWindowToShards => return !together.is_empty());
         call.parts().len() == together.len() && together == self.shards
     }
 

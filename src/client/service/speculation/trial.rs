@@ -5,8 +5,7 @@
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use ordain_os::clock;
-use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, NodeId, OrderNo, Span};
+use ordain_types::{Fix, LocalTime, NodeId, OrderNo, Span, mutate};
 
 use super::situation::Situation;
 use crate::outcomes::decline;
@@ -160,9 +159,7 @@ impl Trial {
         if tally.other_votes(call.bookmark().into()).iter().any(|vote| vote.says.is_err()) {
             return Expectation::Decline;
         }
-        if Fix::AssumeDeclines.is_undone() {
-            return Expectation::Success;
-        }
+        mutate!(AssumeDeclines => return Expectation::Success);
         // If several shards have declined, the first runs the call again. Otherwise all might abstain.
         let mut latest = shards.iter().filter_map(|shard| Some((*shard, tally.latest_entry(*shard, call.order)?)));
         match latest.find(|(_, entry)| matches!(entry.answer, Answer::Decline(_))) {
@@ -234,9 +231,7 @@ impl Trial {
     /// Whether the votes have decided all its calls just as it has assumed, so that it may be committed. The deciding
     /// window may be a peer's. Local calls at its end need no vote if `may_commit_at_once` (R-AT-ONCE).
     pub(crate) fn is_confirmed(&self, situation: Situation<'_>, may_commit_at_once: bool) -> bool {
-        if Fix::CompareTrial.is_undone() {
-            return true;
-        }
+        mutate!(CompareTrial => return true);
         let Situation { settings, tally, .. } = situation;
         let mut audit = Audit::default();
         for tried in &self.tried {

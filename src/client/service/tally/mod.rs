@@ -15,8 +15,8 @@ mod windows;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use ordain_os::simulated::{Fix, predates_windows};
-use ordain_types::{NodeId, OrderNo, ParticipantSeq};
+use ordain_os::simulated::predates_windows;
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, mutate};
 
 use self::round::CastWindow;
 use super::call::Received;
@@ -241,10 +241,8 @@ impl Tally {
         if vote.service != self.service {
             return self.count_other_shard(last, vote);
         }
-        let mut is_void = vote.first <= self.state.voted || self.own.range(vote.first..=last.seq).next().is_some();
-        if Fix::FirstVoteCounts.is_undone() {
-            is_void = false;
-        }
+        let is_void = vote.first <= self.state.voted || self.own.range(vote.first..=last.seq).next().is_some();
+        mutate!(FirstVoteCounts => let is_void = false);
         if is_void {
             return Count::Void;
         }
@@ -272,9 +270,7 @@ impl Tally {
             votes.push(vote);
             return Count::Counted;
         };
-        if Fix::FirstVerdictCounts.is_undone() {
-            earlier.verdict = vote.verdict;
-        }
+        mutate!(FirstVerdictCounts => earlier.verdict = vote.verdict);
         Count::Void
     }
 
@@ -339,11 +335,8 @@ impl Tally {
             return Decision::Awaits(shard);
         }
         let mut votes = self.deciding(call, own);
-        let mut silent = own.shards.iter().find(|shard| votes.clone().all(|vote| vote.service != **shard));
-        // Only in mutation tests: decide without waiting for the other shards.
-        if Fix::CommitTogether.is_undone() {
-            silent = None;
-        }
+        let silent = own.shards.iter().find(|shard| votes.clone().all(|vote| vote.service != **shard));
+        mutate!(CommitTogether => let silent = None);
         if let Some(shard) = silent {
             return Decision::Awaits(*shard);
         }

@@ -4,8 +4,7 @@
 //! call for all of them.
 use std::sync::Arc;
 
-use ordain_os::simulated::Fix;
-use ordain_types::NodeId;
+use ordain_types::{NodeId, mutate};
 
 use crate::service::vote::CallNo;
 use crate::service::vote::window::{Answer, Entry, Window};
@@ -44,18 +43,14 @@ fn entries_at(windows: &[Arc<CastWindow>], index: usize) -> Option<Vec<&Entry>> 
 
 /// Whether every shard has gone on from this call with its true outcome.
 fn is_outcome_assumed(entries: &[&Entry]) -> bool {
-    if Fix::CheckAssumptions.is_undone() {
-        return true;
-    }
+    mutate!(CheckAssumptions => return true);
     let succeeds = entries.iter().all(|entry| matches!(entry.answer, Answer::Yes { .. }));
     entries.iter().all(|entry| entry.answer.assumes_success() == succeeds)
 }
 
 /// Whether every function has read the verdicts that these entries give.
 fn are_verdicts_assumed(entries: &[&Entry], shards: &[NodeId]) -> bool {
-    if Fix::CheckAssumedVerdicts.is_undone() {
-        return true;
-    }
+    mutate!(CheckAssumedVerdicts => return true);
     let verdict_of = |shard| entries[shards.binary_search(&shard).ok()?].answer.verdict();
     entries.iter().all(|entry| entry.assumed.hold(shards, verdict_of))
 }
@@ -70,8 +65,6 @@ fn decide_one_call(entries: &[&Entry]) -> bool {
 
 /// Only the operator can have voted on a later call already, and that vote has gone to all its shards.
 fn is_vetoed(windows: &[Arc<CastWindow>], entries: &[&Entry], has_voted: impl Fn(NodeId, CallNo) -> bool) -> bool {
-    if Fix::EndRoundAtVeto.is_undone() {
-        return false;
-    }
+    mutate!(EndRoundAtVeto => return false);
     windows.iter().zip(entries).any(|(cast, entry)| has_voted(cast.service, entry.call))
 }

@@ -4,8 +4,7 @@
 //! entries count. The others are dropped, so nothing stays pending.
 use std::sync::Arc;
 
-use ordain_os::simulated::Fix;
-use ordain_types::{NodeId, OrderNo};
+use ordain_types::{Fix, NodeId, OrderNo, mutate};
 
 use super::round::{CastWindow, counted_entries};
 use super::{Count, Decision, Source, Tally, Vote};
@@ -62,9 +61,7 @@ impl Tally {
     /// R-WHOLE-ROUND: whether this reader knows all that was said about a call. If not, it could take a void window for
     /// the first. It has then passed the whole round, so it needs only the first entries.
     fn has_read_all_about(&self, call: CallNo) -> bool {
-        if Fix::SkipUnreadRound.is_undone() {
-            return true;
-        }
+        mutate!(SkipUnreadRound => return true);
         call.order > self.unread_through
     }
 
@@ -73,10 +70,8 @@ impl Tally {
         let remarks = self.remarks.get(&first.order)?;
         let own = remarks.windows.iter().find(|cast| cast.service == self.service)?;
         // The shard that has sent this witness has stopped waiting for the round, and votes on the next call anew.
-        let mut is_given_up = remarks.given_up_among.contains(&own.shards);
-        if Fix::EndRoundAtWitness.is_undone() {
-            is_given_up = false;
-        }
+        let is_given_up = remarks.given_up_among.contains(&own.shards);
+        mutate!(EndRoundAtWitness => let is_given_up = false);
         if is_given_up {
             return None;
         }

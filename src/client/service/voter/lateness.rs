@@ -4,8 +4,7 @@
 //! the replica has caught up. Meanwhile that replica must vote before it commits, or it could answer a call that the
 //! peer is just failing. The same holds right after a replica has joined.
 use ordain_os::clock;
-use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, ParticipantSeq, Span};
+use ordain_types::{LocalTime, ParticipantSeq, Span, mutate};
 
 use crate::outcomes::decline;
 use crate::service::peers::{ALONE_FOR, Peers};
@@ -33,9 +32,7 @@ impl Lateness {
     }
 
     pub(super) fn may_be_overlooked(&self) -> bool {
-        if Fix::VoteFirstWhenLate.is_undone() {
-            return false;
-        }
+        mutate!(VoteFirstWhenLate => return false);
         clock::monotonic() < self.overlooked_until
     }
 

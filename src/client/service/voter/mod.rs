@@ -11,8 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::os::fd::{AsFd as _, BorrowedFd};
 
 use ordain_os::clock;
-use ordain_os::simulated::Fix;
-use ordain_types::{Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Span, TxId};
+use ordain_types::{Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Span, TxId, mutate};
 use ordain_wire::command::BacklogState;
 use ordain_wire::data::votes;
 
@@ -170,9 +169,7 @@ impl Voter {
 
     /// Whether it has read the service's vote on a call, if there was one when the replica started.
     pub(super) fn has_read_for(&self, call: ParticipantSeq) -> bool {
-        if Fix::ReadVotesFirst.is_undone() {
-            return true;
-        }
+        mutate!(ReadVotesFirst => return true);
         let state = self.tally.state();
         state.read >= self.last_at_start || state.voted >= call
     }
@@ -298,9 +295,7 @@ impl Voter {
 
     /// R-NAMESAKE: of two processes under one name, the later stops.
     fn on_namesake(&mut self, settings: &Settings, message: &Message) -> Result<(), ServeError> {
-        if Fix::FindNamesake.is_undone() {
-            return Ok(());
-        }
+        mutate!(FindNamesake => return Ok(()));
         let unknown = ParticipantSeq::default();
         let own_first = self.author.first_message;
         let other_first = message.author.first_message;
@@ -420,11 +415,8 @@ impl Voter {
     fn mark_usable_waypoints(&mut self, settled: CallNo) {
         let already_usable = self.waypoints.partition_point(|waypoint| waypoint.usable_after_call.is_some());
         for waypoint in self.waypoints.range_mut(already_usable..) {
-            let mut is_usable = waypoint.checkpoint.suffices_after(settled);
-            // Only in mutation tests: free votes that a restart still needs.
-            if Fix::KeepVotes.is_undone() {
-                is_usable = true;
-            }
+            let is_usable = waypoint.checkpoint.suffices_after(settled);
+            mutate!(KeepVotes => let is_usable = true);
             if !is_usable {
                 break;
             }
@@ -439,9 +431,7 @@ impl Voter {
         // `is_full` shows that this replica's own vote has found no room. `are_votes_stuck` comes from the servers'
         // list of cursors, and also covers the votes of other shards.
         let lacks_room = self.is_full || self.peers.are_votes_stuck;
-        if Fix::KeepVotes.is_undone() {
-            return None;
-        }
+        mutate!(KeepVotes => return None);
         if lacks_room {
             return None;
         }

@@ -3,8 +3,7 @@
 //! **Why not in the simulator.** These need a server in a chosen state, or bound the time and datagrams that it costs.
 mod world;
 
-use ordain_os::simulated::Fix;
-use ordain_types::{Instance, Mutated, ParticipantSeq, Refusal, ServerId, Span};
+use ordain_types::{Fix, Instance, Mutated, ParticipantSeq, Refusal, ServerId, Span};
 use ordain_wire::client::{Fault, Refused};
 use ordain_wire::data::read::PAGE_CHARGE;
 

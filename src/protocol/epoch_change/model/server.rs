@@ -5,13 +5,13 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 
-use ordain_types::{FrameNo, Incarnation, Instance, LocalTime, ROWS_MAX, ServerId, ServerSet, Timestamp};
+use ordain_types::{FrameNo, Incarnation, Instance, LocalTime, ROWS_MAX, ServerId, ServerSet, Timestamp, mutate};
 use ordain_wire::peer::Reason;
 
 use crate::configuration::Configuration;
 use crate::epoch_change::choose::{Wishes, choose};
 use crate::epoch_change::paxos::{Change, Objection, Phase, Proposal, Reported, Voter, ballot_above, owner_of};
-use crate::mutations::{Mutation, RemovedRule};
+use crate::mutations::Mutation;
 use crate::quorum::Quorum;
 
 /// The timestamp of the frame.
@@ -147,10 +147,8 @@ impl Server {
     }
 
     pub(super) fn votes(&self, bounds: Bounds) -> bool {
-        let mut has_vote = self.role != Role::Learner;
-        if bounds.mutation.is(RemovedRule::LearnerVotes) {
-            has_vote = true;
-        }
+        let has_vote = self.role != Role::Learner;
+        mutate!(LearnerVotes in bounds.mutation => let has_vote = true);
         self.installed.is_none() && has_vote
     }
 

@@ -1,11 +1,10 @@
 //! Connects the graceful stop (`epoch_change::drain`) to the replica.
-use ordain_types::ServerSet;
+use ordain_types::{ServerSet, mutate};
 
 use crate::configuration::Configuration;
 use crate::epoch_change::drain::Stays;
 use crate::epoch_change::roster::Roster;
 use crate::interface::io::Now;
-use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 
 impl<W: Copy> Replica<W> {
@@ -86,9 +85,7 @@ impl<W: Copy> Replica<W> {
         let vacant = self.configuration().map_or(ServerSet::EMPTY, Configuration::vacant);
         // A vacant server cannot announce a stop. It is left out, unless a process has applied to run as it.
         let mut gone = vacant.filter(|server| !self.instance_loss.has_applicant(server));
-        if self.settings.mutation().is(RemovedRule::SilenceMeansStop) {
-            gone |= self.state.failure_detector.silent() - vacant;
-        }
+        mutate!(SilenceMeansStop in self.settings.mutation() => gone |= self.state.failure_detector.silent() - vacant);
         self.drain.all_stop(self.quorum.me(), self.configuration(), &self.state.peers, gone)
     }
 }

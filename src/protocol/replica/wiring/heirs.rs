@@ -1,6 +1,6 @@
 //! Connects heirs (`membership::heirs`) to the replica: whose votes count and suffice, and what they propose.
 
-use ordain_types::{LocalTime, ServerId, ServerSet};
+use ordain_types::{LocalTime, ServerId, ServerSet, mutate};
 use ordain_wire::Features;
 use ordain_wire::peer::{Recovered, SetBack};
 
@@ -47,9 +47,7 @@ impl<W: Copy> Replica<W> {
 
     /// R-WITNESS: whether an heir has yet to show that its journal holds all that its member acknowledged here.
     fn doubts(&self, heir: Sender) -> bool {
-        if self.settings.mutation().is(RemovedRule::NoWitness) {
-            return false;
-        }
+        mutate!(NoWitness in self.settings.mutation() => return false);
         if !self.settings.supports(Features::WITNESS) {
             return false;
         }
@@ -100,9 +98,7 @@ impl<W: Copy> Replica<W> {
         self.state.change.note_heir(self.quorum.me(), self.incarnation);
         self.state.change.is_removal_stalled =
             !self.journal.is_on() && self.is_syncing_vote() && self.overdue_change(now.local).is_some();
-        if self.settings.mutation().is(RemovedRule::RemovalNeverStalls) {
-            self.state.change.is_removal_stalled = false;
-        }
+        mutate!(RemovalNeverStalls in self.settings.mutation() => self.state.change.is_removal_stalled = false);
     }
 
     /// What to propose if the members that have reported are no majority: the heirs that have reported take over from

@@ -1,6 +1,6 @@
 //! Connects the journal to the replica: appends each turn's changes, and lets votes leave once they are synced.
 
-use ordain_types::{LocalTime, ServerId, ServerSet, Span, Timestamp};
+use ordain_types::{LocalTime, ServerId, ServerSet, Span, Timestamp, mutate};
 use ordain_wire::StateFlags;
 
 use crate::epoch_change::Ballots;
@@ -147,10 +147,8 @@ impl<W: Copy> Replica<W> {
     /// state would lack, and when it is of no more use.
     pub(crate) fn poll_leftover(&mut self, out: &mut impl Outbox<W>) {
         // A fence above 0 means that this server has promised a ballot, and so is about to vote.
-        let mut is_spent = self.fence() != 0 || !self.state.heirs.is_heir();
-        if self.settings.mutation().is(RemovedRule::KeepStopFile) {
-            is_spent = false;
-        }
+        let is_spent = self.fence() != 0 || !self.state.heirs.is_heir();
+        mutate!(KeepStopFile in self.settings.mutation() => let is_spent = false);
         if is_spent {
             self.journal.discard(out);
         }
@@ -181,10 +179,8 @@ impl<W: Copy> Replica<W> {
         let held = self.streams.lens();
         let Some(acks) = self.state.acks.as_mut() else { return };
         acks.take_held(me, held.as_slice());
-        let mut synced = self.journal.synced_lengths(epoch);
-        if self.settings.mutation().is(RemovedRule::AcknowledgeUnsynced) {
-            synced = Some(held.as_slice());
-        }
+        let synced = self.journal.synced_lengths(epoch);
+        mutate!(AcknowledgeUnsynced in self.settings.mutation() => let synced = Some(held.as_slice()));
         let Some(synced) = synced else { return };
         // The first acknowledgement of an epoch is news even without frames: it says that the configuration is synced.
         let is_first = !acks.voters().contains(me) && !synced.is_empty();

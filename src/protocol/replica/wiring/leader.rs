@@ -1,12 +1,11 @@
 //! Connects the choice of a leader (`epoch_change::leader`) and its timers (`epoch_change::takeover`) to the replica.
-use ordain_types::{LocalTime, ServerId, ServerSet, Span};
+use ordain_types::{LocalTime, ServerId, ServerSet, Span, mutate};
 use ordain_wire::peer::Reason;
 use ordain_wire::{Features, StateFlags};
 
 use crate::epoch_change::leader::{Need, Outlook, Turn};
 use crate::epoch_change::paxos::{ballot_above, owner_of};
 use crate::interface::io::Now;
-use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 
 /// A server takes over from an owner that is syncing only if its own disk is so many times quicker.
@@ -114,10 +113,8 @@ impl<W: Copy> Replica<W> {
     fn take_over_after_timeout(&mut self, now: Now) {
         // `give_up_ballot` doubles the next ballot's timeout in a cluster with journals. That would not help if the
         // ballot was waiting on purpose for one more voter (R-ONE-MORE).
-        let mut needs_longer_timeout = self.state.change.waits_for_one_more().is_none();
-        if self.settings.mutation().is(RemovedRule::OutrunDisks) {
-            needs_longer_timeout = false;
-        }
+        let needs_longer_timeout = self.state.change.waits_for_one_more().is_none();
+        mutate!(OutrunDisks in self.settings.mutation() => let needs_longer_timeout = false);
         if needs_longer_timeout {
             self.state.change.takeover.give_up_ballot();
         }
@@ -181,10 +178,8 @@ impl<W: Copy> Replica<W> {
     fn poll_takeover(&mut self, now: Now, outlook: &Outlook) -> bool {
         self.start_takeover(now.local);
         self.reset_overlong_takeover(now.local);
-        let mut has_disks = self.has_disks();
-        if self.settings.mutation().is(RemovedRule::OutrunDisks) {
-            has_disks = false;
-        }
+        let has_disks = self.has_disks();
+        mutate!(OutrunDisks in self.settings.mutation() => let has_disks = false);
         if has_disks {
             self.watch_disks(now, outlook);
         }
@@ -200,10 +195,8 @@ impl<W: Copy> Replica<W> {
 
     /// Sets the takeover timer anew if it is too long for the present reply timeout.
     fn reset_overlong_takeover(&mut self, now: LocalTime) {
-        let mut is_overlong = self.state.change.takeover.is_overlong(now, || self.reply_timeout());
-        if self.settings.mutation().is(RemovedRule::KeepLongTakeover) {
-            is_overlong = false;
-        }
+        let is_overlong = self.state.change.takeover.is_overlong(now, || self.reply_timeout());
+        mutate!(KeepLongTakeover in self.settings.mutation() => let is_overlong = false);
         if is_overlong {
             self.set_takeover(now);
         }
@@ -212,11 +205,8 @@ impl<W: Copy> Replica<W> {
     /// Notes whether a majority is in touch while there are heirs.
     fn note_majority_with_heirs(&mut self, now: LocalTime, outlook: &Outlook) {
         // A bare majority's wait for one more server counts from when it was first in touch, whoever leads (S251).
-        let mut has_majority_with_heirs =
-            self.quorum.is_majority(outlook.in_touch()) && !outlook.all_heirs().is_empty();
-        if self.settings.mutation().is(RemovedRule::PatiencePerLeader) {
-            has_majority_with_heirs = false;
-        }
+        let has_majority_with_heirs = self.quorum.is_majority(outlook.in_touch()) && !outlook.all_heirs().is_empty();
+        mutate!(PatiencePerLeader in self.settings.mutation() => let has_majority_with_heirs = false);
         self.state.change.note_majority(now, has_majority_with_heirs);
     }
 

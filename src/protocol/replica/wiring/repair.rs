@@ -3,7 +3,7 @@
 //!
 //! **Terms.** A PULL requests missing frames, and an ASK a missing promise or acknowledgement. *eta* is the
 //! retransmission timeout, and *omega* the reordering window. A *row* is a stream's index in the log.
-use ordain_types::{FrameNo, LocalTime, ServerId, ServerSet, Span, StreamId};
+use ordain_types::{FrameNo, LocalTime, ServerId, ServerSet, Span, StreamId, mutate};
 use ordain_wire::BodyWriter;
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::frame::put_frame;
@@ -14,7 +14,6 @@ use crate::interface::events::SnapshotReason;
 use crate::interface::io::{Now, Outbox, To};
 use crate::interface::settings::Redundancy;
 use crate::log::truncation::Truncation;
-use crate::mutations::RemovedRule;
 use crate::repair::nack::{AskTimer, BlockedEntry, Sources};
 use crate::repair::retransmit::Scan;
 use crate::repair::selective_repeat::Burst;
@@ -137,10 +136,8 @@ impl<W: Copy> Replica<W> {
     #[inline(always)]
     fn possible_senders(&self, now: Now) -> ServerSet {
         // An heir has no failure detector, and the order waits for it. So it counts only on peers that it hears (S244).
-        let mut is_awaited = self.is_heir() && self.fence() != 0;
-        if self.settings.mutation().is(RemovedRule::PullFromUnheard) {
-            is_awaited = false;
-        }
+        let is_awaited = self.is_heir() && self.fence() != 0;
+        mutate!(PullFromUnheard in self.settings.mutation() => let is_awaited = false);
         if is_awaited { self.snapshot_sources(now) } else { self.quorum.all() }
     }
 
@@ -254,9 +251,7 @@ impl<W: Copy> Replica<W> {
 
     /// Handles GONE: the peer has truncated a frame that is missing here.
     pub(crate) fn on_gone(&mut self, now: Now, from: ServerId, gone: &Gone) {
-        if self.settings.mutation().is(RemovedRule::IgnoreGone) {
-            return;
-        }
+        mutate!(IgnoreGone in self.settings.mutation() => return);
         if let Some(row) = self.streams.row_of(gone.stream) {
             self.streams[row].gone_at(gone.s, from, now.local);
         }
@@ -346,10 +341,8 @@ impl<W: Copy> Replica<W> {
             assert!(next > first_in_datagram, "frame {next} of {} does not fit a datagram", self.streams[row].id);
         }
         // If an epoch change is overdue, the cause may be that the path drops long datagrams.
-        let mut may_exceed_mtu = next > first && self.overdue_change(now.local).is_some();
-        if self.settings.mutation().is(RemovedRule::TrustPathMtu) {
-            may_exceed_mtu = false;
-        }
+        let may_exceed_mtu = next > first && self.overdue_change(now.local).is_some();
+        mutate!(TrustPathMtu in self.settings.mutation() => let may_exceed_mtu = false);
         if may_exceed_mtu {
             self.repeat_within_base_mtu(now, to, row, first, out);
         }

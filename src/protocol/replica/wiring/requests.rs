@@ -1,5 +1,5 @@
 //! Connects idempotency (R-ONCE), participant expiry and commands to the replica.
-use ordain_types::{Instance, LocalTime, OrderNo, Principal, RequestNo, SessionId, TxId};
+use ordain_types::{Instance, LocalTime, OrderNo, Principal, RequestNo, SessionId, TxId, mutate};
 use ordain_wire::Features;
 use ordain_wire::command::{Change, Declined, forgetting};
 use ordain_wire::data::cursor::CursorId;
@@ -130,9 +130,7 @@ impl<W: Copy> Replica<W> {
 
     /// Whether every member can follow entries with data, and commands. Just after a start, a member may be unheard yet.
     pub fn supports_data(&self, now: Now) -> Result<(), Declined> {
-        if self.settings.mutation().is(RemovedRule::DataWithoutSupport) {
-            return Ok(());
-        }
+        mutate!(DataWithoutSupport in self.settings.mutation() => return Ok(()));
         if self.ledger.data_limits().is_some() {
             // The ledger has limits only once data is in force, so this check has passed before.
             return Ok(());

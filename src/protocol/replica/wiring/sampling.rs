@@ -1,5 +1,5 @@
 //! Connects delay sampling to the replica: feeds it, passes a new D on, sends sketches and counts late entries.
-use ordain_types::{FrameNo, LocalTime, ServerId, Span, Timestamp};
+use ordain_types::{FrameNo, LocalTime, ServerId, Span, Timestamp, mutate};
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::header::Header;
 use ordain_wire::peer::Sketch;
@@ -8,7 +8,6 @@ use crate::failure_detector::deadline_misses::{FrameArrival, Timing};
 use crate::failure_detector::timeout::BoundTerms;
 use crate::interface::io::{Now, Outbox, Sender, Stamps, To};
 use crate::interface::settings::Insurance;
-use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 
 impl<W: Copy> Replica<W> {
@@ -50,10 +49,8 @@ impl<W: Copy> Replica<W> {
         let before = self.timeouts().promise();
         self.delays.set_clock_synchronized(trusted);
         self.settings.eps = eps;
-        let mut is_shorter = self.timeouts().promise() < before;
-        if self.settings.mutation().is(RemovedRule::KeepLongerTimeouts) {
-            is_shorter = false;
-        }
+        let is_shorter = self.timeouts().promise() < before;
+        mutate!(KeepLongerTimeouts in self.settings.mutation() => let is_shorter = false);
         if is_shorter {
             self.state.failure_detector.reset_timer();
             self.fast_turn.invalidate();

@@ -1,5 +1,5 @@
 //! Connects the exchange of settings (R-LIMITS) to the replica: sends offers and mismatches, and appends new limits.
-use ordain_types::{Instance, LocalTime, ServerId, ServerSet, Timestamp};
+use ordain_types::{Instance, LocalTime, ServerId, ServerSet, Timestamp, mutate};
 use ordain_wire::peer::{Offer, Profile, SettingsMismatch, Terms};
 use ordain_wire::{Features, PAYLOAD_MIN, body_max};
 
@@ -10,7 +10,6 @@ use crate::ledger::{Command, DataLimits, Entry};
 use crate::membership::features::{Announcement, Support, why_kept_out};
 use crate::membership::profiles::profile;
 use crate::membership::settings_exchange::{Agreed, DataOffers, View, mismatch_reason};
-use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 use crate::requests::in_flight::RequestKey;
 
@@ -174,10 +173,8 @@ impl<W: Copy> Replica<W> {
     pub fn data_offers(&self) -> Option<DataOffers<'_>> {
         let configuration = self.configuration()?;
         let me = self.quorum.me();
-        let mut is_alone = !self.settings.supports(Features::PROFILES);
-        if self.settings.mutation().is(RemovedRule::OfferAlone) {
-            is_alone = true;
-        }
+        let is_alone = !self.settings.supports(Features::PROFILES);
+        mutate!(OfferAlone in self.settings.mutation() => let is_alone = true);
         let members = if is_alone { ServerSet::of(me) } else { self.quorum.all() - configuration.vacant() };
         Some(DataOffers {
             me,

@@ -6,11 +6,9 @@
 //! **Terms.** `first`, `last`, `from` and `synced` are order numbers. `seen` and `changed_at` count delivered entries.
 
 use ordain_archive::rules::reports::{Access, Reliance};
-use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::InArchive;
-use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::Now;
-use ordain_types::{OrderNo, Span, Timestamp};
+use ordain_types::{OrderNo, Span, Timestamp, mutate};
 use ordain_wire::archive::Health;
 use ordain_wire::command::Declined;
 
@@ -71,10 +69,8 @@ impl Order {
         let replica = &mut self.replica;
         let archive = &mut *self.archive;
         let own = &archive.status;
-        let mut archives_needed = archive.peers.majority();
-        if replica.mutation().is(RemovedRule::TrustOneArchive) {
-            archives_needed = 1;
-        }
+        let archives_needed = archive.peers.majority();
+        mutate!(TrustOneArchive in replica.mutation() => let archives_needed = 1);
         // The first backlog that no majority has archived, and whose beginning this archive lacks.
         let mut to_backfill = None;
         for index in 0.. {
@@ -143,9 +139,7 @@ impl Order {
     /// For a server without an archive: whether some peer has one.
     fn knows_of_peer_archive(&mut self) -> bool {
         let is_reported = self.archive.peers.is_any_on();
-        if Fix::HeedWordForCursors.is_undone() {
-            return is_reported;
-        }
+        mutate!(HeedWordForCursors => return is_reported);
         // A peer advertises its archive by a flag in its datagrams, before its first report comes. `update_access`
         // turns that flag into `NotHere`, which means that archived transactions can be read at another server.
         is_reported || self.readers.cache().access() == Access::NotHere

@@ -18,10 +18,9 @@ use ordain_archive::rules::miss::{Lack, Miss, judge_miss};
 use ordain_archive::rules::reports::Access;
 use ordain_archive::rules::suspicions::{Confirmation, Sought, Suspicion, Suspicions};
 use ordain_archive::{Ask, Asker, Chunk, Found, Job};
-use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::replica::Replica;
-use ordain_types::{LocalTime, OrderNo, Span, TxId};
+use ordain_types::{LocalTime, OrderNo, Span, TxId, mutate};
 use ordain_wire::archive::SequenceStart;
 use ordain_wire::records::{Lookup, Page};
 
@@ -125,9 +124,7 @@ impl Cache {
     /// Drops the cached answers that deny a peer a transaction, since the archive has got some that it lacked. A peer
     /// would take a stale denial for one of the archive's new revision, and not ask again.
     pub(super) fn forget_denials(&mut self) {
-        if Fix::ForgetLackAtRevision.is_undone() {
-            return;
-        }
+        mutate!(ForgetLackAtRevision => return);
         for slot in self.slots.iter_mut().filter(|slot| slot.denies_peer()) {
             slot.forget();
         }
@@ -294,11 +291,8 @@ impl Cache {
         let page_end = end.min(from.saturating_add(most.max(1) as u64));
         let next = slot.serve(from..page_end, each);
         // Most readers stop at a hole, so nothing is read ahead for a page that has skipped numbers.
-        let mut should_read_ahead = from == asked;
-        if Fix::SkipReadAheadAtHole.is_undone() {
-            // Only tests get here, to put a fixed bug back in.
-            should_read_ahead = true;
-        }
+        let should_read_ahead = from == asked;
+        mutate!(SkipReadAheadAtHole => let should_read_ahead = true);
         if should_read_ahead {
             self.read_ahead(ledger, index, position, asker);
         }
@@ -360,9 +354,7 @@ impl Cache {
     /// free, this is tried again when the reader finds that the hole has grown once more.
     #[cold]
     fn copy_from_ledger(&mut self, ledger: &Ledger, position: Position, asker: Asker) {
-        if Fix::EndChase.is_undone() {
-            return;
-        }
+        mutate!(EndChase => return);
         let now = self.now;
         if now < self.kept_for_peer_until || self.slots.iter().any(|slot| slot.has(position)) {
             return;
@@ -464,9 +456,7 @@ impl Cache {
         if self.now < self.kept_for_peer_until {
             return false;
         }
-        if Fix::LimitReads.is_undone() {
-            return true;
-        }
+        mutate!(LimitReads => return true);
         // The archive's thread reads one at a time, so a longer queue would only evict chunks that are still served.
         let reads_in_flight = self.slots[..self.reader_slots].iter().filter_map(Slot::in_flight).count();
         reads_in_flight < self.reader_slots.div_ceil(2)
@@ -474,10 +464,8 @@ impl Cache {
 
     /// The slots among which a new read may choose. There are none if it must wait.
     fn slots_for(&self, ask: Ask, is_awaited_by_peer: bool) -> Range<usize> {
-        let mut has_own_slots = ask.is_search();
-        if Fix::ReserveRetryReads.is_undone() {
-            has_own_slots = false;
-        }
+        let has_own_slots = ask.is_search();
+        mutate!(ReserveRetryReads => let has_own_slots = false);
         if has_own_slots {
             self.reader_slots..self.slots.len()
         } else if is_awaited_by_peer || self.may_read_now() {

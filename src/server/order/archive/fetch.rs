@@ -6,8 +6,7 @@
 //! **Not here**: the peer's side (`serve`), and whom to ask for what (`ordain_archive`).
 
 use ordain_archive::{Batch, FetchEnd, Job, Link, Wanted};
-use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, OrderNo, ServerId, Span};
+use ordain_types::{LocalTime, OrderNo, ServerId, Span, mutate};
 use ordain_wire::PAYLOAD_MAX;
 use ordain_wire::archive::{Fetch, Fetched};
 use ordain_wire::data::read::Cursor;
@@ -82,11 +81,8 @@ impl Fetcher {
         if peer != progress.wanted.peer || requests_ago >= progress.requests {
             return;
         }
-        let mut is_next = reply.from == self.position(progress);
-        if Fix::CheckFetchPosition.is_undone() {
-            // Only tests get here, to put a fixed bug back in.
-            is_next = true;
-        }
+        let is_next = reply.from == self.position(progress);
+        mutate!(CheckFetchPosition => let is_next = true);
         let answers_latest = requests_ago == 0;
         if reply.bytes.is_empty() {
             if answers_latest && reply.from.number > progress.next {

@@ -41,11 +41,10 @@ use ordain_archive::rules::gone::seen_by_readable;
 use ordain_archive::rules::reports::{Heard, Reports};
 use ordain_archive::rules::stall::{Pace, SYNC_AT_QUARTERS, Stall, is_majority_slow};
 use ordain_archive::{Chunk, Exchange, Job, Link, Status, View};
-use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::replica::{Now, Sender};
 use ordain_protocol::restore::Roster;
-use ordain_types::{Incarnation, Instance, LocalTime, OrderNo, Reading, SERVERS_MAX, ServerId, Span};
+use ordain_types::{Incarnation, Instance, LocalTime, OrderNo, Reading, SERVERS_MAX, ServerId, Span, mutate};
 use ordain_wire::archive::{ArchiveMessage, ArchiveNeed, Health, Keeping};
 use ordain_wire::transaction::TRANSACTION_MAX;
 
@@ -187,9 +186,7 @@ impl Archive {
     /// and a server that is set aside has none, although its archive must still make room.
     #[inline(always)]
     fn stays_current(&self) -> bool {
-        if Fix::DeleteWhileAside.is_undone() {
-            return false;
-        }
+        mutate!(DeleteWhileAside => return false);
         self.is_ledger_current
     }
 
@@ -291,10 +288,8 @@ impl Order {
     /// Lets peers and readers go on after the cache has changed.
     fn wake_archive_readers(&mut self, now: LocalTime) {
         // Peers come first. A reader that is at the same number would use their chunk up, and have it overwritten.
-        let mut serves_peers = self.replica.is_member();
-        if Fix::ServePeersFirst.is_undone() {
-            serves_peers = false;
-        }
+        let serves_peers = self.replica.is_member();
+        mutate!(ServePeersFirst => let serves_peers = false);
         if serves_peers {
             self.note_ledger();
             self.serve_fetches(now);

@@ -7,8 +7,7 @@
 
 use std::collections::VecDeque;
 
-use ordain_os::simulated::Fix;
-use ordain_types::{Instance, OrderNo, TxId};
+use ordain_types::{Instance, OrderNo, TxId, mutate};
 use ordain_wire::transaction::TRANSACTION_MAX;
 
 const PLACES_MAX: usize = 128;
@@ -46,9 +45,7 @@ impl FoundPlaces {
 
     /// The encoded transaction that this query has found.
     pub(super) fn get(&self, query: Query) -> Option<&[u8]> {
-        if Fix::RememberFoundPlaces.is_undone() {
-            return None;
-        }
+        mutate!(RememberFoundPlaces => return None);
         let place = self.latest_first.iter().find(|place| place.query == Some(query))?;
         Some(&place.transaction)
     }

@@ -5,9 +5,8 @@
 
 use ordain_archive::rules::gone::without_holding;
 use ordain_archive::rules::reports::{Heard, Word};
-use ordain_os::simulated::Fix;
 use ordain_protocol::replica::{Now, Sender};
-use ordain_types::{LocalTime, ServerId, Span};
+use ordain_types::{LocalTime, ServerId, Span, mutate};
 use ordain_wire::archive::{ArchiveMessage, ArchiveRedundancy, Health, Holding, Keeping, Report};
 use ordain_wire::peer::{PeerMessage, messages};
 
@@ -197,10 +196,8 @@ impl Order {
     /// Whether a peer gets reports: it can read them, and has lately heard this server. R-GONE: a peer waits without a
     /// limit for an archive that reports, so an archive that its fetches may not reach stays silent.
     fn is_reported_to(&self, peer: ServerId, now: LocalTime) -> bool {
-        let mut is_in_touch = now.since(self.replica.last_heard_by(peer)) < OUT_OF_TOUCH;
-        if Fix::ReportOnlyInTouch.is_undone() {
-            is_in_touch = true;
-        }
+        let is_in_touch = now.since(self.replica.last_heard_by(peer)) < OUT_OF_TOUCH;
+        mutate!(ReportOnlyInTouch => let is_in_touch = true);
         self.replica.speaks_of_archives(peer) && is_in_touch
     }
 
@@ -236,10 +233,8 @@ impl Order {
 
     /// How safely all archives keep what cursors need (R-HELD).
     pub(in crate::order) fn archive_redundancy(&self) -> ArchiveRedundancy {
-        let mut are_needed = self.replica.ledger().left_to_archives().is_some();
-        if Fix::AwaitWholeArchives.is_undone() {
-            are_needed = false;
-        }
+        let are_needed = self.replica.ledger().left_to_archives().is_some();
+        mutate!(AwaitWholeArchives => let are_needed = false);
         if are_needed { self.archive.peers.redundancy() } else { ArchiveRedundancy::Safe }
     }
 

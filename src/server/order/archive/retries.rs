@@ -14,12 +14,11 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use ordain_archive::rules::late::{Action, Finding, InLedger, Match, judge_match, judge_retry, search_after};
-use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::{InSession, Ledger};
 use ordain_protocol::mutations::{Mutation, RemovedRule};
 use ordain_protocol::replica::{Now, Replica, Submission};
 use ordain_protocol::requests::in_flight::RequestKey;
-use ordain_types::{LocalTime, NodeId, OrderNo, Participants, Principal, Span, TxId};
+use ordain_types::{Fix, LocalTime, NodeId, OrderNo, Participants, Principal, Span, TxId, mutate};
 use ordain_wire::answer::{AnswerHead, AnswerKind, put_parts};
 use ordain_wire::command::Declined;
 use ordain_wire::frame::Tail;
@@ -55,9 +54,7 @@ impl FirstStep {
     /// refusal stands, which is still better than a second number.
     #[cold]
     pub(in crate::order) fn of_first_attempt(ledger: &Ledger, key: RequestKey, after: OrderNo) -> Self {
-        if Fix::JudgeRepeatBeforeSearch.is_undone() {
-            return Self::SearchAfter(after);
-        }
+        mutate!(JudgeRepeatBeforeSearch => return Self::SearchAfter(after));
         match ledger.in_session(key.principal, key.session, key.request) {
             InSession::Open => Self::Submit,
             // A later attempt has overtaken this one, and the session has settled the request.
@@ -154,23 +151,17 @@ impl LateRetries {
 
     /// The remembered places are copies of chunks, and so must be dropped whenever those may be wrong.
     pub(super) fn forget_found_places(&mut self) {
-        if Fix::ForgetPlacesWithChunks.is_undone() {
-            return;
-        }
+        mutate!(ForgetPlacesWithChunks => return);
         self.found.clear();
     }
 
     /// Whether a retry may skip the queue, because it can be answered at once: its place was found before, its session
     /// needs no entry, and it need not keep its sender's order.
     fn needs_no_turn(&self, ledger: &Ledger, retry: &Waiting) -> bool {
-        if Fix::AnswerFoundPlacesFirst.is_undone() {
-            return false;
-        }
+        mutate!(AnswerFoundPlacesFirst => return false);
         let key = retry.key();
-        let mut needs_entry = ledger.in_session(key.principal, key.session, key.request) == InSession::Open;
-        if Fix::QueueRetriesThatNeedEntries.is_undone() {
-            needs_entry = false;
-        }
+        let needs_entry = ledger.in_session(key.principal, key.session, key.request) == InSession::Open;
+        mutate!(QueueRetriesThatNeedEntries => let needs_entry = false);
         if needs_entry {
             return false;
         }
@@ -182,9 +173,7 @@ impl LateRetries {
 
     /// How many retries may wait for their turn. The rest of the queue is for those that need none.
     fn turns_max(&self) -> usize {
-        if Fix::KeepRoomForFoundPlaces.is_undone() {
-            return self.waiting.capacity();
-        }
+        mutate!(KeepRoomForFoundPlaces => return self.waiting.capacity());
         self.waiting.capacity().saturating_sub(KEPT_FOR_FOUND)
     }
 
@@ -470,9 +459,7 @@ fn submit_with_token(
 /// Whether a request that was just submitted is in flight, and may end with a withheld refusal. Nothing would then
 /// happen until its client's timeout, unless the request is kept here.
 fn may_be_withheld(replica: &mut Replica<Waiter>, key: RequestKey, tx: TxId) -> bool {
-    if Fix::ResumeAfterWithheldRefusal.is_undone() {
-        return false;
-    }
+    mutate!(ResumeAfterWithheldRefusal => return false);
     // In a sender's order the refusal is always sent, since it has put the requests behind it out of turn.
     replica.waiter(&key).is_some() && replica.ledger().has_id(tx) && !key.request.is_in_order()
 }
@@ -510,9 +497,7 @@ enum Unsettled {
 
 impl Unsettled {
     fn tell(self, replica: &mut Replica<Waiter>, key: RequestKey, waiter: Waiter, out: &mut Out) {
-        if Fix::NameGapInArchives.is_undone() {
-            return replica.turn_away(key, waiter, out);
-        }
+        mutate!(NameGapInArchives => return replica.turn_away(key, waiter, out));
         match self {
             Self::CannotServe => replica.turn_away(key, waiter, out),
             Self::Gap => replica.refuse_at_gap(key, waiter, out),

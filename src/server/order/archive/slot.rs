@@ -4,9 +4,8 @@ use std::ops::Range;
 
 use ordain_archive::holdings::Presence;
 use ordain_archive::{Ask, Asker, Chunk, Found};
-use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::Ledger;
-use ordain_types::{LocalTime, NodeId, OrderNo, ParticipantSeq, Span};
+use ordain_types::{Fix, LocalTime, NodeId, OrderNo, ParticipantSeq, Span};
 use ordain_wire::records::Lookup;
 use ordain_wire::transaction::len_of;
 

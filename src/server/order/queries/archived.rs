@@ -5,8 +5,7 @@
 
 use std::collections::VecDeque;
 
-use ordain_os::simulated::Fix;
-use ordain_types::{LocalTime, OrderNo, Span, Timestamp};
+use ordain_types::{LocalTime, OrderNo, Span, Timestamp, mutate};
 use ordain_wire::command::Change;
 use ordain_wire::data::backlog::Action;
 use ordain_wire::history::Landmark;
@@ -154,10 +153,8 @@ fn read_landmark(
     lookup: Lookup,
     progress: &mut LandmarkRead,
 ) -> Result<Option<Landmark>, Unread> {
-    let mut earlier_read = *progress;
-    if Fix::KeepLandmarkRead.is_undone() {
-        earlier_read = LandmarkRead::default();
-    }
+    let earlier_read = *progress;
+    mutate!(KeepLandmarkRead => let earlier_read = LandmarkRead::default());
     if let LandmarkRead::Done(landmark) = earlier_read {
         return Ok(landmark);
     }

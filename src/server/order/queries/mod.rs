@@ -19,9 +19,8 @@
 //! **Not here**: finding records (`protocol::ledger`), the messages (`wire::records`, `wire::data::read`).
 use ordain_engine::link::Outlet;
 use ordain_engine::ring::Consumer;
-use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::Ledger;
-use ordain_types::{Instance, LocalTime, Refusal, RequestNo, Span};
+use ordain_types::{Instance, LocalTime, Refusal, RequestNo, Span, mutate};
 use ordain_wire::body_max;
 use ordain_wire::client::Refused;
 use ordain_wire::data::read::Subscribe;
@@ -307,9 +306,7 @@ impl Readers {
     /// At a busy disk, whoever asks first gets each read that becomes possible. So while a subscriber waits, subscribers
     /// and requests change places after each turn in which they have begun a read.
     fn alternate_at_disk(&mut self, had_queued_reads: bool) {
-        if Fix::AlternateReads.is_undone() {
-            return;
-        }
+        mutate!(AlternateReads => return);
         if !self.pager.has_blocked {
             self.subscribers_ask_first = false;
         } else if self.pager.cache.has_queued_reads() && !had_queued_reads {

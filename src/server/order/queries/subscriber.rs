@@ -7,8 +7,7 @@
 //! Such a subscriber gets one page for each FOLLOW ([`ordain_wire::address_validation`]).
 use std::net::SocketAddr;
 
-use ordain_os::simulated::Fix;
-use ordain_types::{Instance, LocalTime, Principal, SessionId, Span, updated};
+use ordain_types::{Fix, Instance, LocalTime, Principal, SessionId, Span, mutate, updated};
 use ordain_wire::data::read::{Cursor, Read, Subscribe, TAIL_PROBES, Transactions};
 use ordain_wire::records::{Follow, Lookup, Page, Query};
 
@@ -348,11 +347,8 @@ impl Subscriber {
     #[inline(always)]
     fn pause_if_after_hole(&mut self, source: Source<'_>, from: Cursor, page: &Transactions<'_>) {
         // A read from number 1 skips only what precedes the oldest transaction, which is no hole.
-        let mut is_after_hole = page.gone_below && from.number > 1;
-        if Fix::PauseAfterHole.is_undone() {
-            // Only tests get here, to put a fixed bug back in.
-            is_after_hole = false;
-        }
+        let is_after_hole = page.gone_below && from.number > 1;
+        mutate!(PauseAfterHole => let is_after_hole = false);
         if is_after_hole && source.ledger.is_past_retention(self.lookup.at(page.next.number)) {
             // Most subscriptions end at a hole, so reading on would only take the disk from other readers.
             // One that goes on renews its credit.

@@ -2,8 +2,7 @@
 use std::collections::BTreeSet;
 
 use ordain_archive::Files as _;
-use ordain_os::simulated::Fix;
-use ordain_types::Span;
+use ordain_types::{Fix, Span};
 use ordain_wire::archive::ArchiveMessage;
 use ordain_wire::records::Lookup;
 

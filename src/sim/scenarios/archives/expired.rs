@@ -1,7 +1,6 @@
 //! R-RESUME: a sender that keeps its order learns of all its expired retries at once, and of no others.
 use ordain_client::{Ask, Connector, Options, OrderError, RetryToken, SendError};
-use ordain_os::simulated::Fix;
-use ordain_types::{Span, TxId};
+use ordain_types::{Fix, Span, TxId};
 use ordain_wire::client::ToClient;
 
 use super::cluster::{Cluster, OFF, SHORT, Setup};

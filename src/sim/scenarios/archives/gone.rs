@@ -4,10 +4,9 @@ use std::rc::Rc;
 
 use ordain_archive::{Files as _, Memory};
 use ordain_client::{CursorOptions, QueryError, Registry, RegistryError};
-use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::DataLimits;
 use ordain_protocol::mutations::Mutation;
-use ordain_types::{OrderNo, ParticipantSeq, Span};
+use ordain_types::{Fix, OrderNo, ParticipantSeq, Span};
 use ordain_wire::Features;
 use ordain_wire::archive::{ArchiveMessage, Health};
 use ordain_wire::client::ToClient;

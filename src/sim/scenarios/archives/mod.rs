@@ -20,9 +20,8 @@ mod retries;
 mod stalls;
 mod users;
 
-use ordain_os::simulated::Fix;
 use ordain_protocol::mutations::{Mutation, RemovedRule};
-use ordain_types::Mutated;
+use ordain_types::{Fix, Mutated};
 
 use self::cluster::{Cluster, Setup};
 use crate::check::Broken;

@@ -2,8 +2,7 @@
 //!
 //! A cache of one chunk stands for a busy one, whose other chunks are all taken.
 use ordain_os::poll;
-use ordain_os::simulated::Fix;
-use ordain_types::{ParticipantSeq, Span};
+use ordain_types::{Fix, ParticipantSeq, Span};
 use ordain_wire::archive::ArchiveMessage;
 use ordain_wire::records::Lookup;
 

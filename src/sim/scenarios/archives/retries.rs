@@ -2,9 +2,8 @@
 use std::sync::{Arc, Mutex};
 
 use ordain_client::{Options, OrderError, RetryToken, SendError};
-use ordain_os::simulated::Fix;
 use ordain_protocol::mutations::{Mutation, RemovedRule};
-use ordain_types::{Refusal, Span, TxId};
+use ordain_types::{Fix, Refusal, Span, TxId};
 use ordain_wire::archive::ArchiveMessage;
 use ordain_wire::client::ToClient;
 

@@ -1,9 +1,8 @@
 //! Archives that store nothing: senders wait for them (R-STALL), a hole in all of them is reported (R-HOLE), and their
 //! ledgers do not count as copies (R-HELD).
-use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::DataLimits;
 use ordain_protocol::mutations::Mutation;
-use ordain_types::Span;
+use ordain_types::{Fix, Span};
 use ordain_wire::Features;
 use ordain_wire::archive::ArchiveMessage;
 

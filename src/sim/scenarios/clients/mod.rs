@@ -3,10 +3,9 @@ mod cluster;
 
 use corosensei::CoroutineResult;
 use ordain_client::QueryError;
-use ordain_os::simulated::Fix;
 use ordain_protocol::ledger::Limits;
 use ordain_protocol::mutations::RemovedRule;
-use ordain_types::{Mutated, OrderNo, Span, TxId};
+use ordain_types::{Fix, Mutated, OrderNo, Span, TxId};
 use ordain_wire::PAYLOAD_MIN;
 use ordain_wire::records::Lookup;
 

@@ -2,10 +2,9 @@
 use ordain_archive::holdings::Numbers;
 use ordain_archive::{Loose, Memory as ArchiveDisk};
 use ordain_journal::memory::{Loss, Memory};
-use ordain_os::simulated::Fix;
 use ordain_recovery::rules::install::{Intent, Receipt};
 use ordain_recovery::rules::{Point, Request, Running};
-use ordain_types::{Instance, Mutated, OrderNo, Span};
+use ordain_types::{Fix, Instance, Mutated, OrderNo, Span};
 use ordain_wire::transaction::TRANSACTION_MAX;
 
 use super::restores::{needless, state_dirs};

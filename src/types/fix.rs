@@ -1,0 +1,388 @@
+//! The mutations of clients, services, the archive and restores. Each undoes one safeguard, for a whole thread.
+
+/// A safeguard outside the protocol that a mutation test can undo. Other builds have no such checks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Fix {
+    /// Ingress drops the datagrams that the network has duplicated.
+    DropDuplicates,
+    /// Ingress reads no request that was meant for another process.
+    CheckConnection,
+    /// A client concludes nothing from a refusal by a server that got two attempts.
+    DoubtRefusalOfRetry,
+    /// A client keeps the retry token of a request that ended undecided.
+    KeepToken,
+    /// A client that keeps its order takes no request after a failure, until its program resumes.
+    StopAtFailure,
+    /// A client falls back to shorter datagrams.
+    ShortenDatagrams,
+    /// A subscription keeps the shortest pages, if only those have got through.
+    KeepShortestPages,
+    /// It does not keep them after it has asked for one only to hear what is gone.
+    ShortenOnlyForGone,
+    /// A reader tries every server with every size of page.
+    VaryPageSizes,
+    /// A server relays only outcomes of transactions that its order has.
+    RelayOwnHistory,
+    /// A responder tells transactions with the same order number apart.
+    MatchTicket,
+    /// An asker repeats its question.
+    AskAgain,
+    /// The right to read does not let a principal give outcomes.
+    SeparateResponders,
+    /// A subscription takes only a server's word that an acknowledgement is in force.
+    ConfirmAck,
+    /// A new reference drops the rate that it had estimated as a follower.
+    ResetRate,
+    /// A request that others have pushed past retention is sent again under a new number, for the archive.
+    AskArchiveWhenOvertaken,
+    /// A peer's fetch is served from a new chunk before any reader.
+    ServePeersFirst,
+    /// A subscription gets one page from behind a hole, and more only if it asks again.
+    PauseAfterHole,
+    /// Nothing is read ahead for a reader that has met a hole.
+    SkipReadAheadAtHole,
+    /// A request keeps the result of its first read while it waits for the second.
+    KeepLandmarkRead,
+    /// A silent subscriber at an unknown number is tried ever more rarely.
+    BackOffSilentSubscriber,
+    /// Clients may have only half of the chunks read at once.
+    LimitReads,
+    /// The archive's thread takes turns between the searches of late retries and other reads.
+    QueueSearchesApart,
+    /// Short searches share one such turn.
+    ShareSliceOfSearches,
+    /// Searches have chunks of their own, however many readers wait.
+    ReserveRetryReads,
+    /// A late retry's place is read from the archive only once.
+    RememberFoundPlaces,
+    /// A late retry whose place is remembered does not queue behind searches.
+    AnswerFoundPlacesFirst,
+    /// It does queue if its session has yet to record that place.
+    QueueRetriesThatNeedEntries,
+    /// Searches leave some room in the queue to the retries that skip it.
+    KeepRoomForFoundPlaces,
+    /// Remembered places are dropped when the archive withdraws a file.
+    ForgetPlacesWithChunks,
+    /// For a while after a late retry, first attempts are looked up too.
+    ExpectMoreRepeats,
+    /// Such a first attempt goes to the ledger before it waits for a search.
+    JudgeRepeatBeforeSearch,
+    /// A late retry whose refusal the ledger withholds goes on without a retransmission.
+    ResumeAfterWithheldRefusal,
+    /// Subscribers and requests that wait for the archive ask for chunks in turn.
+    AlternateReads,
+    /// A peer's fetch is not served from the backlog of the whole order.
+    HideBacklogFromPeers,
+    /// A number is gone only if the other archives lack it too.
+    AskPeersBeforeGone,
+    /// A number is gone only once the other archives have confirmed that. A full one may store again at any moment.
+    ConfirmGone,
+    /// They confirm it by reports from after the question.
+    ConfirmGoneBehindBarrier,
+    /// That means the question of this very reader.
+    ConfirmGoneForEachReader,
+    /// An archive reports at once when a barrier is delivered.
+    ReportAtBarrier,
+    /// An archive changes its revision as soon as it has a number that it has denied to a peer.
+    ReviseDenials,
+    /// A late retry that the archives cannot settle yet is not told that the server is no member.
+    NameGapInArchives,
+    /// Its client keeps trying, and does not conclude that it has no place.
+    AwaitArchivesAtGap,
+    /// A client that keeps its order finds out at once which of its retries have expired.
+    AskAboutFollowers,
+    /// A server copies the ledger's oldest transactions for a reader that follows a growing hole.
+    EndChase,
+    /// A reader skips a growing hole only as far as the peers have confirmed it.
+    ConfirmEndOfHole,
+    /// An older peer is not told "full" of an archive whose files may reach further.
+    HideFullFromOlder,
+    /// A server that cannot hear a peer's fetches does not report its archive to that peer.
+    ReportOnlyInTouch,
+    /// An older peer's archive is whole if it reaches as far as any that is, and not only as this server's.
+    CompareOlderWithPeers,
+    /// The wait for a silent archive that may reach back further outlasts a restart.
+    OutlastRestart,
+    /// To a reader without a cursor, an archive that is turned off is empty.
+    CountOffAsEmpty,
+    /// A server without an archive calls nothing gone until it knows whether its peers have one.
+    AwaitWordOfPeers,
+    /// Nor does it refuse a cursor for what is gone, if a peer says that there is an archive.
+    HeedWordForCursors,
+    /// An archive asks its peers for a hole that the feed has passed, also within retention.
+    FetchPassedHoles,
+    /// An archive still deletes old files while its server is set aside.
+    DeleteWhileAside,
+    /// An archive deletes a file that it cannot read only when that is the oldest.
+    DeleteInTurn,
+    /// An archive does not keep a fetched file that it cannot read back.
+    ScrapUnreadableFetch,
+    /// It then fetches less and less often.
+    PauseUnreadableFetches,
+    /// It stores no third copy of what the ledger retains, if it can read neither of the other two.
+    LimitUnreadableCopies,
+    /// An archive deletes for a full disk only if a quarter of its files makes the room.
+    DeleteQuarterAtMost,
+    /// An archive that has deleted for a full disk stores a file before it deletes more.
+    DeleteForDiskOnce,
+    /// What an archive deletes for a disk that fills slowly adds up to a quarter at most.
+    AddUpLossesForDisk,
+    /// An archive counts what it has written as taken, even before its disk shows that.
+    CountUnreportedWrites,
+    /// It counts what it has deleted as free, even before its disk shows that.
+    CountUnreportedDeletions,
+    /// It uses such space only while half of what it leaves to other programs is certain to stay free.
+    LimitUnreportedDeletions,
+    /// It deletes no more for the disk if that space does not show in time.
+    GiveUpUnreportedDeletions,
+    /// An archive's file must look too old for some time.
+    ConfirmAge,
+    /// An archive's file must look too old by its modification time too.
+    CheckModificationTime,
+    /// What an archive fails to read is not taken for damage.
+    DoubtFailedRead,
+    /// An archive that cannot write reads its open files where they are.
+    LoadWithoutWrite,
+    /// A fetch takes only the bytes that follow those that it has.
+    CheckFetchPosition,
+    /// An archive compares its files with the ledger.
+    CompareFilesWithLedger,
+    /// No server may be stopped until a majority of the archives is whole.
+    AwaitWholeArchives,
+    /// A ledger counts for what cursors need only while its server's archive stores the order.
+    DoubtLedgerOfStoppedArchive,
+    /// Senders wait while no archive keeps up.
+    WaitForOneArchive,
+    /// They wait only for a limited time.
+    LimitStall,
+    /// A late retry that waits at a server without a quorum is told so when it is retransmitted.
+    TellHeldRetryNoQuorum,
+    /// After `no_quorum` or `not_member`, a request goes to the next server that responds, even if that is avoided.
+    AskAllThatRespond,
+    /// A search for an id uses a peer's transaction with that id, instead of leaving the whole search to that peer.
+    SearchPastPeersMatch,
+    /// A search for a reader takes turns with the fetches that fill holes.
+    SearchInTurn,
+    /// An archive that has got more transactions does not repeat to its peers what it lacked before.
+    ForgetLackAtRevision,
+    /// An older release's archive is compared with the very first number that cursors need, not with the end of its file.
+    FindFirstNeeded,
+    /// A server whose own archive could be whole, and is not, takes no older release's for whole that is no better.
+    JudgeOlderByOwnLack,
+    /// An archive syncs what cursors need before it calls itself whole.
+    SyncBeforeWhole,
+    /// After a silence, a client takes a number that its program may know only once a server has checked its landmark.
+    CheckKnownNumbers,
+    /// After a start, a quarter of retention is ordered before senders wait for archives that are loading.
+    SendWhileLoading,
+    /// A server reports the holes that all archives share.
+    ReportSharedHoles,
+    /// It reports a hole only if the other archives lack it too.
+    AskPeersBeforeHole,
+    /// A subscription asks again for the pages that it has missed before a hole.
+    NoticeMissedPages,
+    /// A subscription asks its own server whether it has an archive.
+    ProbeOwnServer,
+    /// A subscription does not wait for a server that has said that it has no archive.
+    CountReplyWithoutArchive,
+    /// A service's replica gives a result only when it is durable.
+    AnswerAfterCommit,
+    /// A vote is void if its service has voted on one of its calls.
+    FirstVoteCounts,
+    /// A replica votes only when its earlier calls are decided.
+    VoteInTurn,
+    /// A replica reads the votes before it applies a call.
+    ReadVotesFirst,
+    /// A replica stops if its function fails for a call that has succeeded.
+    StopDespiteYes,
+    /// A replica stops if it has applied a call that has failed.
+    StopAfterFailedCall,
+    /// A replica stops if its results are not those of the vote.
+    CompareDigests,
+    /// A replica stops if an earlier process still votes under its name.
+    FindNamesake,
+    /// A replica votes for the calls that it has committed at once.
+    VoteAfterCommit,
+    /// A replica whose function fails waits for its peers before it votes no.
+    DoubtFirst,
+    /// A replica that has read a doubt votes before it commits.
+    HeedDoubt,
+    /// A replica that doubts asks for the result, since a peer may not vote.
+    AskPeers,
+    /// A replica that doubts votes no if its peers stay silent.
+    EndDoubt,
+    /// A replica does not wait again for a peer that is still behind the call at which a wait ran out.
+    SkipLatePeers,
+    /// It does wait for a peer that had doubted that call.
+    AwaitDoubters,
+    /// Its peers' time does not run while they may be waiting for an earlier shard's verdict.
+    AwaitEarlierShards,
+    /// But it does in the end, if that shard stays silent.
+    GiveUpEarlierShards,
+    /// A replica stores that all replicas store ids, and then takes no cursor for an older replica's.
+    RecordStoredIds,
+    /// A replica stops if its `together` lacks a shard with which its service has committed a call.
+    KeepPartners,
+    /// `trust_through` also covers calls to several shards.
+    TrustAcrossShards,
+    /// A replica stores its `trust_through`.
+    StoreTrust,
+    /// A decline needs no doubt.
+    DeclineAtOnce,
+    /// A replica that has declined a call can follow a no.
+    FollowNoAfterDecline,
+    /// Only the verdict in a shard's first vote is read.
+    FirstVerdictCounts,
+    /// A digest covers the verdict.
+    CompareVerdicts,
+    /// Among shards that commit together, only the verdicts of earlier ones can be read.
+    ReadEarlierVerdicts,
+    /// The verdicts in votes do not change the stored hash of a request.
+    KeepVerdictsOutOfIds,
+    /// A window has only calls that name the same shards.
+    KeepWindowToShards,
+    /// A window is void if its shard has voted on its first call.
+    VoidLaterWindow,
+    /// A round ends after a call whose outcome a shard has assumed wrongly.
+    CheckAssumptions,
+    /// A round ends before a call for which a shard has assumed another verdict.
+    CheckAssumedVerdicts,
+    /// A round ends before a call that the operator has failed.
+    EndRoundAtVeto,
+    /// A round does not begin at a call for which a shard was given up.
+    EndRoundAtWitness,
+    /// A round's vote replaces a veto on a call to one shard.
+    ReplaceLocalVeto,
+    /// A trial is committed only if it agrees with the votes.
+    CompareTrial,
+    /// A trial is committed only if it has assumed the verdicts that count.
+    CompareTrialVerdicts,
+    /// A trial is rolled back if its round takes long.
+    EndTrial,
+    /// A trial assumes the declines in the latest windows.
+    AssumeDeclines,
+    /// A trial ends before a call that repeats an id.
+    EndTrialAtRepeat,
+    /// A trial ends before a call at which the function fails.
+    EndTrialAtFailure,
+    /// A replica whose store keeps no position among the votes stops before a round.
+    RequireStoredVotes,
+    /// A replica sends windows only to shards whose marked yes it has committed.
+    AwaitMarks,
+    /// A store that has committed a marked call is closed to older releases.
+    StoreMark,
+    /// After a marked call, the resume points of older releases are not used.
+    DistrustOlderCheckpoints,
+    /// A restart amid a round reads the votes from before that round.
+    ResumeBeforeRound,
+    /// A reader takes only the first entries of a round whose beginning it may have missed.
+    SkipUnreadRound,
+    /// The operator's commands read the whole round that covers their call.
+    ObserveWholeRound,
+    /// The operator is told if a window may still overrule a veto.
+    ReportProvisionalVeto,
+    /// A call that has a no stops waiting for a silent shard.
+    GiveUpSilentShard,
+    /// A replica waits only once for a silent shard.
+    RememberSilentShard,
+    /// A replica reports it if a peer has declined a call that succeeds here.
+    ReportOverruled,
+    /// A replica runs a call that a peer has declined, to see whether it agrees.
+    CheckPeersDecline,
+    /// A replica votes before it commits while a peer may not be waiting for it.
+    VoteFirstWhenLate,
+    /// A replica doubts only if its store can write.
+    TestWrite,
+    /// Shards that commit together wait for each other's votes.
+    CommitTogether,
+    /// A replica's second cursor keeps the votes that it or a peer may need.
+    KeepVotes,
+    /// A replica stores the last vote on which its commits rest.
+    StoreVotePosition,
+    /// A replica does not apply a repeated id.
+    ApplyIdOnce,
+    /// A replica drops the calls in its hand that a restore has lost.
+    CheckHeldCalls,
+    /// A replica that waits for a verdict gives its own, also those that it has yet to compare with the votes.
+    GiveVerdictsWhileWaiting,
+    /// A fresh read waits for the service's last call, and not only for the last that a replica has acknowledged.
+    AwaitLastCall,
+    /// A fresh read takes only the reply to its own question.
+    MatchFreshReply,
+    /// A fresh read has the servers confirm the store's bookmark.
+    ConfirmBookmark,
+    /// A fresh read refuses a store that rests on a vote which a restore has lost.
+    ConfirmVotes,
+    /// A replica adds its cursor again if a restore has lost it.
+    AddLostCursor,
+    /// A start compares the store with the votes since its last commit, wherever the replica's cursor is.
+    CompareCopiedStore,
+    /// A replica stops if its store has a call that a restore has lost.
+    StopBeyondCut,
+    /// A replica takes questions only from servers of the instance that its start has verified.
+    AnswerOwnInstance,
+    /// An asker takes no answer through a restored server to a question from before the restore.
+    TagQuestions,
+    /// A restore to a point starts from no backup that an earlier restore has cut off.
+    StartInOwnHistory,
+    /// A restore also reads the journals that lie aside.
+    ReadJournalsAside,
+    /// A journal is ahead of a ledger that ends within its last frame.
+    CountWholeLastFrame,
+    /// A journal that its lineage outdates counts towards no majority.
+    DistrustOldCopies,
+    /// A restore or an install takes no file that it cannot read for a missing one.
+    DoubtUnreadFiles,
+    /// A restore does not end at a hole in the archive unless the operator says so.
+    RefuseHoles,
+    /// A lossless restore is refused if a journal of its host goes beyond the cut.
+    HeedLaterJournal,
+    /// A lossless restore is refused if an archive of its host goes beyond the cut.
+    HeedLaterArchive,
+    /// A server gets a successor's first state only at its address in the file.
+    InstallAtOwnAddress,
+    /// No server gets the first state once the successor has begun.
+    InstallBeforeBegin,
+    /// No server gets the first state if it has a receipt for that.
+    HeedReceipts,
+    /// No server gets the first state if its own files show that it has been in the successor.
+    HeedOwnFiles,
+    /// No server gets the first state from an old file.
+    ExpireSuccessorFile,
+    /// A parent's server is retired if the successor's server with its id runs elsewhere.
+    RetireReplacedServer,
+    /// A parent's server is retired if the successor has its id at another host.
+    RetireMovedServer,
+    /// A parent's server is retired if the operator says so.
+    RetireOnRequest,
+}
+
+#[cfg(feature = "mutations")]
+std::thread_local! {
+    static UNDONE: core::cell::Cell<crate::Mutated<Fix>> = const { core::cell::Cell::new(crate::Mutated::NONE) };
+}
+
+impl Fix {
+    /// Undoes this fix, or none, in all code that this thread runs.
+    #[cfg(feature = "mutations")]
+    pub fn undo(fix: crate::Mutated<Self>) {
+        UNDONE.set(fix);
+    }
+
+    /// Whether a test has undone this fix.
+    #[cfg(feature = "mutations")]
+    #[must_use]
+    #[inline]
+    pub fn is_undone(self) -> bool {
+        UNDONE.get().is(self)
+    }
+
+    /// Whether a test has undone this fix; always false outside test builds.
+    #[cfg(not(feature = "mutations"))]
+    #[must_use]
+    #[inline(always)]
+    pub const fn is_undone(self) -> bool {
+        false
+    }
+}
