@@ -72,8 +72,11 @@ pub const SERVERS_MAX: usize = 7;
 pub const ROWS_MAX: usize = 2 * SERVERS_MAX;
 /// Maximum number of participants of a transaction.
 pub const PARTICIPANTS_MAX: usize = 64;
-/// Maximum bytes of data in a transaction.
+/// Maximum bytes of data in a transaction, unless the cluster takes long data. It is also the length of a piece.
 pub const DATA_MAX: usize = 1_024;
+/// Maximum bytes of data in a transaction, in a cluster that takes long data. With it, the longest encoded transaction
+/// still fits a 16-bit length.
+pub const LONG_DATA_MAX: usize = 64_000;
 /// Maximum depth of a history.
 pub const HISTORY_MAX: usize = 16;
 /// How many of a session's latest request numbers the servers remember. Also the maximum number of requests that a
