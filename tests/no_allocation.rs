@@ -1,8 +1,9 @@
 #![cfg(test)]
-#![expect(unsafe_code, reason = "one call of prctl")]
+#![expect(unsafe_code, reason = "an allocator that counts, and one call of prctl")]
 //! Checks that servers do not allocate after start. Three servers in this process, which may answer provisionally,
 //! serve an outside load, readers, data and a registered participant, while the allocator counts calls from the `order`
 //! and `ingress` threads.
+use std::alloc::{GlobalAlloc, Layout, System};
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -16,8 +17,37 @@ use ordain_server::startup::{Assembly, start};
 static ARMED: AtomicBool = AtomicBool::new(false);
 static COUNTED: AtomicU64 = AtomicU64::new(0);
 
-#[path = "support/counting_allocator.rs"]
-mod counting_allocator;
+/// The system's allocator, which calls [`count`] for every allocation.
+struct Counting;
+
+// SAFETY: every call goes to the system's allocator unchanged.
+unsafe impl GlobalAlloc for Counting {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        count();
+        // SAFETY: as the caller promised.
+        unsafe { System.alloc(layout) }
+    }
+
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        count();
+        // SAFETY: as the caller promised.
+        unsafe { System.alloc_zeroed(layout) }
+    }
+
+    unsafe fn realloc(&self, old: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        count();
+        // SAFETY: as the caller promised.
+        unsafe { System.realloc(old, layout, size) }
+    }
+
+    unsafe fn dealloc(&self, old: *mut u8, layout: Layout) {
+        // SAFETY: as the caller promised.
+        unsafe { System.dealloc(old, layout) }
+    }
+}
+
+#[global_allocator]
+static ALLOCATOR: Counting = Counting;
 
 /// Whether the calling thread is a worker's, by the name the kernel has for it. Allocates nothing.
 fn on_a_worker() -> bool {

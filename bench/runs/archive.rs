@@ -12,7 +12,7 @@ use ordain::{Bookmark, Connector, NodeId};
 use ordain_engine::clock;
 use serde_json::{Map, json};
 
-use crate::support::cluster::{Cluster, WAIT_MAX};
+use crate::support::cluster::{self, Cluster, WAIT_MAX};
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::{Metrics, Spread, count, slowdown, spreads};
 use crate::support::targets::{Target, Targets};
@@ -63,7 +63,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
 fn start(servers: u8, is_on: bool) -> Result<Cluster, Failure> {
     let size = if is_on { "8GiB" } else { "0" };
     let archive = [("archive.size", size), ("archive.dir", "archive-{id}")];
-    Cluster::start(servers, &[&[("engine.waiting", "park"), ("journal.on", "true")], &archive[..]].concat())
+    cluster::start(servers, &[&[("engine.waiting", "park"), ("journal.on", "true")], &archive[..]].concat())
 }
 
 /// Reads a sequence from its start, until `is_done` with so many transactions. Returns the seconds that it took.
@@ -87,7 +87,7 @@ fn length(cluster: &Connector, of: Option<NodeId>) -> Result<usize, Failure> {
 }
 
 fn catch_up(cluster: &Cluster, peak: f64, duration: Span) -> Result<Metrics, Failure> {
-    let connector = Connector::from(cluster.addresses().clone());
+    let connector = Connector::from(cluster.addresses());
     let all = length(&connector, None)?;
     let read_per_s = count(all as u64) / read(&connector, None, |got| got >= all)?;
     let p99 = || load::open(cluster, SHAPE, peak / 2.0, duration).map(|metrics| metrics["latency_p99_us"]);
@@ -112,7 +112,7 @@ fn catch_up(cluster: &Cluster, peak: f64, duration: Span) -> Result<Metrics, Fai
 fn large(total: usize) -> Result<Metrics, Failure> {
     let mut cluster = start(1, true)?;
     let mut metrics = Metrics::new();
-    let connector = Connector::from(cluster.addresses().clone());
+    let connector = Connector::from(cluster.addresses());
     for (goal, memory, start) in [(total / 10, "small_mb", "small_start_ms"), (total, "large_mb", "large_start_ms")] {
         let mut generator = load::generator(&cluster, Shape { participants: 1, ..SHAPE })?;
         while length(&connector, None)? < goal {
@@ -120,10 +120,10 @@ fn large(total: usize) -> Result<Metrics, Failure> {
         }
         let mut starts = Vec::new();
         for _ in 0..3 {
-            cluster.stop_all()?;
+            cluster.terminate_all(WAIT_MAX)?;
             let began = clock::monotonic();
-            cluster.restart(1)?;
-            cluster.wait_ready()?;
+            cluster.spawn(1, &[]);
+            cluster.try_ready(cluster::START_STOP_MAX)?;
             read(&connector, None, |got| got > 0)?;
             starts.push(count(clock::monotonic().since(began).get()) / 1e6);
         }
@@ -133,7 +133,7 @@ fn large(total: usize) -> Result<Metrics, Failure> {
     let participant = Some(NodeId::new(1));
     let all = length(&connector, None)?;
     let own = length(&connector, participant)?;
-    for file in fs::read_dir(cluster.config().with_file_name("archive-1"))? {
+    for file in fs::read_dir(cluster.file("archive-1"))? {
         let input = format!("if={}", file?.path().display());
         process::command("dd").args([&input, "iflag=nocache", "count=0", "status=none"]).status()?;
     }

@@ -15,7 +15,7 @@ use ordain_engine::clock;
 use ordain_keys::{Identity, read_cluster};
 use serde_json::{Map, Value, json};
 
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{self, Cluster};
 use crate::support::metrics::{Metrics, Spread, count, percentile_us, spreads};
 use crate::support::targets::{Target, Targets};
 use crate::support::{Args, Failure, Found, process};
@@ -39,7 +39,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let mut engine = String::new();
     for round in 0..usize::try_from(args.rounds(1, 5))? {
         for language in LANGUAGES.into_iter().cycle().skip(round).take(LANGUAGES.len()) {
-            let cluster = Cluster::start(3, &[("engine.waiting", "park")])?;
+            let cluster = cluster::start(3, &[("engine.waiting", "park")])?;
             engine = cluster.engine();
             let (one_us, per_s) = match language {
                 "rust" => (one(&cluster, duration)?, many(&cluster, duration)?),
@@ -79,9 +79,8 @@ pub(super) fn output(command: &mut Command) -> Result<Vec<u8>, Failure> {
 
 /// The median one at a time, and the rate with many in flight.
 fn other(language: &str, dir: &Path, cluster: &Cluster, duration: Span) -> Result<(f64, f64), Failure> {
-    let key = cluster.config().with_file_name("bench.key");
+    let key = cluster.file("bench.key");
     Identity::derive(&read_cluster(&key.with_file_name("cluster.key"))?, "bench")?.create(&key)?;
-    let servers: Vec<String> = cluster.addresses().servers.iter().map(ToString::to_string).collect();
     let (program, arguments) = match language {
         "c" => (dir.join("c"), &[][..]),
         "java" => ("java".into(), &["-XX:+UseSerialGC", "-cp", "ordain.jar:.", "Bench"][..]),
@@ -90,7 +89,7 @@ fn other(language: &str, dir: &Path, cluster: &Cluster, duration: Span) -> Resul
     let measure = |mode: &str, name: &str| -> Result<f64, Failure> {
         let mut command = process::command(&program);
         command.args(arguments).args([mode, &(count(duration.get()) / 1e9).to_string()]).current_dir(dir);
-        command.env("ORDAIN_SERVERS", servers.join(",")).env("ORDAIN_KEY", &key);
+        command.env("ORDAIN_SERVERS", cluster.server_list()).env("ORDAIN_KEY", &key);
         let found: Value = serde_json::from_slice(&output(&mut command)?)?;
         Ok(found[name].as_f64().ok_or_else(|| format!("{language} printed {found}"))?)
     };
@@ -100,7 +99,7 @@ fn other(language: &str, dir: &Path, cluster: &Cluster, duration: Span) -> Resul
 type Transaction = (TxId, [NodeId; 2]);
 
 fn connect(cluster: &Cluster) -> Result<(Client, impl Fn(u32) -> Transaction), Failure> {
-    let client = Client::connect(cluster.addresses().clone(), Options { in_flight_max: 4_096, ..Options::default() })?;
+    let client = Client::connect(cluster.addresses(), Options { in_flight_max: 4_096, ..Options::default() })?;
     let first = u128::from_le_bytes(TxId::random()?.bytes());
     let tx = move |number: u32| TxId::new((first ^ u128::from(number)).to_le_bytes());
     Ok((client, move |number| (tx(number), [number % 500, number % 500 + 500].map(NodeId::new))))

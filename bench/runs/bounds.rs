@@ -22,12 +22,12 @@ use serde_json::{Map, Value};
 
 use self::table::Limit::LeastTimes;
 use self::table::Table;
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{self};
 use crate::support::metrics::count;
-use crate::support::network_namespace::Links;
 use crate::support::rig::{Report, Rig};
-use crate::support::wan::Wan;
 use crate::support::{self, Args, Failure, Found};
+use ordain_support::network_namespace::Links;
+use ordain_support::wan::Wan;
 
 /// Measures some bounds in a network of its own, for so many rounds.
 type Case = fn(&Wan, u32, &mut Table) -> Result<(), Failure>;
@@ -96,7 +96,7 @@ fn settings<'a>(more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
 
 /// Three servers, each on its own host of the emulated network.
 fn start<'a>(wan: &'a Wan, more: &[(&str, &str)]) -> Result<Rig<'a>, Failure> {
-    Rig::of(support::ordain(), wan, Cluster::start_on(wan, support::ordain(), 3, &settings(more))?)
+    Rig::of(wan, cluster::start_on(wan, support::ordain(), &settings(more))?)
 }
 
 /// Runs a short load with these further flags, and returns its report.

@@ -17,7 +17,7 @@ use ordain_keys::{Identity, read_cluster};
 use serde_json::{Map, Value, json};
 
 use super::bindings::{ROOT, output};
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{self, Cluster};
 use crate::support::metrics::{Metrics, Spread, count, percentile_us, spreads};
 use crate::support::targets::{Target, Targets};
 use crate::support::{Args, Failure, Found, process};
@@ -82,7 +82,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         for language in ["rust", "python"] {
             let mut metrics = Metrics::new();
             for (name, load) in LOADS.into_iter().cycle().skip(round).take(LOADS.len()) {
-                let cluster = Cluster::start(3, &[("engine.waiting", "park")])?;
+                let cluster = cluster::start(3, &[("engine.waiting", "park")])?;
                 engine = cluster.engine();
                 let measure = || match language {
                     "rust" => in_rust(&cluster, load, duration),
@@ -122,14 +122,14 @@ pub(super) fn install_python(dir: &Path, wheel: Option<&Path>) -> Result<(), Fai
 
 /// The rate of calls from Python, or their median one at a time, on a fresh cluster after a warm-up.
 pub(super) fn sustained(python: &Path, is_many: bool, duration: Span) -> Result<f64, Failure> {
-    let cluster = Cluster::start(3, &[("engine.waiting", "park")])?;
+    let cluster = cluster::start(3, &[("engine.waiting", "park")])?;
     let call = |duration| in_python(&cluster, python, Load { is_call: true, is_many }, duration);
     with_replica(&cluster, || call(Span::new(duration.get() / 4)).and_then(|_| call(duration)))
 }
 
 fn with_replica(cluster: &Cluster, measure: impl FnOnce() -> Result<f64, Failure>) -> Result<f64, Failure> {
     let cursor = CursorId::new(Some(SERVICE[0]), "bench")?;
-    let mut service = Connector::from(cluster.addresses().clone()).service(cursor, Memory)?;
+    let mut service = Connector::from(cluster.addresses()).service(cursor, Memory)?;
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let replica = scope.spawn(|| {
@@ -147,16 +147,15 @@ fn with_replica(cluster: &Cluster, measure: impl FnOnce() -> Result<f64, Failure
 }
 
 fn in_python(cluster: &Cluster, python: &Path, load: Load, duration: Span) -> Result<f64, Failure> {
-    let key = cluster.config().with_file_name("bench.key");
+    let key = cluster.file("bench.key");
     if !key.exists() {
         Identity::derive(&read_cluster(&key.with_file_name("cluster.key"))?, "bench")?.create(&key)?;
     }
-    let servers: Vec<String> = cluster.addresses().servers.iter().map(ToString::to_string).collect();
     let mut command = process::command(python.join("bin/python"));
     command.args(["bench/bindings/bench.py", if load.is_many { "many" } else { "one" }]).current_dir(ROOT);
     command.arg((count(duration.get()) / 1e9).to_string()).arg(if load.is_call { "call" } else { "send" });
     let found: Value =
-        serde_json::from_slice(&output(command.env("ORDAIN_SERVERS", servers.join(",")).env("ORDAIN_KEY", &key))?)?;
+        serde_json::from_slice(&output(command.env("ORDAIN_SERVERS", cluster.server_list()).env("ORDAIN_KEY", &key))?)?;
     Ok(found[if load.is_many { "per_s" } else { "p50_us" }]
         .as_f64()
         .ok_or_else(|| format!("python printed {found}"))?)
@@ -164,7 +163,7 @@ fn in_python(cluster: &Cluster, python: &Path, load: Load, duration: Span) -> Re
 
 fn in_rust(cluster: &Cluster, load: Load, duration: Span) -> Result<f64, Failure> {
     let options = Options { in_flight_max: if load.is_many { 4_096 } else { 1 }, ..Options::default() };
-    let mut client = Client::connect(cluster.addresses().clone(), options)?;
+    let mut client = Client::connect(cluster.addresses(), options)?;
     let first = TxId::random()?.bytes();
     let submit = if load.is_call { Client::try_call } else { Client::try_send };
     let begun = clock::monotonic();

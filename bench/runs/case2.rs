@@ -28,7 +28,7 @@ use ordain_workload::longest_gap::of_loss;
 use ordain_workload::output_file::{Kind, Output};
 use serde_json::{Map, Value, json};
 
-use crate::support::cluster::{Cluster, WAIT_MAX};
+use crate::support::cluster::{self, Cluster, WAIT_MAX};
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::{Metrics, Spread, count, round, spread, spreads};
@@ -239,7 +239,7 @@ impl Pace {
     fn cluster(&self, variant: &Variant) -> Result<Cluster, Failure> {
         let slowed = [("engine.waiting", "park"), ("engine.test.enabled", "true"), ("engine.test.slow", &self.slow)];
         let settings: Vec<_> = slowed.into_iter().chain(variant.settings.iter().copied()).collect();
-        Cluster::start(SERVERS, &settings)
+        cluster::start(SERVERS, &settings)
     }
 
     /// The points of one variant.
@@ -268,7 +268,7 @@ fn offer(generator: &mut Generator, rate: f64, duration: Span) -> Result<Report,
 /// Kills one server of a cluster at half load. Measures the gap in answers, and what the rule would have done.
 fn crash(pace: &Pace, variant: &Variant, settle: Span) -> Result<(Metrics, Counted), Failure> {
     let cluster = pace.cluster(variant)?;
-    let path = cluster.config().with_file_name("trace");
+    let path = cluster.file("trace");
     let begun = OnceLock::new();
     let rate = pace.saturation / 2.0;
     let (done, struck) = std::thread::scope(|scope| {
@@ -278,7 +278,7 @@ fn crash(pace: &Pace, variant: &Variant, settle: Span) -> Result<(Metrics, Count
                 begun.get_or_init(clock::monotonic);
             };
             load::traced(
-                cluster.addresses(),
+                &cluster.addresses(),
                 SHAPE,
                 Phase { rate, warmup: settle, duration: Span::millis(1_000) },
                 trace,
@@ -292,8 +292,8 @@ fn crash(pace: &Pace, variant: &Variant, settle: Span) -> Result<(Metrics, Count
         }
         let before = Counted::now(&cluster, 2..=SERVERS);
         let struck = clock::monotonic();
-        let killed = cluster.signal(VICTIM, "-KILL");
-        (loading.join(), before.and_then(|before| killed.map(|()| (struck, before))))
+        cluster.signal(VICTIM, "-KILL");
+        (loading.join(), before.map(|before| (struck, before)))
     });
     let report = done.map_err(|_| "the load panicked")??;
     let (struck, before) = struck?;

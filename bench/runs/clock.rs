@@ -17,7 +17,7 @@ use ordain_stats::clock_probe::ClockState;
 use ordain_stats::read::Live;
 use serde_json::{Map, Value, json};
 
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{self, Cluster};
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::{Metrics, count, round};
 use crate::support::process::wait_for;
@@ -155,7 +155,11 @@ fn start(waiting: &str, wall_faults: &[(&str, &str)]) -> Result<(Cluster, Watch,
     ];
     settings.extend(wall_faults);
     let begun = clock::monotonic();
-    let cluster = Cluster::start_each(SERVERS, &settings, &each)?;
+    let mut cluster = cluster::prepare(crate::support::ordain(), SERVERS, &settings)?;
+    for (id, own) in cluster.ids().zip(&each) {
+        cluster.spawn(id, &own.iter().map(String::as_str).collect::<Vec<_>>());
+    }
+    cluster.try_ready(cluster::START_STOP_MAX)?;
     let watch = Watch::new(&cluster)?;
     if !wait_for(Span::secs(5), || watch.all_trust()) {
         return Err("the clocks were not trusted within 5 s".into());
@@ -201,7 +205,7 @@ fn lose(signal: &str) -> Result<Value, Failure> {
     let settle = clock::monotonic().plus(Span::secs(1));
     watch.until(&|| clock::monotonic() >= settle);
     watch.seen = Seen::default();
-    cluster.signal(1, signal)?;
+    cluster.signal(1, signal);
     let struck = clock::monotonic();
     let mut taken: Option<LocalTime> = None;
     while clock::monotonic().since(struck) < Span::secs(2) {
@@ -213,7 +217,7 @@ fn lose(signal: &str) -> Result<Value, Failure> {
     }
     let mut back = Value::Null;
     if signal == "-STOP" {
-        cluster.signal(1, "-CONT")?;
+        cluster.signal(1, "-CONT");
         let until = clock::monotonic().plus(Span::secs(2));
         // The state it published before it was stopped is stale, so sample it only after it was heard again.
         while clock::monotonic() < until {

@@ -21,7 +21,7 @@ use ordain_workload::output_file::{Kind, Output};
 use ordain_workload::verify::{Options, Trace, check};
 use serde_json::{Map, Value, json};
 
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{self, Cluster};
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::{Metrics, Spread, count, judged, spread, spreads};
@@ -124,16 +124,16 @@ fn judge(loss: Loss, runs: &[Metrics]) -> Value {
 
 /// One cluster, one load, one loss.
 pub(super) fn lose(loss: Loss, rate: f64, settle: Span, engine: &mut String) -> Result<Metrics, Failure> {
-    let cluster = Cluster::start(SERVERS, &[("engine.waiting", "park"), ("ledger.profile", "laptop")])?;
+    let cluster = cluster::start(SERVERS, &[("engine.waiting", "park"), ("ledger.profile", "laptop")])?;
     *engine = cluster.engine();
-    let path = cluster.config().with_file_name("trace");
+    let path = cluster.file("trace");
     let begun = OnceLock::new();
     // The load runs in its own thread, which returns the report of its phase.
     let (done, seen) = std::thread::scope(|scope| {
         let loading = scope.spawn(|| {
             let trace = Output::plan("trace", &path, Kind::Trace).map_err(|error| error.to_string())?;
             let phase = Phase { rate, warmup: settle, duration: AFTER };
-            load::traced(cluster.addresses(), SHAPE, phase, trace, &|| {
+            load::traced(&cluster.addresses(), SHAPE, phase, trace, &|| {
                 begun.get_or_init(clock::monotonic);
             })
             .map_err(|error| error.to_string())
@@ -176,12 +176,12 @@ fn strike(cluster: &Cluster, loss: Loss) -> Result<(LocalTime, Metrics), Failure
     }
     let struck = clock::monotonic();
     match loss {
-        Loss::Kill => cluster.signal(VICTIM, "-KILL")?,
-        Loss::Stop => cluster.signal(VICTIM, "-STOP")?,
+        Loss::Kill => cluster.signal(VICTIM, "-KILL"),
+        Loss::Stop => cluster.signal(VICTIM, "-STOP"),
         Loss::Pause => {
-            cluster.signal(VICTIM, "-STOP")?;
+            cluster.signal(VICTIM, "-STOP");
             std::thread::park_timeout(Duration::from_millis(u64::from(PAUSE_MS)));
-            cluster.signal(VICTIM, "-CONT")?;
+            cluster.signal(VICTIM, "-CONT");
         }
     }
     Ok((struck, metrics))

@@ -15,9 +15,10 @@ use std::path::Path;
 
 use ordain::types::Span;
 use ordain_engine::clock;
+use ordain_stats::read::Snapshot;
 use serde_json::{Map, Value, json};
 
-use crate::support::cluster::{Cluster, WAIT_MAX};
+use crate::support::cluster::{self, Cluster, WAIT_MAX};
 use crate::support::floor::Floor;
 use crate::support::gauges::Gauges;
 use crate::support::load::{self, PLAIN, Shape};
@@ -30,7 +31,7 @@ const SERVERS: u8 = 3;
 const RATE: u32 = 1_000;
 const TMPFS: &str = "/dev/shm";
 /// `journal_state` of a journal that has failed.
-pub(super) const FAILED: f64 = 4.0;
+const FAILED: f64 = 4.0;
 const CASES: [&str; 5] = ["off", "tmpfs", "disk", "disk_alone", "etcd"];
 
 /// The metrics of each case, round by round.
@@ -116,12 +117,12 @@ pub(super) fn start(dir: &Path, is_on: bool, more: &[(&str, &str)]) -> Result<Cl
     let dir = format!("{}/{{id}}", std::path::absolute(dir)?.display());
     let on = is_on.to_string();
     let settings = [("engine.waiting", "park"), ("journal.on", &on), ("journal.dir", &dir)];
-    let cluster = Cluster::start(SERVERS, &[&settings[..], more].concat())?;
+    let cluster = cluster::start(SERVERS, &[&settings[..], more].concat())?;
     let gauges = Gauges::open(&cluster)?;
     // Each server reports a bit mask of all.
     let all = f64::from(SERVERS) * f64::from((1_u32 << SERVERS) - 1);
     if is_on && !process::wait_for(WAIT_MAX, || gauges.sum("journal_durable") >= all) {
-        return Err(format!("the journals were not synced in time; server 1 said: {}", cluster.said(1)).into());
+        return Err(format!("the journals were not synced in time; server 1 said: {}", cluster.log(1)).into());
     }
     Ok(cluster)
 }
@@ -129,7 +130,7 @@ pub(super) fn start(dir: &Path, is_on: bool, more: &[(&str, &str)]) -> Result<Cl
 /// Fails if a journal has failed, since the servers then go on without it, and faster.
 pub(super) fn still_writes(cluster: &Cluster) -> Result<(), Failure> {
     if Gauges::open(cluster)?.most("journal_state") >= FAILED {
-        return Err(format!("a journal failed; server 1 said: {}", cluster.said(1)).into());
+        return Err(format!("a journal failed; server 1 said: {}", cluster.log(1)).into());
     }
     Ok(())
 }
@@ -141,7 +142,8 @@ fn serve(cluster: &Cluster, duration: Span, engine: &mut String) -> Result<Metri
     let light = load::open(cluster, Shape { sessions: 12, ..PLAIN }, RATE.into(), duration)?;
     let light_syncs = gauges.sum("journal_syncs");
     let light_entries = gauges.sum("stamped");
-    let sync_us = cluster.quantile(1, "journal_sync_ns", 0.5).map_or(0.0, |ns| count(ns) / 1e3);
+    let syncs = Snapshot::read(&cluster.stats(1))?.distribution("order", "journal_sync_ns");
+    let sync_us = syncs.and_then(|syncs| syncs.quantile(0.5)).map_or(0.0, |ns| count(ns) / 1e3);
     let written = || count(cluster.pids().into_iter().filter_map(process::written_bytes).sum());
     let mut generator = load::warmed_up(cluster, PLAIN, duration)?;
     let since = clock::monotonic();

@@ -18,11 +18,11 @@ use serde_json::{Map, Value, json};
 use self::cases::{Case, Fault};
 use crate::support::floor::Floor;
 use crate::support::metrics::{Metrics, count, spread, spreads};
-use crate::support::network_namespace::Links;
 use crate::support::rig::{DidNotEnd, Rig};
 use crate::support::targets::Targets;
-use crate::support::wan::Wan;
 use crate::support::{self, Args, Failure, Found};
+use ordain_support::network_namespace::Links;
+use ordain_support::wan::Wan;
 
 const CASES: [(&str, Case); 10] = [
     ("round_trip_1ms", Case::Distance(Span::millis(1))),

@@ -18,7 +18,7 @@ use serde_json::{Map, Value, json};
 
 use self::samples::Samples;
 use self::sweep::Kind;
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{self};
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::{Metrics, count, spreads};
@@ -77,7 +77,7 @@ pub(super) fn capacity(args: &Args) -> Result<f64, Failure> {
 
 /// Offers fresh slow servers one rate from 512 sessions, with or without flow control.
 pub(super) fn sustained(rate: f64, is_controlled: bool, duration: Span) -> Result<Metrics, Failure> {
-    let cluster = Cluster::start(SERVERS, &slowed(&[("flow.enabled", &is_controlled.to_string())]))?;
+    let cluster = cluster::start(SERVERS, &slowed(&[("flow.enabled", &is_controlled.to_string())]))?;
     let mut generator = load::generator(&cluster, Shape { sessions: 512, timeout: sweep::TIMEOUT, ..PLAIN })?;
     let report = load::run(&mut generator, Phase { rate, warmup: Span::new(duration.get() / 10), duration })?;
     // Most requests are meant to be refused, so the question is how long the others take.

@@ -14,14 +14,14 @@ use ordain_engine::path::Path;
 use ordain_workload::load::Phase;
 use serde_json::{Map, json};
 
-use crate::support::cluster::Cluster;
-use crate::support::hosts::Host;
+use crate::support::cluster::{self, Cluster};
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::{Metrics, Spread, count, spreads};
-use crate::support::network_namespace::Links;
 use crate::support::process::{self, Meter};
 use crate::support::targets::{Target, Targets};
 use crate::support::{Args, Failure, Found};
+use ordain_support::hosts::Host;
+use ordain_support::network_namespace::Links;
 
 /// The paths of the servers and of the generator.
 const PATHS: [(&str, Path, Path); 4] = [
@@ -112,7 +112,7 @@ fn start(hosts: &[Host], path: Path, load: Load) -> Result<Cluster, Failure> {
         Load::Closed(Shape { offload: Coalesce::Off, .. }) => [("engine.waiting", "park"), ("engine.offload", "off")],
         _ => [("engine.waiting", "park"), ("engine.offload", "both")],
     });
-    Cluster::start_on_hosts(hosts, &settings)
+    cluster::start_on_hosts(hosts, &settings)
 }
 
 /// Runs the generator in the calling thread, which it may pin.

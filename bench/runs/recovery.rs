@@ -14,7 +14,7 @@ use serde_json::{Map, json};
 
 use super::journal::restart::fill;
 use super::journal::{file_system, scratch, still_writes};
-use crate::support::cluster::{Cluster, WAIT_MAX};
+use crate::support::cluster::{self, Cluster, WAIT_MAX};
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::{Metrics, Spread, count, slowdown, spread, spreads};
 use crate::support::targets::{Target, Targets};
@@ -87,7 +87,7 @@ fn filled(servers: u8, records: u64, more: &[(&str, &str)]) -> Result<Cluster, F
     let entries = records.to_string();
     let parts = (2 * records).to_string();
     let ledger = [("ledger.profile", "laptop"), ("ledger.retain_entries", &entries), ("ledger.retain_parts", &parts)];
-    let cluster = Cluster::start(servers, &[&ledger[..], &[("engine.waiting", "park")], more].concat())?;
+    let cluster = cluster::start(servers, &[&ledger[..], &[("engine.waiting", "park")], more].concat())?;
     fill(&cluster, records).map(|()| cluster)
 }
 
@@ -148,12 +148,9 @@ fn resize(cluster: &mut Cluster, servers: u8, journals: &Path) -> Result<f64, Fa
     let (last, parent) = order()?;
     let since = clock::monotonic();
     command(&config, "stop --all", &[])?;
-    cluster.set_size(servers)?;
+    cluster.configure("ordain.toml", servers);
     command(&config, &format!("restore --lossless --yes {parent}"), &sources)?;
-    for id in 1..=servers {
-        cluster.restart(id)?;
-    }
-    cluster.wait_ready()?;
+    cluster.restart_as_configured()?;
     match order()? {
         (next, _) if next == last + 1 => Ok(seconds_since(since)),
         (next, _) => Err(format!("after a resize, number {next} follows {last}").into()),

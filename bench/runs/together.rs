@@ -64,14 +64,13 @@ fn measure_on(database: &str, args: &Args, python: &Path, rounds: u32) -> Result
     let has_journal = true;
     let cluster = journal::start(dir.path(), has_journal, &[BACKLOG])?;
     // Replicas add their own cursors, which only this principal may do by default.
-    let key = cluster.config().with_file_name("local.key");
+    let key = cluster.file("local.key");
     Identity::derive(&read_cluster(&key.with_file_name("cluster.key"))?, "local")?.create(&key)?;
-    let servers: Vec<String> = cluster.addresses().servers.iter().map(ToString::to_string).collect();
     let turn_seconds = if args.quick { "0.2" } else { "1" };
 
     // If the script were killed with this program, it would leave PostgreSQL running.
     let mut script = Command::new(python.join("bin/python"));
-    script.args(["-B", "bench/bindings/together.py", database, &servers.join(",")]);
+    script.args(["-B", "bench/bindings/together.py", database, &cluster.server_list()]);
     script.arg(key).args([&rounds.to_string(), turn_seconds]);
     script.current_dir(ROOT).env("TMPDIR", databases_dir());
     // A replica that cannot speculate or share commits says why.

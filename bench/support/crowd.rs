@@ -129,7 +129,7 @@ fn schedule(seed: u64, stretch: Option<&Stretch>, start: LocalTime) -> Schedule 
 impl Crowd {
     /// Connects a client for each of these principals, and opens `sessions` sessions for each.
     pub(crate) fn connect(cluster: &Cluster, principals: &[String], sessions: usize) -> Result<Self, Failure> {
-        let Addresses { servers, payload_max, .. } = cluster.addresses().clone();
+        let Addresses { servers, payload_max, .. } = cluster.addresses();
         let key = Configuration::load(&cluster.config(), &[])?.cluster_key()?;
         let run = seed();
         let mut clients = Vec::new();

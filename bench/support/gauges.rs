@@ -58,9 +58,9 @@ pub(crate) struct Flow {
 impl Gauges {
     /// Opens the stats files of a cluster that is ready.
     pub(crate) fn open(cluster: &Cluster) -> Result<Self, Failure> {
-        let ids = 1..=u8::try_from(cluster.pids().len())?;
+        let ids = cluster.ids();
         let servers: Result<Vec<_>, _> = ids.clone().map(|id| Live::open(&cluster.stats(id), "order")).collect();
-        Ok(Self { servers: servers?, peer_ports: ids.map(|id| cluster.peer_port(id)).collect() })
+        Ok(Self { servers: servers?, peer_ports: ids.map(|id| cluster.peer_address(id).port()).collect() })
     }
 
     fn each(&self, name: &str) -> impl Iterator<Item = u64> {

@@ -20,7 +20,7 @@ use ordain_workload::load::{Arrival, Files, Generator, HELD_BACK, Phase, Plan, S
 use ordain_workload::output_file::Output;
 
 use super::Failure;
-use super::cluster::{Cluster, WAIT_MAX};
+use super::cluster::{self, Cluster, WAIT_MAX};
 use super::metrics::{LOST_US, Metrics, count};
 use super::process::{self, Meter, resident_mb};
 
@@ -64,7 +64,7 @@ pub(crate) const PLAIN: Shape = Shape {
 
 /// Opens the sessions of a load.
 pub(crate) fn generator(cluster: &Cluster, shape: Shape) -> Result<Generator, Failure> {
-    connect(cluster.addresses(), shape, Files::default())
+    connect(&cluster.addresses(), shape, Files::default())
 }
 
 fn connect(cluster: &Addresses, shape: Shape, files: Files) -> Result<Generator, Failure> {
@@ -135,7 +135,7 @@ pub(crate) fn saturated(cluster: &Cluster, generator: &mut Generator, duration: 
 /// The highest rate of another `ordain` with the [`PLAIN`] shape: its own `load` works off a backlog at its own
 /// servers.
 pub(crate) fn closed_by(program: &Path, duration: Span) -> Result<Metrics, Failure> {
-    let cluster = Cluster::start_program(program, 3, &[("engine.waiting", "park")])?;
+    let cluster = cluster::launch(cluster::prepare(program, 3, &[("engine.waiting", "park")])?)?;
     let load = |rate: f64, duration: Span| -> Result<(f64, f64), Failure> {
         let arguments = format!(
             "load --json --participants 2..2 --history 1 --warmup 0s --clients {} --rate {rate:.0} --duration {}ms --config",
@@ -172,7 +172,7 @@ pub(crate) fn capacity(
     duration: Span,
 ) -> Result<f64, Failure> {
     let settings: Vec<_> = settings.iter().copied().chain([("flow.enabled", "false")]).collect();
-    let cluster = Cluster::start(servers, &settings)?;
+    let cluster = cluster::start(servers, &settings)?;
     let mut generator = generator(&cluster, Shape { sessions, ..PLAIN })?;
     let moment = Span::millis(20);
     let mut most = 0.0;

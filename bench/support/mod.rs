@@ -10,17 +10,10 @@ pub(crate) mod args;
 pub(crate) mod cluster;
 pub(crate) mod crowd;
 pub(crate) mod curves;
-#[path = "../../tests/support/flooder.rs"]
-pub(crate) mod flooder;
 pub(crate) mod floor;
 pub(crate) mod gauges;
-#[path = "../../tests/support/hosts.rs"]
-pub(crate) mod hosts;
 pub(crate) mod load;
 pub(crate) mod metrics;
-#[path = "../../tests/support/network_namespace.rs"]
-#[expect(dead_code, reason = "only the tests cut links")]
-pub(crate) mod network_namespace;
 pub(crate) mod plot;
 pub(crate) mod process;
 pub(crate) mod rig;
@@ -28,14 +21,13 @@ pub(crate) mod settling;
 pub(crate) mod stalls;
 pub(crate) mod targets;
 pub(crate) mod throttle;
-#[path = "../../tests/support/wan.rs"]
-pub(crate) mod wan;
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
+use ordain_support::network_namespace::in_own_thread;
 use serde_json::{Map, Value, json};
 
 pub(crate) use self::args::Args;
@@ -72,8 +64,7 @@ pub(crate) struct Found {
 pub(crate) fn run(bench: &str, measure: Measure, args: &Args) -> Result<(), Failure> {
     let program = match &args.ordain {
         Some(given) => given.canonicalize().map_err(|error| format!("--ordain {}: {error}", given.display()))?,
-        // Cargo puts examples one folder below programs.
-        None => std::env::current_exe()?.with_file_name("../ordain"),
+        None => ordain_support::command::built_program(),
     };
     ORDAIN.get_or_init(|| program);
     let machine = process::Machine::now();
@@ -107,8 +98,7 @@ pub(crate) fn run(bench: &str, measure: Measure, args: &Args) -> Result<(), Fail
 
 /// Runs `work` in a thread of its own, so that only that thread moves to another network namespace.
 pub(crate) fn apart<T: Send>(work: impl FnOnce() -> Result<T, Failure> + Send) -> Result<T, Failure> {
-    let done = std::thread::scope(|scope| scope.spawn(|| work().map_err(|failure| failure.to_string())).join());
-    Ok(done.map_err(|_| "it panicked")??)
+    Ok(in_own_thread(|| work().map_err(|failure| failure.to_string()))?)
 }
 
 /// What a program prints, trimmed; empty if it cannot be run.

@@ -12,10 +12,10 @@ use ordain_stats::read::Live;
 use serde_json::Value;
 
 use super::Failure;
-use super::cluster::{Cluster, WAIT_MAX};
+use super::cluster::{self, Cluster, WAIT_MAX};
 use super::metrics::LOST_US;
 use super::process::{self, Process};
-use super::wan::Wan;
+use ordain_support::wan::Wan;
 
 pub(crate) const SERVERS: [u8; 3] = [1, 2, 3];
 
@@ -41,32 +41,29 @@ pub(crate) struct Rig<'a> {
     pub(crate) cluster: Cluster,
     /// The metrics of server 2, which no case disturbs. They are cheap to poll.
     pub(crate) witness: Live,
-    program: &'a Path,
 }
 
 impl<'a> Rig<'a> {
     /// Starts servers that are `round_trip` apart, with their clients next to them, and waits until all are members.
-    pub(crate) fn start(program: &'a Path, wan: &'a Wan, round_trip: Span) -> Result<Self, Failure> {
+    pub(crate) fn start(program: &Path, wan: &'a Wan, round_trip: Span) -> Result<Self, Failure> {
         set_round_trip(wan, round_trip, 0.0)?;
-        let cluster = Cluster::start_on(wan, program, 3, &[("engine.waiting", "park")]).map_err(|failure| {
+        let cluster = cluster::start_on(wan, program, &[("engine.waiting", "park")]).map_err(|failure| {
             let is_late = failure.downcast_ref::<NotReady>().is_some_and(|server| !server.has_ended);
             if is_late { DidNotEnd("the start of the cluster".to_owned()).into() } else { failure }
         })?;
-        Self::of(program, wan, cluster)
+        Self::of(wan, cluster)
     }
 
     /// Takes three servers that are ready, and waits until all are members.
-    pub(crate) fn of(program: &'a Path, wan: &'a Wan, cluster: Cluster) -> Result<Self, Failure> {
+    pub(crate) fn of(wan: &'a Wan, cluster: Cluster) -> Result<Self, Failure> {
         within(WAIT_MAX, "all servers to be members", || cluster.is_whole())?;
-        Ok(Self { wan, witness: Live::open(&cluster.stats(2), "order")?, cluster, program })
+        Ok(Self { wan, witness: Live::open(&cluster.stats(2), "order")?, cluster })
     }
 
     /// Starts a command in the cluster's directory. Its output goes to the file `name`.
     pub(crate) fn command(&self, name: &str, arguments: &str) -> Result<Job, Failure> {
-        let output = self.cluster.config().with_file_name(name);
-        let mut command = process::command(fs::canonicalize(self.program)?);
-        command.args(arguments.split(' ')).current_dir(self.cluster.config().with_file_name("."));
-        Ok(Job { process: Process::start(&mut command, &output)?, output })
+        let output = self.cluster.file(name);
+        Ok(Job { process: Process::start(&mut self.cluster.command(arguments), &output)?, output })
     }
 
     /// Starts a load of the principal `local`.

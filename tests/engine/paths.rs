@@ -13,9 +13,9 @@ use ordain::engine::uring::UringConfig;
 use ordain::types::{Span, Timestamp};
 use ordain_engine::path::{Backends, Path, XdpError};
 use ordain_engine::waker::{Sleeper, Waker};
-
-use crate::hosts::Host;
-use crate::network_namespace::{Links, run};
+use ordain_support::hosts::Host;
+use ordain_support::network::in_own_network;
+use ordain_support::network_namespace::{Links, run};
 
 const V4: &str = "10.8.1.2:700";
 const V6: &str = "[fd08:1::2]:700";
@@ -41,14 +41,7 @@ fn address(text: &str) -> SocketAddr {
 
 /// Runs a test with host 1, in a thread of its own.
 fn on_host(queues: u8, test: impl FnOnce(&Links, &Host) + Send) {
-    let named = std::thread::Builder::new().name(std::thread::current().name().unwrap().to_owned());
-    let run = || match Links::make() {
-        Ok(links) => test(&links, &Host::make(&links, 1, queues).unwrap()),
-        Err(why) => {
-            crate::untested::not_tested(&format!("no hosts (run as root, install iproute2 and nftables): {why}"))
-        }
-    };
-    std::thread::scope(|scope| named.spawn_scoped(scope, run).unwrap().join()).unwrap();
+    in_own_network(|network| test(&network.0, &Host::make(&network.0, 1, queues).unwrap()));
 }
 
 fn on_all_paths(test: impl Fn(&Links, &Host, Path) + Sync) {

@@ -89,7 +89,9 @@ fn echo_brings_every_byte_back_over_ipv4() {
 fn has_ipv6() -> bool {
     let bound = UdpSocket::bind("[::1]:0");
     bound
-        .inspect_err(|cause| crate::untested::not_tested(&format!("the loopback has no IPv6 address: {cause}")))
+        .inspect_err(|cause| {
+            ordain_support::untested::not_tested(&format!("the loopback has no IPv6 address: {cause}"))
+        })
         .is_ok()
 }
 

@@ -1,9 +1,9 @@
 //! The names that a server's `counted:` line can have.
 //!
 //! **Why.** The line leaves out what is zero, so without this list a wrong name would read as zero.
-use ordain::stats::cells::Kind;
-use ordain::stats::metrics::{Block as _, Ingress, Metric, Order};
 use ordain_engine::worker::WorkerReport;
+use ordain_stats::cells::Kind;
+use ordain_stats::metrics::{Block as _, Ingress, Metric, Order};
 
 /// Fails unless a server counts something under this name.
 #[track_caller]

@@ -1,20 +1,20 @@
-//! Sends a server of a test's own cluster datagrams that it must drop. **Also used** by the benchmarks.
+//! Sends a server of a test's own cluster datagrams that it must drop.
 use std::net::{SocketAddr, UdpSocket};
 
-use ordain::types::{Incarnation, Instance, ServerId, Timestamp};
-use ordain::wire::auth::{ClusterKey, principal_id};
-use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, PeerEnvelope, seal_client, seal_peer};
+use ordain_types::{Incarnation, Instance, ServerId, Timestamp};
+use ordain_wire::auth::{ClusterKey, principal_id};
+use ordain_wire::{ClientEnvelope, ENVELOPE_LEN, PeerEnvelope, seal_client, seal_peer};
 
 /// Two datagrams for each port that a server must drop: garbage, and one that is right in everything but its key.
-pub(crate) struct Flooder {
+pub struct Flooder {
     socket: UdpSocket,
     targets: [(SocketAddr, [Vec<u8>; 2]); 2],
-    pub(crate) sent: u64,
+    pub sent: u64,
 }
 
 impl Flooder {
     /// For the server `id` of three, which has these addresses on the loopback.
-    pub(crate) fn new(id: u8, client_address: SocketAddr, peer_address: SocketAddr) -> Self {
+    pub fn new(id: u8, client_address: SocketAddr, peer_address: SocketAddr) -> Self {
         let key = ClusterKey::from_bytes([9; 32]);
         let garbage: Vec<u8> = (0..200_u8).collect();
         let principal = principal_id("local").expect("a name");
@@ -34,7 +34,7 @@ impl Flooder {
     }
 
     /// Sends `count` datagrams to each port.
-    pub(crate) fn flood(&mut self, count: u64) {
+    pub fn flood(&mut self, count: u64) {
         for _ in 0..count / 2 {
             for (to, datagrams) in &self.targets {
                 for datagram in datagrams {

@@ -2,30 +2,26 @@
 //!
 //! Host N is a network namespace whose `eth0` has 10.8.N.2 and fd08:N::2. Its router is the calling thread's own network
 //! ([`Links`]), where the other end of the cable is `vN`, with 10.8.N.1 and fd08:N::1.
-//! **Limits**: needs root. **Also used** by the benchmarks.
+//! **Limits**: needs root.
 use std::fs::File;
 use std::net::Ipv4Addr;
 use std::os::fd::AsRawFd as _;
 
 use nix::sched::{CloneFlags, setns, unshare};
 
-use super::network_namespace::{Links, run};
+use crate::network_namespace::{Links, in_own_thread, run};
 
 /// A host. It ends when this is dropped and its processes have ended.
-pub(crate) struct Host(File);
-
-fn in_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
-    std::thread::scope(|scope| scope.spawn(work).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-}
+pub struct Host(File);
 
 impl Host {
     /// Host `n`, whose device has so many queues. It replaces an earlier host `n`.
-    pub(crate) fn make(_: &Links, n: u8, queues: u8) -> Result<Self, String> {
+    pub fn make(_: &Links, n: u8, queues: u8) -> Result<Self, String> {
         let open = || {
             unshare(CloneFlags::CLONE_NEWNET)?;
             File::open("/proc/thread-self/ns/net")
         };
-        let host = Self(in_thread(open).map_err(|cause| format!("no network namespace: {cause}"))?);
+        let host = Self(in_own_thread(open).map_err(|cause| format!("no network namespace: {cause}"))?);
         let path = host.path();
         let gateway = Self::router(n);
         let queues = format!("numrxqueues {queues} numtxqueues {queues}");
@@ -46,29 +42,29 @@ impl Host {
         Ok(host)
     }
 
-    pub(crate) const fn address(n: u8) -> Ipv4Addr {
+    pub const fn address(n: u8) -> Ipv4Addr {
         Ipv4Addr::new(10, 8, n, 2)
     }
 
     /// The other end of the cable of host `n`.
-    pub(crate) const fn router(n: u8) -> Ipv4Addr {
+    pub const fn router(n: u8) -> Ipv4Addr {
         Ipv4Addr::new(10, 8, n, 1)
     }
 
     /// The file of its namespace, for other processes.
-    pub(crate) fn path(&self) -> String {
+    pub fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
     }
 
     /// Does `work` on the host. The sockets and processes that it makes stay there.
-    pub(crate) fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
-        in_thread(|| {
+    pub fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+        in_own_thread(|| {
             setns(&self.0, CloneFlags::CLONE_NEWNET).expect("whoever made a namespace may enter it");
             work()
         })
     }
 
-    pub(crate) fn sh(&self, script: &str) -> Result<(), String> {
+    pub fn sh(&self, script: &str) -> Result<(), String> {
         self.within(|| run("sh", &["-ec", script]))
     }
 }

@@ -2,22 +2,29 @@
 //!
 //! **How.** The thread moves to a new network namespace that has only a loopback, and its child processes inherit it.
 //! nftables rules drop what one socket sends to another. All of it disappears with the thread and its processes.
-//! **Limits**: needs root, iproute2 and nftables. **Also used** by the tests of whole systems.
+//! **Limits**: needs root, iproute2 and nftables.
 use std::cell::Cell;
 use std::collections::HashMap;
-use std::fs;
 use std::process::Command;
+use std::{fs, thread};
 
 use nix::sched::{CloneFlags, unshare};
 
 /// Links between UDP ports in the network of this thread.
-pub(crate) struct Links(());
+pub struct Links(());
 
 /// Runs a command to completion. If it fails, returns its error output.
-pub(crate) fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
+pub fn run(program: &str, arguments: &[&str]) -> Result<(), String> {
     let output = Command::new(program).args(arguments).output().map_err(|cause| format!("{program}: {cause}"))?;
     let said = String::from_utf8_lossy(&output.stderr);
     if output.status.success() { Ok(()) } else { Err(format!("{program} {}: {said}", arguments.join(" "))) }
+}
+
+/// Runs `work` in a new thread of the same name, so that the namespaces which it makes or enters end with it.
+pub fn in_own_thread<T: Send>(work: impl FnOnce() -> T + Send) -> T {
+    let named = thread::Builder::new().name(thread::current().name().unwrap_or_default().to_owned());
+    let ended = thread::scope(|scope| named.spawn_scoped(scope, work).unwrap().join());
+    ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// All UDP ports of the process that owns `port` in this thread's network; empty if no process owns it.
@@ -40,7 +47,7 @@ fn ports_beside(port: u16) -> Vec<u16> {
 
 impl Links {
     /// Moves this thread into a network of its own, unless it has done so before.
-    pub(crate) fn make() -> Result<Self, String> {
+    pub fn make() -> Result<Self, String> {
         thread_local!(static IS_OWN: Cell<bool> = const { Cell::new(false) });
         if IS_OWN.get() {
             return Ok(Self(()));
@@ -57,7 +64,7 @@ impl Links {
     }
 
     /// Drops what the process at port `from` sends to port `to`, from any of its sockets, since the clock has its own.
-    pub(crate) fn cut(&self, from: u16, to: u16) -> Result<(), String> {
+    pub fn cut(&self, from: u16, to: u16) -> Result<(), String> {
         let beside = ports_beside(from).into_iter().filter(|port| *port != from);
         for port in std::iter::once(from).chain(beside) {
             run("nft", &[&format!("add rule ip cut in udp sport {port} udp dport {to} drop")])?;
@@ -66,7 +73,7 @@ impl Links {
     }
 
     /// Restores all links.
-    pub(crate) fn heal(&self) -> Result<(), String> {
+    pub fn heal(&self) -> Result<(), String> {
         run("nft", &["flush", "chain", "ip", "cut", "in"])
     }
 }

@@ -3,7 +3,7 @@ use std::io::Write as _;
 
 /// Says that a check is left out, and how to fix that. Fails instead if `ORDAIN_TEST_REQUIRED` is set, as in `.ci/run`.
 #[track_caller]
-pub(crate) fn not_tested(why: &str) {
+pub fn not_tested(why: &str) {
     assert!(std::env::var_os("ORDAIN_TEST_REQUIRED").is_none(), "ORDAIN_TEST_REQUIRED is set, but {why}");
     let test = std::thread::current().name().unwrap_or("a test").to_owned();
     // Write directly, because the print macros are captured when a test passes.

@@ -13,7 +13,6 @@
 //! from any socket, into a tun device. A real-time thread reads it there, and drops it or writes it back when it is
 //! due. The device has no offloads, so datagrams pass one by one. Pairs without delay and loss stay on the loopback.
 //! **Limits**: needs `/dev/net/tun`; IPv4; an MTU of 1500; no limit of bandwidth; [`HELD_MAX`] packets in flight.
-//! **Also used** by the benchmarks.
 #![expect(unsafe_code, reason = "the ioctl that makes a tun device, which has no safe name")]
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -25,13 +24,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
 
-use ordain::types::{LocalTime, Span};
 use ordain_engine::{affinity, clock, poll};
+use ordain_types::{LocalTime, Span};
 
-use super::network_namespace::{Links, run};
+use crate::network_namespace::{Links, run};
 
 /// The host of all clients. The host of a server is its id.
-pub(crate) const CLIENTS: u8 = 0;
+pub const CLIENTS: u8 = 0;
 
 const DEVICE: &str = "wan";
 const MTU: usize = 1_500;
@@ -45,7 +44,7 @@ const BATCH: usize = 64;
 const IDLE: Span = Span::millis(20);
 
 /// The network. Without it, all hosts are on the plain loopback again.
-pub(crate) struct Wan {
+pub struct Wan {
     seed: u64,
     shared: Arc<Shared>,
     relay: Option<JoinHandle<io::Result<()>>>,
@@ -69,7 +68,7 @@ struct Path {
 
 impl Wan {
     /// Makes a network without delay and loss in the namespace of `Links`, which must be this thread's.
-    pub(crate) fn make(_: &Links, seed: u64) -> Result<Self, String> {
+    pub fn make(_: &Links, seed: u64) -> Result<Self, String> {
         let tun = open_tun().map_err(|cause| format!("no tun device: {cause}"))?;
         // The packets that come back have this host's own loopback addresses.
         for (device, key, value) in [
@@ -93,13 +92,13 @@ impl Wan {
     }
 
     /// A host's address. Clients choose theirs by themselves, since the servers are on the loopback.
-    pub(crate) fn address(host: u8) -> Ipv4Addr {
+    pub fn address(host: u8) -> Ipv4Addr {
         if host == CLIENTS { Ipv4Addr::LOCALHOST } else { Ipv4Addr::new(127, 0, 1, host) }
     }
 
     /// From now on, packets between each of `these` hosts and each of `those` take `delay` each way, and the share
     /// `loss` of them is lost each way. Packets in flight keep their time.
-    pub(crate) fn set(&self, these: &[u8], those: &[u8], delay: Span, loss: f64) -> Result<(), String> {
+    pub fn set(&self, these: &[u8], those: &[u8], delay: Span, loss: f64) -> Result<(), String> {
         for &one in these {
             for &other in those.iter().filter(|other| **other != one) {
                 self.set_one_way(one, other, delay, loss)?;
@@ -110,7 +109,7 @@ impl Wan {
     }
 
     /// The same for one direction.
-    pub(crate) fn set_one_way(&self, from: u8, to: u8, delay: Span, loss: f64) -> Result<(), String> {
+    pub fn set_one_way(&self, from: u8, to: u8, delay: Span, loss: f64) -> Result<(), String> {
         let source = Self::address(from);
         let destination = Self::address(to);
         let ends = (source, destination);
@@ -135,7 +134,7 @@ impl Wan {
     }
 
     /// Packets that were dropped because a queue of the emulator was full. They spoil a measurement.
-    pub(crate) fn overflows(&self) -> u64 {
+    pub fn overflows(&self) -> u64 {
         const TX_DROPPED: usize = 11;
         let devices = fs::read_to_string("/proc/thread-self/net/dev").expect("this thread's devices");
         let counts = devices.lines().find_map(|line| line.trim_start().strip_prefix(DEVICE)?.strip_prefix(':'));

@@ -18,27 +18,17 @@
 //! | 12 | the configuration was edited on one host only | `operations::rolling_settings` |
 #![cfg(test)]
 
-#[path = "../support/counted.rs"]
-mod counted;
 mod data;
 mod faults;
-#[path = "../support/flooder.rs"]
-mod flooder;
-#[path = "../support/hosts.rs"]
-mod hosts;
 mod journal;
 mod load;
 mod monitoring;
 mod network;
-#[path = "../support/network_namespace.rs"]
-mod network_namespace;
 mod operations;
 mod recovery;
 mod security;
 mod services;
 mod stored;
 mod support;
-#[path = "../support/untested.rs"]
-mod untested;
-#[path = "../support/wan.rs"]
-mod wan;
+
+use ordain_support::{flooder, untested, wan};

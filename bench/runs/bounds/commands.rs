@@ -9,8 +9,8 @@ use serde_json::Value;
 use super::start;
 use super::table::Limit::{LeastTimes, MostTimes};
 use super::table::Table;
-use crate::support::wan::Wan;
 use crate::support::{self, Failure, process};
+use ordain_support::wan::Wan;
 
 /// The object that a command prints when it succeeds.
 fn json_of(command: &mut std::process::Command) -> Result<Value, Failure> {

@@ -9,11 +9,11 @@ use ordain::types::Span;
 use super::table::Limit::{LeastTimes, MostPlus};
 use super::table::Table;
 use super::{STEADY, brief_load, ms_of, settings, start};
-use crate::support::cluster::Cluster;
+use crate::support::Failure;
+use crate::support::cluster::{self};
 use crate::support::rig::{Report, Rig, SERVERS, set_round_trip, within};
 use crate::support::throttle::throttle;
-use crate::support::wan::{CLIENTS, Wan};
-use crate::support::{self, Failure};
+use ordain_support::wan::{CLIENTS, Wan};
 
 /// How long the servers may take to set a slow one aside.
 const SET_ASIDE_MAX: Span = Span::secs(30);
@@ -88,9 +88,9 @@ pub(super) fn stutter(wan: &Wan, rounds: u32, table: &mut Table) -> Result<(), F
 /// Clients that would use any server do not wait for server 3. The baseline is a second cluster, which is healthy.
 fn once_set_aside(rig: &Rig<'_>, rounds: u32, table: &mut Table) -> Result<(), Failure> {
     // On the plain loopback, which has no delay.
-    let healthy = Rig::of(support::ordain(), rig.wan, Cluster::start(3, &settings(&[]))?)?;
+    let healthy = Rig::of(rig.wan, cluster::start(3, &settings(&[]))?)?;
     let _steady = rig.load("steady", "--rate 500 --warmup 0s --duration 120s --timeout 30s")?;
-    within(SET_ASIDE_MAX, "server 3 to be set aside", || rig.cluster.said(1).contains("server 3 is set aside"))?;
+    within(SET_ASIDE_MAX, "server 3 to be set aside", || rig.cluster.log(1).contains("server 3 is set aside"))?;
     let p90_ms = |report: &Report| report.percentile_ms("p90");
     for _ in 0..rounds {
         let baseline = brief_load(&healthy, "--rate 1000")?;

@@ -10,9 +10,9 @@ use super::table::Table;
 use super::{STEADY, add_calm, brief_load, ms_of, start};
 use crate::support::Failure;
 use crate::support::cluster::WAIT_MAX;
-use crate::support::flooder::Flooder;
 use crate::support::rig::Rig;
-use crate::support::wan::Wan;
+use ordain_support::flooder::Flooder;
+use ordain_support::wan::Wan;
 
 /// What each receive ring holds by default.
 const RING: u64 = 1_024;
@@ -20,14 +20,14 @@ const RING: u64 = 1_024;
 /// A flooder of server 1.
 fn flooder(rig: &Rig<'_>) -> Flooder {
     let client_address = rig.cluster.addresses().servers[0];
-    Flooder::new(1, client_address, SocketAddr::new(client_address.ip(), rig.cluster.peer_port(1)))
+    Flooder::new(1, client_address, SocketAddr::new(client_address.ip(), rig.cluster.peer_address(1).port()))
 }
 
 /// A client that asks the server `id` first, and outlasts a change of configuration.
 pub(super) fn client_of(rig: &Rig<'_>, id: usize) -> Result<Client, Failure> {
     let choice = Choice::Server(ServerId::from_index(id - 1).ok_or("no such server")?);
     let options = Options { choice, timeout: Span::secs(30), insist: true, ..Options::default() };
-    Ok(Client::connect(rig.cluster.addresses().clone(), options)?)
+    Ok(Client::connect(rig.cluster.addresses(), options)?)
 }
 
 /// How long it takes to order a new transaction, in milliseconds.
@@ -59,9 +59,9 @@ pub(super) fn dry_buffers(wan: &Wan, rounds: u32, table: &mut Table) -> Result<(
     let rig = start(wan, &[("engine.receive_buffers", "64"), STEADY])?;
     let mut client = client_of(&rig, 1)?;
     let mut resumed_ms = |datagrams| {
-        rig.cluster.signal(1, "-STOP")?;
+        rig.cluster.signal(1, "-STOP");
         flooder(&rig).flood(datagrams);
-        rig.cluster.signal(1, "-CONT")?;
+        rig.cluster.signal(1, "-CONT");
         order_ms(&mut client)
     };
     for _ in 0..rounds * 3 {
@@ -75,8 +75,7 @@ pub(super) fn dry_buffers(wan: &Wan, rounds: u32, table: &mut Table) -> Result<(
 pub(super) fn principals(wan: &Wan, rounds: u32, table: &mut Table) -> Result<(), Failure> {
     let rig = start(wan, &[])?;
     rig.command("keygen", "keygen --client modest --config ordain.toml modest.key")?.output(WAIT_MAX)?;
-    let servers: Vec<String> = rig.cluster.addresses().servers.iter().map(ToString::to_string).collect();
-    let modest = format!("load --json --key modest.key --servers {} --duration 500ms", servers.join(","));
+    let modest = format!("load --json --key modest.key --servers {} --duration 500ms", rig.cluster.server_list());
     let neighbours = [
         ("100 a second beside 2,000", "--rate 100 --warmup 0s", "--rate 2000", 1.0),
         (

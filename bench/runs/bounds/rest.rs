@@ -5,19 +5,18 @@ use std::os::unix::net::UnixDatagram;
 
 use ordain::types::Span;
 use ordain_engine::clock;
-use ordain_server::launch::{Files, serve};
 use serde_json::Value;
 
 use super::table::Limit::{LeastTimes, MostPlus, MostTimes};
 use super::table::Table;
 use super::{brief_load, ms_of, pause, settings, start};
-use crate::support::cluster::{Cluster, WAIT_MAX};
+use crate::support::cluster::{self, Cluster, WAIT_MAX};
 use crate::support::metrics::count;
-use crate::support::process::{self, Process};
+use crate::support::process::{self};
 use crate::support::rig::within;
 use crate::support::stalls::with_longest_stall;
-use crate::support::wan::Wan;
 use crate::support::{self, Failure};
+use ordain_support::wan::Wan;
 
 /// An idle server wakes about 400 times a second, for heartbeats and the clocks' exchanges.
 const IDLE_SLEEP: Span = Span::micros(2_500);
@@ -116,13 +115,13 @@ pub(super) fn epochs(wan: &Wan, rounds: u32, table: &mut Table) -> Result<(), Fa
 /// The baseline is how often this thread wakes, when it sleeps as long as the server should. One round has many feeds.
 pub(super) fn watchdog(_: &Wan, _: u32, table: &mut Table) -> Result<(), Failure> {
     for (servers, state) in [(1, "orders"), (3, "waits for its peers")] {
-        let files = Files::create("bench", &vec![Ipv4Addr::LOCALHOST; servers], None, &settings(&[]))?;
-        let path = files.dir().join("notify");
+        let mut cluster = cluster::prepare(support::ordain(), servers, &settings(&[]))?;
+        let path = cluster.file("notify");
         let manager = UnixDatagram::bind(&path)?;
         manager.set_nonblocking(true)?;
-        let mut command = serve(process::command(support::ordain()), &files.config(), 1, &[""; 0]);
+        let mut command = process::command(support::ordain());
         command.env("NOTIFY_SOCKET", &path).env("WATCHDOG_USEC", (4 * FEED_EVERY.get() / 1_000).to_string());
-        let _server = Process::start(&mut command, &files.dir().join("log"))?;
+        cluster.spawn_by(command, 1, &[]);
         within(WAIT_MAX, "the first feed", || new_feeds(&manager) > 0)?;
         let until = clock::monotonic().plus(Span::new(8 * FEED_EVERY.get()));
         let mut wakes = 0;
@@ -158,13 +157,13 @@ pub(super) fn stop(_: &Wan, rounds: u32, table: &mut Table) -> Result<(), Failur
     for (servers, map) in kinds {
         let settings = settings(&[("engine.map", map)]);
         for _ in 0..rounds {
-            let mut cluster = Cluster::start(servers, &settings)?;
+            let mut cluster = cluster::start(servers, &settings)?;
             let killed = ms_of(|| {
                 cluster.kill_all();
                 Ok(())
             })?;
-            let mut cluster = Cluster::start(servers, &settings)?;
-            let stopped = ms_of(|| cluster.stop_all())?;
+            let mut cluster = cluster::start(servers, &settings)?;
+            let stopped = ms_of(|| Ok(cluster.terminate_all(WAIT_MAX)?))?;
             table.add(&format!("SIGTERM to all of {servers} with `{map}`, ms"), MostPlus(1_900.0), killed, stopped);
         }
     }

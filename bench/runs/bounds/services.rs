@@ -14,9 +14,9 @@ use super::table::Table;
 use super::{STEADY, settings};
 use crate::runs::calls::Memory;
 use crate::support::Failure;
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{self};
 use crate::support::metrics::percentile_us;
-use crate::support::wan::Wan;
+use ordain_support::wan::Wan;
 
 const SHARDS: [NodeId; 2] = [NodeId::new(1), NodeId::new(2)];
 /// Of each kind, in one round.
@@ -35,8 +35,8 @@ fn function(_: &mut Memory, call: &mut Call<'_>) -> Result<Vec<u8>, ordain::Fail
 
 pub(super) fn declines(_: &Wan, rounds: u32, table: &mut Table) -> Result<(), Failure> {
     for _ in 0..rounds {
-        let cluster = Cluster::start(3, &settings(&[STEADY]))?;
-        let connector = Connector::from(cluster.addresses().clone());
+        let cluster = cluster::start(3, &settings(&[STEADY]))?;
+        let connector = Connector::from(cluster.addresses());
         let mut client = connector.connect(Options { timeout: Span::secs(30), ..Options::default() })?;
         // The first replicas end after one call, and leave their cursors behind.
         with_replicas(&connector, "dead", || time_call(&mut client, &SHARDS, b"yes").map(drop))?;

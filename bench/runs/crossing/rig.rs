@@ -1,8 +1,6 @@
 //! Three real servers, and trials of either side beside them.
 
 use ordain::Identity;
-use ordain_server::config::Config;
-use ordain_stats::read::Snapshot;
 
 use super::Failure;
 use super::plan::Plan;
@@ -10,7 +8,7 @@ use super::service::{Access, Service};
 use super::skeen::Skeen;
 use super::trial::{self, Servers, TrialResult};
 use super::tx::NODES;
-use crate::support::cluster::{Cluster, WAIT_MAX};
+use crate::support::cluster::{self, Cluster, WAIT_MAX};
 use crate::support::metrics::count;
 use crate::support::process;
 
@@ -35,16 +33,15 @@ pub(super) struct Rig {
 
 impl Rig {
     pub(super) fn start() -> Result<Self, Failure> {
-        let cluster = Cluster::start(3, &[("engine.waiting", "park")])?;
-        let key = Config::load(&cluster.config(), &[])?.cluster_key()?;
+        let cluster = cluster::start(3, &[("engine.waiting", "park")])?;
+        let key = cluster.key();
         let identities = (0..NODES).map(|node| Identity::derive(&key, &format!("node-{node}")));
         Ok(Self { identities: identities.collect::<Result<_, _>>()?, cluster, trials: 0 })
     }
 
     /// D, the time for which the servers would now wait for a silent one.
     pub(super) fn d_ms(&self) -> Result<f64, Failure> {
-        let snapshot = Snapshot::read(&self.cluster.stats(2))?;
-        Ok(count(snapshot.block("order").and_then(|order| order.value("d_ns")).ok_or("no D in the stats")?) / 1e6)
+        Ok(count(self.cluster.gauge(2, "d_ns").ok_or("no D in the stats")?) / 1e6)
     }
 
     pub(super) fn run(&mut self, side: Side, plan: &Plan) -> Result<TrialResult, Failure> {
@@ -53,8 +50,8 @@ impl Rig {
         }
         self.trials += 1;
         let servers = Servers { pids: &self.cluster.pids(), kill: &|| self.cluster.signal(1, "-KILL") };
-        let access =
-            Access { servers: &self.cluster.addresses().servers, identities: &self.identities, trial: self.trials };
+        let addresses = self.cluster.addresses();
+        let access = Access { servers: &addresses.servers, identities: &self.identities, trial: self.trials };
         let outcome = match side {
             Side::Skeen => trial::run(plan, &servers, |_| Ok(Skeen::new())),
             Side::Ordain => trial::run(plan, &servers, |me| Service::connect(me, &access, plan.load)),

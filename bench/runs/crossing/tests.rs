@@ -174,7 +174,7 @@ fn link_retransmits_what_was_lost_and_refuses_what_was_altered() {
 fn both_sides_finish_in_one_order_on_sockets_also_when_a_tx_host_dies() {
     let cluster = LocalCluster::start(3).unwrap();
     let identities: Vec<_> = (0..NODES).map(|node| cluster.identity(&format!("node-{node}")).unwrap()).collect();
-    let servers = Servers { pids: &[], kill: &|| Err("no server is to die".into()) };
+    let servers = Servers { pids: &[], kill: &|| panic!("no server is to die") };
     let both = |trial, plan: Plan| {
         let access = Access { servers: &cluster.addresses(), identities: &identities, trial };
         let skeen = trial::run(&plan, &servers, |_| Ok(Skeen::new())).unwrap();

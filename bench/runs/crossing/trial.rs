@@ -23,7 +23,7 @@ use crate::support::process::{self, thread_ns};
 pub(super) struct Servers<'a> {
     pub(super) pids: &'a [u32],
     /// Kills one of them.
-    pub(super) kill: &'a dyn Fn() -> Result<(), Failure>,
+    pub(super) kill: &'a dyn Fn(),
 }
 
 pub(super) struct TrialResult {
@@ -91,7 +91,7 @@ fn play<P: Protocol + Send>(
         let threads: Vec<_> = nodes.iter_mut().map(|node| scope.spawn(move || run(node))).collect();
         if plan.crash.is_some_and(|crash| crash.death == Death::Server) {
             process::wait_for(Span::new(u64::MAX), || clock::monotonic() >= course.crash);
-            (servers.kill)()?;
+            (servers.kill)();
         }
         let ends = threads.into_iter().map(|thread| thread.join().unwrap_or_else(|_| Err("a node panicked".into())));
         let ends: Vec<Result<u64, String>> = ends.collect();

@@ -9,9 +9,9 @@ use super::Section;
 use crate::runs::bindings::ROOT;
 use crate::runs::calls;
 use crate::runs::corosync::Corosync;
-use crate::support::network_namespace::Links;
-use crate::support::wan::Wan;
 use crate::support::{Failure, apart};
+use ordain_support::network_namespace::Links;
+use ordain_support::wan::Wan;
 
 pub(super) enum Need {
     /// A program in `PATH`, and Debian's package of it.

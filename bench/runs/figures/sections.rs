@@ -18,7 +18,7 @@ use crate::runs::production::{self, jetstream, replica, timeline};
 use crate::runs::redis::{Asked, Redis};
 use crate::runs::{calls, case2, clock, crossing, networks, overload, recovery, together};
 use crate::support::Failure;
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{self};
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::Metrics;
@@ -156,7 +156,7 @@ fn peak(run: &Run<'_>) -> Text {
         let encryption = (features >= Features::Encryption).then_some(("encryption", "required"));
         let cluster = match servers {
             3 => journal::start(dir.path(), features >= Features::Journal, encryption.as_slice())?,
-            _ => Cluster::start(servers, &[PARK])?,
+            _ => cluster::start(servers, &[PARK])?,
         };
         let shape = Shape { data_bytes: if features >= Features::Data { 256 } else { 0 }, ..PLAIN };
         let metrics = load::closed(&cluster, shape, run.stretch)?;
@@ -202,7 +202,7 @@ fn peers(run: &Run<'_>) -> Text {
 fn light(run: &Run<'_>) -> Text {
     let all = run.interleaved([("Ordain", true), ("bare sockets", false)], |(_, is_ordain)| {
         if is_ordain {
-            load::open(&Cluster::start(3, &[PARK])?, Shape { sessions: 12, ..PLAIN }, LIGHT.into(), run.stretch)
+            load::open(&cluster::start(3, &[PARK])?, Shape { sessions: 12, ..PLAIN }, LIGHT.into(), run.stretch)
         } else {
             Floor::commit(3)?.open(LIGHT.into(), run.stretch)
         }

@@ -19,7 +19,7 @@ use ordain_workload::output_file::{Kind, Output};
 use ordain_workload::verify::{Options, Trace, check};
 
 use super::{Runs, SERVERS, disk, scratch, start};
-use crate::support::cluster::{Cluster, WAIT_MAX};
+use crate::support::cluster::{self, Cluster, WAIT_MAX};
 use crate::support::gauges::Gauges;
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::{Metrics, count};
@@ -50,15 +50,15 @@ pub(super) fn round(disk: &Path, records: u64, is_quick: bool, runs: &mut Runs) 
         cluster.kill_all();
         runs.add("read_frames", read(cluster, dir, records)?);
         for id in 2..=SERVERS {
-            cluster.restart(id)?;
+            cluster.spawn(id, &[]);
         }
-        cluster.wait_ready()?;
+        cluster.try_ready(cluster::START_STOP_MAX)?;
         power_cut(cluster, dir).map(|metrics| runs.add("power_cut_full", metrics))
     })?;
     with(false, &mut |cluster, dir| {
         fill(cluster, records)?;
         let since = clock::monotonic();
-        cluster.stop_all()?;
+        cluster.terminate_all(WAIT_MAX)?;
         let stop_ms = ms(clock::monotonic().since(since));
         let mut metrics = read(cluster, dir, records)?;
         metrics.insert("stop_all_ms", stop_ms);
@@ -103,16 +103,16 @@ fn evict(path: &Path) -> std::io::Result<()> {
 fn read(cluster: &mut Cluster, dir: &Path, records: u64) -> Result<Metrics, Failure> {
     evict(dir)?;
     let since = clock::monotonic();
-    cluster.restart(1)?;
+    cluster.spawn(1, &[]);
     let mut found = None;
     process::wait_for(WAIT_MAX, || {
-        found = recovered(&cluster.said(1));
+        found = recovered(&cluster.log(1));
         found.is_some()
     });
     let took = clock::monotonic().since(since);
     let mut metrics = found
         .filter(|metrics| metrics["entries"] >= count(records))
-        .ok_or_else(|| format!("server 1 did not recover {records} entries; it said: {}", cluster.said(1)))?;
+        .ok_or_else(|| format!("server 1 did not recover {records} entries; it said: {}", cluster.log(1)))?;
     metrics.insert("from_process_start_ms", ms(took));
     Ok(metrics)
 }
@@ -130,8 +130,8 @@ fn recovered(log: &str) -> Option<Metrics> {
 
 /// Cuts the power of all servers under load. `dir` has their journals.
 pub(crate) fn power_cut(cluster: &mut Cluster, dir: &Path) -> Result<Metrics, Failure> {
-    let path = cluster.config().with_file_name("trace");
-    let addresses = cluster.addresses().clone();
+    let path = cluster.file("trace");
+    let addresses = cluster.addresses();
     let (report, times) = std::thread::scope(|scope| {
         let (begin, begun) = mpsc::channel();
         let path = &path;
@@ -158,8 +158,8 @@ pub(crate) fn power_cut(cluster: &mut Cluster, dir: &Path) -> Result<Metrics, Fa
     }
     let lines = trace::read(&path)?;
     let first = lines.iter().filter(|line| line.sent_ns > cut_at.get()).filter_map(|line| line.answered_ns()).min();
-    let first = first.ok_or_else(|| format!("no new answer after a power cut; server 1 said: {}", cluster.said(1)))?;
-    let reads = (1..=SERVERS).filter_map(|id| recovered(&cluster.said(id)));
+    let first = first.ok_or_else(|| format!("no new answer after a power cut; server 1 said: {}", cluster.log(1)))?;
+    let reads = (1..=SERVERS).filter_map(|id| recovered(&cluster.log(id)));
     let slowest = reads.max_by(|a, b| a["read_ms"].total_cmp(&b["read_ms"]));
     let mut metrics = slowest.ok_or("no server recovered its journal after a power cut")?;
     metrics.extend([
@@ -177,9 +177,9 @@ fn cut(cluster: &mut Cluster, dir: &Path) -> Result<(LocalTime, LocalTime), Fail
     let cut_at = clock::monotonic();
     evict(dir)?;
     for id in 1..SERVERS {
-        cluster.restart(id)?;
+        cluster.spawn(id, &[]);
     }
     let started_at = clock::monotonic();
-    cluster.restart(SERVERS)?;
+    cluster.spawn(SERVERS, &[]);
     Ok((cut_at, started_at))
 }

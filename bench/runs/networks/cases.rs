@@ -12,8 +12,8 @@ use crate::support::rig::{Job, Report, Rig, set_round_trip, within};
 use crate::support::stalls::with_longest_stall;
 use crate::support::targets::Target::{self, Least, Most, Never};
 use crate::support::throttle::throttle;
-use crate::support::wan::CLIENTS;
 use crate::support::{Failure, process};
+use ordain_support::wan::CLIENTS;
 
 /// The round trip of the case with loss. Without any, the side without loss would bypass the emulator and its cost.
 const NEAR: Span = Span::micros(100);
@@ -133,7 +133,7 @@ fn crash(rig: &Rig<'_>, metrics: &mut Metrics) -> Result<(), Failure> {
     within(WAIT_MAX, "all servers to be members", || rig.cluster.is_whole())?;
     let load = rig.load("load", "--rate 1000 --warmup 0s --duration 1500ms")?;
     rig.wait_ordered(200)?;
-    rig.cluster.signal(1, "-KILL")?;
+    rig.cluster.signal(1, "-KILL");
     // This needs the survivors to order again, however long that takes.
     rig.load("after", "--rate 10 --warmup 0s --duration 1s --arrival uniform --clients 1 --server 2")?.report()?;
     let report = load.report()?;
@@ -170,7 +170,7 @@ fn slow_server(rig: &Rig<'_>, fault: Fault, metrics: &mut Metrics) -> Result<(),
     }
     let slow = reports(loads)?;
     metrics.extend([("median_ms", median(&slow)), ("served", slow.iter().map(Report::served).fold(1.0, f64::min))]);
-    rig.cluster.signal(3, "-KILL")?;
+    rig.cluster.signal(3, "-KILL");
     metrics.insert("dead_median_ms", median(&reports(start("1s")?)?));
     add_ratio(metrics, "median_to_dead", "median_ms", "dead_median_ms");
     Ok(())
@@ -222,13 +222,13 @@ fn rejoin(
     [time, rate]: [&'static str; 2],
     metrics: &mut Metrics,
 ) -> Result<Option<Span>, Failure> {
-    rig.cluster.signal(3, "-KILL")?;
+    rig.cluster.signal(3, "-KILL");
     within(WAIT_MAX, "the crash to be noticed", || rig.witness.value("safe_to_stop") == 0)?;
     set_round_trip(rig.wan, NEAR, loss)?;
     rig.wait_ordered(10_000)?;
     let ordered = rig.ordered();
     let begun = clock::monotonic();
-    rig.cluster.restart(3)?;
+    rig.cluster.spawn(3, &[]);
     let has_ended = process::wait_for(limit, || rig.witness.value("safe_to_stop") == 1 && rig.cluster.is_whole());
     let took = clock::monotonic().since(begun);
     metrics.insert(time, if has_ended { seconds(took) } else { f64::INFINITY });
@@ -238,8 +238,8 @@ fn rejoin(
 
 fn cost(rig: &Rig<'_>, metrics: &mut Metrics) -> Result<(), Failure> {
     rig.command("keygen", "keygen --client modest --config ordain.toml modest.key")?.output(WAIT_MAX)?;
-    let servers: Vec<String> = rig.cluster.addresses().servers.iter().map(ToString::to_string).collect();
-    let load = format!("load --json --key modest.key --rate 10000 --duration 2s --servers {}", servers.join(","));
+    let load =
+        format!("load --json --key modest.key --rate 10000 --duration 2s --servers {}", rig.cluster.server_list());
     let modest = || rig.command("modest", &load)?.report();
     let alone = modest()?;
     let flood = rig.load("flood", "--rate 100000 --participants 64..64 --history 16 --warmup 0s --duration 4s")?;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::samples::Samples;
 use super::{SERVERS, slowed};
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{self, Cluster};
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::{Metrics, Spread, count, round};
 use crate::support::targets::Targets;
@@ -34,8 +34,8 @@ struct Side {
 impl Side {
     fn start(program: Option<&Path>, settings: &[(&str, &str)]) -> Result<Self, Failure> {
         let cluster = match program {
-            Some(program) => Cluster::start_program(program, SERVERS, settings)?,
-            None => Cluster::start(SERVERS, settings)?,
+            Some(program) => cluster::launch(cluster::prepare(program, SERVERS, settings)?)?,
+            None => cluster::start(SERVERS, settings)?,
         };
         let generator = load::generator(&cluster, SHAPE)?;
         Ok(Self { cluster, generator })

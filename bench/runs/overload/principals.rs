@@ -4,7 +4,7 @@ use ordain::types::Span;
 
 use super::samples::Samples;
 use super::{SERVERS, slowed};
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{self};
 use crate::support::crowd::{Asked, Crowd, Stretch};
 use crate::support::gauges::Gauges;
 use crate::support::metrics::count;
@@ -26,7 +26,7 @@ const SETTLE: Span = Span::millis(250);
 
 /// One round.
 pub(super) fn measure(capacity: f64, args: &Args, samples: &mut Samples) -> Result<(), Failure> {
-    let cluster = Cluster::start(SERVERS, &slowed(&[]))?;
+    let cluster = cluster::start(SERVERS, &slowed(&[]))?;
     let gauges = Gauges::open(&cluster)?;
     let names: Vec<String> = (1..=PRINCIPALS).map(|number| format!("tenant-{number}")).collect();
     let mut crowd = Crowd::connect(&cluster, &names, 1)?;

@@ -8,7 +8,7 @@ use ordain::types::Span;
 use super::samples::Samples;
 use super::{SERVERS, slowed};
 use crate::support::Failure;
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{self};
 use crate::support::crowd::{Crowd, Stretch};
 use crate::support::gauges::{Flow, Gauges, watched};
 use crate::support::metrics::count;
@@ -34,7 +34,7 @@ const SETTLE: u64 = 200_000_000;
 
 /// One round.
 pub(super) fn measure(capacity: f64, samples: &mut Samples) -> Result<(), Failure> {
-    let cluster = Cluster::start(SERVERS, &slowed(&[]))?;
+    let cluster = cluster::start(SERVERS, &slowed(&[]))?;
     let gauges = Gauges::open(&cluster)?;
     let mut crowd = Crowd::connect(&cluster, &["steady".to_owned()], 96)?;
     crowd.run(&[vec![Stretch { until: Span::millis(300), rate: capacity / 2.0 }]]);

@@ -5,7 +5,7 @@ use ordain::types::Span;
 use super::samples::Samples;
 use super::{SERVERS, slowed};
 use crate::support::Failure;
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{self};
 use crate::support::crowd::{Crowd, Stretch};
 use crate::support::gauges::{Gauges, watched};
 use crate::support::metrics::Spread;
@@ -23,7 +23,7 @@ const END: Span = Span::millis(2_400);
 
 /// One round.
 pub(super) fn measure(capacity: f64, samples: &mut Samples) -> Result<(), Failure> {
-    let cluster = Cluster::start(SERVERS, &slowed(&[]))?;
+    let cluster = cluster::start(SERVERS, &slowed(&[]))?;
     let gauges = Gauges::open(&cluster)?;
     let mut crowd = Crowd::connect(&cluster, &["steps".to_owned()], 96)?;
     let at = |until, load| Stretch { until, rate: capacity * load };

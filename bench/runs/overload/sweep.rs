@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::samples::Samples;
 use super::{SERVERS, slowed};
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{self};
 use crate::support::gauges::{Gauges, Troubles};
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::{Spread, count};
@@ -58,7 +58,7 @@ impl Kind {
     /// One round.
     pub(super) fn measure(self, capacity: f64, args: &Args, samples: &mut Samples) -> Result<(), Failure> {
         let enabled = if self.is_controlled { "true" } else { "false" };
-        let cluster = Cluster::start(SERVERS, &slowed(&[("flow.enabled", enabled), ("ledger.profile", "standard")]))?;
+        let cluster = cluster::start(SERVERS, &slowed(&[("flow.enabled", enabled), ("ledger.profile", "standard")]))?;
         let gauges = Gauges::open(&cluster)?;
         let mut generator = load::generator(&cluster, Shape { sessions: self.sessions, timeout: TIMEOUT, ..PLAIN })?;
         let duration = Span::millis(if args.quick { 500 } else { 800 });

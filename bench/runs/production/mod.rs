@@ -23,6 +23,7 @@ use serde_json::{Map, Value, json};
 use self::jetstream::JetStream;
 use self::side::{Build, Side, Turn};
 use super::journal::file_system;
+use crate::runs::journal::still_writes;
 use crate::support::metrics::{Metrics, Spread, count, round};
 use crate::support::{Args, Failure, Found, VERDICT};
 
@@ -133,7 +134,7 @@ pub(super) fn sustained(mode: &'static str, disk: &Path, stretch: Span, rounds: 
         side.turn(millis)?;
     }
     let runs = (0..rounds).map(|_| Ok(case.figures(&[side.turn(millis)?]).into_iter().collect())).collect();
-    side.site.still_writes().and(runs)
+    still_writes(&side.site.cluster).and(runs)
 }
 
 fn object(figures: impl IntoIterator<Item = (&'static str, f64)>) -> Value {

@@ -13,6 +13,7 @@ use serde::Deserialize;
 use super::client::DATA_BYTES;
 use super::site::Site;
 use crate::runs::bindings::ROOT;
+use crate::runs::journal::still_writes;
 use crate::support::Failure;
 use crate::support::cluster::WAIT_MAX;
 use crate::support::metrics::{Metrics, count};
@@ -35,12 +36,12 @@ pub(crate) fn sustained(
     rounds: u32,
 ) -> Result<Vec<Metrics>, Failure> {
     let site = Site::production(disk)?;
-    site.ordain(&format!("participant add {PARTICIPANT} --cursor a --quota 16MiB --config c/ordain.toml"))?;
+    site.ordain(&format!("participant add {PARTICIPANT} --cursor a --quota 16MiB --config ordain.toml"))?;
     let mut replica = Replica::start(database, python, &site)?;
     let options = Options { in_flight_max: IN_FLIGHT, timeout: Span::secs(60), insist: true, ..Options::default() };
     let mut client = site.connect(options)?;
     let mut answered = call_for(&mut client, stretch)?;
-    let pids = [site.servers.pids(), replica.report()?.pids].concat();
+    let pids = [site.cluster.pids(), replica.report()?.pids].concat();
     let mut runs = Vec::new();
     for _ in 0..rounds {
         let meter = Meter::start(pids.clone());
@@ -58,7 +59,7 @@ pub(crate) fn sustained(
     if rows != answered {
         return Err(format!("{answered} calls were answered, but {database} has {rows} rows").into());
     }
-    site.still_writes()?;
+    still_writes(&site.cluster)?;
     Ok(runs)
 }
 
@@ -105,7 +106,7 @@ impl Replica {
     fn start(database: &str, python: &Path, site: &Site) -> Result<Self, Failure> {
         // It ends with its input. If it were killed with this program, it would leave PostgreSQL running.
         let mut command = Command::new(python.join("bin/python"));
-        command.args(["-B", "bench/bindings/replica.py", database, &site.addresses()]);
+        command.args(["-B", "bench/bindings/replica.py", database, &site.cluster.server_list()]);
         command.arg(site.key()).arg(PARTICIPANT.to_string());
         command.current_dir(ROOT).env("TMPDIR", databases_dir());
         let mut process = Process(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);

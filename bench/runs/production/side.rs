@@ -118,10 +118,10 @@ impl Side {
         let workload = Mode::named(mode)?.workload;
         let (first, last) = workload.ids(PRINCIPAL, workload.shape().participant_space);
         for id in (first.get()..=last.get()).filter(|_| workload.is_built_in()) {
-            self.site.ordain(&format!("participant add {id} --quota 16MiB --config c/ordain.toml"))?;
+            self.site.ordain(&format!("participant add {id} --quota 16MiB --config ordain.toml"))?;
         }
         let mut command = process::command(&build.client);
-        command.args([client::NAME, &self.site.addresses()]).arg(self.site.key()).arg(mode);
+        command.args([client::NAME, &self.site.cluster.server_list()]).arg(self.site.key()).arg(mode);
         let mut clients = Process(command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?);
         let output = BufReader::new(clients.0.stdout.take().ok_or("the clients have no output")?);
         self.clients = Some((clients, output));
@@ -130,8 +130,8 @@ impl Side {
 
     /// Returns the number of transactions, and their nanoseconds.
     fn load(&self, rate: f64, millis: u64) -> Result<(f64, f64), Failure> {
-        let mut load = self.site.command(&format!(
-            "load --config c/ordain.toml --set wire.payload=1472 --json --participants 2..2 --history 1 --clients 256 \
+        let mut load = self.site.cluster.command(&format!(
+            "load --config ordain.toml --set wire.payload=1472 --json --participants 2..2 --history 1 --clients 256 \
              --data-bytes {} --warmup 0s --timeout 20s --rate {rate:.0} --duration {millis}ms",
             if self.case.is_production { DATA_BYTES } else { 0 }
         ));
@@ -149,7 +149,7 @@ impl Side {
 
     /// What has been used so far.
     fn used(&self) -> Turn {
-        let pids = self.site.servers.pids();
+        let pids = self.site.cluster.pids();
         let cpu = |pid: u32| count(process::cpu_ns(&pid.to_string()).unwrap_or(0));
         Turn {
             servers: pids.iter().map(|pid| cpu(*pid)).sum(),

@@ -15,6 +15,7 @@ use ordain_hist::write::Writer;
 use super::client::DATA_BYTES;
 use super::site::Site;
 use crate::runs::bindings::output;
+use crate::runs::journal::still_writes;
 use crate::support::process::{self, wait_for};
 use crate::support::{self, Failure};
 
@@ -56,17 +57,17 @@ fn play(disk: &Path) -> Result<Vec<Span>, Failure> {
         kill_and_restart(&mut site, begun)?;
         Ok(sender.join().map_err(|_| "the sender has panicked")??)
     })?;
-    site.still_writes()?;
+    still_writes(&site.cluster)?;
     Ok(latencies)
 }
 
 fn kill_and_restart(site: &mut Site, begun: LocalTime) -> Result<(), Failure> {
     let time_until = |offset| begun.plus(offset).since(clock::monotonic());
     wait_for(time_until(KILL_AT), || false);
-    site.servers.kill(VICTIM);
+    site.cluster.kill(VICTIM);
     wait_for(time_until(RESTART_AT), || false);
-    site.spawn(VICTIM)?;
-    Ok(site.servers.wait_ready(time_until(DURATION), || false)?)
+    site.cluster.spawn(VICTIM, &[]);
+    Ok(site.cluster.try_ready(time_until(DURATION))?)
 }
 
 /// Sends a transaction in each [`INTERVAL`], and returns their latencies.

@@ -9,11 +9,10 @@ use ordain::{Ask, Bookmark, Client, Connector, NodeId, Place, SendError, Span, S
 use super::backlog::expect;
 use crate::support::data::{connect, data_of, registry_at, servers};
 use crate::support::disk::with_disks;
-use crate::support::keys::command;
 use crate::support::outage::{JOURNAL, wait_all_durable};
 use crate::support::releases::{FIFTH, FOURTH, each_since, only};
 use crate::support::status::{metric, text, wait_all_safe, wait_status};
-use crate::support::{Cluster, NO_ARCHIVE, STEADY, UNLIMITED, ordain, replace, tx_id, wait_until};
+use crate::support::{Cluster, NO_ARCHIVE, Run, STEADY, UNLIMITED, ordain, replace, tx_id, wait_until};
 
 const TIMEOUT: Span = Span::secs(60);
 const AWAY: NodeId = NodeId::new(7);
@@ -24,7 +23,7 @@ const SMALL: [&str; 5] =
     [STEADY, UNLIMITED, "ledger.retain_entries=1000", "ledger.retain_data=1MiB", "ledger.backlog=4MiB"];
 
 fn dir(cluster: &Cluster, id: u8) -> PathBuf {
-    cluster.config().with_file_name(format!("archive-{id}"))
+    cluster.file(format!("archive-{id}"))
 }
 
 /// Sends these transactions to the participant, 32 at a time, and returns their results by number.
@@ -83,23 +82,19 @@ fn wait_archived(cluster: &Cluster, id: u8, last: u64) {
 /// Runs a command beside the configuration. Returns all that it has printed, which must contain `words`.
 #[track_caller]
 fn run(cluster: &Cluster, line: &str, status: i32, words: &str) -> String {
-    let output = command(cluster, line).output().unwrap();
-    let said = text(&output.stdout) + &text(&output.stderr);
-    assert!(output.status.code() == Some(status) && said.contains(words), "{line}: {:?}\n{said}", output.status);
-    said
+    Run::of(&mut cluster.command(line)).expect(status, words)
 }
 
 /// Restarts a server, whatever that does to the archives.
 fn restart_unchecked(cluster: &mut Cluster, id: u8, settings: &[&str]) {
-    assert!(cluster.terminate(id).success());
-    cluster.spawn(id, settings);
+    cluster.restart_by(ordain(), id, settings);
     wait_status(cluster, id, |it| it["state"] == "member" && it["metrics"]["order"]["all_caught_up"] == 1);
 }
 
 fn wait_check(cluster: &Cluster, status: i32, words: &str) {
     wait_until(words, || {
-        let output = command(cluster, "status --check --config ordain.toml").output().unwrap();
-        output.status.code() == Some(status) && text(&output.stdout).contains(words)
+        let check = cluster.run("status --check");
+        check.status == Some(status) && check.out.contains(words)
     });
 }
 
@@ -185,7 +180,7 @@ fn a_hole_is_told_with_its_numbers_also_after_a_restart_until_its_files_are_back
     files.sort();
     let first_in = |file: &PathBuf| file.file_name().unwrap().to_str().unwrap()[..19].parse::<u64>().unwrap();
     let words = format!("all archives lack the numbers {} to {}:", first_in(&files[1]), first_in(&files[2]) - 1);
-    let moved = cluster.config().with_file_name("moved");
+    let moved = cluster.file("moved");
     fs::rename(&files[1], &moved).unwrap();
     wait_check(&cluster, 0, &words);
     cluster.wait_log(1, &words);
@@ -232,12 +227,8 @@ fn the_check_passes_only_while_a_majority_has_what_a_cursor_needs() {
 fn old_and_new_archives_fill_each_other_during_an_upgrade_with_each_release() {
     each_since(FIFTH, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &SMALL);
-        for id in cluster.ids() {
-            cluster.spawn_by(old(), id, &[]);
-        }
-        for id in cluster.ids() {
-            cluster.wait_log(id, "ready: instance");
-        }
+        cluster.spawn_all_by(|_| old());
+        cluster.wait_ready();
         expect(&cluster, "add 7", 0, "is registered");
         let mut client = connect(&cluster, "local");
         let mut places = Vec::new();
@@ -303,7 +294,7 @@ fn all_hosts_are_lost_and_an_old_backup_with_a_copied_archive_restores_to_a_chos
     run(&cluster, "backup old.backup --config ordain.toml --timeout 60s", 0, "");
     places.extend(send(&mut client, 101..=8_000));
     wait_archived(&cluster, 1, 8_000);
-    let copy = cluster.config().with_file_name("copy");
+    let copy = cluster.file("copy");
     fs::create_dir(&copy).unwrap();
     let files = fs::read_dir(dir(&cluster, 1)).unwrap().map(|file| file.unwrap().path());
     for file in files.filter(|file| file.extension().is_some_and(|it| it == "archive")) {
@@ -312,7 +303,7 @@ fn all_hosts_are_lost_and_an_old_backup_with_a_copied_archive_restores_to_a_chos
     cluster.kill_all();
     for id in cluster.ids() {
         fs::remove_dir_all(dir(&cluster, id)).unwrap();
-        fs::remove_dir_all(cluster.config().with_file_name(format!("state-{id}"))).unwrap();
+        fs::remove_dir_all(cluster.file(format!("state-{id}"))).unwrap();
     }
 
     run(&cluster, "journal check copy", 0, "result    whole");
@@ -359,8 +350,8 @@ fn a_restore_keeps_what_only_a_backlog_in_the_backup_has() {
         for file in early {
             fs::remove_file(file).unwrap();
         }
-        fs::rename(dir(&cluster, 1), cluster.config().with_file_name("copy")).unwrap();
-        fs::remove_dir_all(cluster.config().with_file_name("state-1")).unwrap();
+        fs::rename(dir(&cluster, 1), cluster.file("copy")).unwrap();
+        fs::remove_dir_all(cluster.file("state-1")).unwrap();
         run(&cluster, "journal check copy", 0, "numbers 154 to 3153");
 
         let out = if has_file { " --out successor" } else { "" };
@@ -429,12 +420,8 @@ fn a_full_archive_warns_at_half_and_refuses_only_its_participant_until_that_catc
 fn a_cluster_gets_archives_by_a_rolling_restart_and_its_reader_goes_on_from_them_with_past_release() {
     only(FOURTH, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &SMALL);
-        for id in cluster.ids() {
-            cluster.spawn_by(old(), id, &[]);
-        }
-        for id in cluster.ids() {
-            cluster.wait_log(id, "ready: instance");
-        }
+        cluster.spawn_all_by(|_| old());
+        cluster.wait_ready();
         expect(&cluster, "add 7", 0, "are in use");
         let mut client = connect(&cluster, "local");
         send(&mut client, 1..=100);
@@ -454,12 +441,8 @@ fn a_cluster_gets_archives_by_a_rolling_restart_and_its_reader_goes_on_from_them
 fn the_archives_of_a_release_stay_whole_through_an_upgrade_and_a_rollback_with_each_release() {
     each_since(FIFTH, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[JOURNAL]].concat());
-        for id in cluster.ids() {
-            cluster.spawn_by(old(), id, &[]);
-        }
-        for id in cluster.ids() {
-            cluster.wait_log(id, "ready: instance");
-        }
+        cluster.spawn_all_by(|_| old());
+        cluster.wait_ready();
         let mut client = connect(&cluster, "local");
         let mut places = send(&mut client, 1..=3 * RETAINED);
         for program in [&ordain, old] {
@@ -528,7 +511,7 @@ fn a_new_archive_gets_what_was_retained_before_a_lower_limit_drops_it() {
 fn a_directory_keeps_the_last_backups_and_archive_files_and_restores_from_the_right_ones() {
     let mut cluster = Cluster::start_with(1, &[&SMALL[..], &[JOURNAL, "archive.size=32MiB"]].concat());
     let mut client = connect(&cluster, "local");
-    let copies = cluster.config().with_file_name("copies");
+    let copies = cluster.file("copies");
     let named = |end: &str| {
         let all = fs::read_dir(&copies).unwrap().map(|it| it.unwrap().path());
         all.filter(|it| it.extension().is_some_and(|it| it == end)).collect::<Vec<_>>()
@@ -575,7 +558,7 @@ fn a_directory_keeps_the_last_backups_and_archive_files_and_restores_from_the_ri
     run(&cluster, "restore saved --lossless --config ordain.toml", 2, "8000");
 
     fs::remove_dir_all(dir(&cluster, 1)).unwrap();
-    fs::remove_dir_all(cluster.config().with_file_name("state-1")).unwrap();
+    fs::remove_dir_all(cluster.file("state-1")).unwrap();
     run(&cluster, "restore copies --config ordain.toml", 2, "8000");
     let nested = copies.with_file_name("nested");
     let old = "ordain-2002-01-01T000000Z.backup";

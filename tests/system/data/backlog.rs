@@ -12,12 +12,12 @@ use ordain::{
 use serde_json::{Value, json};
 
 use crate::support::data::{registry_at, servers};
-use crate::support::keys::{client, command};
+use crate::support::keys::client;
 use crate::support::network::on_wan;
 use crate::support::outage::{JOURNAL, wait_all_durable};
 use crate::support::probes::{check, get, metrics_port, status, wait_check};
 use crate::support::status::{objects, text, wait_all_safe, wait_status};
-use crate::support::{Cluster, NO_ARCHIVE, RawClient, STEADY, UNLIMITED, free_ports, tx_id, wait_for, wait_until};
+use crate::support::{Cluster, NO_ARCHIVE, RawClient, Run, STEADY, UNLIMITED, free_ports, tx_id, wait_for, wait_until};
 
 const TIMEOUT: Span = Span::secs(60);
 const QUOTA_MIN: u64 = command::QUOTA_MIN as u64;
@@ -80,16 +80,10 @@ fn assert_reads(servers: ordain::Cluster, from: Position, numbers: &[u64]) -> (S
     (feed, end)
 }
 
-/// Runs `ordain participant` as the operator. Returns its exit status and what it prints.
-fn participant(cluster: &Cluster, words: &str) -> (i32, String) {
-    let output = command(cluster, &format!("participant {words} --timeout 60s --config ordain.toml")).output().unwrap();
-    (output.status.code().unwrap(), text(&output.stdout) + &text(&output.stderr))
-}
-
 #[track_caller]
 pub(super) fn expect(cluster: &Cluster, words: &str, code: i32, part: &str) {
-    let (ended, said) = participant(cluster, words);
-    assert!(ended == code && said.contains(part), "`{words}` ended with {ended}: {said}");
+    Run::of(&mut cluster.command(&format!("participant {words} --timeout 60s --config ordain.toml")))
+        .expect(code, part);
 }
 
 #[test]
@@ -141,7 +135,8 @@ fn beyond_its_quota_only_its_own_transactions_are_refused_until_somebody_acts() 
         assert!(matches!(refusal, Some(SendError::Backlogged(AWAY))), "{refusal:?}");
         send(&mut client, numbers.next().unwrap(), &[OTHER]).unwrap();
         let listed: Value =
-            serde_json::from_str(participant(&cluster, "list --json").1.lines().next().unwrap()).unwrap();
+            serde_json::from_str(cluster.run("participant list --json --timeout 60s").out.lines().next().unwrap())
+                .unwrap();
         assert_eq!(
             (&listed["participant"], &listed["last"], &listed["full"]),
             (&json!(7), &json!(last.get()), &json!(true))
@@ -238,9 +233,7 @@ fn registrations_and_backlogs_survive_a_stop_and_a_crash_of_all_servers() {
             cluster.kill_all();
         } else {
             cluster.signal_together(&[1, 2, 3], "-TERM");
-            for id in cluster.ids() {
-                assert!(cluster.ended(id).success());
-            }
+            cluster.assert_all_end();
         }
         cluster.spawn_all();
         assert_eq!(registry.list().unwrap(), [before]);

@@ -3,10 +3,11 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ordain::{
-    Ask, Bookmark, Call, CallError, Client, Commit, Connector, CursorId, Failure, NodeId, Options, OrderNo,
-    OutcomeError, Record, SendError, ServeError, Span, Store, StoreError,
+    Ask, Bookmark, Call, Client, Commit, Connector, CursorId, Failure, NodeId, Options, OrderNo, Record, SendError,
+    ServeError, Span, Store, StoreError,
 };
 
+use crate::support::data::failure;
 use crate::support::data::{connect, servers};
 use crate::support::keys::expect;
 use crate::support::status::metric;
@@ -86,11 +87,6 @@ fn with_replica(cluster: &Cluster, id: NodeId, store: Counter, function: Functio
         test();
     });
     service.store().clone()
-}
-
-fn failure(result: Result<Vec<u8>, CallError>) -> String {
-    let Err(CallError::Outcome(OutcomeError::Failed(reason))) = result else { panic!("{result:?}") };
-    reason
 }
 
 #[test]

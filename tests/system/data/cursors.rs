@@ -8,7 +8,7 @@ use super::backlog::{expect, registry};
 use crate::support::data::{connect, send, servers};
 use crate::support::probes::{get, metrics_port, wait_check};
 use crate::support::releases::{THIRD, only};
-use crate::support::status::{is_safe, status, text, wait_status};
+use crate::support::status::{status, text, wait_status};
 use crate::support::{Cluster, NO_ARCHIVE, STEADY, free_ports, ordain, replace, wait_for, wait_until};
 
 const TIMEOUT: Span = Span::secs(60);
@@ -136,14 +136,7 @@ fn a_full_backlog_of_the_whole_order_fails_the_check_but_not_readiness() {
 #[test]
 fn names_wait_for_the_last_upgrade_and_then_keep_the_older_release_out_with_past_release() {
     only(THIRD, |old| {
-        let mut cluster = Cluster::prepare_by(old(), 3, &[]);
-        for id in 1..=3 {
-            cluster.spawn_by(old(), id, &[]);
-        }
-        for id in 1..=3 {
-            cluster.wait_log(id, "ready: instance");
-        }
-        wait_until("all to be members", || is_safe(&cluster));
+        let mut cluster = Cluster::start_by(old, 3, &[]);
         let mut registry = registry(&cluster, "local");
         let unnamed = wait_for("the registration", || registry.add(SHARD, None).ok());
         for id in 1..=3 {

@@ -27,7 +27,7 @@ fn assert_says((status, text): (i32, String), expected: i32, words: &str) {
 #[test]
 fn text_file_and_standard_input_give_the_same_bytes() {
     let cluster = Cluster::start_with(1, &[STEADY, UNLIMITED]);
-    let path = cluster.config().with_file_name("data");
+    let path = cluster.file("data");
     let file = ["--tx", TX, "--data-file", path.to_str().unwrap()];
     std::fs::write(&path, "move 5\n").unwrap();
     assert_says(order(&cluster, &["--tx", TX, "--data", "move 5\n"], b""), 0, "number      1\n");
@@ -58,7 +58,7 @@ fn bad_data_is_a_usage_error_without_a_server() {
     assert_says(order(&cluster, &["--data", &"x".repeat(1_025)], b""), 2, "--data: 1025 bytes of data");
     assert_says(order(&cluster, &["--data-file", "-"], &[0; 1_025]), 2, "at most 1024 bytes");
     assert_says(order(&cluster, &["--data-file", "/dev/zero"], b""), 2, "--data-file /dev/zero: too long");
-    let absent = cluster.config().with_file_name("absent");
+    let absent = cluster.file("absent");
     assert_says(order(&cluster, &["--data-file", absent.to_str().unwrap()], b""), 2, "absent: no such file");
     assert_says(order(&cluster, &["--data", "x", "--data-file", "-"], b""), 2, "--data-file");
 }
@@ -77,9 +77,7 @@ fn key_that_may_not_name_a_participant_is_told_so() {
 fn older_servers_refuse_data_by_name_and_order_a_transaction_with_empty_data_with_past_release() {
     releases::each_between(releases::FIRST, releases::THIRD, |release| {
         let mut cluster = Cluster::prepare_by(release(), 3, &[STEADY]);
-        for id in cluster.ids() {
-            cluster.spawn_by(release(), id, &[]);
-        }
+        cluster.spawn_all_by(|_| release());
         wait_until("a place", || order(&cluster, &["--tx", TX, "--data", ""], b"").0 == 0);
         for len in [1, 1_024] {
             assert_says(order(&cluster, &["--data", &"x".repeat(len)], b""), 1, "upgrade all servers");

@@ -13,8 +13,8 @@ use crate::support::data::{assert_holds, connect, data_of, send};
 use crate::support::disk::{Loss, with_disks};
 use crate::support::network::{in_own_network, lose, run};
 use crate::support::outage::{SMALL, journal_dir, prepare_durable, wait_all_durable};
-use crate::support::status::{fresh, metric, text, wait_all_safe, wait_status};
-use crate::support::{Cluster, RawClient, Reply, UNLIMITED, ordain, tx_id, wait_until};
+use crate::support::status::{fresh, metric, wait_all_safe, wait_status};
+use crate::support::{Cluster, RawClient, Reply, UNLIMITED, ordain, printed, tx_id, wait_until};
 
 /// Sends one transaction of each length, after those that `lens` already has.
 #[track_caller]
@@ -87,7 +87,7 @@ fn a_killed_server_gets_the_data_by_state_transfer() {
 fn data_survives_power_cuts_in_records_and_in_checkpoints() {
     with_disks(|disks| {
         let mut cluster = prepare_durable(3, &["ledger.retain_data=4MiB"]);
-        let disks = [1, 2, 3].map(|id| disks.mount_with_cache(&cluster.config().with_file_name(format!("state-{id}"))));
+        let disks = [1, 2, 3].map(|id| disks.mount_with_cache(&cluster.file(format!("state-{id}"))));
         cluster.spawn_all();
         wait_all_durable(&cluster);
         let mut lens = Vec::new();
@@ -111,8 +111,7 @@ fn data_survives_power_cuts_in_records_and_in_checkpoints() {
 
 #[track_caller]
 fn assert_journal_is_whole(cluster: &Cluster, id: u8) {
-    let output = ordain().args(["journal", "check"]).arg(journal_dir(cluster, id)).output().unwrap();
-    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+    printed(ordain().args(["journal", "check"]).arg(journal_dir(cluster, id)));
 }
 
 #[test]

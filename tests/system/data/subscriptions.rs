@@ -14,7 +14,6 @@ use ordain::{
 use serde_json::{Value, json};
 
 use crate::support::data::servers;
-use crate::support::keys::command;
 use crate::support::outage::JOURNAL;
 use crate::support::releases::{FIRST, THIRD, each_between};
 use crate::support::status::{metric, objects, text, wait_all_safe};
@@ -341,12 +340,12 @@ fn what_ends_a_subscription_is_named_with_its_fix() {
 }
 
 fn query(cluster: &Cluster, words: &str) -> std::process::Command {
-    command(cluster, &format!("query {words} --timeout 60s --config ordain.toml"))
+    cluster.command(&format!("query {words} --timeout 60s --config ordain.toml"))
 }
 
 /// Runs a query with `--follow --json`, calls `then` once it has printed a line, and returns all that it prints.
 fn followed(cluster: &Cluster, words: &str, then: impl FnOnce()) -> Vec<Value> {
-    let out = cluster.config().with_file_name("followed");
+    let out = cluster.file("followed");
     let mut query = query(cluster, &format!("{words} --follow --json"));
     let mut running = Running(query.stdout(File::create(&out).unwrap()).spawn().unwrap());
     wait_for("a line", || fs::metadata(&out).ok().filter(|file| file.len() > 0));
@@ -382,9 +381,7 @@ fn every_query_prints_the_data() {
 fn released_servers_answer_every_query_but_have_no_subscriptions_with_past_release() {
     each_between(FIRST, THIRD, |release| {
         let mut cluster = Cluster::prepare_by(release(), 3, &[]);
-        for id in cluster.ids() {
-            cluster.spawn_by(release(), id, &[]);
-        }
+        cluster.spawn_all_by(|_| release());
         let mut client = connect(&cluster);
         let mut order = |number| drop(client.order(tx_id(number), &[ME], 0).unwrap());
         order(1);

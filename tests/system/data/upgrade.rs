@@ -27,14 +27,7 @@ fn decided(client: &mut Client, number: u64, len: usize) -> Result<Place, SendEr
 }
 
 fn upgrade(old: &dyn Fn() -> Command) {
-    let mut cluster = Cluster::prepare_by(old(), 3, &[]);
-    for id in 1..=3 {
-        cluster.spawn_by(old(), id, &[]);
-    }
-    for id in 1..=3 {
-        cluster.wait_log(id, "ready: instance");
-    }
-    wait_until("all to be members", || is_safe(&cluster));
+    let mut cluster = Cluster::start_by(old, 3, &[]);
     let mut client = connect(&cluster, "billing");
     for id in 1..=3 {
         for client in [&mut client, &mut connect(&cluster, "billing")] {

@@ -1,18 +1,12 @@
 //! A Tx host's client notices that its server is paused and asks another; each request is ordered once.
-use ordain::client::cluster::Cluster as Target;
 use ordain::client::tx_host::{Ask, Choice, Client, Done, Options};
-use ordain::keys::Identity;
 use ordain::types::{NodeId, ServerId, Span};
 
+use crate::support::data::servers;
 use crate::support::{Cluster, UNLIMITED, tx_id, wait_until};
 
 /// Transactions in all; all but the first 200 are in flight while the server is stopped.
 const ALL: u64 = 3_000;
-
-fn target(cluster: &Cluster) -> Target {
-    let identity = Identity::derive(&cluster.key(), "bank-3").unwrap();
-    Target::new((1..=3).map(|id| cluster.client_address(id)).collect(), &identity)
-}
 
 /// Polls once, and takes what ended.
 fn take(client: &mut Client, done: &mut Vec<Done>) {
@@ -30,7 +24,7 @@ fn stopped_server_is_noticed_and_costs_no_answer() {
     let options = Options { choice: first, timeout: Span::secs(20), in_flight_max: 3_000, ..Options::default() };
     // No stall of the host may make the client leave the server before it is stopped.
     let options = Options { notice: (Span::secs(1), Span::secs(1)), ..options };
-    let mut client = Client::connect(target(&cluster), options).unwrap();
+    let mut client = Client::connect(servers(&cluster, "bank-3"), options).unwrap();
     let ids = [NodeId::new(7), NodeId::new(8)];
     let mut done = Vec::new();
     for number in 0..200 {
@@ -60,7 +54,7 @@ fn stopped_server_is_noticed_and_costs_no_answer() {
     assert!(done.iter().filter(|done| done.user >= 200).any(|done| done.attempts >= 2));
     // After a restart it retries, and gets the same places from any server.
     let spread = Options { timeout: Span::secs(20), ..Options::default() };
-    let mut again = Client::connect(target(&cluster), spread).unwrap();
+    let mut again = Client::connect(servers(&cluster, "bank-3"), spread).unwrap();
     for reported in done.iter().step_by(19) {
         let place = again.order(reported.tx, &ids, 2).unwrap();
         assert_eq!(&place, reported.result.as_ref().unwrap());

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::support::load::Load;
 use crate::support::status::{fresh, metric, of, wait_status};
-use crate::support::{Cluster, RawClient, TIMEOUT, TRUSTING, ordain, wait_for, wait_until};
+use crate::support::{Cluster, RawClient, Run, TIMEOUT, TRUSTING, assert_verified, wait_for, wait_until};
 
 const FAULTS: [&[&str]; 3] = [
     &["clock.test.enabled=true", "clock.test.drift_ppm=200"],
@@ -26,17 +26,14 @@ fn start() -> (Cluster, Vec<Live>) {
     for (id, faults) in (1..).zip(FAULTS) {
         cluster.spawn(id, faults);
     }
-    for id in 1..=3 {
-        cluster.wait_log(id, "ready: instance");
-    }
+    cluster.wait_ready();
     let lives: Vec<Live> = (1..=3).map(|id| live(&cluster, id)).collect();
     wait_until("all clocks to be trusted", || lives.iter().all(trusts));
     (cluster, lives)
 }
 
 fn live(cluster: &Cluster, id: u8) -> Live {
-    let path = cluster.config().with_file_name(format!("state-{id}/server-{id}.stats"));
-    Live::open(&path, "dial").unwrap()
+    Live::open(&cluster.stats(id), "dial").unwrap()
 }
 
 fn trusts(live: &Live) -> bool {
@@ -121,18 +118,13 @@ fn wrong_oscillators_stay_within_their_bounds_though_the_reference_is_stopped_an
 
     let report = load.report();
     assert_eq!((&report["contradictions"], &report["duplicates"]), (&0.into(), &0.into()), "{report}");
-    let verify = ordain().args(["verify", &trace]).output().unwrap();
-    assert_eq!(verify.status.code(), Some(0), "{}", String::from_utf8_lossy(&verify.stdout));
+    assert_verified(&[trace]);
 }
 
 /// The timestamp of an order number.
 fn stamp(cluster: &Cluster, number: u64) -> u64 {
-    let from = number.to_string();
-    let mut command = ordain();
-    command.args(["query", "stream", "--server", "3", "--limit", "1", "--json", "--from", &from, "--config"]);
-    let output = command.arg(cluster.config()).output().unwrap();
-    let record: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
-    record["ts"].as_u64().unwrap_or_else(|| panic!("{output:?}"))
+    let record = cluster.run(&format!("query stream --server 3 --limit 1 --json --from {number}")).json();
+    record["ts"].as_u64().unwrap()
 }
 
 /// Starts a cluster whose third server's wall clock is a day off until `set_at` after its start. Returns it once that
@@ -145,9 +137,7 @@ fn day_off(set_at: &str) -> Option<Cluster> {
     for id in 1..=3 {
         cluster.spawn(id, if id == 3 { &wrong } else { &[] });
     }
-    for id in 1..=3 {
-        cluster.wait_log(id, "ready: instance");
-    }
+    cluster.wait_ready();
     wait_status(&cluster, 3, |server| server["clock"]["state"] == "trusted" && server["clock"]["reference"] == 1);
     assert_stamp_is_right(&cluster, 1);
     let reported = &fresh(&cluster, 3)["clock"];
@@ -202,11 +192,8 @@ fn a_wall_clock_a_day_off_at_boot_and_then_set_changes_nothing() {
 
 /// Waits until `ordain status --check` passes with these words, and returns its line.
 fn wait_for_warning(cluster: &Cluster, words: &str) -> String {
-    wait_for(words, || {
-        let output = ordain().args(["status", "--check", "--config"]).arg(cluster.config()).output().unwrap();
-        let line = String::from_utf8_lossy(&output.stdout).into_owned();
-        (output.status.success() && line.contains(words)).then_some(line)
-    })
+    let warns = |check: &Run| check.is_success() && check.out.contains(words);
+    wait_for(words, || Some(cluster.run("status --check")).filter(warns)).out
 }
 
 #[test]
@@ -247,21 +234,12 @@ fn cluster_time_that_a_majority_contradicts_is_warned_of_and_speeds_up() {
 
 /// Waits until `ordain status --check` has these words, whatever its exit status.
 fn wait_for_status(cluster: &Cluster, words: &str) {
-    wait_until(words, || {
-        let output = ordain().args(["status", "--check", "--config"]).arg(cluster.config()).output().unwrap();
-        String::from_utf8_lossy(&output.stdout).contains(words)
-    });
+    wait_until(words, || cluster.run("status --check").out.contains(words));
 }
 
 fn spawn_all_with(cluster: &mut Cluster, settings: &[&str]) {
     for id in cluster.ids() {
         cluster.spawn(id, settings);
-    }
-}
-
-fn wait_ready(cluster: &Cluster) {
-    for id in cluster.ids() {
-        cluster.wait_log(id, "ready: instance");
     }
 }
 
@@ -275,7 +253,7 @@ fn clocks_that_are_set_soon_after_a_power_cut_move_no_timestamp() {
     assert_stamp_is_right(&cluster, 1);
     cluster.kill_all();
     spawn_all_with(&mut cluster, &[&TWO_HOURS_AHEAD[..], &["clock.test.wall_set_at=2s"]].concat());
-    wait_ready(&cluster);
+    cluster.wait_ready();
     assert_stamp_is_right(&cluster, 2);
 }
 
@@ -288,7 +266,7 @@ fn a_wait_for_the_clocks_is_named_and_one_synchronised_host_that_agrees_ends_it(
     cluster.wait_log(1, waits);
     cluster.kill(3);
     cluster.spawn(3, &["clock.test.enabled=true", "clock.test.wall_set_at=0s"]);
-    wait_ready(&cluster);
+    cluster.wait_ready();
     assert_stamp_is_right(&cluster, 1);
 
     // A server that returns to the running cluster does not wait, however wrong its clock is.
@@ -323,7 +301,7 @@ fn the_wait_for_the_clocks_passes_while_a_bare_majority_waits_for_one_more() {
 fn a_host_without_a_time_service_starts_after_the_wait_and_says_so() {
     let mut cluster = Cluster::prepare(1, &["clock.sync_wait=1s"]);
     spawn_all_with(&mut cluster, &UNSYNCHRONISED);
-    wait_ready(&cluster);
+    cluster.wait_ready();
     cluster.wait_log(1, "although this host's clock is not known to be synchronised");
 }
 
@@ -333,10 +311,7 @@ fn a_restart_of_all_is_the_way_back_from_a_time_that_is_ahead() {
     spawn_all_with(&mut cluster, &TWO_HOURS_AHEAD);
     wait_for_warning(&cluster, "may be stopped");
     let order = |cluster: &Cluster, tx: u8| -> Value {
-        let mut command = ordain();
-        command.args(["order", "--participants", "1", "--json", "--tx", &format!("{tx:032x}"), "--config"]);
-        let output = command.arg(cluster.config()).output().unwrap();
-        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
+        cluster.run(&format!("order --participants 1 --json --tx {tx:032x}")).json()
     };
     let first = order(&cluster, 1);
     // A rolling restart corrects two wall clocks, and keeps cluster time.
@@ -349,10 +324,8 @@ fn a_restart_of_all_is_the_way_back_from_a_time_that_is_ahead() {
     let line = wait_for_warning(&cluster, "cluster time is 2.0 hours ahead of most hosts' wall clocks");
     assert!(line.contains("run `ordain stop --all`, and start all servers again"), "{line}");
 
-    assert!(ordain().args(["stop", "--all", "--config"]).arg(cluster.config()).output().unwrap().status.success());
-    for id in cluster.ids() {
-        assert!(cluster.ended(id).success());
-    }
+    cluster.run("stop --all").printed();
+    cluster.assert_all_end();
     spawn_all_with(&mut cluster, &[]);
     let warning = "timestamps are 2.0 hours ahead of cluster time, and run at half speed for another 4.0 hours";
     let line = wait_for_warning(&cluster, warning);

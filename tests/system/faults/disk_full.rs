@@ -9,7 +9,7 @@ use crate::support::{Cluster, RawClient, Reply, wait_for};
 
 /// Starts server 3 with its state directory, and what is in there, on a disk of its own, which is full.
 fn spawn_on_full_disk(cluster: &mut Cluster) {
-    let dir = cluster.config().with_file_name("state-3");
+    let dir = cluster.file("state-3");
     fs::create_dir_all(&dir).unwrap();
     let mut command = Command::new("unshare");
     command.args(["--mount", "sh", "-c"]).arg(
@@ -54,7 +54,7 @@ fn a_server_that_cannot_store_its_instance_takes_no_request_until_there_is_room(
         let said = client.order(cluster.client_address(3), 2, 2, &[9], 0);
         assert_eq!(said, Reply::Refused { why: Refusal::NotMember, is_final: false, detail: 0 });
         assert!(!cluster.log(3).contains("server 3 ready"), "{}", cluster.log(3));
-        let dir = cluster.config().with_file_name("state-3");
+        let dir = cluster.file("state-3");
         fs::remove_file(format!("/proc/{}/root{}/filler", cluster.pid(3), dir.display())).unwrap();
         cluster.wait_log(3, "server 3 ready");
         let said = wait_for("a place", || {

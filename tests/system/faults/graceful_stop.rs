@@ -59,9 +59,7 @@ fn of_two_told_to_stop_at_once_the_second_stays_until_the_first_is_back() {
 fn all_servers_exit_cleanly_on_a_simultaneous_sigterm() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     cluster.signal_together(&[1, 2, 3], "-TERM");
-    for id in 1..=3 {
-        assert_eq!(cluster.ended(id).code(), Some(0), "{}", cluster.log(id));
-    }
+    cluster.assert_all_end();
 }
 
 /// SIGSTOP for longer than D: the others continue without the server, and reopen its stream once they hear it again. A

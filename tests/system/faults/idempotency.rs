@@ -16,7 +16,7 @@ use ordain::{
 };
 
 use crate::support::status::{fresh, is_safe, metric, wait_status};
-use crate::support::{Cluster, NO_ARCHIVE, RawClient, Reply, ordain, replace, tx_id, wait_for, wait_until};
+use crate::support::{Cluster, NO_ARCHIVE, RawClient, Reply, ordain, printed, replace, tx_id, wait_for, wait_until};
 
 const SMALL: [&str; 2] = ["ledger.retain_entries=1000", "ledger.retain_parts=1000"];
 /// A session that is first used after a pause must not have expired, however long a slow host makes the pause.
@@ -123,9 +123,8 @@ fn stderr(output: &Output) -> String {
 fn the_command_that_order_prints_gets_the_first_place_and_later_a_refusal() {
     let cluster = start(&SMALL);
     let lossy = Lossy::before(&cluster, 1);
-    let key = cluster.config().with_file_name("it's a key");
-    let keygen = ordain().args(["keygen", "--client", "bank", "--config"]).arg(cluster.config()).arg(&key).output();
-    assert!(keygen.unwrap().status.success());
+    let key = cluster.file("it's a key");
+    printed(ordain().args(["keygen", "--client", "bank", "--config"]).arg(cluster.config()).arg(&key));
     let mut order = ordain();
     order.args(["order", "--participants", "5001", "--timeout", "2s", "--servers", &lossy.address.to_string()]);
     let first = order.arg("--key").arg(&key).output().unwrap();
@@ -261,8 +260,7 @@ fn with_archives_a_request_that_others_push_past_retention_gets_a_place() {
     });
     assert_eq!((done.result.unwrap().order.get(), places(&cluster)), (1_002, 1));
 
-    let details = ordain().args(["status", "--details", "--config"]).arg(cluster.config()).output().unwrap();
-    let details = String::from_utf8_lossy(&details.stdout);
+    let details = cluster.run("status --details").out;
     assert!(details.contains("late retries are looked up in the archive"), "{details}");
     assert!(!details.contains("retries are refused"), "{details}");
 }

@@ -2,7 +2,6 @@
 //! `ordain new-instance`.
 use std::fs;
 use std::path::PathBuf;
-use std::process::Output;
 
 use ordain::types::{Instance, Refusal};
 
@@ -10,10 +9,8 @@ use crate::support::status::{of, wait_status};
 use crate::support::{Cluster, RawClient, Reply, ordain, wait_for, wait_until};
 
 fn new_instance(cluster: &Cluster, id: u8, more: &[&str]) -> (Option<i32>, String) {
-    let mut command = ordain();
-    command.args(["new-instance", "--id", &id.to_string(), "--config"]).arg(cluster.config()).args(more);
-    let Output { status, stdout, stderr } = command.output().unwrap();
-    (status.code(), [stdout, stderr].iter().map(|bytes| String::from_utf8_lossy(bytes)).collect())
+    let run = cluster.run(&format!("new-instance --id {id} {}", more.join(" ")));
+    (run.status, run.said())
 }
 
 /// Runs `ordain new-instance` and asserts that it succeeds.
@@ -23,7 +20,7 @@ fn forget(cluster: &Cluster, id: u8, more: &[&str]) {
 }
 
 fn instance_file(cluster: &Cluster, id: u8) -> PathBuf {
-    cluster.config().with_file_name(format!("state-{id}/instance"))
+    cluster.file(format!("state-{id}/instance"))
 }
 
 fn state(cluster: &Cluster, id: u8, wanted: &str) {
@@ -41,9 +38,7 @@ fn lost() -> (Cluster, RawClient, Instance) {
     for id in 1..=3 {
         cluster.kill(id);
     }
-    for id in 1..=3 {
-        cluster.spawn(id, &[]);
-    }
+    cluster.spawn_all();
     (cluster, client, instance)
 }
 
@@ -69,12 +64,7 @@ fn s38_all_memory_lost_is_said_and_numbers_start_again_only_when_told() {
         let refused = client.order(cluster.client_address(id), 4, 4, &[9], 0);
         assert_eq!(refused, Reply::Refused { why: Refusal::NotMember, is_final: false, detail: 1 });
     }
-    let mut order = ordain();
-    order.args(["order", "--participants", "1", "--timeout", "2s", "--config"]).arg(cluster.config());
-    let output = order.output().unwrap();
-    let err = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(69), "{err}");
-    assert!(err.contains(&format!("instance {before} is lost")), "{err}");
+    cluster.run("order --participants 1 --timeout 2s").expect_err(69, &format!("instance {before} is lost"));
 
     let (code, text) = new_instance(&cluster, 1, &["--yes", &id_of]);
     assert_eq!(code, Some(1), "{text}");
@@ -92,9 +82,7 @@ fn s38_all_memory_lost_is_said_and_numbers_start_again_only_when_told() {
     for id in 1..=2 {
         forget(&cluster, id, &["--yes", &id_of]);
     }
-    for id in 1..=3 {
-        cluster.spawn(id, &[]);
-    }
+    cluster.spawn_all();
     for id in 1..=2 {
         cluster.wait_log(id, &format!("server 3 belongs to instance {before}"));
     }
@@ -103,9 +91,7 @@ fn s38_all_memory_lost_is_said_and_numbers_start_again_only_when_told() {
     assert_eq!(cluster.terminate(3).code(), Some(0));
     forget(&cluster, 3, &["--yes", &id_of]);
     cluster.spawn(3, &[]);
-    for id in 1..=3 {
-        cluster.wait_log(id, "ready: instance");
-    }
+    cluster.wait_ready();
 
     let mut fresh = RawClient::connect(&cluster, "local", cluster.client_address(3));
     assert_first(&fresh.order(cluster.client_address(3), 1, 1, &[9], 0));
@@ -224,10 +210,7 @@ fn a_hostile_instance_file_is_refused_by_name() {
     let whole = fs::read_to_string(&path).unwrap();
     assert!(whole.contains(&format!("instance {id_of}\n")), "{whole}");
     let refuses = |words: &str| {
-        let serve = || ordain().args(["serve", "--id", "1", "--config"]).arg(cluster.config()).output().unwrap();
-        let output = cluster.within(1, serve);
-        let err = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(2), "{err}");
+        let err = cluster.within(1, || cluster.run("serve --id 1")).expect_err(2, "");
         assert!(err.contains(words) && err.contains("state-1/instance") && !err.contains("panicked"), "{err}");
         let (code, text) = new_instance(&cluster, 1, &[]);
         assert_eq!(code, Some(2), "{text}");

@@ -18,16 +18,12 @@ fn servers_behind_a_firewall_at_boot_join_when_it_opens() {
         for (from, to) in [(3, 1), (3, 2), (1, 3), (2, 3)] {
             links.cut(&cluster, from, to);
         }
-        for id in 1..=3 {
-            cluster.spawn(id, &[]);
-        }
+        cluster.spawn_all();
         cluster.wait_log(1, "waiting for server 3");
         cluster.wait_log(3, "waiting for server");
         assert!((1..=3).all(|id| !cluster.log(id).contains("ready: instance")));
         links.heal();
-        for id in 1..=3 {
-            cluster.wait_log(id, "ready: instance");
-        }
+        cluster.wait_ready();
     });
 }
 

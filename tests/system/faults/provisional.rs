@@ -8,7 +8,7 @@ use ordain::wire::client::ToClient;
 
 use crate::support::load::Load;
 use crate::support::status::of;
-use crate::support::{Cluster, RawClient, Reply, ordain, wait_for, wait_until};
+use crate::support::{Cluster, RawClient, Reply, ordain, printed, wait_for, wait_until};
 
 /// The replies that a client got to one request.
 #[derive(Debug, Default)]
@@ -109,6 +109,5 @@ fn places_told_early_under_load_all_become_certain() {
     let count = |name: &str| report[name].as_u64().unwrap_or_else(|| panic!("{name}: {report}"));
     assert!(count("provisional") > 0, "{report}");
     assert_eq!(count("confirmed") + count("corrected"), count("provisional"), "{report}");
-    let verify = ordain().args(["verify", "--from", "1", path]).output().unwrap();
-    assert_eq!(verify.status.code(), Some(0), "{}", String::from_utf8_lossy(&verify.stdout));
+    printed(ordain().args(["verify", "--from", "1", path]));
 }

@@ -123,7 +123,5 @@ fn two_servers_that_stop_together_do_not_take_a_silent_third_for_one_that_stops(
 fn three_servers_that_stop_together_do_not_wait_for_each_other() {
     let mut cluster = Survival::begin(3, &["stay=86400s", STEADY]).cluster;
     cluster.signal_together(&[1, 2, 3], "-TERM");
-    for id in 1..=3 {
-        assert_eq!(cluster.ended(id).code(), Some(0), "server {id}");
-    }
+    cluster.assert_all_end();
 }

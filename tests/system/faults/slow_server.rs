@@ -7,19 +7,16 @@ use ordain::types::Span;
 use crate::support::load::Load;
 use crate::support::network::on_wan;
 use crate::support::status::{wait_all_safe, wait_status};
-use crate::support::{Cluster, assert_verified, ordain, wait_for};
+use crate::support::{Cluster, Run, assert_verified, wait_for};
 use crate::wan::CLIENTS;
 
 /// Waits until server 3 is set aside for this cause. The cluster must pass its check, and clients that would use any
 /// server must be served. The benchmark `bounds` judges that they do not wait for it.
 fn assert_set_aside(cluster: &Cluster, cause: &str) {
     wait_status(cluster, 1, |server| server["slow"][0]["set_aside"] == true && server["slow"][0]["cause"] == cause);
-    let line = wait_for("a passed check", || {
-        let check = ordain().args(["status", "--check", "--config"]).arg(cluster.config()).output().unwrap();
-        check.status.success().then(|| String::from_utf8_lossy(&check.stdout).into_owned())
-    });
+    let line = wait_for("a passed check", || Some(cluster.run("status --check")).filter(Run::is_success)).out;
     assert!(line.starts_with("orders; any one server may be stopped; server 3 is set aside: its "), "{line}");
-    let trace = cluster.config().with_file_name("aside.trace");
+    let trace = cluster.file("aside.trace");
     Load::endless(cluster, 1_000, &trace, &["--timeout", "30s"]).assert_nothing_lost();
 }
 

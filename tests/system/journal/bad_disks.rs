@@ -126,7 +126,7 @@ fn a_server_that_cannot_write_to_a_full_disk_serves_without_a_vote() {
 fn a_server_whose_journal_is_removed_serves_without_a_vote_until_it_is_restarted() {
     let mut cluster = start_durable(3, &[]);
     let mut clients = Clients::start(&cluster);
-    let gone = cluster.config().with_file_name("gone");
+    let gone = cluster.file("gone");
     fs::rename(journal_dir(&cluster, 3), &gone).unwrap();
     assert_third_only_serves(&cluster, &mut clients, "failed", "This server does not vote any more");
     assert!(cluster.terminate(3).success());
@@ -154,7 +154,7 @@ fn status_metrics_log_and_systemd_agree_that_two_failed_journals_stop_the_order(
     };
     shows(&mut manager, "ordain_orders{server=\"1\"} 1");
     for id in [2, 3] {
-        fs::rename(journal_dir(&cluster, id), cluster.config().with_file_name(format!("gone-{id}"))).unwrap();
+        fs::rename(journal_dir(&cluster, id), cluster.file(format!("gone-{id}"))).unwrap();
     }
     shows(&mut manager, "ordain_orders{server=\"1\"} 0");
     let verdict = format!("orders nothing: too few servers can vote, because of the disks of servers 2, 3: {FIX}");
@@ -176,7 +176,7 @@ fn servers_whose_journals_have_failed_save_their_state_at_a_clean_stop() {
     let mut clients = Clients::start(&cluster);
     clients.survive(|| {
         for id in [2, 3] {
-            fs::rename(journal_dir(&cluster, id), cluster.config().with_file_name(format!("gone-{id}"))).unwrap();
+            fs::rename(journal_dir(&cluster, id), cluster.file(format!("gone-{id}"))).unwrap();
             cluster.wait_log(id, "This server does not vote any more");
         }
         cluster.signal_together(&[1, 2, 3], "-TERM");

@@ -1,31 +1,16 @@
 //! A clean stop of all servers keeps the order, also with the journal off. Only `new-instance` begins anew.
 use std::fs;
 
+use crate::support::Cluster;
 use crate::support::outage::{Clients, JOURNAL, SMALL, journal_dir, start_durable, wait_all_durable};
-use crate::support::status::{of, text, wait_all_safe, wait_status};
-use crate::support::{Cluster, ordain};
-
-/// Runs a command that must succeed, and returns what it prints.
-#[track_caller]
-fn command(cluster: &Cluster, words: &str) -> String {
-    let output = ordain().args(words.split(' ')).arg("--config").arg(cluster.config()).output().unwrap();
-    assert!(output.status.success(), "{words}: {}{}", text(&output.stdout), text(&output.stderr));
-    text(&output.stdout)
-}
+use crate::support::status::{of, wait_all_safe, wait_status};
 
 fn terminate_all(cluster: &Cluster) {
     cluster.signal_together(&cluster.ids().collect::<Vec<_>>(), "-TERM");
 }
 
 fn stop_all(cluster: &Cluster) {
-    command(cluster, "stop --all");
-}
-
-#[track_caller]
-fn assert_all_end(cluster: &mut Cluster) {
-    for id in cluster.ids() {
-        assert_eq!(cluster.ended(id).code(), Some(0), "server {id}");
-    }
+    cluster.run("stop --all").printed();
 }
 
 /// Stops and starts all servers under load, twice in each way.
@@ -35,12 +20,10 @@ fn survives_clean_stops(n: u8, journal: &str) -> Cluster {
     for stop in [terminate_all, stop_all].repeat(2) {
         clients.survive(|| {
             stop(&cluster);
-            assert_all_end(&mut cluster);
+            cluster.assert_all_end();
             cluster.spawn_all();
         });
-        for id in cluster.ids() {
-            cluster.wait_log(id, "ready: instance");
-        }
+        cluster.wait_ready();
         if n > 1 {
             wait_all_safe(&cluster);
         }
@@ -84,11 +67,11 @@ fn new_instance_begins_anew_and_keeps_the_journals() {
     Clients::start(&cluster).assert_one_order();
     let before = of(&cluster, 1)["instance"].as_str().unwrap().to_owned();
     stop_all(&cluster);
-    assert_all_end(&mut cluster);
+    cluster.assert_all_end();
     for id in cluster.ids() {
         let count = |dir| fs::read_dir(dir).unwrap().count();
         let files = count(journal_dir(&cluster, id).join("segments"));
-        command(&cluster, &format!("new-instance --id {id} --yes {before}"));
+        cluster.run(&format!("new-instance --id {id} --yes {before}")).printed();
         let left: Vec<_> = fs::read_dir(journal_dir(&cluster, id)).unwrap().map(Result::unwrap).collect();
         let [aside] = &left[..] else { panic!("{left:?}") };
         assert!(aside.file_name().to_str().unwrap().starts_with("aside-") && count(aside.path()) == files, "{aside:?}");
@@ -97,6 +80,6 @@ fn new_instance_begins_anew_and_keeps_the_journals() {
     wait_all_durable(&cluster);
     wait_status(&cluster, 1, |server| server["instance"] != before.as_str());
     // The numbers begin at 1 again.
-    fs::remove_file(cluster.config().with_file_name("load.trace")).unwrap();
+    fs::remove_file(cluster.file("load.trace")).unwrap();
     Clients::start(&cluster).assert_one_order();
 }

@@ -3,9 +3,9 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
+use crate::support::Cluster;
 use crate::support::network::run;
 use crate::support::outage::{CUTS, Clients, journal_dir, journal_files, seeded, start_durable, wait_all_durable};
-use crate::support::{Cluster, ordain};
 
 const DAMAGED: &str = "is damaged";
 /// From `docs/reference/journal-format.md`.
@@ -83,7 +83,7 @@ fn one_journal_is_restored_from_a_backup() {
     let mut clients = Clients::start(&cluster);
     for id in cluster.ids() {
         let dir = journal_dir(&cluster, id);
-        let backup = cluster.config().with_file_name("backup");
+        let backup = cluster.file("backup");
         cluster.stop(id);
         run("cp", &["-a", dir.to_str().unwrap(), backup.to_str().unwrap()]).unwrap();
         cluster.signal(id, "-CONT");
@@ -103,9 +103,7 @@ fn one_journal_is_restored_from_a_backup() {
 #[test]
 fn a_cluster_of_one_refuses_to_start_with_a_damaged_journal() {
     let mut cluster = start_durable(1, &[]);
-    let order =
-        ordain().args(["order", "--participants", "1", "--timeout", "60s", "--config"]).arg(cluster.config()).output();
-    assert!(order.unwrap().status.success());
+    cluster.run("order --participants 1 --timeout 60s").printed();
     cluster.kill_all();
     blocks(&cluster, 1)[0].flip_a_bit(&mut seeded());
     let files = journal_files(&cluster, 1);

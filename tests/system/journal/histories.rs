@@ -5,8 +5,7 @@ use ordain::{Bookmark, Client, Connector, NodeId, RetryToken, SendError, Span, S
 
 use crate::support::data::{connect, registry_at, send, servers};
 use crate::support::outage::JOURNAL;
-use crate::support::status::text;
-use crate::support::{Cluster, ordain, tx_id, wait_for, wait_until};
+use crate::support::{Cluster, ordain, printed, tx_id, wait_for, wait_until};
 
 const ME: NodeId = NodeId::new(1);
 const LONG: Span = Span::secs(60);
@@ -15,21 +14,17 @@ const PUT_BACK: &str = "rm -r state-?; cp -a saved/* .";
 
 /// The exit status of a command, and all that it prints.
 fn run(cluster: &Cluster, words: &str) -> (Option<i32>, String) {
-    let output = ordain().args(words.split(' ')).arg("--config").arg(cluster.config()).output().unwrap();
-    (output.status.code(), text(&output.stdout) + &text(&output.stderr))
+    let run = cluster.run(words);
+    (run.status, run.said())
 }
 
 /// Stops all servers, runs a script in their directory with the program as `$0`, and starts them.
 fn while_stopped(cluster: &mut Cluster, script: &str) {
     wait_until("all to be members", || run(cluster, "status --check").0 == Some(0));
     assert_eq!(run(cluster, "stop --all").0, Some(0));
-    for id in cluster.ids() {
-        assert!(cluster.ended(id).success());
-    }
+    cluster.assert_all_end();
     let mut shell = Command::new("sh");
-    shell.args(["-ec", script]).arg(ordain().get_program()).current_dir(cluster.config().with_file_name(""));
-    let output = shell.output().unwrap();
-    assert!(output.status.success(), "{script}: {}", text(&output.stderr));
+    printed(shell.args(["-ec", script]).arg(ordain().get_program()).current_dir(cluster.dir()));
     cluster.spawn_all();
 }
 
@@ -50,9 +45,7 @@ fn retry(client: &mut Client, token: RetryToken, number: u64) -> Result<u64, Sen
 }
 
 fn retry_by_command(cluster: &Cluster, token: RetryToken, number: u64) -> (Option<i32>, String) {
-    for id in cluster.ids() {
-        cluster.wait_log(id, "ready: instance");
-    }
+    cluster.wait_ready();
     run(cluster, &format!("order --participants 1 --timeout 60s --retry-token {token} --tx {}", tx_id(number)))
 }
 

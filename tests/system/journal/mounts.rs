@@ -6,31 +6,23 @@ use crate::support::disk::with_disks;
 use crate::support::network::run;
 use crate::support::outage::{JOURNAL, SMALL, journal_dir, prepare_durable, start_durable, wait_all_durable};
 use crate::support::service_manager::Manager;
-use crate::support::status::text;
-use crate::support::{Cluster, ordain, wait_for};
-
-fn command(cluster: &Cluster, words: &str) -> String {
-    let output = ordain().args(words.split(' ')).arg("--config").arg(cluster.config()).output().unwrap();
-    text(&output.stdout) + &text(&output.stderr)
-}
+use crate::support::{Cluster, wait_for};
 
 /// Orders transaction `number`, which must get that number.
 #[track_caller]
 fn assert_orders(cluster: &Cluster, number: u64) {
-    for id in cluster.ids() {
-        cluster.wait_log(id, "ready: instance");
-    }
-    let said = command(cluster, "order --participants 1 --timeout 60s --json");
+    cluster.wait_ready();
+    let said = cluster.run("order --participants 1 --timeout 60s --json").said();
     assert!(said.contains(&format!("\"order\":{number},")), "{said}");
 }
 
 #[track_caller]
 fn wait_verdict(cluster: &Cluster, words: &str) {
-    wait_for(words, || command(cluster, "status").lines().next()?.contains(words).then_some(()));
+    wait_for(words, || cluster.run("status").said().lines().next()?.contains(words).then_some(()));
 }
 
 fn state_dir(cluster: &Cluster, id: u8) -> PathBuf {
-    cluster.config().with_file_name(format!("state-{id}"))
+    cluster.file(format!("state-{id}"))
 }
 
 /// Exchanges a directory with the one that it hides, which is empty at first.
@@ -43,9 +35,7 @@ fn exchange(dir: &std::path::Path) {
 
 fn stop_all(cluster: &mut Cluster) {
     cluster.signal_together(&cluster.ids().collect::<Vec<_>>(), "-TERM");
-    for id in cluster.ids() {
-        assert!(cluster.ended(id).success(), "{}", cluster.log(id));
-    }
+    cluster.assert_all_end();
 }
 
 #[ignore = "long"]
@@ -134,7 +124,7 @@ fn a_manual_bootstrap_needs_the_operator_each_time() {
         cluster.spawn_all();
         wait_verdict(&cluster, "no permission to begin");
         stop_all(&mut cluster);
-        assert!(command(&cluster, "new-instance --id 1").contains("belonged to no instance"));
+        assert!(cluster.run("new-instance --id 1").said().contains("belonged to no instance"));
         cluster.spawn_all();
         assert_orders(&cluster, 1);
         cluster.kill_all();
@@ -189,7 +179,7 @@ fn a_server_that_runs_on_an_old_copy_leaves_the_original_in_place() {
 fn a_permission_that_was_left_under_a_mount_point_is_void() {
     let mut cluster = prepare_durable(1, &["bootstrap=manual"]);
     for _ in 0..2 {
-        command(&cluster, "new-instance --id 1");
+        cluster.run("new-instance --id 1").said();
         exchange(&state_dir(&cluster, 1));
     }
     cluster.spawn_all();
@@ -201,9 +191,9 @@ fn new_instance_finds_a_journal_that_only_the_unit_names() {
     let mut cluster = start_durable(1, &["journal.dir=elsewhere"]);
     assert_orders(&cluster, 1);
     stop_all(&mut cluster);
-    let refused = command(&cluster, "new-instance --id 1");
+    let refused = cluster.run("new-instance --id 1").said();
     let instance = &refused.split_once("--yes ").unwrap().1[..16];
-    assert!(command(&cluster, &format!("new-instance --id 1 --yes {instance}")).contains("elsewhere/aside-"));
+    assert!(cluster.run(&format!("new-instance --id 1 --yes {instance}")).said().contains("elsewhere/aside-"));
     cluster.spawn_all();
     assert_orders(&cluster, 1);
 }

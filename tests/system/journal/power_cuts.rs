@@ -11,7 +11,7 @@ use crate::support::outage::{
     CUTS, Clients, journal_dir, journal_files, prepare_durable, seeded, start_durable, wait_all_durable,
 };
 use crate::support::status::wait_status;
-use crate::support::{Cluster, ordain, wait_until};
+use crate::support::{Cluster, ordain, printed, wait_until};
 
 fn survives_crashes(n: u8) {
     let mut cluster = start_durable(n, &[]);
@@ -92,7 +92,7 @@ fn cut_power(
     then: impl FnOnce(Result<Clients, String>),
 ) {
     let mut cluster = prepare_durable(3, &[]);
-    let disks = [1, 2, 3].map(|id| disks.mount_with_cache(&cluster.config().with_file_name(format!("state-{id}"))));
+    let disks = [1, 2, 3].map(|id| disks.mount_with_cache(&cluster.file(format!("state-{id}"))));
     let start = |cluster: &mut Cluster| cluster.ids().for_each(|id| cluster.spawn_by(server(), id, &[]));
     start(&mut cluster);
     wait_all_durable(&cluster);
@@ -213,13 +213,11 @@ fn files_that_were_copied_in_survive_a_power_cut_once_the_server_uses_them() {
         wait_status(&cluster, 1, |server| server["archive"]["state"] == "working");
         cluster.kill_all();
         disk.cut_power(Loss::All);
-        let check = ordain().args(["journal", "check"]).arg(state_dir.join("journal")).output().unwrap();
-        assert!(check.status.success(), "{check:?}");
+        printed(ordain().args(["journal", "check"]).arg(state_dir.join("journal")));
         let kept = closed_files(&state_dir);
         assert!(!kept.is_empty());
         for file in kept {
-            let check = ordain().args(["journal", "check"]).arg(file).output().unwrap();
-            assert!(check.status.success(), "{check:?}");
+            printed(ordain().args(["journal", "check"]).arg(file));
         }
     });
 }

@@ -57,14 +57,7 @@ fn the_journal_is_turned_on_and_off_by_a_rolling_restart() {
 #[test]
 fn a_cluster_of_each_release_is_upgraded_to_servers_with_journals_with_each_release() {
     each_since(FIRST, |old| {
-        let mut cluster = Cluster::prepare_by(old(), 3, &["ledger.profile=laptop"]);
-        for id in 1..=3 {
-            cluster.spawn_by(old(), id, &[]);
-        }
-        for id in 1..=3 {
-            cluster.wait_log(id, "ready: instance");
-        }
-        wait_until("all to be members", || is_safe(&cluster));
+        let mut cluster = Cluster::start_by(old, 3, &["ledger.profile=laptop"]);
         let mut clients = Clients::start(&cluster);
         for id in 1..=2 {
             replace(&mut cluster, id, ordain(), &[JOURNAL]);

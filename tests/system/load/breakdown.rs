@@ -108,12 +108,8 @@ fn slow_sync(dir: &Path) -> PathBuf {
 
 /// Starts the journalling server N as `program(N)`.
 fn start_by(mut cluster: Cluster, program: impl Fn(u8) -> Command) -> Cluster {
-    for id in cluster.ids() {
-        cluster.spawn_by(program(id), id, &[]);
-    }
-    for id in cluster.ids() {
-        cluster.wait_log(id, "ready: instance");
-    }
+    cluster.spawn_all_by(program);
+    cluster.wait_ready();
     cluster
 }
 
@@ -175,7 +171,7 @@ fn a_server_that_is_stopped_most_of_the_time_is_named() {
 #[test]
 fn text_and_page_show_the_parts_and_say_what_has_too_few_samples() {
     let cluster = Cluster::start_with(1, &[UNLIMITED]);
-    let page = cluster.config().with_file_name("run.html");
+    let page = cluster.file("run.html");
     let mut load = ordain();
     load.args(["load", "--rate", "100", "--duration", "500ms", "--warmup", "0s", "--arrival", "uniform"]);
     load.args(["--timeout", "60s", "--config"]).arg(cluster.config()).arg("--report").arg(&page);

@@ -12,7 +12,7 @@ use crate::support::{Cluster, STEADY, UNLIMITED, ordain, tx_id, wait_until};
 fn a_burst_waits_for_the_ring_and_every_long_datagram_is_read() {
     // Without flow control and failure handling, only the ring can refuse.
     let mut cluster = Cluster::start_with(3, &["limits.ring_depth=128", "flow.enabled=false", "insurance.mode=off"]);
-    let trace = cluster.config().with_file_name("trace");
+    let trace = cluster.file("trace");
     let mut load = ordain();
     load.args("load --json --rate 5000000 --duration 4ms --warmup 0s --clients 8 --server 1 --timeout 60s".split(' '));
     load.arg("--trace").arg(&trace).arg("--config").arg(cluster.config());

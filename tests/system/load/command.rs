@@ -1,20 +1,19 @@
 //! `ordain load` as an operator uses it on a cluster that matters: which ids it takes, its thresholds, and its page.
 use std::fs;
-use std::process::{Command, Output};
+use std::process::Command;
 
 use ordain::NodeId;
 use ordain::client::trace;
 use serde_json::{Value, json};
 
 use crate::support::load::{Load, command};
-use crate::support::{Cluster, UNLIMITED, free_ports, ordain};
+use crate::support::{Cluster, Run, UNLIMITED, free_ports, ordain};
 
 const BRIEF: [&str; 6] = ["--rate", "200", "--duration", "300ms", "--warmup", "0s"];
 
 fn run(mut command: Command) -> (Option<i32>, Value, String) {
-    let Output { status, stdout, stderr } = command.output().unwrap();
-    let said = String::from_utf8(stderr).unwrap();
-    (status.code(), serde_json::from_slice(&stdout).expect(&said), said)
+    let run = Run::of(&mut command);
+    (run.status, run.json(), run.err)
 }
 
 fn load(cluster: &Cluster, more: &[&str]) -> (Option<i32>, Value, String) {
@@ -23,15 +22,13 @@ fn load(cluster: &Cluster, more: &[&str]) -> (Option<i32>, Value, String) {
 
 /// Orders a transaction of a participant, and returns its number in that participant's sequence.
 fn sequence(cluster: &Cluster, participant: &str) -> Value {
-    let mut order = ordain();
-    order.args(["order", "--json", "--participants", participant, "--config"]).arg(cluster.config());
-    run(order).1["parts"][0]["seq"].clone()
+    cluster.run(&format!("order --json --participants {participant}")).json()["parts"][0]["seq"].clone()
 }
 
 #[test]
 fn load_of_a_cluster_on_real_hosts_leaves_real_participants_alone() {
     let mut cluster = Cluster::prepare(1, &["ledger.profile=laptop"]);
-    let dir = cluster.config().parent().unwrap().to_owned();
+    let dir = cluster.dir();
     fs::remove_dir_all(&dir).unwrap();
     let port = free_ports(2).to_string();
     let init = ordain().arg("init").arg(&dir).args(["--hosts", "127.0.0.1", "--base-port", &port]).output().unwrap();
@@ -51,7 +48,7 @@ fn load_of_a_cluster_on_real_hosts_leaves_real_participants_alone() {
 #[test]
 fn load_keeps_its_ids_and_says_so_unless_it_is_told_to_take_test_ids() {
     let cluster = Cluster::start(1);
-    let path = cluster.config().with_file_name("trace");
+    let path = cluster.file("trace");
     for test_ids in [false, true] {
         let mut load = ordain();
         load.args(["load", "--json", "--servers", &cluster.client_address(1).to_string()]).args(BRIEF);
@@ -114,7 +111,7 @@ fn thresholds_set_the_exit_status() {
 #[test]
 fn requests_that_were_never_sent_are_called_so() {
     let cluster = Cluster::start(1);
-    let page = cluster.config().with_file_name("run.html");
+    let page = cluster.file("run.html");
     let flags = ["--rate", "20000", "--duration", "200ms", "--warmup", "0s", "--timeout", "1us", "--report"];
     let (_, report, said) = run(command(ordain(), &cluster, &[&flags[..], &[page.to_str().unwrap()]].concat()));
     let count = |name: &str| report[name].as_u64().unwrap();
@@ -135,8 +132,8 @@ fn requests_that_were_never_sent_are_called_so() {
 #[test]
 fn page_shows_a_failover_without_the_servers_files_and_has_no_blank_cell() {
     let mut cluster = Cluster::start(3);
-    let page = cluster.config().with_file_name("run.html");
-    let trace = cluster.config().with_file_name("trace");
+    let page = cluster.file("run.html");
+    let trace = cluster.file("trace");
     let servers: Vec<String> = cluster.ids().map(|id| cluster.client_address(id).to_string()).collect();
     let mut load = ordain();
     load.args(["load", "--json", "--servers", &servers.join(","), "--key"]).arg(cluster.key_file("tester"));

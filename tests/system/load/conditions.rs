@@ -1,7 +1,6 @@
 //! A load tells under which conditions it ran, in every output, and keeps its results when nobody reads them.
 use std::fs;
 use std::io;
-use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
 use ordain::types::Span;
@@ -10,28 +9,24 @@ use serde_json::{Value, json};
 use crate::support::load::{Load, command};
 use crate::support::network::{in_own_network, lose};
 use crate::support::status::{text, wait_all_safe};
-use crate::support::{Cluster, Running, STEADY, UNLIMITED, keep_checking, keys, ordain, wait_for, wait_until};
+use crate::support::{Cluster, Running, STEADY, UNLIMITED, keep_checking, ordain, wait_for, wait_until};
 
 const BRIEF: &str = "--rate 200 --arrival uniform --duration 600ms --warmup 0s --timeout 60s";
 const FILES: &str = "--hist run.hlog --report run.html";
 
-fn file(cluster: &Cluster, name: &str) -> PathBuf {
-    cluster.config().with_file_name(name)
-}
-
 fn load(cluster: &Cluster, flags: &str) -> Command {
-    keys::command(cluster, &format!("load --config ordain.toml --test-ids {flags}"))
+    cluster.command(&format!("load --config ordain.toml --test-ids {flags}"))
 }
 
 fn printed(cluster: &Cluster, words: &str) -> String {
-    text(&keys::command(cluster, words).output().unwrap().stdout)
+    text(&cluster.command(words).output().unwrap().stdout)
 }
 
 /// A load that runs until it is told to end, and writes both files.
 fn endless(cluster: &Cluster) -> Load {
     let mut load = command(ordain(), cluster, &FILES.split(' ').collect::<Vec<_>>());
-    load.current_dir(cluster.config().parent().unwrap());
-    Load::endless_by(load, 200, &file(cluster, "trace"))
+    load.current_dir(cluster.dir());
+    Load::endless_by(load, 200, &cluster.file("trace"))
 }
 
 #[test]
@@ -53,7 +48,7 @@ fn a_server_that_is_dead_throughout_is_in_every_output_and_misses_the_targets() 
     );
     let answered = report["servers"].as_array().unwrap().iter().map(|server| server["answered"].as_u64().unwrap());
     assert_eq!(report["ordered"], answered.sum::<u64>(), "{report}");
-    let page = fs::read_to_string(file(&cluster, "run.html")).unwrap();
+    let page = fs::read_to_string(cluster.file("run.html")).unwrap();
     let heading = page.lines().find(|line| line.starts_with("<h1>")).unwrap().to_owned();
     let of_log = ["show", "plot"].map(|tool| printed(&cluster, &format!("hist {tool} run.hlog")));
     for output in [text(&stdout), report["warnings"].to_string(), heading].into_iter().chain(of_log) {
@@ -70,7 +65,7 @@ fn targets_that_are_met_at_one_server_do_not_hide_that_another_may_be_dead() {
     let flags = format!("{BRIEF} {FILES} --server 1 --target-ordered 100%");
     let Output { stdout, stderr, .. } = load(&cluster, &flags).output().unwrap();
     let targets = text(&stdout).lines().find(|line| line.starts_with("targets")).unwrap().to_owned();
-    let page = fs::read_to_string(file(&cluster, "run.html")).unwrap();
+    let page = fs::read_to_string(cluster.file("run.html")).unwrap();
     for output in [targets, text(&stderr), page, printed(&cluster, "hist show run.hlog")] {
         // On a busy host the load may fail over, and so find out that the server is dead.
         assert!(output.contains(CAVEAT) || output.contains("server 3 answered none"), "{output}");
@@ -86,8 +81,8 @@ fn results_reach_the_page_and_stderr_if_the_reader_of_stdout_has_gone() {
         let Output { status, stderr, .. } =
             load(&cluster, &format!("{BRIEF} {FILES}{flags}")).stdout(writer).output().unwrap();
         assert!(status.code() == Some(1) && text(&stderr).contains("offered"), "{flags}: {}", text(&stderr));
-        assert!(fs::read_to_string(file(&cluster, "run.html")).unwrap().ends_with("</html>\n"));
-        fs::remove_file(file(&cluster, "run.html")).unwrap();
+        assert!(fs::read_to_string(cluster.file("run.html")).unwrap().ends_with("</html>\n"));
+        fs::remove_file(cluster.file("run.html")).unwrap();
     }
 }
 
@@ -98,13 +93,13 @@ fn a_hangup_leaves_the_page_and_a_finished_log() {
     let failing = || Stdio::from(fs::File::options().write(true).open("/dev/full").unwrap());
     let mut command = load(&cluster, &format!("--rate 200 --duration 600s --warmup 0s --timeout 60s {FILES}"));
     let mut load = Running(command.stdout(failing()).stderr(failing()).spawn().unwrap());
-    wait_until("a row", || fs::read_to_string(file(&cluster, "run.hlog")).unwrap_or_default().contains("HISTF"));
+    wait_until("a row", || fs::read_to_string(cluster.file("run.hlog")).unwrap_or_default().contains("HISTF"));
     // Under `nohup`, SIGHUP stays ignored, and the load ends by the second signal in the same way.
     for signal in ["-HUP", "-TERM"] {
         Command::new("kill").args([signal, &load.0.id().to_string()]).status().unwrap();
     }
     assert_eq!(wait_for("the load to end", || load.ended()).code(), Some(1));
-    assert!(fs::read_to_string(file(&cluster, "run.html")).unwrap().contains("interrupted"));
+    assert!(fs::read_to_string(cluster.file("run.html")).unwrap().contains("interrupted"));
     let shown = printed(&cluster, "hist show run.hlog");
     assert!(shown.contains("the run was interrupted") && !shown.contains("unfinished"), "{shown}");
 }
@@ -127,7 +122,7 @@ fn a_pause_of_the_loads_host_is_in_the_report_the_log_and_the_plot() {
     assert_eq!((&requests["count"], &requests["losses_counted"]), (&report["ordered"], &json!(true)));
     assert_eq!((&hiccups["tag"], &hiccups["offered_latency_us"]), (&json!("host_hiccups"), &report["host_hiccups_us"]));
     assert_eq!(shown["runs"][0]["loads"][0]["rate"], "200");
-    let page = fs::read_to_string(file(&cluster, "run.html")).unwrap();
+    let page = fs::read_to_string(cluster.file("run.html")).unwrap();
     assert!(page.contains("<td>host hiccups"), "{page}");
     for picture in [page, printed(&cluster, "hist plot run.hlog")] {
         assert!(picture.contains("Hiccups of the load"), "{picture}");
@@ -142,7 +137,7 @@ fn lost_answers_are_not_drawn_as_an_outage_of_their_server() {
         let load = endless(&cluster);
         lose(&format!("udp sport {}", cluster.client_address(3).port()));
         let mark = "the load failed over from server 3";
-        wait_until("the mark", || fs::read_to_string(file(&cluster, "run.hlog")).unwrap().contains(mark));
+        wait_until("the mark", || fs::read_to_string(cluster.file("run.hlog")).unwrap().contains(mark));
         network.heal();
         load.assert_nothing_lost();
         let picture = printed(&cluster, "hist plot run.hlog");

@@ -1,17 +1,13 @@
 //! Overload: what is beyond a server's capacity is refused at once, and nothing else suffers.
-use std::process::Stdio;
 
 use crate::support::load::Load;
-use crate::support::{Cluster, STEADY, UNLIMITED, ordain};
+use crate::support::{Cluster, STEADY, UNLIMITED, ordain, printed};
 
 /// Slows every entry down, so that the servers order only some thousand a second on any machine.
 const SLOW: [&str; 3] = ["engine.test.enabled=true", "engine.test.slow=150us", "ledger.sessions_per_key=64"];
 
 fn load(cluster: &Cluster, args: &[&str]) -> serde_json::Value {
-    let mut load = ordain();
-    load.args(["load", "--json", "--warmup", "500ms", "--config"]).arg(cluster.config()).args(args);
-    let output = load.stderr(Stdio::null()).output().unwrap();
-    serde_json::from_slice(&output.stdout).unwrap()
+    cluster.run(&format!("load --json --warmup 500ms {}", args.join(" "))).json()
 }
 
 fn count(report: &serde_json::Value, field: &str) -> u64 {
@@ -30,7 +26,7 @@ fn ten_times_the_capacity_costs_the_excess_and_the_next_run_is_served() {
     assert_eq!(count(&flood, "unanswered"), 0, "{flood}");
     assert_eq!(count(&flood, "offered"), count(&flood, "ordered") + refused(&flood), "{flood}");
     assert!(refused(&flood) > count(&flood, "ordered") && count(&flood, "ordered") > 0, "{flood}");
-    let trace = cluster.config().with_file_name("trace");
+    let trace = cluster.file("trace");
     Load::endless(&cluster, 200, &trace, &["--clients", "48"]).assert_nothing_lost();
     cluster.signal_together(&[1, 2, 3], "-TERM");
     for id in 1..=3 {
@@ -50,7 +46,6 @@ fn runs_of_order_one_after_the_other_never_use_up_the_sessions() {
         order
             .args(["order", "--participants", "1,2", "--timeout", "60s", "--tx", &tx, "--config"])
             .arg(cluster.config());
-        let output = order.output().unwrap();
-        assert!(output.status.success(), "run {run}: {}", String::from_utf8_lossy(&output.stderr));
+        printed(&mut order);
     }
 }

@@ -9,9 +9,9 @@ use ordain_workload::load::{Files, Generator};
 use serde_json::{Value, json};
 
 use crate::support::data::{registry_at, servers};
-use crate::support::keys;
 use crate::support::load::{Load, assert_all_ordered, command, command_as};
 use crate::support::network::{in_own_network, lose};
+use crate::support::printed;
 use crate::support::releases::{FIRST, THIRD, each_between, only};
 use crate::support::{Cluster, NO_ARCHIVE, Running, STEADY, UNLIMITED, assert_verified, ordain, wait_for, wait_until};
 
@@ -37,14 +37,12 @@ fn run(mut load: Command, flags: &str) -> Run {
 /// The command `load`, run in the directory of the configuration.
 fn load(cluster: &Cluster) -> Command {
     let mut load = command(ordain(), cluster, &[]);
-    load.current_dir(cluster.config().parent().unwrap());
+    load.current_dir(cluster.dir());
     load
 }
 
 fn keygen(cluster: &Cluster, name: &str, grants: &str) {
-    let made =
-        keys::command(cluster, &format!("keygen --config ordain.toml --client {name} {grants} {name}.key")).output();
-    assert!(made.as_ref().unwrap().status.success(), "{made:?}");
+    printed(&mut cluster.command(&format!("keygen --config ordain.toml --client {name} {grants} {name}.key")));
 }
 
 fn ids(report: &Value) -> Vec<NodeId> {
@@ -71,7 +69,7 @@ fn each_workload_completes_all_its_transactions_and_registers_nobody() {
             assert_eq!(summary["incomplete"], json!({}), "{report}");
         }
     }
-    assert_verified(&["subscribers", "calls", "sends"].map(|name| cluster.config().with_file_name(name)));
+    assert_verified(&["subscribers", "calls", "sends"].map(|name| cluster.file(name)));
     assert_eq!(registry_at(&cluster, None).cursors().unwrap(), []);
 }
 
@@ -109,7 +107,7 @@ fn subscribers_acknowledge_for_their_own_participants_only_and_also_for_a_killed
     }
     run(load(&cluster), &format!("{BRIEF} {PATIENT} --workload sends"));
     // Dropping it sends SIGKILL.
-    drop(Load::endless(&cluster, 200, &cluster.config().with_file_name("trace"), &["--workload", "subscribers"]));
+    drop(Load::endless(&cluster, 200, &cluster.file("trace"), &["--workload", "subscribers"]));
 
     let Run { report, .. } = run(load(&cluster), &flags);
     assert_all_ordered(&report);
@@ -127,7 +125,7 @@ fn loads_at_once_count_only_their_own_transactions() {
     let cluster = Cluster::prepare(1, &SETTINGS);
     keygen(&cluster, "apart", &format!("--act {TEST_IDS}"));
     let cluster = cluster.started();
-    let other = Load::endless(&cluster, 200, &cluster.config().with_file_name("trace"), &["--workload", "calls"]);
+    let other = Load::endless(&cluster, 200, &cluster.file("trace"), &["--workload", "calls"]);
     let Run { report: apart, .. } =
         run(command_as(&cluster, "apart", &[]), &format!("{BRIEF} {PATIENT} --workload calls"));
     assert_all_ordered(&apart);
@@ -163,7 +161,7 @@ fn transactions_that_reach_no_subscriber_are_unanswered() {
 #[test]
 fn subscribers_go_on_after_they_have_fallen_behind_retention() {
     let cluster = Cluster::start_with(1, &[&SETTINGS[..], &[NO_ARCHIVE, "ledger.retain_entries=1000"]].concat());
-    let trace = cluster.config().with_file_name("trace");
+    let trace = cluster.file("trace");
     let stalled = Load::endless(&cluster, 100, &trace, &["--workload", "subscribers", "--timeout", "10s"]);
     stalled.signal("-STOP");
     // A load with the same key names the same participants. It outlasts what the server has sent ahead.
@@ -205,7 +203,7 @@ impl Service {
 
     /// Serves a load until that ends.
     fn serve(&mut self, cluster: &Cluster, flags: &str) -> Run {
-        let [stdout, stderr] = ["stdout", "stderr"].map(|name| cluster.config().with_file_name(name));
+        let [stdout, stderr] = ["stdout", "stderr"].map(|name| cluster.file(name));
         let mut command = load(cluster);
         command.args(flags.split(' '));
         command.stdout(fs::File::create(&stdout).unwrap()).stderr(fs::File::create(&stderr).unwrap());
@@ -220,7 +218,7 @@ impl Service {
 }
 
 fn write(cluster: &Cluster, name: impl AsRef<Path>, text: impl AsRef<[u8]>) {
-    let path = cluster.config().parent().unwrap().join(name);
+    let path = cluster.file(name);
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, text).unwrap();
 }
@@ -252,8 +250,8 @@ fn declined_calls_are_in_every_output_and_miss_the_targets_if_they_are_most() {
         let Run { status, report, said } = service.serve(&cluster, &flags);
         assert_eq!((status == Some(0), &report["targets_met"]), (is_met, &json!(is_met)), "{said}");
         assert_eq!((count(&report["ordered"]), count(&report["workload"]["declined"])), (150, declined), "{report}");
-        let page = fs::read_to_string(cluster.config().with_file_name("run.html")).unwrap();
-        let shown = keys::command(&cluster, "hist show run.hlog").output().unwrap();
+        let page = fs::read_to_string(cluster.file("run.html")).unwrap();
+        let shown = cluster.command("hist show run.hlog").output().unwrap();
         for output in [said, report["warnings"].to_string(), page, String::from_utf8(shown.stdout).unwrap()] {
             assert!(
                 output.contains(&format!("declined {declined} of 150 calls (the first with: sold_out)")),
@@ -275,7 +273,7 @@ fn calls_without_a_result_are_in_the_report_the_log_and_the_targets() {
     assert_eq!(report["workload"]["incomplete"], json!({"no_result": 50}));
     assert!(said.contains("50 of 150 requests have a place in the order, but had no result in time"), "{said}");
     assert!(said.contains("--target-p99 was missed"), "{said}");
-    let shown = keys::command(&cluster, "hist show --json run.hlog").output().unwrap();
+    let shown = cluster.command("hist show --json run.hlog").output().unwrap();
     let shown: Value = serde_json::from_slice(&shown.stdout).unwrap();
     assert_eq!(shown["logs"][0]["unanswered"], 50, "{shown}");
 }
@@ -352,9 +350,7 @@ fn flags_and_data_are_checked_before_anything_is_sent() {
         ("--service 7 --data-from wide", "save it as UTF-8"),
         ("--service 7 --data-from long", "line 2 has 1025 bytes"),
     ] {
-        let output = load(&cluster).args(["--rate", "1"]).args(flags.split(' ')).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.code() == Some(2) && said.contains(why), "{flags}: {said}");
+        crate::support::Run::of(load(&cluster).args(["--rate", "1"]).args(flags.split(' '))).expect_err(2, why);
     }
 }
 

@@ -17,7 +17,7 @@ use crate::support::probes::{check, get, metrics_port, wait_check};
 use crate::support::service_manager::Manager;
 use crate::support::status::{of, wait_all_safe, wait_status};
 use crate::support::{
-    Cluster, RawClient, Reply, Running, STEADY, free_ports, keep_checking, keys, ordain, wait_for, wait_until,
+    Cluster, RawClient, Reply, Running, STEADY, free_ports, keep_checking, ordain, wait_for, wait_until,
 };
 use crate::untested::not_tested;
 
@@ -93,7 +93,7 @@ fn a_frozen_disk_is_named_and_holds_up_no_metric_and_no_watchdog() {
     for id in cluster.ids() {
         let dir = disk.1.join(id.to_string());
         fs::create_dir(&dir).unwrap();
-        symlink(dir, cluster.config().with_file_name(format!("state-{id}"))).unwrap();
+        symlink(dir, cluster.file(format!("state-{id}"))).unwrap();
     }
     let (mut manager, supervised) = Manager::new();
     cluster.spawn_by(supervised, 1, &[]);
@@ -177,7 +177,7 @@ fn as_nobody(cluster: &Cluster, unshare: &[&str], first: &str, words: &str) -> (
     let script = format!("{first} && exec setpriv --reuid=65534 --regid=65534 --clear-groups ./ordain status {words}");
     let mut command = Command::new("unshare");
     command.arg("--mount").args(unshare).args(["sh", "-c", &script]);
-    run(command.current_dir(cluster.config().parent().unwrap()))
+    run(command.current_dir(cluster.dir()))
 }
 
 #[ignore = "long"]
@@ -215,7 +215,7 @@ fn a_server_that_proc_hides_is_not_called_dead() {
 #[test]
 fn a_missing_permission_ends_with_77_unless_something_else_tells() {
     let Some(cluster) = public_cluster() else { return };
-    let near = |name: &str| cluster.config().with_file_name(name);
+    let near = |name: &str| cluster.file(name);
     let denied = |words: &str, what: &str| {
         let (code, said) = as_nobody(&cluster, &[], "true", words);
         assert!(code == 77 && said.contains(what), "{words}: {code}: {said}");
@@ -248,7 +248,7 @@ fn two_processes_with_one_id_fail_the_check_while_both_run() {
         second.args(["serve", "--id", "3", "--config"]).arg(cluster.config()).stderr(Stdio::null());
         let moved = [format!("host={host}"), format!("peer_port={port}"), format!("client_port={}", port + 1)];
         let settings = moved.iter().map(|setting| format!("server.3.{setting}"));
-        let state_dir = format!("state_dir={}", cluster.config().with_file_name(host).display());
+        let state_dir = format!("state_dir={}", cluster.file(host).display());
         for setting in settings.chain([LAPTOP.to_owned(), STEADY.to_owned(), state_dir]) {
             second.args(["--set", &setting]);
         }
@@ -299,7 +299,7 @@ fn a_very_weak_server_is_named_and_not_the_network() {
     }
     cluster.spawn(3, &["engine.test.enabled=true", "engine.test.slow=10ms"]);
     wait_check(&cluster, false, 0, &["any one server may be stopped"]);
-    let trace = cluster.config().with_file_name("trace.jsonl");
+    let trace = cluster.file("trace.jsonl");
     let _load = Load::endless(&cluster, 1_000, &trace, &["--timeout", "30s"]);
     wait_check(&cluster, false, 1, &["orders, but server 3 cannot keep up", "fix its host"]);
 }
@@ -347,11 +347,11 @@ fn idle_and_slow_connections_keep_no_scrape_waiting() {
 fn a_silent_server_is_called_stopped_only_while_its_peers_know_that() {
     in_own_network(|network| {
         let mut cluster = Cluster::start_with(3, &[LAPTOP, STEADY]);
-        assert_eq!(run(&mut keys::command(&cluster, "keygen --config ordain.toml --monitor watch watch.key")).0, 0);
+        assert_eq!(run(&mut cluster.command("keygen --config ordain.toml --monitor watch watch.key")).0, 0);
         // With a monitor's key, no stats file is read, as on another host.
         let wait_said = |cluster: &Cluster, words: &str| {
             wait_for(words, || {
-                let (_, text) = run(&mut keys::command(cluster, "status --config ordain.toml --key watch.key"));
+                let (_, text) = run(&mut cluster.command("status --config ordain.toml --key watch.key"));
                 text.contains(words).then_some(text)
             })
         };
@@ -377,6 +377,6 @@ fn a_failed_check_fails_even_if_nobody_reads_its_line() {
     let cluster = Cluster::prepare(1, &[LAPTOP]);
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
-    let status = keys::command(&cluster, "status --config ordain.toml --check").stdout(writer).status().unwrap();
+    let status = cluster.command("status --config ordain.toml --check").stdout(writer).status().unwrap();
     assert_eq!(status.code(), Some(69));
 }

@@ -19,7 +19,7 @@ fn lines_have_their_priority_in_the_journal_and_nowhere_else() {
     cluster.spawn_by(on_journal(), 1, &[]);
     cluster.wait_log(1, "<6> INFO server 1 ready");
     // A file in the way keeps the state from being saved, so the instance is lost.
-    fs::write(cluster.config().with_file_name("state-1/journal"), "").unwrap();
+    fs::write(cluster.file("state-1/journal"), "").unwrap();
     assert_eq!(cluster.terminate(1).code(), Some(69));
     let log = cluster.log(1);
     assert!(log.starts_with("<4>ordain: warning") && log.contains("\n<4> WARN all servers stop"), "{log}");
@@ -46,7 +46,7 @@ fn memory_that_others_use_ends_with_69_and_memory_that_the_host_lacks_with_2() {
         return not_tested("no mount namespace can be made (run as root)");
     }
     let mut cluster = Cluster::prepare(1, &[]);
-    let meminfo = cluster.config().with_file_name("meminfo");
+    let meminfo = cluster.file("meminfo");
     for (total_kib, status) in [(64 << 20, 69), (2_000, 2)] {
         fs::write(&meminfo, format!("MemTotal: {total_kib} kB\nMemAvailable: 1000 kB\n")).unwrap();
         let mut command = Command::new("unshare");

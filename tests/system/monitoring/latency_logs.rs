@@ -37,11 +37,8 @@ fn python() -> Option<String> {
 
 /// `ordain load` of a cluster, in its directory.
 fn load(cluster: &Cluster, args: &[&str]) -> Command {
-    let mut command = ordain();
-    command
-        .current_dir(cluster.config().parent().unwrap())
-        .args(["load", "--config", "ordain.toml", "--json"])
-        .args(args);
+    let mut command = cluster.command("load --config ordain.toml --json");
+    command.args(args);
     command
 }
 
@@ -71,7 +68,7 @@ fn shown(path: &Path) -> BTreeMap<String, (u64, u64, f64)> {
 fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
     // A stall of the host must lose no request, or the comparison would fail.
     let cluster = Cluster::start_with(1, &[UNLIMITED]);
-    let dir = cluster.config().parent().unwrap().to_owned();
+    let dir = cluster.dir();
     let flags = ["--rate", "500", "--warmup", "100ms", "--timeout", "60s", "--duration"];
     let run = |more: &[&str]| done(load(&cluster, &[&flags[..], more].concat()));
     let report: Value =
@@ -131,7 +128,7 @@ fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
 #[test]
 fn a_killed_server_is_named_in_the_plot_once() {
     let mut cluster = Cluster::start_with(3, &[STEADY]);
-    let dir = cluster.config().parent().unwrap().to_owned();
+    let dir = cluster.dir();
     let has = |log: &str, words: &str| fs::read_to_string(dir.join(log)).unwrap_or_default().contains(words);
     let load = Load::endless_by(load(&cluster, &["--hist", "run.hlog"]), 200, &dir.join("trace"));
     cluster.kill(3);
@@ -151,7 +148,7 @@ fn a_killed_server_is_named_in_the_plot_once() {
 #[test]
 fn what_a_killed_load_had_measured_is_there() {
     let cluster = Cluster::start_with(1, &[UNLIMITED]);
-    let dir = cluster.config().parent().unwrap().to_owned();
+    let dir = cluster.dir();
     let files = ["--hist", "k.hlog", "--trace", "k.trace"];
     let mut command = load(
         &cluster,
@@ -185,7 +182,7 @@ fn with_file_size_limit(command: &Command, blocks: u32) -> Output {
 #[test]
 fn a_full_disk_spoils_only_what_is_written_to_it() {
     let cluster = Cluster::start_with(1, &[UNLIMITED]);
-    let dir = cluster.config().parent().unwrap().to_owned();
+    let dir = cluster.dir();
     let flags = ["--rate", "1000", "--warmup", "0s", "--duration", "1500ms", "--trace", "f.trace"];
     let output = with_file_size_limit(&load(&cluster, &flags), 64);
     let json = String::from_utf8_lossy(&output.stdout);
@@ -207,7 +204,7 @@ fn a_full_disk_spoils_only_what_is_written_to_it() {
 #[test]
 fn a_load_replaces_only_files_of_its_own_kind_and_only_when_it_runs() {
     let cluster = Cluster::start_with(1, &[]);
-    let dir = cluster.config().parent().unwrap().to_owned();
+    let dir = cluster.dir();
     let flags = ["--rate", "100", "--warmup", "0s", "--duration", "100ms"];
     let run = |more: &[&str]| load(&cluster, &[&flags[..], more].concat()).output().unwrap();
     let key = fs::read(dir.join("cluster.key")).unwrap();

@@ -3,7 +3,7 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
-use crate::support::status::{file, fresh, objects, of, status, text, wait_status};
+use crate::support::status::{fresh, objects, of, status, text, wait_status};
 use crate::support::{Cluster, RawClient, STEADY, TRUSTING, ordain, wait_for, wait_until};
 
 /// The fields that scripts rely on.
@@ -230,7 +230,7 @@ fn a_restart_replaces_the_file_and_is_a_distinct_error() {
 #[test]
 fn what_cannot_be_read_is_reported_and_the_rest_is_shown() {
     let cluster = Cluster::start(1);
-    let good = file(&cluster, 1);
+    let good = cluster.stats(1);
     let cut = good.with_file_name("cut");
     let foreign = good.with_file_name("foreign");
     std::fs::write(&cut, &std::fs::read(&good).unwrap()[..5_000]).unwrap();

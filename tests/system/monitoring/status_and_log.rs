@@ -111,7 +111,7 @@ fn a_lost_instance_is_reported_once_and_nothing_is_promised_after_it() {
 #[test]
 fn a_wrong_key_is_suggested_when_no_server_answers() {
     let cluster = Cluster::start_with(1, &["ledger.profile=laptop"]);
-    let other = cluster.config().with_file_name("other.key");
+    let other = cluster.file("other.key");
     fs::write(&other, "5".repeat(64)).unwrap();
     fs::set_permissions(&other, fs::Permissions::from_mode(0o600)).unwrap();
     let key = format!("key={}", other.display());
@@ -130,7 +130,7 @@ fn a_wrong_key_is_suggested_when_no_server_answers() {
 #[test]
 fn a_live_view_ends_when_its_terminal_has_gone() {
     let cluster = Cluster::start_with(1, &["ledger.profile=laptop"]);
-    let near = |name: &str| cluster.config().with_file_name(name);
+    let near = |name: &str| cluster.file(name);
     let top = format!("{} top --config {}", env!("CARGO_BIN_EXE_ordain"), cluster.config().display());
     // The shell outlives its terminal if it ignores the signal, and keeps the exit status.
     for (at, words) in ["exec ", "trap '' HUP; "].into_iter().enumerate() {

@@ -1,7 +1,7 @@
 //! Hosts that come back with another address, and names that do not resolve.
 use crate::support::load::Load;
 use crate::support::status::{wait_all_safe, wait_status};
-use crate::support::{Cluster, RawClient, Reply, assert_verified, ordain};
+use crate::support::{Cluster, RawClient, Reply, assert_verified};
 
 /// A host dies under load and is replaced at an address that the others' configuration does not have. They accept it
 /// because its datagrams verify. Nothing is lost, and it is a member again.
@@ -28,8 +28,7 @@ fn host_is_replaced_by_one_with_another_address_under_load() {
 fn name_without_an_address_costs_only_its_own_server() {
     let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop", "server.3.host=no-such-host.invalid"]);
     for id in [1, 2] {
-        let vacant = ["new-instance", "--id", &id.to_string(), "--vacant", "3", "--config"];
-        assert!(ordain().args(vacant).arg(cluster.config()).output().unwrap().status.success());
+        cluster.run(&format!("new-instance --id {id} --vacant 3")).printed();
         cluster.spawn(id, &[]);
     }
     for id in [1, 2] {
@@ -38,9 +37,6 @@ fn name_without_an_address_costs_only_its_own_server() {
     }
     let mut client = RawClient::connect(&cluster, "local", cluster.client_address(2));
     assert!(matches!(client.order(cluster.client_address(2), 1, 1, &[9], 0), Reply::Ordered { .. }));
-    let order = ["order", "--participants", "1-3", "--set", "server.3.host=no-such-host.invalid", "--config"];
-    let output = ordain().args(order).arg(cluster.config()).output().unwrap();
-    let reported = String::from_utf8(output.stderr).unwrap();
-    assert_eq!(output.status.code(), Some(0), "{reported}");
-    assert!(reported.contains("server 3: its name no-such-host.invalid has no address here"), "{reported}");
+    let order = cluster.run("order --participants 1-3 --set server.3.host=no-such-host.invalid");
+    order.expect_err(0, "server 3: its name no-such-host.invalid has no address here");
 }

@@ -25,7 +25,7 @@ fn load_kill_cut_and_rejoin_keep_the_order() {
     in_own_network(|links| {
         let mut cluster = Cluster::prepare(3, &SETTINGS).on_af_xdp().started();
         assert!(of(&cluster, 1)["engine"].as_str().unwrap().starts_with("af_xdp copy on eth0"));
-        let trace = cluster.config().with_file_name("trace");
+        let trace = cluster.file("trace");
         let load = [Load::endless(&cluster, 2_000, &trace, &[])];
         assert_served(&load);
         cluster.kill(1);
@@ -45,7 +45,7 @@ fn load_kill_cut_and_rejoin_keep_the_order() {
         for id in cluster.ids() {
             assert!(has_program(&cluster, id) && bypassed(&cluster, id).iter().all(|count| *count > 100));
         }
-        let details = ordain().arg("status").arg(crate::support::status::file(&cluster, 1)).output().unwrap();
+        let details = ordain().arg("status").arg(cluster.stats(1)).output().unwrap();
         assert!(String::from_utf8_lossy(&details.stdout).contains("\n  bypassed   "));
         let [load] = load;
         load.assert_nothing_lost();
@@ -56,8 +56,8 @@ fn load_kill_cut_and_rejoin_keep_the_order() {
 /// The program as an ordinary user with these capabilities. The build directory may be closed to that user.
 fn as_user(cluster: &Cluster, capabilities: &str) -> Command {
     const NOBODY: u32 = 65_534;
-    let dir = cluster.config().with_file_name("");
-    let program = cluster.config().with_file_name("ordain");
+    let dir = cluster.dir();
+    let program = cluster.file("ordain");
     if !program.exists() {
         assert!(Command::new("cp").arg(ordain().get_program()).arg(&program).status().unwrap().success());
     }

@@ -4,7 +4,7 @@ use ordain::types::Span;
 use crate::support::load::Load;
 use crate::support::network::on_wan;
 use crate::support::status::{fresh, metric, wait_status};
-use crate::support::{Cluster, STEADY, ordain, wait_until};
+use crate::support::{Cluster, STEADY, wait_until};
 use crate::wan::{CLIENTS, Wan};
 
 const RECORDS: u64 = 50_000;
@@ -42,13 +42,7 @@ fn a_server_rejoins_under_load_over_a_long_link_that_loses_a_tenth() {
 fn readers_get_the_same_records_over_a_long_link_that_loses_a_tenth() {
     on_wan(|wan| {
         let cluster = filled(wan);
-        let read = |what: &str| {
-            let mut query = ordain();
-            query.arg("query").args(what.split(' ')).args(["--server", "1", "--config"]).arg(cluster.config());
-            let output = query.output().unwrap();
-            assert!(output.status.success(), "{what}: {}", String::from_utf8_lossy(&output.stderr));
-            String::from_utf8(output.stdout).unwrap()
-        };
+        let read = |what: &str| cluster.run(&format!("query {what} --server 1")).printed();
         let ways = ["stream --limit 50000", "stream --follow --limit 50000", "participant 1 --limit 10000"];
         let expected = ways.map(read);
         assert_eq!(expected.each_ref().map(|text| text.lines().count()), [50_000, 50_000, 10_000]);

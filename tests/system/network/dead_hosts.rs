@@ -29,7 +29,7 @@ impl Sender {
     fn new(lan: &Lan) -> Self {
         let timeout = Span::secs(TIMEOUT.as_secs());
         let options = Options { timeout, insist: true, in_flight_max: BURST, ..Options::default() };
-        Self { client: Client::connect(lan.servers(), options).unwrap(), submitted: 0 }
+        Self { client: Client::connect(lan.cluster.addresses(), options).unwrap(), submitted: 0 }
     }
 
     /// Has a burst of long transactions ordered.
@@ -138,7 +138,7 @@ fn clients_are_answered(settings: &[&str]) {
     in_own_network(|_| {
         let lan = Lan::start(1, Addressing::Ipv4, &[settings, &[SMALL, UNLIMITED]].concat());
         let mut sender = Sender::new(&lan);
-        let connector = Connector::from(lan.servers());
+        let connector = Connector::from(lan.cluster.addresses());
         let hosts: Vec<_> = (11..=16).map(Lan::add_host).collect();
         let subscribe = || connector.subscribe(Some(PARTICIPANT), Bookmark::START).unwrap();
         let mut subscribers: Vec<_> = hosts.iter().map(|host| host.within(subscribe)).collect();
@@ -213,7 +213,8 @@ fn a_client_and_a_subscriber_with_full_buffers_reach_a_live_server() {
             sender.burst();
             assert_eq!(sender.client.counters().send_failed, 0);
 
-            let mut subscriber = Connector::from(lan.servers()).subscribe(Some(PARTICIPANT), Bookmark::START).unwrap();
+            let mut subscriber =
+                Connector::from(lan.cluster.addresses()).subscribe(Some(PARTICIPANT), Bookmark::START).unwrap();
             fill(subscriber.as_fd(), addressing);
             wait_until("a transaction", || !subscriber.next_batch(BURST, Span::millis(10)).unwrap().is_empty());
         });

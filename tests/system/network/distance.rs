@@ -4,12 +4,9 @@ use ordain::types::{Refusal, Span};
 use crate::support::load::Load;
 use crate::support::network::{in_own_network, lose, on_wan};
 use crate::support::status::of;
+use crate::support::status::wait_all_safe;
 use crate::support::{Cluster, RawClient, Reply, assert_verified, ordain, wait_for, wait_until};
 use crate::wan::CLIENTS;
-
-fn wait_until_whole(cluster: &Cluster) {
-    wait_until("all to be members", || cluster.ids().all(|id| of(cluster, id)["safe_to_stop"] == true));
-}
 
 /// Under load, the reference of cluster time is killed and rejoins. Then another server leaves cleanly.
 fn survives_at(round_trip_ms: u64) {
@@ -30,7 +27,7 @@ fn survives_at(round_trip_ms: u64) {
         orders_on(&cluster);
         cluster.spawn(1, &[]);
         cluster.wait_log(1, "server 1 ready");
-        wait_until_whole(&cluster);
+        wait_all_safe(&cluster);
         assert_eq!(cluster.terminate(2).code(), Some(0), "{}", cluster.log(2));
         cluster.wait_log(3, "server 2 has left gracefully");
         orders_on(&cluster);
@@ -76,9 +73,7 @@ fn without_the_clocks_datagrams_a_cluster_orders_all_the_same() {
         let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);
         let ports = [1, 2, 3].map(|id| cluster.peer_address(id).port().to_string()).join(", ");
         lose(&format!("udp dport {{ {ports} }} udp sport != {{ {ports} }}"));
-        for id in cluster.ids() {
-            cluster.spawn(id, &[]);
-        }
+        cluster.spawn_all();
         let mut client = RawClient::connect(&cluster, "local", cluster.client_address(3));
         for id in cluster.ids() {
             cluster.wait_log(id, "ready: instance");

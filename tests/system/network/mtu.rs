@@ -9,11 +9,11 @@ use crate::support::routed::{CLIENT, HOSTS, Routed, on_routed, router};
 use crate::support::{Cluster, ordain, tx_id, wait_for, wait_until};
 
 fn ipv4(n: u8) -> String {
-    format!("10.7.{n}.2")
+    format!("10.8.{n}.2")
 }
 
 fn ipv6(n: u8) -> String {
-    format!("fd07:{n}::2")
+    format!("fd08:{n}::2")
 }
 
 fn set_mtu(net: &Routed, hosts: &[u8], mtu: usize) {
@@ -27,7 +27,7 @@ fn set_mtu(net: &Routed, hosts: &[u8], mtu: usize) {
 fn lower_router_mtu() {
     for n in HOSTS {
         router(&format!(
-            "ip route add 10.7.{n}.2 dev v{n} mtu lock 1300; ip route add fd07:{n}::2 dev v{n} mtu lock 1300"
+            "ip route add 10.8.{n}.2 dev v{n} mtu lock 1300; ip route add fd08:{n}::2 dev v{n} mtu lock 1300"
         ));
     }
 }

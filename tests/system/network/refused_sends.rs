@@ -23,14 +23,14 @@ fn firewall(matching: &str) -> String {
 fn printed_elsewhere(lan: &Lan, args: &str) -> String {
     let dir = tempfile::tempdir().unwrap();
     for name in ["ordain.toml", "cluster.key"] {
-        std::fs::copy(lan.cluster.config().with_file_name(name), dir.path().join(name)).unwrap();
+        std::fs::copy(lan.cluster.file(name), dir.path().join(name)).unwrap();
     }
     let output = ordain().args(args.split(' ')).arg("--config").arg(dir.path().join("ordain.toml")).output().unwrap();
     text(&[output.stdout, output.stderr].concat())
 }
 
 fn local_status(lan: &Lan) -> String {
-    text(&ordain().args(["status", "--config"]).arg(lan.cluster.config()).output().unwrap().stdout)
+    lan.cluster.run("status").out
 }
 
 /// The script `fault` on the host of server 1 is reported in these words, once, until `repair` has run.
@@ -121,7 +121,8 @@ fn clients_name_the_firewall_of_their_own_host() {
         }
 
         let (tell, warnings) = mpsc::channel();
-        let connector = Connector::from(lan.servers()).on_warning(move |text| drop(tell.send(text.to_owned())));
+        let connector =
+            Connector::from(lan.cluster.addresses()).on_warning(move |text| drop(tell.send(text.to_owned())));
         let mut client =
             connector.client(Options { timeout: Span::secs(TIMEOUT.as_secs()), ..Options::default() }).unwrap();
         wait_until("several refusals", || {

@@ -7,7 +7,7 @@ use ordain::wire::client::ToClient;
 use ordain::wire::stop::Stop;
 
 use crate::support::status::{is_safe, of, text, wait_status};
-use crate::support::{Cluster, RawClient, Reply, ordain, wait_for, wait_until};
+use crate::support::{Cluster, RawClient, Reply, Run, ordain, printed, wait_for, wait_until};
 
 /// All servers stop together and cleanly; the command warns of the consequences before and after.
 #[test]
@@ -15,22 +15,15 @@ fn one_command_stops_all_servers_and_says_that_the_order_is_kept() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
     assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
-    let output = ordain().args(["stop", "--all", "--config"]).arg(cluster.config()).output().unwrap();
-    let out = String::from_utf8(output.stdout).unwrap();
-    let reported = String::from_utf8(output.stderr).unwrap();
-    assert_eq!((output.status.code(), out.lines().count()), (Some(0), 3), "{out}{reported}");
+    let Run { status, out, err: reported, .. } = cluster.run("stop --all");
+    assert_eq!((status, out.lines().count()), (Some(0), 3), "{out}{reported}");
     assert!(reported.contains("the order is kept") && !reported.contains("older version"), "{reported}");
-    for id in 1..=3 {
-        assert_eq!(cluster.ended(id).code(), Some(0), "{}", cluster.log(id));
-    }
+    cluster.assert_all_end();
     assert!((1..=3).any(|id| cluster.log(id).contains("the order pauses")), "{}", cluster.log(1));
     // The command that it printed at last makes a new start possible.
     let command = reported.split_once("on its host: ordain ").expect("a command").1.trim().replace("--id N", "--id 1");
-    let output = ordain().args(command.split(' ')).output().unwrap();
-    assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
-    let again = ordain().args(["stop", "--all", "--config"]).arg(cluster.config()).output().unwrap();
-    let reported = String::from_utf8(again.stderr).unwrap();
-    assert_eq!(again.status.code(), Some(69), "{reported}");
+    printed(ordain().args(command.split(' ')));
+    let reported = cluster.run("stop --all").expect_err(69, "");
     assert!(
         reported.contains("nothing was stopped")
             && reported.contains("server 3")
@@ -44,24 +37,16 @@ fn the_stop_fails_if_a_majority_could_not_save_its_state() {
     let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     wait_until("all to be members", || is_safe(&cluster));
     for id in [1, 2] {
-        fs::write(cluster.config().with_file_name(format!("state-{id}/journal")), "in the way").unwrap();
+        fs::write(cluster.file(format!("state-{id}/journal")), "in the way").unwrap();
     }
-    let output = ordain().args(["stop", "--all", "--config"]).arg(cluster.config()).output().unwrap();
-    let reported = String::from_utf8(output.stderr).unwrap();
-    assert!(
-        output.status.code() == Some(1) && reported.contains("the state of servers 1, 2 was not saved"),
-        "{reported}"
-    );
+    cluster.run("stop --all").expect_err(1, "the state of servers 1, 2 was not saved");
 }
 
 #[test]
 fn nothing_is_stopped_while_a_running_server_cannot_be_reached() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     wait_until("all to be members", || is_safe(&cluster));
-    let stale = ["stop", "--all", "--set", "server.3.host=127.0.0.19", "--config"];
-    let output = ordain().args(stale).arg(cluster.config()).output().unwrap();
-    let reported = String::from_utf8(output.stderr).unwrap();
-    assert!(output.status.code() == Some(69) && reported.contains("nothing was stopped: server 3"), "{reported}");
+    cluster.run("stop --all --set server.3.host=127.0.0.19").expect_err(69, "nothing was stopped: server 3");
     assert!((1..=3).all(|id| !cluster.has_ended(id)));
 }
 
@@ -107,7 +92,7 @@ fn new_instance_moves_the_state_of_a_stop_aside() {
     for (setting, state) in [("journal.on=false", "off"), ("journal.on=true", "synced")] {
         let mut cluster = Cluster::start_with(1, &["ledger.profile=laptop", setting]);
         let config = cluster.config().to_owned();
-        let dir = cluster.config().with_file_name("state-1");
+        let dir = cluster.file("state-1");
         let run = |words: &str| {
             let output = ordain().args(words.split(' ')).arg("--config").arg(&config).output().unwrap();
             (output.status.code().unwrap(), text(&output.stdout) + &text(&output.stderr))

@@ -4,23 +4,18 @@ use std::net::UdpSocket;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-use ordain_server::config::template;
-
 use crate::support::disk::with_disks;
 use crate::support::network::{in_own_network, run};
 use crate::support::outage::{SMALL, journal_dir, prepare_durable, start_durable, wait_all_durable};
-use crate::support::status::{metric, text};
-use crate::support::{Cluster, ordain, wait_until};
+use crate::support::status::metric;
+use crate::support::{Cluster, Run, ordain, wait_until, write_config};
 
 /// Checks with more settings, separated by spaces, and returns what is on stderr.
 #[track_caller]
 fn expect(cluster: &Cluster, setting: &str, code: i32, words: &str) -> String {
     let settings =
         SMALL.into_iter().chain(["journal.on=true"]).chain(setting.split(' ')).flat_map(|setting| ["--set", setting]);
-    let output = ordain().args(["config", "check"]).arg(cluster.config()).args(settings).output().unwrap();
-    let said = text(&output.stderr);
-    assert!(output.status.code() == Some(code) && said.contains(words), "{setting}: {}: {said}", output.status);
-    said
+    Run::of(ordain().args(["config", "check"]).arg(cluster.config()).args(settings)).expect_err(code, words)
 }
 
 const SAME: &str = "journal.on=true";
@@ -52,10 +47,8 @@ fn what_a_running_server_holds_counts_as_free_and_the_rest_is_checked() {
 fn too_little_memory_is_found() {
     let cluster = Cluster::prepare(1, &[]);
     let script = r#"ulimit -v 2000000; exec "$0" config check "$1" --set ledger.retain_parts=1073741824"#;
-    let output =
-        Command::new("sh").args(["-c", script]).arg(ordain().get_program()).arg(cluster.config()).output().unwrap();
-    let said = text(&output.stderr);
-    assert!(output.status.code() == Some(2) && said.contains("ledger.retain_parts alone asks for"), "{said}");
+    let check = Run::of(Command::new("sh").args(["-c", script]).arg(ordain().get_program()).arg(cluster.config()));
+    check.expect_err(2, "ledger.retain_parts alone asks for");
 }
 
 #[test]
@@ -74,8 +67,8 @@ fn the_files_of_another_server_are_found() {
 fn root_checks_the_permissions_of_the_servers_user() {
     with_disks(|disks| {
         let mut cluster = prepare_durable(1, &[]);
-        let home = cluster.config().with_file_name("");
-        let new = cluster.config().with_file_name("new");
+        let home = cluster.dir();
+        let new = cluster.file("new");
         // The build's directory may be closed to other users.
         // Another process copies, because a file cannot be executed while a fork of this one has it open for writing.
         run("cp", &[env!("CARGO_BIN_EXE_ordain"), home.join("ordain").to_str().unwrap()]).unwrap();
@@ -99,16 +92,12 @@ fn root_checks_the_permissions_of_the_servers_user() {
 /// Checks the cluster's file as it is.
 #[track_caller]
 fn expect_of_file(cluster: &Cluster, more: &[&str], code: i32, words: &str) {
-    let output = ordain().args(["config", "check"]).arg(cluster.config()).args(more).output().unwrap();
-    let said = text(&output.stderr);
-    assert!(output.status.code() == Some(code) && said.contains(words), "{}: {said}", output.status);
+    Run::of(ordain().args(["config", "check"]).arg(cluster.config()).args(more)).expect_err(code, words);
 }
 
 /// Rewrites the file with so many servers, at the cluster's ports and those that follow.
-fn list_servers(cluster: &Cluster, count: usize, settings: &[&str]) {
-    let entries = template::entries(&vec!["127.0.0.1".to_owned(); count], cluster.peer_address(1).port()).unwrap();
-    let settings: Vec<_> = settings.iter().map(|setting| setting.split_once('=').unwrap()).collect();
-    fs::write(cluster.config(), template::render(&entries, &settings)).unwrap();
+fn list_servers(cluster: &Cluster, count: u8, settings: &[&str]) {
+    write_config(&cluster.config(), count, cluster.first_port(), settings);
 }
 
 #[test]

@@ -4,8 +4,8 @@ use std::process::Stdio;
 
 use crate::support::probes::{get, metrics_port};
 use crate::support::routed::on_routed;
-use crate::support::status::{text, wait_status};
-use crate::support::{Cluster, Running, ordain, wait_for, wait_until};
+use crate::support::status::wait_status;
+use crate::support::{Cluster, Run, Running, ordain, wait_for, wait_until};
 
 #[ignore = "long"]
 #[test]
@@ -43,17 +43,15 @@ fn a_late_name_is_waited_for_and_the_host_of_another_server_is_named() {
             command.args(["serve", "--config"]).arg(cluster.config()).args(more);
             net.on(2, command.args(cluster.ids().map(|id| format!("--set=server.{id}.host={}", host(id)))))
         };
-        let wrong = serve(|id| format!("10.7.{id}.2"), &["--id=1"]).output().unwrap();
-        let reported = text(&wrong.stderr);
-        assert!(wrong.status.code() == Some(2) && reported.contains("this is the host of server 2"), "{reported}");
+        Run::of(&mut serve(|id| format!("10.8.{id}.2"), &["--id=1"])).expect_err(2, "this is the host of server 2");
 
-        let log = cluster.config().with_file_name("log");
+        let log = cluster.file("log");
         let says = |words: &str| wait_until(words, || fs::read_to_string(&log).unwrap().contains(words));
         let mut late = serve(|id| format!("ord-{id}"), &[]);
         let _server = Running(late.stdout(Stdio::null()).stderr(fs::File::create(&log).unwrap()).spawn().unwrap());
         says("waiting for it");
-        net.name(2, |id| format!("10.7.{id}.2"));
-        says("udp 10.7.2.2:");
+        net.name(2, |id| format!("10.8.{id}.2"));
+        says("udp 10.8.2.2:");
     });
 }
 
@@ -79,9 +77,7 @@ fn the_environment_overrides_the_file_and_flags_override_both() {
     ] {
         let mut show = ordain();
         show.args(["config", "show", "--set", "wire.payload=1400"]).arg(cluster.config()).env(name, value);
-        let output = show.output().unwrap();
-        let reported = text(&output.stdout) + &text(&output.stderr);
-        assert!(output.status.code() == Some(code) && reported.contains(words), "{name}: {reported}");
+        Run::of(&mut show).expect(code, words);
     }
 }
 
@@ -89,13 +85,12 @@ fn the_environment_overrides_the_file_and_flags_override_both() {
 fn a_key_step_takes_the_status_from_a_pipe_where_no_server_can_be_reached() {
     let cluster = Cluster::start(3);
     let step = |words: &str, status: &[u8], code, said: &str| {
-        let file = cluster.config().with_file_name("status");
+        let file = cluster.file("status");
         fs::write(&file, status).unwrap();
         let mut step = ordain();
         step.args(words.split(' ')).arg("--config").arg(cluster.config()).arg("--set=state_dir=elsewhere-{id}");
         step.args(cluster.ids().map(|id| format!("--set=server.{id}.host=127.0.9.{id}")));
-        let output = step.stdin(fs::File::open(file).unwrap()).output().unwrap();
-        assert!(output.status.code() == Some(code) && text(&output.stderr).contains(said), "{words}: {output:?}");
+        Run::of(step.stdin(fs::File::open(file).unwrap())).expect_err(code, said);
     };
     let status = || ordain().args(["status", "--json", "--config"]).arg(cluster.config()).output().unwrap().stdout;
     let roll_out = |field: &str| {

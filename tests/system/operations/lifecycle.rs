@@ -329,9 +329,7 @@ fn servers_wait_for_each_other_and_name_who_is_missing() {
     let said = client.order(cluster.client_address(1), 1, 1, &[9], 0);
     assert_eq!(said, Reply::Refused { why: Refusal::NotMember, is_final: false, detail: 0 });
     cluster.spawn(2, &[]);
-    for id in 1..=3 {
-        cluster.wait_log(id, "ready: instance");
-    }
+    cluster.wait_ready();
 }
 
 #[ignore = "long"]

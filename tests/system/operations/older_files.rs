@@ -25,9 +25,7 @@ fn journals_and_saved_states_open_with_their_data_and_backlogs_in_both_direction
                 for id in 2..=3 {
                     cluster.spawn_by(program(), id, &[]);
                 }
-                for id in cluster.ids() {
-                    cluster.wait_log(id, "ready: instance");
-                }
+                cluster.wait_ready();
                 wait_until("all to be members", || is_safe(&cluster));
                 wait_archives(&cluster);
                 for id in cluster.ids() {
@@ -47,9 +45,7 @@ fn journals_and_saved_states_open_with_their_data_and_backlogs_in_both_direction
                     cluster.kill_all();
                 } else {
                     cluster.signal_together(&[1, 2, 3], "-TERM");
-                    for id in cluster.ids() {
-                        assert!(cluster.ended(id).success());
-                    }
+                    cluster.assert_all_end();
                 }
             }
         };

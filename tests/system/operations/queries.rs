@@ -12,8 +12,9 @@ use ordain::wire::client::ToClient;
 use ordain::wire::records::{Follow, Lookup, Page, Query};
 use serde_json::Value;
 
+use crate::support::status::text;
 use crate::support::{
-    Cluster, NO_ARCHIVE, RawClient, Reply, STEADY, TIMEOUT, UNLIMITED, ordain, tx_id, wait_for, wait_until,
+    Cluster, NO_ARCHIVE, RawClient, Reply, STEADY, TIMEOUT, UNLIMITED, ordain, signal, tx_id, wait_for, wait_until,
 };
 
 /// Order number and parts of a record.
@@ -248,10 +249,6 @@ fn query(cluster: &Cluster, args: &[&str]) -> Output {
     ordain().arg("query").args(args).arg("--config").arg(cluster.config()).output().unwrap()
 }
 
-fn text(bytes: &[u8]) -> String {
-    String::from_utf8(bytes.to_vec()).unwrap()
-}
-
 /// What it printed, one object a line.
 fn lines(output: &Output) -> Vec<Value> {
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
@@ -279,10 +276,6 @@ fn following(cluster: &Cluster, out: &Path, args: &[&str]) -> Child {
     let stdout = std::fs::File::create(out).unwrap();
     let stderr = std::fs::File::create(out.with_extension("err")).unwrap();
     command.stdin(Stdio::null()).stdout(stdout).stderr(stderr).spawn().unwrap()
-}
-
-fn signal(child: &Child, signal: &str) {
-    assert!(std::process::Command::new("kill").args([signal, &child.id().to_string()]).status().unwrap().success());
 }
 
 /// A load of 3,000 a second, of which only a full server refuses anything: what was ordered, by order number.
@@ -334,7 +327,7 @@ fn commands_agree_with_a_loads_trace_at_every_server() {
         std::fs::read(&followed).unwrap().split(|byte| *byte == b'\n').count() as u64 > last
     });
     assert_eq!(objects(&std::fs::read(&followed).unwrap()), all);
-    signal(&subscriber, "-INT");
+    signal("-INT", [subscriber.id()]);
     assert_eq!(wait_for("the subscriber to end", || subscriber.try_wait().unwrap()).code(), Some(0));
     for server in ["1", "2", "3"] {
         let stream = wait_for("the order to be delivered", || {
@@ -409,13 +402,13 @@ fn a_reader_that_was_stopped_for_longer_than_its_timeout_retries() {
     command.args(["query", "stream", "--timeout", "1s", "--config"]).arg(cluster.config());
     let asker = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     silent.recv(&mut [0; 2_000]).unwrap();
-    signal(&asker, "-STOP");
+    signal("-STOP", [asker.id()]);
     let stopped = clock::monotonic();
     drop(silent);
     cluster.spawn(1, &[]);
     cluster.wait_log(1, "ready: instance");
     wait_until("its timeout to pass", || clock::monotonic().since(stopped) > Span::millis(1_500));
-    signal(&asker, "-CONT");
+    signal("-CONT", [asker.id()]);
     let output = asker.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(0), "{}", text(&output.stderr));
 }
@@ -432,7 +425,7 @@ fn retention_and_silence_end_a_subscription_with_a_reason() {
     let all: Vec<Value> = load(&cluster, &dir.path().join("a"), "200ms").iter().map(reported).collect();
     let has = |count: usize| std::fs::read(&out).unwrap().split(|byte| *byte == b'\n').count() > count;
     wait_until("the subscriber to be up to date", || has(all.len()));
-    signal(&behind, "-STOP");
+    signal("-STOP", [behind.id()]);
     let more = load(&cluster, &dir.path().join("b"), "3s");
     let metric = |name: &str| {
         let status = ordain().args(["status", "--json", "--config"]).arg(cluster.config()).output().unwrap();
@@ -442,7 +435,7 @@ fn retention_and_silence_end_a_subscription_with_a_reason() {
     wait_until("the silent subscriber to be dropped", || {
         metric("follower_silent").as_u64() >= Some(1) && metric("followers") == 0
     });
-    signal(&behind, "-CONT");
+    signal("-CONT", [behind.id()]);
     assert_eq!(wait_for("the subscriber to end", || behind.try_wait().unwrap()).code(), Some(1));
     let last = more.last().unwrap().order.get();
     let oldest = last - 999;

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use crate::support::data::{assert_holds, connect, send};
 use crate::support::seccomp::{refuse_direct_writes, refusing};
-use crate::support::{Cluster, ordain};
+use crate::support::{Cluster, ordain, printed};
 use crate::untested::not_tested;
 
 #[test]
@@ -32,8 +32,7 @@ fn what_a_sandbox_refuses_is_done_without_and_logged_once() {
         cluster.wait_log(1, words);
         let mut order = refusing(call, errno);
         order.args(["order", "--participants", "4200000001", "--timeout", "60s", "--config"]).arg(cluster.config());
-        let ordered = order.output().unwrap();
-        assert!(ordered.status.success(), "{words}: {ordered:?}");
+        printed(&mut order);
         assert_eq!(cluster.log(1).matches(words).count(), 1, "{}", cluster.log(1));
     }
 }

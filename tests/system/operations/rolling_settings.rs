@@ -27,8 +27,7 @@ fn values(cluster: &Cluster, key: &str) -> Vec<(u64, u64)> {
 }
 
 fn restart_with(cluster: &mut Cluster, id: u8, settings: &[&str]) {
-    assert!(cluster.terminate(id).success(), "server {id} did not stop gracefully:\n{}", cluster.log(id));
-    cluster.spawn(id, settings);
+    cluster.restart_by(ordain(), id, settings);
     let is_safe = |report: &serde_json::Value| report["safe_to_stop"] == true;
     wait_until(&format!("all to be members with {settings:?} at {id}"), || all_say(cluster, is_safe));
 }
@@ -43,7 +42,7 @@ fn settings_are_changed_server_by_server_under_load() {
     let new = 2 * before;
     let changed = [format!("{KEY}={new}"), "wire.payload=1200".to_owned(), "ledger.retain_entries=5000".to_owned()];
     let changed = changed.each_ref().map(String::as_str);
-    let trace = cluster.config().with_file_name("trace");
+    let trace = cluster.file("trace");
     let client = Load::endless(&cluster, 500, &trace, &["--participants", "1..30"]);
     let restart_under_load = |cluster: &mut Cluster, id: u8, settings: &[&str]| {
         restart_with(cluster, id, settings);

@@ -9,7 +9,7 @@ use crate::support::load::{self, Load, replace_under};
 use crate::support::outage::{JOURNAL, SMALL, wait_all_durable};
 use crate::support::probes::wait_check;
 use crate::support::releases::{FIRST, FOURTH, THIRD, each_since, only};
-use crate::support::status::{is_safe, metric, wait_archives, wait_status};
+use crate::support::status::{metric, wait_archives, wait_status};
 use crate::support::{Cluster, RawClient, assert_verified, ordain, wait_for, wait_until};
 
 /// Tells `verify` the retention of [`SMALL`]. On a slow host a load runs long enough for histories to end there.
@@ -22,15 +22,8 @@ fn a_cluster_is_upgraded_server_by_server_under_load_and_can_go_back_with_each_r
 }
 
 fn upgrade_and_go_back(old: &dyn Fn() -> Command) {
-    let mut cluster = Cluster::prepare_by(old(), 3, &[]);
-    for id in 1..=3 {
-        cluster.spawn_by(old(), id, &[]);
-    }
-    for id in 1..=3 {
-        cluster.wait_log(id, "ready: instance");
-    }
-    wait_until("all to be members", || is_safe(&cluster));
-    let traces = [cluster.config().with_file_name("old.trace"), cluster.config().with_file_name("new.trace")];
+    let mut cluster = Cluster::start_by(old, 3, &[]);
+    let traces = [cluster.file("old.trace"), cluster.file("new.trace")];
     let clients: Vec<_> = [old(), ordain()]
         .into_iter()
         .zip(&traces)
@@ -60,11 +53,9 @@ fn upgrade_and_go_back(old: &dyn Fn() -> Command) {
 fn runs_wait_for_the_last_upgrade_survive_a_power_cut_and_keep_older_releases_out_with_past_release() {
     only(THIRD, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &[JOURNAL]].concat());
-        for id in 1..=3 {
-            cluster.spawn_by(old(), id, &[]);
-        }
+        cluster.spawn_all_by(|_| old());
         wait_all_durable(&cluster);
-        let trace = cluster.config().with_file_name("old.trace");
+        let trace = cluster.file("old.trace");
         let load = Load::endless_by(load::command(old(), &cluster, &[]), 500, &trace);
         let order_a_run = |cluster: &Cluster| {
             wait_until("runs", || cluster.ids().all(|id| metric(cluster, id, "runs_in_force") == 1));
@@ -105,15 +96,13 @@ fn a_cluster_with_runs_cursors_and_encryption_is_upgraded_under_load_with_each_r
     let settings = [JOURNAL, "encryption=required", "ledger.retain_data=64MiB"];
     each_since(FOURTH, |old| {
         let mut cluster = Cluster::prepare_by(old(), 3, &[&SMALL[..], &settings].concat());
-        for id in 1..=3 {
-            cluster.spawn_by(old(), id, &[]);
-        }
+        cluster.spawn_all_by(|_| old());
         wait_all_durable(&cluster);
         wait_archives(&cluster);
         let cursor = CursorId::new(Some(NodeId::new(5_000)), "replica").unwrap();
         let mut registry = registry_at(&cluster, None);
         let added = wait_for("the cursor", || registry.add_cursor(cursor, CursorOptions::default()).ok());
-        let traces = ["old.trace", "new.trace"].map(|name| cluster.config().with_file_name(name));
+        let traces = ["old.trace", "new.trace"].map(|name| cluster.file(name));
         let start =
             |program, trace| Load::endless_by(load::command(program, &cluster, &["--data-bytes", "500"]), 300, trace);
         let loads = [start(old(), &traces[0]), start(ordain(), &traces[1])];
@@ -146,7 +135,7 @@ fn a_cluster_with_journals_and_data_is_upgraded_and_rolled_back_under_load_with_
         }
         wait_all_durable(&cluster);
         registry_at(&cluster, None).add(AWAY, Some(64 << 10)).unwrap();
-        let traces = ["old.trace", "new.trace", "away.trace"].map(|name| cluster.config().with_file_name(name));
+        let traces = ["old.trace", "new.trace", "away.trace"].map(|name| cluster.file(name));
         let start =
             |program, trace| Load::endless_by(load::command(program, &cluster, &["--data-bytes", "500"]), 300, trace);
         let loads = [start(old(), &traces[0]), start(ordain(), &traces[1])];

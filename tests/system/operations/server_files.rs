@@ -8,7 +8,7 @@ use ordain::hist::series::Log;
 use ordain::types::Span;
 
 use crate::support::status::wait_status;
-use crate::support::{Cluster, keep_checking, ordain, wait_for};
+use crate::support::{Cluster, keep_checking, wait_for};
 use crate::untested::not_tested;
 
 /// The user of the service.
@@ -16,13 +16,12 @@ const SERVICE: u32 = 64_321;
 const RESTORED: &str = "removed or damaged, and written again";
 
 fn state(cluster: &Cluster, name: &str) -> PathBuf {
-    cluster.config().with_file_name("state-1").join(name)
+    cluster.file("state-1").join(name)
 }
 
 #[track_caller]
 fn order(cluster: &Cluster) {
-    let output = ordain().args(["order", "--participants", "1", "--config"]).arg(cluster.config()).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
+    cluster.run("order --participants 1").printed();
 }
 
 fn truncate(path: &Path) {
@@ -74,7 +73,7 @@ fn removed_or_emptied_files_are_written_again_with_one_warning_each_time() {
 #[test]
 fn a_server_that_cannot_write_its_files_again_goes_on_and_retries() {
     let cluster = Cluster::start(1);
-    let dir = cluster.config().with_file_name("state-1");
+    let dir = cluster.file("state-1");
     cluster.stop(1);
     fs::remove_dir_all(&dir).unwrap();
     fs::write(&dir, "in the way").unwrap();
@@ -125,7 +124,7 @@ fn under_umask_077() -> Command {
 /// A cluster in a directory of the service, and a copy of the program that the service can reach.
 fn of_service() -> Option<(Cluster, impl Fn() -> Command)> {
     let cluster = Cluster::prepare(1, &[]);
-    let dir = cluster.config().parent().unwrap().to_owned();
+    let dir = cluster.dir();
     if chown(&dir, Some(SERVICE), Some(SERVICE)).is_err() {
         not_tested("files cannot be given to another user (run as root)");
         return None;
@@ -157,7 +156,7 @@ fn what_root_writes_under_a_strict_umask_the_service_can_use() {
     assert!(!cluster.log(1).contains("denied"), "{}", cluster.log(1));
 
     // In root's directory only the key is private; in the service's, all is the service's.
-    let own = cluster.config().parent().unwrap().to_owned();
+    let own = cluster.dir();
     for (above, owner) in [(own.parent().unwrap(), 0), (&own, SERVICE)] {
         assert!(under_umask_077().arg("init").arg(above.join("a/b")).output().unwrap().status.success());
         let found =
@@ -175,7 +174,7 @@ fn a_file_that_the_service_may_not_use_is_named_with_owner_mode_and_a_fix_that_w
     cluster.spawn_by(service(), 1, &[]);
     cluster.wait_log(1, "ready: instance");
     cluster.kill(1);
-    let dir = cluster.config().with_file_name("state-1");
+    let dir = cluster.file("state-1");
     let above = dir.parent().unwrap().to_owned();
     for (path, mode) in [
         (dir.join("instance"), 0o640),

@@ -65,7 +65,7 @@ fn order_and_watchdog_go_on_while_removed_files_cannot_be_written() {
     cluster.spawn_by(server, 1, &[]);
     manager.wait("READY=1");
     let thread = halt(cluster.pid(1), "ordain");
-    let dir = cluster.config().with_file_name("state-1");
+    let dir = cluster.file("state-1");
     fs::remove_dir_all(&dir).unwrap();
     manager.wait_more("WATCHDOG=1", 4);
     let order = ordain().args(["order", "--participants", "1", "--config"]).arg(cluster.config()).output().unwrap();

@@ -78,7 +78,7 @@ fn egress_has_a_thread_of_its_own() {
 fn egress_encrypts_and_sends_under_load_and_through_a_restart() {
     let settings = ["engine.map=order+ingress|egress", "ledger.profile=laptop", "encryption=required"];
     let mut cluster = Cluster::start_with(3, &settings);
-    let trace = cluster.config().with_file_name("load.trace");
+    let trace = cluster.file("load.trace");
     let burst = ["--data-bytes", "1024", "--rate", "50000", "--duration", "100ms", "--warmup", "0s"];
     wait_until("each server to hand over", || {
         Load::start(&cluster, &burst).report();

@@ -8,6 +8,7 @@ use std::process::Command;
 use nix::fcntl::{FcntlArg, SealFlag, fcntl};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 
+use crate::support::Run;
 use crate::untested::not_tested;
 
 const DROP_IN: &str = "etc/systemd/system/ordain@.service.d/50-tune.conf";
@@ -76,10 +77,7 @@ impl Mock {
     fn tune(&self, arguments: &str, status: i32) -> String {
         let mut command = Command::new("unshare");
         command.args(["-rmn", "sh", "-c", ENTER, "sh", env!("CARGO_BIN_EXE_ordain"), "tune"]);
-        let output = command.args(arguments.split(' ')).current_dir(self.0.path()).output().unwrap();
-        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert_eq!(output.status.code(), Some(status), "tune {arguments}: {printed}");
-        printed
+        Run::of(command.args(arguments.split(' ')).current_dir(self.0.path())).expect(status, "")
     }
 }
 

@@ -1,5 +1,5 @@
 //! The hosts of a lost site come back with their disks, after the order was restored elsewhere.
-use super::site::{Site, TIMEOUT};
+use super::site::Site;
 use crate::support::network::in_own_network;
 use crate::support::outage::JOURNAL;
 
@@ -8,7 +8,7 @@ fn lose_site(settings: &[&'static str], network: &str) -> Site {
     let mut site = Site::start(3, settings);
     site.send(1..=5);
     site.expect("ordain backup last --timeout 60s", 0, "");
-    site.servers.kill_all();
+    site.cluster.kill_all();
     let mut moved = std::fs::read_to_string(site.path("ordain.toml")).unwrap();
     for id in 1..=3 {
         moved = moved.replacen("host = \"127.0.0.1\"", &format!("host = \"{network}.{id}\""), 1);
@@ -28,7 +28,7 @@ fn assert_old_site_orders_nothing(site: &mut Site) {
     // Earlier releases do not know the mark, and must not go on with the parent either.
     site.expect("rm state-*/retired", 0, "");
     for id in 1..=3 {
-        site.spawn(id);
+        site.cluster.spawn(id, &[]);
     }
     site.repeat("ordain status --check | grep 'does not order: the memory of instance'");
     site.expect("! ordain order --participants 1 --timeout 1s", 0, "");
@@ -47,7 +47,7 @@ fn hosts_that_hear_the_successor_are_retired() {
         site.expect(&install, 0, &format!("server {id} is retired"));
     }
     assert_eq!(site.send(7..=7), [7]);
-    assert!(site.servers.terminate_all(TIMEOUT));
+    site.stop_all();
     site.expect("ordain install-successor successor --retire", 1, "has the state of the successor");
 
     site.expect("rm -r state-*; for n in 1 2 3; do mv old-$n state-$n; done; mv old.toml ordain.toml", 0, "");
@@ -91,9 +91,9 @@ fn a_retired_host_starts_again_once_the_successor_is_installed_there() {
     site.expect("cp new.toml ordain.toml", 0, "");
     for id in [1, 2] {
         site.expect(&format!("rm -r state-{id}; ordain install-successor successor --id {id}"), 0, "is ready");
-        site.spawn(id);
+        site.cluster.spawn(id, &[]);
     }
     site.repeat("ordain install-successor successor --id 3 | grep 'server 3 is ready'");
-    site.spawn(3);
+    site.cluster.spawn(3, &[]);
     site.repeat("ordain status --check");
 }

@@ -32,7 +32,7 @@ fn a_restore_refuses_what_could_give_a_number_twice() {
     site.send(1..=5);
     site.expect("ordain backup early --timeout 60s", 0, "");
     site.expect("ordain restore early --yes $ID --out next", 1, "a server still runs");
-    site.configure("moved.toml", 1);
+    site.cluster.configure("moved.toml", 1);
     site.expect(
         "ordain restore early --yes $ID --out next --config moved.toml --set server.1.host=127.0.0.2",
         1,
@@ -55,7 +55,7 @@ fn a_restore_refuses_what_could_give_a_number_twice() {
 
     site.lose(&[3]);
     site.expect("ordain restore next --id 3", 0, "fetches from the others");
-    site.spawn(3);
+    site.cluster.spawn(3, &[]);
     site.repeat("ordain status --check");
     site.expect("ordain stop --all", 0, "");
     site.expect("ordain restore next --id 1", 0, "left as it is");
@@ -74,15 +74,15 @@ fn a_restore_refuses_what_could_give_a_number_twice() {
 fn a_lossless_successor_is_refused_once_the_parent_has_gone_on() {
     let mut site = Site::start(1, &[JOURNAL]);
     site.expect("ordain backup early --timeout 60s", 0, "");
-    assert!(site.servers.terminate_all(TIMEOUT));
+    site.stop_all();
     site.expect("cp -a state-1 copy && ordain restore state-1 --lossless --yes $ID --out next", 0, "is lost\nwithin");
     site.start_all();
     site.send(1..=1);
-    site.servers.kill_all();
+    site.cluster.kill_all();
     site.expect("ordain restore next --id 1", 1, "the parent has run since");
     site.start_all();
     assert_eq!(site.send(2..=2), [2]);
-    assert!(site.servers.terminate_all(TIMEOUT));
+    site.stop_all();
     site.expect("ordain restore copy --lossless --yes $ID", 1, "an old copy");
     site.expect("rm state-1/lineage && ordain restore copy --lossless --yes $ID", 1, "the parent has run since");
     site.expect("ordain restore early", 2, "state-1/journal goes beyond the cut");
@@ -94,7 +94,7 @@ fn a_lossless_successor_is_refused_once_the_parent_has_gone_on() {
 fn a_damaged_journal_is_exported_up_to_the_damage() {
     let mut site = Site::start(1, &[JOURNAL]);
     site.send(1..=20);
-    assert!(site.servers.terminate_all(TIMEOUT));
+    site.stop_all();
     let data = crate::support::data::data_of(15, super::site::DATA_LEN);
     let file = site.path("state-1/journal/segments/000000000001.journal");
     let mut bytes = fs::read(&file).unwrap();

@@ -1,5 +1,5 @@
 //! Each step of a restore may be interrupted and repeated, and none gives a number twice.
-use super::site::{Site, TIMEOUT, unreadable};
+use super::site::{Site, unreadable};
 use crate::support::outage::JOURNAL;
 use crate::support::wait_until;
 use crate::untested::not_tested;
@@ -9,11 +9,11 @@ fn restored() -> Site {
     let mut site = Site::start(1, &[JOURNAL]);
     site.send(1..=1);
     site.expect("ordain backup early --timeout 60s", 0, "");
-    site.servers.kill_all();
+    site.cluster.kill_all();
     site.expect("ordain restore early --yes $ID --out next && ordain install-successor next", 0, "server 1 is ready");
     site.start_all();
     assert_eq!(site.send(2..=2), [2]);
-    assert!(site.servers.terminate_all(TIMEOUT));
+    site.stop_all();
     site
 }
 
@@ -82,7 +82,7 @@ fn a_restore_that_is_killed_at_any_sync_is_finished_by_repeating_it() {
     // strace counts each thread's calls apart, and the file is written by another thread than the server's state.
     for (tx, call) in (1..).zip((1..=12).map(|count| format!("fsync:signal=KILL:when={count}"))) {
         assert_eq!(site.send(tx..=tx), [tx]);
-        assert!(site.servers.terminate_all(TIMEOUT));
+        site.stop_all();
         if site
             .expect(&format!("strace -f -o /dev/null -e inject={call} {restore}; echo status $?"), 0, "")
             .contains("status 137")
@@ -106,11 +106,11 @@ fn servers_of_different_restores_say_so_and_can_be_given_one() {
         site.expect("for n in 1 2 3; do ordain restore state-* --yes $ID --out next-$n; done 2> /dev/null", 0, "");
     site.expect("for n in 1 2 3; do ordain install-successor next-$n --id $n; done", 0, "");
     for id in 1..=3 {
-        site.spawn(id);
+        site.cluster.spawn(id, &[]);
     }
-    wait_until("the log to say so", || site.servers.log(1).contains("different restores"));
+    wait_until("the log to say so", || site.cluster.log(1).contains("different restores"));
     site.repeat("ordain status | grep 'different restores'");
-    assert!(site.servers.terminate_all(TIMEOUT));
+    site.stop_all();
     let others: Vec<_> = said.lines().filter_map(|line| line.strip_prefix("instance ")?.get(..16)).skip(1).collect();
     site.expect("ordain install-successor next-1", 2, &format!("add --yes {}", others[0]));
     site.expect(&format!("ordain install-successor next-1 --yes {}", others.join(",")), 0, "server 3 is ready");

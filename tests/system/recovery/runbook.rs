@@ -40,7 +40,7 @@ fn two_of_three_disks_are_lost() {
     let mut feed = subscribe(&site, Bookmark::START);
     receive(&mut feed, 1..=10);
     site.repeat("ordain journal export state-1 --json | grep '\"order\":30,'");
-    site.servers.kill_all();
+    site.cluster.kill_all();
     site.lose(&[2, 3]);
     assert!(site.follow("A disk survives").contains("after number 30"));
     site.expect("grep -c '\"data\"' order.jsonl", 0, "30");
@@ -59,9 +59,9 @@ fn one_server_survives_without_a_journal() {
     site.repeat("ordain query stream --server 1 --json | grep '\"order\":30,'");
     site.lose(&[2, 3]);
     for id in [2, 3] {
-        site.spawn(id);
+        site.cluster.spawn(id, &[]);
     }
-    wait_until("the loss to be noticed", || site.servers.log(1).contains("is lost"));
+    wait_until("the loss to be noticed", || site.cluster.log(1).contains("is lost"));
     assert!(site.follow("A server still runs").contains("may lack answered transactions"));
     site.follow("Start the successor");
     assert_eq!(site.send(31..=31), [31]);
@@ -114,7 +114,7 @@ fn load(connector: &Connector, token: RetryToken, placed: &AtomicU64, is_over: &
     });
 }
 
-fn resizes_under_load(settings: &[&'static str], sizes: &[usize]) {
+fn resizes_under_load(settings: &[&'static str], sizes: &[u8]) {
     let mut site = Site::start(sizes[0], settings);
     let token = site.client().retry_token().unwrap();
     let placed = AtomicU64::new(0);
@@ -124,7 +124,7 @@ fn resizes_under_load(settings: &[&'static str], sizes: &[usize]) {
         let connector = site.connector();
         let is_over = AtomicBool::new(false);
         let enough = placed.load(Ordering::Relaxed) + 20;
-        site.configure("new.toml", servers);
+        site.cluster.configure("new.toml", servers);
         std::thread::scope(|scope| {
             scope.spawn(|| load(&connector, token, &placed, &is_over));
             let mut feed = subscribe(&site, bookmark);
@@ -172,7 +172,7 @@ fn cursors_and_what_only_they_hold_are_in_backups_exports_and_restores() {
     let export = site.expect("ordain journal export one.backup --json", 0, "except 23 in backlogs");
     assert_eq!(["\"data\"", "\"cursor\""].map(|field| export.matches(field).count()), [55, 3]);
     site.repeat("ordain journal export state-1 --json | grep '\"acked\":5,'");
-    site.servers.kill_all();
+    site.cluster.kill_all();
     site.lose(&[2, 3]);
     site.follow("A disk survives");
     site.follow("Start the successor");

@@ -3,7 +3,7 @@ use std::fs;
 
 use ordain::{Bookmark, OrderError, SendError, Span, SubscriptionError};
 
-use super::site::{DATA_LEN, SHARD, Site, TIMEOUT, failing, unreadable};
+use super::site::{DATA_LEN, SHARD, Site, failing, unreadable};
 use crate::support::data::{data_of, send};
 use crate::support::outage::JOURNAL;
 use crate::support::{tx_id, wait_for, wait_until};
@@ -29,11 +29,11 @@ fn backups_and_successors_flow_through_pipes() {
 fn a_journal_on_its_own_disk_is_judged_by_the_lineage_and_one_aside_is_found() {
     let mut site = Site::start(1, &[JOURNAL, "journal.dir=disk"]);
     site.send(1..=1);
-    assert!(site.servers.terminate_all(TIMEOUT));
+    site.stop_all();
     site.expect("cp -a disk old", 0, "");
     site.start_all();
     site.send(2..=2);
-    assert!(site.servers.terminate_all(TIMEOUT));
+    site.stop_all();
     site.expect("ordain journal export state-1 --json | grep -c data", 0, "2");
     site.expect("mv disk/segments new && cp -a old/segments disk && ordain journal check state-1", 1, "OUTDATED");
     for sources in ["state-1", "disk", "old", "state-1 disk"] {
@@ -57,7 +57,7 @@ fn damage_before_the_last_checkpoint_costs_nothing() {
         said.contains("last_order") && !said.contains("\"last_order\":0,")
     });
     drop(client);
-    assert!(site.servers.terminate_all(TIMEOUT));
+    site.stop_all();
     // An older file is released or still whole, so the damage is put before the checkpoint in the oldest.
     site.expect("cp -a state-1 whole && cd state-1/journal/segments && ls | head -1 > ../../../first", 0, "");
     let file = site.path("state-1/journal/segments").join(fs::read_to_string(site.path("first")).unwrap().trim());
@@ -130,7 +130,7 @@ fn a_bookmark_of_another_restore_is_judged_where_the_two_part() {
         site.send(tx..=tx);
         site.expect(&format!("ordain backup {file} --timeout 60s"), 0, "");
     }
-    site.servers.kill_all();
+    site.cluster.kill_all();
     site.expect("ordain restore early --yes $ID", 0, "");
     site.start_all();
     site.send(3..=3);
@@ -143,7 +143,7 @@ fn a_bookmark_of_another_restore_is_judged_where_the_two_part() {
     };
     let shared = next(&site, Bookmark::START).unwrap().1;
     let apart = next(&site, shared).unwrap().1;
-    site.servers.kill_all();
+    site.cluster.kill_all();
     site.expect(&format!("ordain restore late --yes {parent},$ID"), 0, "");
     site.start_all();
     assert_eq!(next(&site, shared).unwrap().0, tx_id(2));
@@ -169,7 +169,7 @@ fn a_file_that_cannot_be_read_is_neither_passed_over_nor_deleted() {
     site.expect(&format!("mkdir copies && {backup}"), 0, "");
     site.send(2..=2);
     site.expect(&unreadable(oldest, &format!("{backup} --keep 1")), 0, "left alone: 1");
-    assert!(site.servers.terminate_all(TIMEOUT));
+    site.stop_all();
 
     site.expect(&unreadable(newest, "ordain restore copies --yes $ID"), 1, "may be newer than");
     site.expect(&unreadable("state-1/lineage", "ordain restore state-1 --lossless --yes $ID"), 1, "may be an old copy");
@@ -188,7 +188,7 @@ fn no_start_restore_or_copy_takes_a_failed_read_for_a_missing_file() {
     site.send(1..=3);
     let archive = "state-1/archive";
     site.repeat(&format!("ordain journal export {archive} --json | grep -q '\"order\":3'"));
-    assert!(site.servers.terminate_all(TIMEOUT));
+    site.stop_all();
     let fails = |calls: &str, file: &str, line: &str, words: &str| {
         site.expect(&format!("! {}", failing(calls, file, &format!("timeout 60 {line}"))), 0, words);
     };
@@ -201,10 +201,10 @@ fn no_start_restore_or_copy_takes_a_failed_read_for_a_missing_file() {
     fails("getdents64", "state-1/journal", &format!("{restore} state-1"), "may hold a newer journal");
     fails("pread64", "$(ls state-1/journal/segments/* | head -1)", &format!("{restore} state-1"), "ddrescue");
 
-    site.spawn(1);
+    site.cluster.spawn(1, &[]);
     site.send(4..=4);
     site.repeat(&format!("ordain journal export {archive} --json | grep -q '\"order\":4'"));
-    assert!(site.servers.terminate_all(TIMEOUT));
+    site.stop_all();
     let oldest = format!("$(ls {archive}/*.archive | head -1)");
     let copy = failing("pread64", &oldest, &format!("ordain journal copy {archive} copy"));
     site.expect(&copy, 2, "The files that can be read were copied");

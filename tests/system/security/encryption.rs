@@ -9,8 +9,8 @@ use crate::support::data::{connect, servers};
 use crate::support::load::{self, Load};
 use crate::support::network::{in_own_network, lose};
 use crate::support::releases::{FIRST, FOURTH, THIRD, each_between, each_since};
-use crate::support::status::{self, is_safe, text};
-use crate::support::{Cluster, assert_verified, keep_checking, keys, ordain, probes, replace, wait_for, wait_until};
+use crate::support::status::{self, text};
+use crate::support::{Cluster, assert_verified, keep_checking, ordain, printed, probes, replace, wait_for, wait_until};
 
 const ON: &[&str] = &["encryption=on"];
 const REQUIRED: &[&str] = &["encryption=required"];
@@ -90,7 +90,7 @@ fn a_capture_shows_ids_and_data_only_without_encryption() {
         for (settings, in_clear) in [(&[][..], true), (ON, false), (REQUIRED, false)] {
             let capture = Capture::start();
             let mut cluster = Cluster::start_with(3, settings);
-            let load = Load::endless(&cluster, 200, &cluster.config().with_file_name("trace"), &[]);
+            let load = Load::endless(&cluster, 200, &cluster.file("trace"), &[]);
             send_and_read(&cluster);
             let found = capture.secrets(&cluster);
             assert_eq!(found.len(), if in_clear { 6 } else { 0 }, "{settings:?}: {found:?}");
@@ -141,7 +141,7 @@ fn wait_status(cluster: &Cluster, words: &str) {
 #[test]
 fn encryption_is_turned_on_and_required_under_load() {
     let mut cluster = Cluster::start(3);
-    let trace = cluster.config().with_file_name("trace");
+    let trace = cluster.file("trace");
     let load = Load::endless(&cluster, 300, &trace, &["--data-bytes", "500"]);
     load::replace_under(std::slice::from_ref(&load), &mut cluster, 1, ordain(), ON);
     wait_status(&cluster, "encryption differs: server 1 on, server 2 off, server 3 off");
@@ -164,7 +164,7 @@ fn encryption_is_turned_on_and_required_under_load() {
     for id in 1..=2 {
         status::wait_status(&cluster, id, |server| server["peers"][1]["heard"].as_f64().is_none_or(|ms| ms >= 1_000.0));
     }
-    let stop = keys::command(&cluster, "stop --all --config ordain.toml").output().unwrap();
+    let stop = cluster.command("stop --all --config ordain.toml").output().unwrap();
     assert_eq!(text(&stop.stdout).matches("has stopped").count(), 2, "{stop:?}");
     assert!(cluster.ended(1).success() && cluster.ended(2).success());
     assert!(cluster.counted(1, "client_encrypted") > 0);
@@ -174,16 +174,8 @@ fn encryption_is_turned_on_and_required_under_load() {
 #[test]
 fn a_server_with_encryption_on_joins_released_ones_with_each_release() {
     let joins = |old: &dyn Fn() -> std::process::Command, check: fn(&Cluster)| {
-        let mut cluster = Cluster::prepare_by(old(), 3, &[]);
-        for id in 1..=3 {
-            cluster.spawn_by(old(), id, &[]);
-        }
-        for id in 1..=3 {
-            cluster.wait_log(id, "ready: instance");
-        }
-        wait_until("all to be members", || is_safe(&cluster));
-        let load =
-            Load::endless_by(load::command(old(), &cluster, &[]), 300, &cluster.config().with_file_name("trace"));
+        let mut cluster = Cluster::start_by(old, 3, &[]);
+        let load = Load::endless_by(load::command(old(), &cluster, &[]), 300, &cluster.file("trace"));
         replace(&mut cluster, 1, ordain(), ON);
         check(&cluster);
         load.assert_nothing_lost();
@@ -193,10 +185,9 @@ fn a_server_with_encryption_on_joins_released_ones_with_each_release() {
     crate::support::releases::only(THIRD, |old| {
         joins(old, |cluster| {
             for words in ["order --participants 5000 --data secret", "query participant 5000 --json"] {
-                let mut command = keys::command(cluster, words);
+                let mut command = cluster.command(words);
                 command.args(["--timeout", "60s", "--config", "ordain.toml"]).env("ORDAIN_ALLOW_CLEAR", "1");
-                let output = command.output().unwrap();
-                assert!(output.status.success(), "{output:?}");
+                printed(&mut command);
             }
         });
     });

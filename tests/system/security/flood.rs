@@ -138,7 +138,7 @@ fn drops_by_the_kernel_show_though_nothing_comes_after_them() {
 fn a_noisy_principal_within_capacity_leaves_a_calm_one_its_answers() {
     let cluster = Cluster::start_with(3, &["ledger.profile=laptop", STEADY]);
     let start = |name: &str, rate| {
-        let trace = cluster.config().with_file_name(format!("{name}.trace"));
+        let trace = cluster.file(format!("{name}.trace"));
         Load::endless_by(command_as(&cluster, name, &[]), rate, &trace)
     };
     let noisy = start("noisy", 4_000);

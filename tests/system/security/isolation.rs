@@ -101,7 +101,7 @@ fn a_modest_principal_is_served_during_a_flood_of_the_largest_requests() {
     let flags = "--rate 200000 --duration 600s --warmup 0s --participants 64..64 --history 16";
     let flood = Load::start_as(&cluster, "greedy", &flags.split(' ').collect::<Vec<_>>());
     wait_status(&cluster, 1, |server| server["n_ordered"].as_u64() > Some(100));
-    let trace = cluster.config().with_file_name("modest.trace");
+    let trace = cluster.file("modest.trace");
     Load::endless_by(command_as(&cluster, "modest", &["--timeout", "60s"]), 10_000, &trace).assert_nothing_lost();
     let flood = flood.finish();
     let [offered, ordered] = ["offered", "ordered"].map(|field| flood[field].as_u64().unwrap());

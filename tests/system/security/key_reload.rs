@@ -9,16 +9,12 @@ use ordain::wire::client::{Fault, ToClient};
 use ordain::wire::records::Follow;
 use ordain::wire::stop::Stop;
 
-use crate::support::keys::{REMOTE, assert_refused, assert_served, client, command, expect, has_dropped, load, orders};
+use crate::support::keys::{REMOTE, assert_refused, assert_served, client, expect, has_dropped, load, orders};
 use crate::support::releases::{SECOND, THIRD, each_between};
 use crate::support::status::{of, wait_status};
 use crate::support::{Cluster, RawClient, Reply, STEADY, assert_verified, keep_checking, ordain, wait_for, wait_until};
 
 const SMALL: &str = "ledger.profile=laptop";
-
-fn file(cluster: &Cluster, name: &str) -> PathBuf {
-    cluster.config().with_file_name(name)
-}
 
 fn reload(cluster: &Cluster, id: u8, more: &str, status: i32, text: &str) {
     expect(cluster, &format!("key reload --pid {}{more}", cluster.pid(id)), status, text);
@@ -51,7 +47,7 @@ fn the_cluster_key_is_changed_under_load_without_a_restart() {
     expect(&cluster, "key reload", 0, "server 3: keys reloaded");
     assert_eq!(new.assert_nothing_lost()["unanswered"], 0);
     assert!(!has_dropped(&cluster, "peer_tag") && !has_dropped(&cluster, "client_tag"));
-    assert_verified(&["old.trace", "new.trace"].map(|name| file(&cluster, name)));
+    assert_verified(&["old.trace", "new.trace"].map(|name| cluster.file(name)));
     assert_refused(&cluster, "old");
     assert_eq!(of(&cluster, 1)["epoch"], epoch);
 
@@ -90,7 +86,7 @@ fn a_revoked_subscriber_gets_nothing_more_and_no_reload_brings_its_key_back() {
     assert!(!thief.receive(|_, _| {}));
     assert_refused(&cluster, "stolen");
 
-    fs::rename(file(&cluster, "cluster.key.previous"), file(&cluster, "cluster.key")).unwrap();
+    fs::rename(cluster.file("cluster.key.previous"), cluster.file("cluster.key")).unwrap();
     expect(&cluster, "key reload", 1, "lacks a revocation of billing");
     assert!(!orders(&cluster, "stolen"));
     expect(&cluster, "key reload --force", 0, "revocations 0");
@@ -101,10 +97,10 @@ fn a_revoked_subscriber_gets_nothing_more_and_no_reload_brings_its_key_back() {
 #[test]
 fn a_bad_key_file_changes_nothing_and_is_named_once() {
     let cluster = Cluster::start_with(1, &[SMALL]);
-    let path = file(&cluster, "cluster.key");
+    let path = cluster.file("cluster.key");
     let key = cluster.key_file("billing");
     let good = fs::read_to_string(&path).unwrap();
-    let aside = file(&cluster, "good.key");
+    let aside = cluster.file("good.key");
     fs::rename(&path, &aside).unwrap();
     let write = |text: &str, mode| {
         fs::write(&path, text).unwrap();
@@ -129,7 +125,7 @@ fn a_bad_key_file_changes_nothing_and_is_named_once() {
         drop(fs::remove_file(&path));
     }
     cluster.signal(1, "-HUP");
-    let check = || command(&cluster, "status --check --config ordain.toml").output().unwrap();
+    let check = || cluster.command("status --check --config ordain.toml").output().unwrap();
     wait_until("the server to act on the signal", || !check().status.success());
     expect(&cluster, "status --check", 1, "server 1 has refused its key file");
     fs::rename(&aside, &path).unwrap();
@@ -183,7 +179,7 @@ fn a_skipped_step_is_refused_and_a_server_that_missed_all_catches_up() {
 #[test]
 fn status_tells_a_rollout_from_key_files_that_have_diverged() {
     let cluster = Cluster::start_with(3, &[SMALL]);
-    fs::copy(file(&cluster, "cluster.key"), file(&cluster, "two.key")).unwrap();
+    fs::copy(cluster.file("cluster.key"), cluster.file("two.key")).unwrap();
     let checks = ["status --check".to_owned(), format!("status --check {REMOTE}")];
     let check = |status, text| checks.iter().for_each(|words| expect(&cluster, words, status, text));
     expect(&cluster, "key revoke a --force", 0, "");
@@ -197,7 +193,7 @@ fn status_tells_a_rollout_from_key_files_that_have_diverged() {
     expect(&cluster, "key reload", 0, "");
     wait_status(&cluster, 1, |one| one["keys"]["digest"] == of(&cluster, 2)["keys"]["digest"]);
 
-    fs::copy(file(&cluster, "cluster.key"), file(&cluster, "two.key")).unwrap();
+    fs::copy(cluster.file("cluster.key"), cluster.file("two.key")).unwrap();
     expect(&cluster, "key add --set key=two.key", 0, "");
     reload(&cluster, 3, " --set key=two.key", 0, "");
     expect(&cluster, "key add", 0, "");
@@ -234,9 +230,9 @@ fn a_monitor_reads_status_and_servers_refuse_it_everything_else() {
     });
     assert_eq!(said, refused);
 
-    fs::copy(file(&cluster, "watch"), file(&cluster, "edited")).unwrap();
-    let text = fs::read_to_string(file(&cluster, "watch")).unwrap();
-    fs::write(file(&cluster, "edited"), text.replace("monitor:", "")).unwrap();
+    fs::copy(cluster.file("watch"), cluster.file("edited")).unwrap();
+    let text = fs::read_to_string(cluster.file("watch")).unwrap();
+    fs::write(cluster.file("edited"), text.replace("monitor:", "")).unwrap();
     assert_refused(&cluster, "edited");
     assert_eq!(of(&cluster, 1)["n_ordered"], 0);
 
@@ -278,8 +274,8 @@ fn an_older_server_gets_no_sighup_drops_a_monitor_and_has_not_diverged_with_past
 #[test]
 fn a_step_keeps_the_previous_file_and_the_owner_and_mode_of_both() {
     let cluster = Cluster::prepare(3, &[]);
-    let path = file(&cluster, "cluster.key");
-    let previous = file(&cluster, "cluster.key.previous");
+    let path = cluster.file("cluster.key");
+    let previous = cluster.file("cluster.key.previous");
     // Only root may change the owner. Other users test with their own.
     std::os::unix::fs::chown(&path, Some(1234), Some(2345)).ok();
     let access = |path: &PathBuf| fs::metadata(path).map(|file| (file.uid(), file.gid(), file.mode())).unwrap();
@@ -300,12 +296,12 @@ fn a_name_is_revoked_only_if_somebody_is_known_to_have_it() {
     let cluster = Cluster::start_with(1, &[SMALL]);
     expect(&cluster, "keygen --client billing --participant 12 forwarding", 0, "");
     expect(&cluster, "keygen --client shop shop", 0, "");
-    let before = fs::read(file(&cluster, "cluster.key")).unwrap();
-    let misspelt = command(&cluster, "key revoke biling --config ordain.toml").output().unwrap();
+    let before = fs::read(cluster.file("cluster.key")).unwrap();
+    let misspelt = cluster.command("key revoke biling --config ordain.toml").output().unwrap();
     assert!(String::from_utf8(misspelt.stderr).unwrap().contains("did you mean billing?"));
-    assert!(misspelt.status.code() == Some(2) && fs::read(file(&cluster, "cluster.key")).unwrap() == before);
+    assert!(misspelt.status.code() == Some(2) && fs::read(cluster.file("cluster.key")).unwrap() == before);
 
-    fs::write(file(&cluster, "cluster.principals"), "\u{feff}billing\r\n").unwrap();
+    fs::write(cluster.file("cluster.principals"), "\u{feff}billing\r\n").unwrap();
     expect(&cluster, "key revoke billing", 0, "revoked");
     let _at_work = load(&cluster, "shop");
     expect(&cluster, "key revoke shop", 0, "revoked");
@@ -316,7 +312,7 @@ fn a_secret_that_is_replaced_behind_its_links_comes_into_force_by_itself() {
     let mut cluster = Cluster::prepare(1, &[SMALL]);
     expect(&cluster, "keygen --client billing stolen", 0, "");
     expect(&cluster, "key revoke billing", 0, "");
-    let dir = file(&cluster, "");
+    let dir = cluster.file("");
     for (version, from) in [("..1", "cluster.key.previous"), ("..2", "cluster.key")] {
         let key = dir.join(version).join("key");
         fs::create_dir(dir.join(version)).unwrap();

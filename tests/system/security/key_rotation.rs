@@ -2,15 +2,14 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use crate::support::keys::{REMOTE, assert_refused, assert_served, command, expect, has_dropped, load};
+use crate::support::keys::{REMOTE, assert_refused, assert_served, expect, has_dropped, load};
 use crate::support::status::wait_status;
-use crate::support::{Cluster, wait_until};
+use crate::support::{Cluster, ordain, printed, wait_until};
 
 fn restart(cluster: &mut Cluster, ids: &[u8]) {
     for id in ids.iter().copied() {
         expect(cluster, "status --check", 0, "");
-        assert!(cluster.terminate(id).success(), "{}", cluster.log(id));
-        cluster.spawn(id, &[]);
+        cluster.restart_by(ordain(), id, &[]);
         cluster.wait_log(id, "ready: instance");
     }
 }
@@ -19,7 +18,7 @@ fn restart(cluster: &mut Cluster, ids: &[u8]) {
 #[test]
 fn the_cluster_key_is_changed_under_load_and_the_old_one_is_refused_afterwards() {
     let mut cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
-    let file = cluster.config().with_file_name("cluster.key");
+    let file = cluster.file("cluster.key");
     fs::copy(&file, file.with_file_name("stolen.key")).unwrap();
     expect(&cluster, "keygen --client billing old", 0, "");
     let old = load(&cluster, "old");
@@ -48,8 +47,7 @@ fn the_cluster_key_is_changed_under_load_and_the_old_one_is_refused_afterwards()
     restart(&mut cluster, &[1, 2, 3]);
     assert_refused(&cluster, "old");
     new.assert_nothing_lost();
-    let verdict = command(&cluster, "verify old.trace new.trace").output().unwrap();
-    assert!(verdict.status.success(), "{verdict:?}");
+    printed(&mut cluster.command("verify old.trace new.trace"));
     assert_served(&cluster, "new");
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
 

@@ -22,8 +22,8 @@ fn impostor(config: &Path, id: u8, log: &Path) -> Process {
 #[test]
 fn a_wrong_cluster_key_is_reported_on_both_sides_with_the_server_that_has_it() {
     let mut cluster = Cluster::prepare(3, &["ledger.profile=laptop"]);
-    let key = cluster.config().with_file_name("other.key");
-    fs::copy(cluster.config().with_file_name("cluster.key"), &key).unwrap();
+    let key = cluster.file("other.key");
+    fs::copy(cluster.file("cluster.key"), &key).unwrap();
     let mut text = fs::read_to_string(&key).unwrap();
     let first = if text.starts_with('0') { "1" } else { "0" };
     text.replace_range(..1, first);
@@ -69,7 +69,7 @@ fn a_second_process_with_the_id_of_a_living_server_is_kept_out_and_both_sides_sa
     let config = copy.path().join("ordain.toml");
     let log = copy.path().join("log");
     fs::write(&config, text).unwrap();
-    fs::copy(cluster.config().with_file_name("cluster.key"), copy.path().join("cluster.key")).unwrap();
+    fs::copy(cluster.file("cluster.key"), copy.path().join("cluster.key")).unwrap();
     let _ends = impostor(&config, 3, &log);
     let said = || fs::read_to_string(&log).unwrap();
     for id in [1, 2] {
@@ -99,7 +99,7 @@ fn a_server_that_the_others_do_not_have_is_named_by_both_sides() {
     let config = copy.path().join("ordain.toml");
     let log = copy.path().join("log");
     fs::write(&config, text).unwrap();
-    fs::copy(cluster.config().with_file_name("cluster.key"), copy.path().join("cluster.key")).unwrap();
+    fs::copy(cluster.file("cluster.key"), copy.path().join("cluster.key")).unwrap();
     let _ends = impostor(&config, 4, &log);
     for id in 1..=3 {
         cluster.wait_log(id, "server 4 is configured differently: the number of servers is 3 here and 5 there");

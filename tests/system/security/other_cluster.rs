@@ -21,14 +21,10 @@ impl Two {
     fn start() -> Self {
         let mut own = Cluster::start_with(3, SETTINGS);
         let mut other = Cluster::prepare(3, SETTINGS);
-        let key = |cluster: &Cluster| cluster.config().with_file_name("cluster.key");
+        let key = |cluster: &Cluster| cluster.file("cluster.key");
         fs::copy(key(&own), key(&other)).unwrap();
-        for id in 1..=3 {
-            other.spawn(id, &[]);
-        }
-        for id in 1..=3 {
-            other.wait_log(id, "ready: instance");
-        }
+        other.spawn_all();
+        other.wait_ready();
         assert!(own.terminate(3).success());
         let port = |cluster: &Cluster| format!("client_port = {}", cluster.client_address(3).port());
         fs::write(own.config(), fs::read_to_string(own.config()).unwrap().replace(&port(&own), &port(&other))).unwrap();

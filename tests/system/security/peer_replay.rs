@@ -84,9 +84,7 @@ impl Recorder {
         for id in 1..=3 {
             self.spawn(cluster, id, more);
         }
-        for id in 1..=3 {
-            cluster.wait_log(id, "ready: instance");
-        }
+        cluster.wait_ready();
     }
 
     fn tape(&self) -> Tape {
@@ -127,9 +125,7 @@ fn record_an_instance(cluster: &mut Cluster) -> (Tape, String) {
         cluster.kill(id);
     }
     for id in ["1", "2", "3"] {
-        let mut forget = ordain();
-        forget.args(["new-instance", "--id", id, "--yes", &instance, "--config"]).arg(cluster.config());
-        assert!(forget.output().unwrap().status.success());
+        cluster.run(&format!("new-instance --id {id} --yes {instance}")).printed();
     }
     (recorder.tape(), instance)
 }
@@ -278,9 +274,7 @@ fn s54_server_begins_anew_when_the_generation_of_its_machine_changes() {
         cluster.spawn(id, &[]);
     }
     cluster.spawn(3, &[&format!("vm_clock={}", page.path().display())]);
-    for id in 1..=3 {
-        cluster.wait_log(id, "ready: instance");
-    }
+    cluster.wait_ready();
     assert_eq!(order(&cluster, cluster.client_address(3), 1), 1);
     wait_all_safe(&cluster);
     assert!(!cluster.log(3).contains("restored"), "{}", cluster.log(3));

@@ -6,7 +6,7 @@ use ordain::{
 };
 
 use crate::support::data::{connect, registry_at, send, servers};
-use crate::support::keys::{REMOTE, assert_refused, assert_served, command, expect};
+use crate::support::keys::{REMOTE, assert_refused, assert_served, expect};
 use crate::support::{Cluster, STEADY, wait_for, wait_until};
 
 const SMALL: &str = "ledger.profile=laptop";
@@ -25,7 +25,7 @@ fn start(cluster: &mut Cluster, id: u8) {
 }
 
 fn copy(cluster: &Cluster, from: &str, to: &str) {
-    fs::copy(cluster.config().with_file_name(from), cluster.config().with_file_name(to)).unwrap();
+    fs::copy(cluster.file(from), cluster.file(to)).unwrap();
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn production_starts_closed_and_keygen_changes_only_its_own_entries() {
     let cluster = Cluster::prepare(1, &[]);
     expect(&cluster, "keygen --client a --read 7 open", 0, "read.allowed is `all`");
     expect(&cluster, "keygen --client a --act none a", 2, "act.allowed is `inherit`");
-    assert!(command(&cluster, "init p --production --servers 1").output().unwrap().status.success());
+    assert!(cluster.command("init p --production --servers 1").output().unwrap().status.success());
     copy(&cluster, "p/ordain.toml", "ordain.toml");
     // Nothing is asked of a server on the default port.
     edit(&cluster, "client_port = 7101", &format!("client_port = {}", cluster.client_address(1).port()));
@@ -107,7 +107,7 @@ fn a_server_with_an_empty_disk_and_an_older_key_file_learns_the_revocation() {
     cluster.wait_log(3, "keys reloaded");
     assert_refused(&cluster, "stolen");
     wait_until("the check to fail for the key file", || {
-        let check = command(&cluster, &format!("status --check --config ordain.toml {REMOTE}")).output().unwrap();
+        let check = cluster.command(&format!("status --check --config ordain.toml {REMOTE}")).output().unwrap();
         !check.status.success() && format!("{check:?}").contains("server 3 has refused its key file")
     });
 }
@@ -161,7 +161,7 @@ fn a_revocation_outlives_restarts_with_an_older_key_file() {
     expect(&cluster, "key revoke billing", 0, "");
     expect(&cluster, "keygen --client billing new", 0, "");
     expect(&cluster, "key reload", 0, "");
-    let file = cluster.config().with_file_name("state-1/revoked");
+    let file = cluster.file("state-1/revoked");
     wait_for("the file", || fs::remove_file(&file).ok());
     let text = wait_for("the file to come back", || fs::read_to_string(&file).ok());
     copy(&cluster, "cluster.key.previous", "cluster.key");
@@ -191,7 +191,7 @@ fn an_ended_cluster_key_does_not_come_back_with_an_older_key_file() {
         expect(&cluster, "key reload", 0, "");
         copy(&cluster, "cluster.key", kept);
     }
-    let file = cluster.config().with_file_name("state-1/revoked");
+    let file = cluster.file("state-1/revoked");
     wait_for("the file", || fs::read_to_string(&file).ok().filter(|text| text.contains("ended")));
     expect(&cluster, "keygen --client billing new", 0, "");
     for older in ["switched", "added"] {

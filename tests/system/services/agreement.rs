@@ -6,9 +6,8 @@ use ordain::{
     ParticipantSeq, ServeError, Span, Timestamp,
 };
 
-use super::replica::{
-    Disk, ONE, await_cursor, cursor, deposit, failure, lacks_table, open, pass_retention, run, start_cluster,
-};
+use super::replica::{Disk, ONE, await_cursor, cursor, deposit, lacks_table, open, pass_retention, run, start_cluster};
+use crate::support::data::failure;
 use crate::support::data::{connect, registry_at, servers};
 use crate::support::load::{Load, assert_ordered_or_shed};
 use crate::support::{Cluster, tx_id, wait_for};
@@ -32,9 +31,9 @@ fn each_call_of_a_load_is_applied_once() {
     let cluster = start_cluster();
     let disk = Disk::default();
     let _a = run(open(&cluster, ONE, "a", &disk), deposit);
-    let calls = cluster.config().with_file_name("calls.txt");
+    let calls = cluster.file("calls.txt");
     std::fs::write(&calls, "5\n").unwrap();
-    let trace = cluster.config().with_file_name("trace");
+    let trace = cluster.file("trace");
     let load = Load::endless(&cluster, 200, &trace, &["--service", "1", "--data-from", calls.to_str().unwrap()]);
     load.assert_served();
     let report = load.finish();

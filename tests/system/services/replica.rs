@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::thread::{Builder, JoinHandle};
 
 use ordain::{
-    Ask, Bookmark, Call, CallError, Commit, Connector, CursorId, Failure, NodeId, OrderNo, OutcomeError, Record,
-    ServeError, Service, Span, Store, StoreError, StoredId,
+    Ask, Bookmark, Call, Commit, Connector, CursorId, Failure, NodeId, OrderNo, Record, ServeError, Service, Span,
+    Store, StoreError, StoredId,
 };
 
 use crate::support::data::{connect, registry_at, servers};
@@ -189,9 +189,4 @@ pub(super) fn pass_retention(cluster: &Cluster) {
             sent.result.unwrap();
         }
     }
-}
-
-pub(super) fn failure(result: Result<Vec<u8>, CallError>) -> String {
-    let Err(CallError::Outcome(OutcomeError::Failed(reason))) = result else { panic!("{result:?}") };
-    reason
 }

@@ -4,9 +4,9 @@ use ordain::{
 };
 
 use super::replica::{
-    Account, Disk, ONE, Returned, Running, TWO, await_cursor, deposit, failure, open, pass_retention, run,
-    start_cluster,
+    Account, Disk, ONE, Returned, Running, TWO, await_cursor, deposit, open, pass_retention, run, start_cluster,
 };
+use crate::support::data::failure;
 use crate::support::data::{connect, servers};
 use crate::support::{Cluster, tx_id, wait_until};
 

@@ -5,9 +5,8 @@ use ordain::{CursorId, CursorOptions, NodeId, Span, Timestamp};
 
 use super::replica::{Disk, ONE, Running, TWO, await_cursor, cursor, deposit, open, run, start_cluster};
 use crate::support::data::{connect, registry_at};
-use crate::support::keys::{command, expect};
+use crate::support::keys::expect;
 use crate::support::probes::{get, metrics_port, wait_check};
-use crate::support::status::text;
 use crate::support::{Cluster, STEADY, free_ports, tx_id, wait_for, wait_until};
 
 const BOTH: [NodeId; 2] = [ONE, TWO];
@@ -17,11 +16,7 @@ fn start_shard(cluster: &Cluster, shard: NodeId, name: &str, disk: &Disk) -> Run
 }
 
 fn list(cluster: &Cluster, flags: &str) -> String {
-    let output = command(cluster, format!("participant list --config ordain.toml --timeout 60s {flags}").trim_end())
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{output:?}");
-    text(&output.stdout)
+    cluster.run(&format!("participant list --timeout 60s {flags}")).printed()
 }
 
 /// Waits until the list has a line that begins and ends so.

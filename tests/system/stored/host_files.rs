@@ -9,8 +9,7 @@ use ordain::{Forwarding, Identity, NodeId};
 use super::sample::{Kind, Sample};
 use crate::support::load::{self, Load};
 use crate::support::releases::{FIRST, Program, SECOND, SEVENTH};
-use crate::support::routed::printed;
-use crate::support::{ordain, wait_until};
+use crate::support::{ordain, printed, wait_until};
 
 const VERIFY: &str = "verify --json run.trace";
 const SHOW_LOAD: &str = "hist show --json run.hlog";
@@ -115,7 +114,7 @@ fn write_losses(sample: &mut Sample, release: Program<'_>) {
     sample.run(release, "participant add 1 --quota 16KiB --timeout 60s --config ordain.toml");
     let options = "--participants 1..1 --participant-space 1 --data-bytes 1024 --timeout 5s --hist run.hlog";
     let mut command = load::command(release(), &sample.cluster, &Vec::from_iter(options.split(' ')));
-    command.current_dir(sample.dir());
+    command.current_dir(sample.cluster.dir());
     let trace = sample.file("run.trace");
     let load = Load::endless_by(command, 30, &trace);
     let is_traced = |outcome: &str| fs::read_to_string(&trace).unwrap().contains(outcome);
@@ -164,7 +163,7 @@ fn write_tune(sample: &mut Sample, release: Program<'_>) {
         "$0" tune apply shared --stage service"#;
     let mut unshare = Command::new("unshare");
     unshare.args(["--map-root-user", "--mount", "sh", "-ec", script]).arg(release().get_program());
-    printed(unshare.current_dir(sample.dir()));
+    printed(unshare.current_dir(sample.cluster.dir()));
 }
 
 fn check_tune(sample: &mut Sample) {

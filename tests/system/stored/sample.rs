@@ -11,8 +11,7 @@ use std::str::FromStr;
 use serde_json::Value;
 
 use crate::support::releases::{Program, since};
-use crate::support::routed::printed;
-use crate::support::{Cluster, STEADY, ordain};
+use crate::support::{Cluster, STEADY, ordain, printed};
 
 const EXPECTED: &str = "expected.json";
 /// A restore asks the addresses in a backup whether those servers still run. No other test's server listens here.
@@ -60,7 +59,10 @@ impl Kind {
         // A journal is mostly zeros. As holes, they take no room in the repository, and no time to unpack.
         let sparse = tempfile::tempdir().unwrap();
         printed(
-            Command::new("cp").args(["--archive", "--sparse=always"]).arg(sample.dir().join(".")).arg(sparse.path()),
+            Command::new("cp")
+                .args(["--archive", "--sparse=always"])
+                .arg(sample.cluster.dir().join("."))
+                .arg(sparse.path()),
         );
         let mut tar = Command::new("tar");
         tar.args(["--create", "--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner"]);
@@ -79,7 +81,7 @@ impl Kind {
 
         let mut tar = Command::new("tar");
         tar.args(["--extract", "--gzip", "--no-same-owner", "--file"]).arg(packed);
-        printed(tar.arg("--directory").arg(sample.dir()));
+        printed(tar.arg("--directory").arg(sample.cluster.dir()));
         fs::write(&config, with_addresses_of(&own_config, &fs::read_to_string(&config).unwrap())).unwrap();
         sample.expected = serde_json::from_slice(&fs::read(sample.file(EXPECTED)).unwrap()).unwrap();
         (self.check)(&mut sample);
@@ -113,36 +115,26 @@ impl Sample {
         since(first).contains(&self.commit)
     }
 
-    pub(super) fn dir(&self) -> PathBuf {
-        self.cluster.config().parent().unwrap().to_owned()
-    }
-
     pub(super) fn file(&self, name: &str) -> PathBuf {
-        self.dir().join(name)
+        self.cluster.file(name)
     }
 
     /// Starts all servers, and waits until they are ready.
     pub(super) fn start(&mut self, program: Program<'_>) {
-        for id in self.cluster.ids() {
-            self.cluster.spawn_by(program(), id, &[]);
-        }
-        for id in self.cluster.ids() {
-            self.cluster.wait_log(id, "ready: instance");
-        }
+        self.cluster.spawn_all_by(|_| program());
+        self.cluster.wait_ready();
     }
 
     /// Stops all servers gracefully.
     pub(super) fn stop(&mut self) {
         self.cluster.signal_together(&Vec::from_iter(self.cluster.ids()), "-TERM");
-        for id in self.cluster.ids() {
-            assert!(self.cluster.ended(id).success());
-        }
+        self.cluster.assert_all_end();
     }
 
     /// Runs a command that must succeed in the cluster's directory, and returns what it prints.
     #[track_caller]
     pub(super) fn run(&self, program: Program<'_>, words: &str) -> String {
-        printed(program().current_dir(self.dir()).args(words.split(' ')))
+        printed(program().current_dir(self.cluster.dir()).args(words.split(' ')))
     }
 
     /// The JSON objects that such a command prints, as a list.

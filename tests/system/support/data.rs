@@ -1,6 +1,9 @@
 //! Sends transactions whose data follows from their ids, and checks what a server has kept of them.
 use ordain::wire::records::Lookup;
-use ordain::{Client, Identity, NodeId, Options, OrderNo, Place, Reader, Registry, SendError, ServerId, Span};
+use ordain::{
+    CallError, Client, Identity, NodeId, Options, OrderNo, OutcomeError, Place, Reader, Registry, SendError, ServerId,
+    Span,
+};
 
 use super::{Cluster, tx_id, wait_until};
 
@@ -48,4 +51,9 @@ pub(crate) fn assert_holds(cluster: &Cluster, id: u8, lens: &[usize]) {
         }
         next > lens.len() as u64
     });
+}
+
+pub(crate) fn failure(result: Result<Vec<u8>, CallError>) -> String {
+    let Err(CallError::Outcome(OutcomeError::Failed(reason))) = result else { panic!("{result:?}") };
+    reason
 }

@@ -5,7 +5,7 @@
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use ordain::client::trace::{Line, Outcome};
 use ordain::engine::clock;
@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::status::is_safe;
 use super::wait::wait_stopped;
-use super::{Cluster, ordain, poll_until, wait_for, wait_until};
+use super::{Cluster, Running, ordain, poll_until, wait_for, wait_until};
 
 /// A load is served once as many new requests are ordered as it offers in a second, but at most so many.
 const SERVED_MAX: u64 = 2_000;
@@ -23,7 +23,7 @@ const REJOIN_ROUNDS: u32 = 8;
 
 /// A running load; it ends with the test.
 pub(crate) struct Load {
-    child: Child,
+    child: Running,
     /// The trace and the rate of an endless load.
     steady: Option<(PathBuf, u64)>,
 }
@@ -58,16 +58,16 @@ impl Load {
 
     fn spawn(mut load: Command, steady: Option<(PathBuf, u64)>) -> Self {
         let child = load.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-        Self { child, steady }
+        Self { child: Running(child), steady }
     }
 
     pub(crate) fn is_running(&mut self) -> bool {
-        self.child.try_wait().unwrap().is_none()
+        self.child.ended().is_none()
     }
 
     /// Waits for the load to end and returns its report.
     pub(crate) fn report(mut self) -> Value {
-        serde_json::from_reader(BufReader::new(self.child.stdout.take().unwrap())).unwrap()
+        serde_json::from_reader(BufReader::new(self.child.0.stdout.take().unwrap())).unwrap()
     }
 
     /// Ends the load, letting its requests in flight finish.
@@ -77,13 +77,13 @@ impl Load {
     }
 
     pub(crate) fn signal(&self, signal: &str) {
-        assert!(Command::new("kill").args([signal, &self.child.id().to_string()]).status().unwrap().success());
+        super::signal(signal, [self.child.pid()]);
     }
 
     /// Stops all its threads, until it gets SIGCONT.
     pub(crate) fn pause(&self) {
         self.signal("-STOP");
-        wait_stopped(self.child.id());
+        wait_stopped(self.child.pid());
     }
 
     /// [`assert_served`] for one load.
@@ -102,13 +102,6 @@ impl Load {
     }
 }
 
-impl Drop for Load {
-    fn drop(&mut self) {
-        drop(self.child.kill());
-        drop(self.child.wait());
-    }
-}
-
 /// `load --json` of this program against a cluster.
 pub(crate) fn command(mut program: Command, cluster: &Cluster, more: &[&str]) -> Command {
     program.args(["load", "--json", "--config"]).arg(cluster.config()).args(more);
@@ -117,9 +110,8 @@ pub(crate) fn command(mut program: Command, cluster: &Cluster, more: &[&str]) ->
 
 /// `load --json` of the principal `name`, with its own key.
 pub(crate) fn command_as(cluster: &Cluster, name: &str, more: &[&str]) -> Command {
-    let servers: Vec<String> = cluster.ids().map(|id| cluster.client_address(id).to_string()).collect();
     let mut load = ordain();
-    load.args(["load", "--json", "--servers", &servers.join(","), "--key"]).arg(cluster.key_file(name)).args(more);
+    load.args(["load", "--json", "--servers", &cluster.server_list(), "--key"]).arg(cluster.key_file(name)).args(more);
     load
 }
 

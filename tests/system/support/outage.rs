@@ -7,8 +7,8 @@ use ordain::client::trace::Line;
 use serde_json::Value;
 
 use super::load::Load;
-use super::status::{file, objects, text, wait_status};
-use super::{Cluster, ordain, wait_for, wait_until};
+use super::status::{objects, wait_status};
+use super::{Cluster, Run, ordain, printed, wait_for, wait_until};
 
 pub(crate) const JOURNAL: &str = "journal.on=true";
 /// A small ledger and journal, so that a second of load takes several checkpoints and reuses files.
@@ -56,7 +56,7 @@ pub(crate) fn wait_durable(cluster: &Cluster, ids: &[u8]) {
 }
 
 pub(crate) fn journal_dir(cluster: &Cluster, id: u8) -> PathBuf {
-    cluster.config().with_file_name(format!("state-{id}/journal"))
+    cluster.file(format!("state-{id}/journal"))
 }
 
 /// The files of a server's journal with their numbers, oldest first.
@@ -87,9 +87,9 @@ pub(crate) struct Clients {
 
 impl Clients {
     pub(crate) fn start(cluster: &Cluster) -> Self {
-        let trace = cluster.config().with_file_name("load.trace");
+        let trace = cluster.file("load.trace");
         let load = Load::endless(cluster, 1_000, &trace, &["--timeout", "60s", "--history", "0"]);
-        let stats_files = cluster.ids().map(|id| file(cluster, id)).collect();
+        let stats_files = cluster.ids().map(|id| cluster.stats(id)).collect();
         Self { config: cluster.config(), load, traces: vec![trace], stats_files, last: 0 }
     }
 
@@ -167,8 +167,7 @@ impl Clients {
             report["unanswered"] == 0 && report["refused"].as_object().unwrap().keys().all(is_temporary),
             "{report}"
         );
-        let verify = ordain().args(["verify", "--strict", "--from", "1"]).args(&self.traces).output().unwrap();
-        assert!(verify.status.success(), "{}{}", text(&verify.stdout), text(&verify.stderr));
+        printed(ordain().args(["verify", "--strict", "--from", "1"]).args(&self.traces));
     }
 }
 
@@ -182,7 +181,5 @@ fn place_of(line: &Line) -> String {
 fn answer(mut order: Command) -> String {
     order.args(["--participants", "5000", "--history", "0", "--timeout", "60s", "--json"]);
     let is_temporary = |line: &str| Line::parse(line).is_ok_and(|line| TEMPORARY.contains(&line.outcome.name()));
-    let output = wait_for("an answer", || order.output().ok().filter(|output| !is_temporary(&text(&output.stdout))));
-    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
-    text(&output.stdout)
+    wait_for("an answer", || Some(Run::of(&mut order)).filter(|run| !is_temporary(&run.out))).printed()
 }

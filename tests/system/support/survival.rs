@@ -37,9 +37,7 @@ impl Survival {
         }
         let incarnations = incarnations(&cluster);
         cluster.spawn(1, &[]);
-        for id in 1..=n {
-            cluster.wait_log(id, "ready: instance");
-        }
+        cluster.wait_ready();
         wait_all_safe(&cluster);
         let instance = of(&cluster, 1)["instance"].clone();
         let founders = cluster.ids().map(|id| (id, cluster.pid(id))).collect();
@@ -87,7 +85,7 @@ impl Survival {
     /// Starts a load at server `id`, and returns it once `count` more transactions are ordered.
     #[track_caller]
     pub(crate) fn ask(&mut self, id: u8, count: u64) -> Load {
-        let trace = self.cluster.config().with_file_name(format!("{}.trace", self.traces.len()));
+        let trace = self.cluster.file(format!("{}.trace", self.traces.len()));
         let ordered = |cluster: &Cluster| cluster.ids().map(|id| metric(cluster, id, "ordered")).max().unwrap();
         let wanted = ordered(&self.cluster) + count;
         let flags = "--rate 5000 --participants 64..64 --history 0 --duration 600s --warmup 0s --timeout 60s --server";

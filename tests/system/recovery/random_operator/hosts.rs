@@ -3,12 +3,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ordain::{Connector, Identity, Span};
-use ordain_server::config::template;
+use ordain::{Connector, Span};
 use ordain_server::launch::{Ports, Servers, serve};
 
-use crate::support::ordain;
-use crate::support::outage::SMALL;
+use crate::support::outage::{JOURNAL, SMALL};
+use crate::support::{addresses_in, ordain, write_config};
 
 /// A site has at most so many servers.
 pub(super) const HOSTS: u8 = 3;
@@ -108,18 +107,18 @@ impl Site {
 
     pub(super) fn configure(&mut self, size: u8) {
         self.size = size;
-        let entries = template::entries(&vec!["127.0.0.1".to_owned(); size.into()], self.ports.first()).unwrap();
-        let mut settings: Vec<_> = SMALL.iter().map(|setting| setting.split_once('=').unwrap()).collect();
-        settings.retain(|(key, _)| *key != "ledger.retain_entries");
-        settings.extend([("ledger.retain_entries", "1000"), ("journal.patience", "300ms")]);
-        settings.extend(self.layout.has_journal.then_some(("journal.on", "true")));
-        settings.extend(self.layout.has_own_disk.then_some(("journal.dir", "disk-{id}")));
+        let mut settings = SMALL.to_vec();
+        settings.retain(|setting| !setting.starts_with("ledger.retain_entries="));
+        settings.extend(["ledger.retain_entries=1000", "journal.patience=300ms"]);
+        settings.extend(self.layout.has_journal.then_some(JOURNAL));
+        settings.extend(self.layout.has_own_disk.then_some("journal.dir=disk-{id}"));
         if self.layout.has_archive {
-            let dir = if self.layout.has_own_disk { "archive-{id}" } else { "{state_dir}/archive" };
-            settings.extend([("archive.size", "16MiB"), ("archive.dir", dir)]);
+            let dir =
+                if self.layout.has_own_disk { "archive.dir=archive-{id}" } else { "archive.dir={state_dir}/archive" };
+            settings.extend(["archive.size=16MiB", dir]);
         }
         for id in 1..=HOSTS {
-            fs::write(self.config(id), template::render(&entries, &settings)).unwrap();
+            write_config(&self.config(id), size, self.ports.first(), &settings);
         }
     }
 
@@ -130,10 +129,7 @@ impl Site {
     }
 
     pub(super) fn connector(&self) -> Connector {
-        let config = ordain::server::config::Config::load(&self.config(1), &[]).unwrap();
-        let addresses = config.servers().iter().map(|server| server.client_address().unwrap()).collect();
-        let identity = Identity::derive(&config.cluster_key().unwrap(), "local").unwrap();
-        Connector::from(ordain::Cluster::new(addresses, &identity)).on_warning(|_| {})
+        Connector::from(addresses_in(&self.config(1), "local")).on_warning(|_| {})
     }
 
     pub(super) fn start(&mut self, id: u8) {

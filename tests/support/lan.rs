@@ -3,28 +3,24 @@
 //! Host N has the addresses of [`Host`]. The test's own network is on the segment too, at the device `lan`.
 //! The kernels here never give up resolving an address, so what waits for a dead host stays, and no test depends on time.
 use std::fs;
-use std::net::SocketAddr;
 
-use ordain::Identity;
-
-use super::network::run;
-use super::routed::router;
-use super::status::{wait_all_safe, wait_status};
-use super::{Cluster, NO_ARCHIVE};
+use crate::cluster::{Cluster, NO_ARCHIVE};
 use crate::hosts::Host;
-use crate::network_namespace::Links;
+use crate::network_namespace::{Links, run};
+use crate::routed::router;
+use crate::status::{wait_all_safe, wait_status};
 
 /// How the servers are addressed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Addressing {
+pub enum Addressing {
     Ipv4,
     Ipv6,
     /// With IPv4, and each server listens on all addresses of its host.
     Wildcard,
 }
 
-pub(crate) struct Lan {
-    pub(crate) cluster: Cluster,
+pub struct Lan {
+    pub cluster: Cluster,
     addressing: Addressing,
     settings: Vec<String>,
 }
@@ -34,7 +30,7 @@ fn never_give_up(device: &str) -> String {
 }
 
 /// Creates the segment in the calling thread's own network.
-pub(crate) fn make_segment() {
+pub fn make_segment() {
     router(
         "ip link add lan address 02:00:00:00:00:01 up type bridge mcast_snooping 0
          ip addr add 10.8.0.1/16 dev lan; ip addr add fd08::1/16 dev lan nodad",
@@ -52,7 +48,7 @@ fn plug_in(n: u8) -> String {
 
 impl Lan {
     /// Starts `n` servers in the calling thread's own network.
-    pub(crate) fn start(n: u8, addressing: Addressing, settings: &[&str]) -> Self {
+    pub fn start(n: u8, addressing: Addressing, settings: &[&str]) -> Self {
         make_segment();
         let cluster = Cluster::prepare(n, &["ledger.profile=laptop", NO_ARCHIVE]).on_hosts();
         if addressing == Addressing::Ipv6 {
@@ -67,15 +63,13 @@ impl Lan {
             lan.sh(id, &plug_in(id));
             lan.spawn(id);
         }
-        for id in lan.cluster.ids() {
-            lan.cluster.wait_log(id, "ready: instance");
-        }
+        lan.cluster.wait_ready();
         lan.wait_well();
         lan
     }
 
     /// Waits until all servers are members, and up to date.
-    pub(crate) fn wait_well(&self) {
+    pub fn wait_well(&self) {
         if self.cluster.ids().len() == 1 {
             wait_status(&self.cluster, 1, |server| server["state"] == "member");
         } else {
@@ -93,7 +87,7 @@ impl Lan {
     }
 
     /// A further host, for clients.
-    pub(crate) fn add_host(n: u8) -> Host {
+    pub fn add_host(n: u8) -> Host {
         let host = Host::make(&Links::make().unwrap(), n, 1).unwrap();
         host.sh(&plug_in(n)).unwrap();
         host
@@ -101,12 +95,12 @@ impl Lan {
 
     /// Runs a script on a server's host.
     #[track_caller]
-    pub(crate) fn sh(&self, id: u8, script: &str) {
+    pub fn sh(&self, id: u8, script: &str) {
         self.cluster.within(id, || run("sh", &["-ec", script])).unwrap();
     }
 
     /// A server's host loses power, and all others forget its MAC address.
-    pub(crate) fn power_off(&mut self, id: u8) {
+    pub fn power_off(&mut self, id: u8) {
         self.cluster.kill(id);
         router(&format!("ip link set v{id} nomaster"));
         let forget = format!("ip neigh flush to {}; ip neigh flush to fd08:{id}::2", Host::address(id));
@@ -116,21 +110,8 @@ impl Lan {
         }
     }
 
-    pub(crate) fn power_on(&mut self, id: u8) {
+    pub fn power_on(&mut self, id: u8) {
         router(&format!("ip link set v{id} master lan"));
         self.spawn(id);
-    }
-
-    /// The servers, as a client names them.
-    pub(crate) fn servers(&self) -> ordain::Cluster {
-        let address = |id| {
-            let ipv4 = self.cluster.client_address(id);
-            match self.addressing {
-                Addressing::Ipv6 => SocketAddr::new(format!("fd08:{id}::2").parse().unwrap(), ipv4.port()),
-                Addressing::Ipv4 | Addressing::Wildcard => ipv4,
-            }
-        };
-        let identity = Identity::derive(&self.cluster.key(), "local").unwrap();
-        ordain::Cluster::new(self.cluster.ids().map(address).collect(), &identity)
     }
 }

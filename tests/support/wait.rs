@@ -3,11 +3,11 @@ use std::cell::Cell;
 use std::fs;
 use std::time::{Duration, Instant};
 
-use ordain::engine::clock;
-use ordain::types::Span;
+use ordain_engine::clock;
+use ordain_types::Span;
 
 /// The longest any condition may take on a loaded machine.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause between two checks of a condition.
 const PAUSE: Duration = Duration::from_millis(2);
 /// A check that runs the program would otherwise occupy a processor. A stats file changes only every 50 ms.
@@ -18,24 +18,24 @@ thread_local! {
 }
 
 /// The check that is running on this thread, if any, starts a program.
-pub(super) fn note_program() {
+pub(crate) fn note_program() {
     NEXT_PAUSE.set(PAUSE_AFTER_PROGRAM);
 }
 
 /// Waits until `condition` gives something.
 #[track_caller]
-pub(crate) fn wait_for<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
+pub fn wait_for<T>(what: &str, condition: impl FnMut() -> Option<T>) -> T {
     poll_until(condition).unwrap_or_else(|| panic!("waited {TIMEOUT:?} for {what}"))
 }
 
 /// Waits until `condition` holds.
 #[track_caller]
-pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     wait_for(what, || if condition() { Some(()) } else { None });
 }
 
 #[expect(clippy::disallowed_methods, reason = "a pause between two checks of a condition, with a deadline")]
-pub(crate) fn poll_until<T>(mut condition: impl FnMut() -> Option<T>) -> Option<T> {
+pub fn poll_until<T>(mut condition: impl FnMut() -> Option<T>) -> Option<T> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         NEXT_PAUSE.set(PAUSE);
@@ -48,7 +48,7 @@ pub(crate) fn poll_until<T>(mut condition: impl FnMut() -> Option<T>) -> Option<
 }
 
 /// Runs `check` again and again for this long, for what must stay as it is.
-pub(crate) fn keep_checking(long: Span, mut check: impl FnMut()) {
+pub fn keep_checking(long: Span, mut check: impl FnMut()) {
     let until = clock::monotonic().plus(long);
     wait_until("the time to pass", || {
         check();
@@ -59,7 +59,7 @@ pub(crate) fn keep_checking(long: Span, mut check: impl FnMut()) {
 }
 
 /// Waits until SIGSTOP has reached every thread of a process.
-pub(super) fn wait_stopped(pid: u32) {
+pub fn wait_stopped(pid: u32) {
     let tasks = format!("/proc/{pid}/task");
     let stopped = |task: fs::DirEntry| {
         let stat = fs::read_to_string(task.path().join("stat")).unwrap_or_default();

@@ -4,17 +4,17 @@ use std::mem::offset_of;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-use super::ordain;
+use crate::command::ordain;
 
 /// The program, under a filter that answers one system call with `errno`.
-pub(crate) fn refusing(call: libc::c_long, errno: i32) -> Command {
+pub fn refusing(call: libc::c_long, errno: i32) -> Command {
     let mut command = ordain();
     refuse(&mut command, &[Condition::is_call(call)], errno);
     command
 }
 
 /// Makes every file system look like one without `O_DIRECT`.
-pub(crate) fn refuse_direct_writes(command: &mut Command) {
+pub fn refuse_direct_writes(command: &mut Command) {
     let conditions = [
         Condition::is_call(libc::SYS_fcntl),
         Condition::has_argument(1, libc::F_SETFL),
