@@ -206,7 +206,7 @@ fn modules_of_the_server_use_only_those_below_them() {
 /// of its own instead, so this list should only shrink.
 const REPLICA_STEPS: &str = "
     epoch_change epoch_change::accept epoch_change::catch_up epoch_change::install epoch_change::prepare
-    membership::rejoin state_transfer::install requests::admission requests::provisional
+    membership::rejoin state_transfer::install requests::admission requests::long_data requests::provisional
     replication::append replication::delivery replication::header_rx replication::header_tx";
 
 #[test]

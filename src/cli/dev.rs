@@ -31,9 +31,13 @@ its files: every run is a new order with a new key. A server that you kill stays
 The cluster has an archive of 256 MiB, and room for 300 services. For `ordain status`, give the --config that is \
 printed. For a test fixture, give --json --exit-with-stdin, read one line, and close standard input at the end.";
 
-/// An archive as after `ordain init`, and room for 300 services that share one key, as those of a test suite do.
-const SETTINGS: [(&str, &str); 3] =
-    [("archive.size", "256MiB"), ("ledger.backlog", "32MiB"), ("read.followers_per_key", "2048")];
+/// An archive and long data as after `ordain init`, and room for 300 services that share one key, as those of a test suite do.
+const SETTINGS: [(&str, &str); 4] = [
+    ("archive.size", "256MiB"),
+    ("write.data_max", "64000"),
+    ("ledger.backlog", "32MiB"),
+    ("read.followers_per_key", "2048"),
+];
 /// How often it looks for signals and for servers that have ended.
 const LOOK_EVERY: Span = Span::millis(50);
 /// For each language: how to run its program, and the program.

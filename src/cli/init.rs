@@ -118,6 +118,8 @@ fn settings_for(args: &Args, hosts: &[String], has_journal: bool) -> Result<Vec<
         None => vec![("ledger.profile", "laptop"), ("archive.size", "256MiB")],
         Some(_) => vec![("load.test_ids", "true"), ("archive.size", "100GiB")],
     };
+    // A new cluster has no older servers or readers, for whose sake the default is lower.
+    set.push(("write.data_max", "64000"));
     if args.production {
         set.push(("bootstrap", "manual"));
         set.extend(Right::ALL.map(|right| (right.setting(), "none")));

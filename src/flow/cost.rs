@@ -15,7 +15,8 @@ const PARTICIPANT: usize = 64;
 /// A request costs one more for each this many bytes of data, which is sent to, checked and stored by every server.
 const DATA_UNIT: usize = 256;
 
-/// The cost of a request: 1 for 3 participants with history 4, and 57 for the largest without data.
+/// The cost of a request: 1 for 3 participants with history 4, and 57 for the largest without data. The longest data
+/// adds 250.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cost {
     /// What it costs beyond an ordinary request.
@@ -38,7 +39,7 @@ impl Cost {
 
     /// The same for a request that also has this many bytes of data.
     #[inline(always)]
-    #[expect(clippy::cast_possible_truncation, reason = "a request has at most 1,024 bytes of data")]
+    #[expect(clippy::cast_possible_truncation, reason = "a request has at most 64,000 bytes of data")]
     #[must_use]
     pub const fn with_data(self, len: usize) -> Self {
         Self { extra: self.extra.wrapping_add((len / DATA_UNIT) as u16) }

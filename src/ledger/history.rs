@@ -231,8 +231,9 @@ impl Ledger {
     /// The first transaction of a lookup that is retained or in a backlog.
     fn first_from(&self, lookup: Lookup) -> Option<Seen> {
         let mut found = None;
-        let page = self.read(lookup, 1, |bytes| {
-            found = TransactionView::split(bytes).ok().flatten().map(|(it, _)| Landmark::of(it.order, it.ts, it.tx));
+        let page = self.read_encoded(lookup, 1, |encoded| {
+            let transaction = TransactionView::without_data(encoded.start()).ok().flatten();
+            found = transaction.map(|it| Landmark::of(it.order, it.ts, it.tx));
             true
         });
         Some(Seen { seq: ParticipantSeq::new(page.from), landmark: found? })

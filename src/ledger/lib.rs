@@ -19,6 +19,7 @@
 //!    is `window_exceeded`. The session remembers each of these outcomes.
 //! 5. Participants: each registered one must have room in its backlog, and all new ones must fit the table and the
 //!    principal's share (`quota`). Else `participants_full`, remembered; for a backlog, with the cause `backlogged`.
+//!    That is also the outcome if the transaction exceeds half of a backlog's quota.
 //!    A backlog that is about to get room gives `overloaded`, which is not remembered.
 //! 6. The entry gets the next order number, and the next sequence number of each participant. Its data is retained,
 //!    and it is copied into the backlogs.
@@ -79,6 +80,7 @@ mod tx_index;
 
 pub use data::archived::Filling;
 pub use data::commands::{Command, InArchive};
+pub use data::encoded::Encoded;
 pub use data::limits::DataLimits;
 pub use data::votes::Waiting;
 pub use hash::Format;

@@ -16,6 +16,7 @@
 
 use ordain_types::Timestamp;
 use ordain_wire::Features;
+use ordain_wire::command::LeadingPiece;
 use ordain_wire::frame::{EntryView, Purpose};
 use ordain_wire::snapshot::{LimitsRow, Row};
 
@@ -75,12 +76,11 @@ impl Ledger {
             let largest = allocated_and_in_force.reduce(|one, other| one.with(other, usize::max));
             capacity.bytes() + largest.map_or(0, |limits| limits.bytes())
         };
+        // `room_for_data` returns the room that has yet to be reserved, if any.
+        let growth_for_data = || self.room_for_data(data.len()).map(|_| bytes_of_copy(self.capacity));
         let bytes = match (entry.purpose(), Command::of(entry, data)) {
-            (Purpose::Order, _) => {
-                // `room_for_data` returns the room that has yet to be reserved, if any.
-                let must_grow = self.room_for_data(data.len()).is_some();
-                must_grow.then(|| bytes_of_copy(self.capacity))
-            }
+            (Purpose::Order, _) => growth_for_data(),
+            (Purpose::Command, _) if LeadingPiece::of(entry).is_some() => growth_for_data(),
             (Purpose::Limits, _) => {
                 let capacity = Limits::of_entry(entry).map(|limits| limits.or_larger(&self.capacity));
                 capacity.filter(|capacity| *capacity != self.capacity).map(bytes_of_copy)
@@ -107,6 +107,10 @@ impl Ledger {
         if features.has(Features::RELEASE_0_1_2) && !self.data.has_archive_format {
             // This enables the archive's format, and converts the existing backlogs to it.
             self.data.extend(ts, self.counters.delivered);
+        }
+        if features.has(Features::RELEASE_0_1_5) && self.data_limits().is_some() {
+            // Long data may raise `retain_data`. The ring grows before the next data is added.
+            self.apply_offers();
         }
     }
 

@@ -19,6 +19,7 @@ use ordain_wire::records::{Lookup, Page, RECORD_HEAD_LEN, RECORD_PART_LEN, Recor
 use ordain_wire::transaction::{TRANSACTION_MAX, TransactionView};
 
 use super::data::backlog::Backlog;
+use super::data::encoded::Encoded;
 use super::participants::{LEVELS, anchor_below, stride};
 use super::records::{Link, Part, Record};
 use super::state::Ledger;
@@ -77,7 +78,7 @@ struct Walk {
 enum Found<'a> {
     InRecords(Record<'a>),
     /// A backlog holds its transactions encoded.
-    InBacklog(&'a [u8]),
+    InBacklog(Encoded<'a>),
 }
 
 /// Puts a record into a page from its part `first` on. Returns the part to go on with, unless it is whole.
@@ -110,8 +111,8 @@ impl Ledger {
             let first_part = if is_first_requested { part } else { 0 };
             resume_part = match found {
                 Found::InRecords(record) => put_record(&mut page, &record, first_part),
-                Found::InBacklog(bytes) => match TransactionView::split(bytes).ok().flatten() {
-                    Some((transaction, _)) => put_record(&mut page, &transaction, first_part),
+                Found::InBacklog(encoded) => match TransactionView::without_data(encoded.start()).ok().flatten() {
+                    Some(transaction) => put_record(&mut page, &transaction, first_part),
                     // The page ends before a transaction that cannot be decoded.
                     None => Some(0),
                 },
@@ -130,10 +131,15 @@ impl Ledger {
     /// Passes up to `most` consecutive transactions (at least 1) to `each`, [encoded](ordain_wire::transaction) with
     /// their data. `each` returns whether it took one whole; if not, the read ends, and `next` is that one's number.
     pub fn read(&self, lookup: Lookup, most: usize, mut each: impl FnMut(&[u8]) -> bool) -> Page {
+        self.read_encoded(lookup, most, |transaction| transaction.with_whole(&mut each))
+    }
+
+    /// Like [`Ledger::read`], for a caller that may want only a part of a long transaction, or nothing of it.
+    pub fn read_encoded(&self, lookup: Lookup, most: usize, mut each: impl FnMut(Encoded<'_>) -> bool) -> Page {
         let mut buf = [0; TRANSACTION_MAX];
         let take = |found: Found<'_>, _| match found {
-            Found::InRecords(record) => each(record.encode(&mut buf)),
-            Found::InBacklog(bytes) => each(bytes),
+            Found::InRecords(record) => each(Encoded::of_record(&record, &mut buf)),
+            Found::InBacklog(encoded) => each(encoded),
         };
         let (page, _) = self.scan(lookup, most, take);
         page
@@ -249,8 +255,10 @@ impl Ledger {
         let mut buf = [0; TRANSACTION_MAX];
         let mut next = from;
         while next < from + most as u64 {
-            let Some(bytes) = self.data.backlogs.read(backlog, &mut mark, &mut buf) else { break };
-            if !take(Found::InBacklog(bytes), next == asked) {
+            let first_cell = mark.cell;
+            let Some((start, len)) = self.data.backlogs.read(backlog, &mut mark, &mut buf) else { break };
+            let encoded = Encoded::in_backlog(&self.data.backlogs, backlog, first_cell, start, len);
+            if !take(Found::InBacklog(encoded), next == asked) {
                 break;
             }
             next += 1;

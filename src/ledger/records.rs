@@ -17,10 +17,11 @@ use core::iter::FusedIterator;
 
 use ordain_types::prefetch::prefetch_item;
 use ordain_types::{NodeId, OrderNo, ParticipantSeq, Participants, Principal, Timestamp, TxId};
-use ordain_wire::transaction::{self, TRANSACTION_MAX};
+use ordain_wire::transaction;
 
 pub(super) use self::link::{Link, PartRow};
 pub(super) use self::sizes::{Extent, Spare};
+use super::data::long_records::LongRecords;
 use super::data::ring::{self, DataRef, DataRing};
 use super::hash::TableHasher;
 use super::tx_index::{self, Retained, Scalar, Search, TxIndex};
@@ -554,6 +555,10 @@ impl Records {
         self.data.retained()
     }
 
+    pub(super) const fn long_records(&self) -> &LongRecords {
+        self.data.long_records()
+    }
+
     pub(super) fn expire_data(&mut self) {
         self.data.skip_dropped(self.first());
     }
@@ -660,11 +665,14 @@ impl<'a> Record<'a> {
     }
 
     /// The whole transaction, as readers get it.
+    ///
+    /// # Panics
+    /// If `buf` is shorter than [`Record::encoded_len`]. With long data, that may exceed `TRANSACTION_MAX`.
     #[inline]
-    pub fn encode<'b>(&self, buf: &'b mut [u8; TRANSACTION_MAX]) -> &'b [u8] {
+    pub fn encode<'b>(&self, buf: &'b mut [u8]) -> &'b [u8] {
         let (sender, data) = self.records.data.get(self.row.data).unwrap_or_default();
         let parts = self.parts().map(|part| (part.id, part.seq));
-        transaction::write(buf, (self.order, self.row.ts, self.row.tx), parts, sender, data)
+        transaction::write_any(buf, (self.order, self.row.ts, self.row.tx), parts, sender, data)
     }
 
     /// Whether the record matches this body, including its data.

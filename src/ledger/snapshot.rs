@@ -7,12 +7,14 @@
 //!   past retention, or the next entry would drop the oldest.
 //! - A participant's parts link backwards, so walking back undoes later additions. Anchors shorten the walk.
 //! - A session is copied before its first change (`sessions`).
+//! - The join buffers are small, and are copied when the snapshot begins.
 //!
 //! **How.** [`Ledger::begin_snapshot`] fixes the position in the order. [`Ledger::tell`] produces the rows from any
 //! snapshot position on, as often as asked. The head comes first, then the records (oldest first, because those expire
-//! first), the participants, the sessions, the tombstones, the quota's counts, the backlogs and the ancestry. The receiver,
-//! [`SnapshotLoader`], fills an empty ledger in that order and checks the totals. The ledger then delivers the entries that follow the
-//! snapshot. Ids without a record (`idempotency`) are spread evenly between the records, because the oldest of both
+//! first), the participants, the sessions, the tombstones, the quota's counts, the join buffers, the backlogs and the
+//! ancestry. The receiver, [`SnapshotLoader`], fills an empty ledger in that order and checks the totals. The ledger
+//! then delivers the entries that follow the snapshot.
+//! Ids without a record (`idempotency`) are spread evenly between the records, because the oldest of both
 //! expire first.
 //! **Invariants**: a restored ledger behaves exactly like one that delivered everything itself, except that it lacks
 //! the prefix hashes from before the snapshot.
@@ -33,7 +35,8 @@ use ordain_wire::{Features, Few};
 use thiserror::Error;
 
 use super::data::backlog::narrow;
-use super::data::rows::{self, DATA_ROWS, DataLoader};
+use super::data::long_records::{DATA_ROWS, Place, extra_rows};
+use super::data::rows::{self, DataLoader};
 use super::participants::{LEVELS, SequenceEnd, anchor_below, level_of};
 use super::records::{Link, PartRow, Record};
 use super::state::{Counters, INITIAL_HASH, Ledger, hash_slot};
@@ -51,12 +54,14 @@ pub struct Snapshot {
     number: u64,
     head: Head,
     records_start: u64,
-    /// The end positions (exclusive) of the records, participants, sessions, tombstones and counts, and of the whole.
+    /// The end positions (exclusive) of the records, participants, sessions, tombstones, counts and join buffers, and of
+    /// the whole.
     records_end: u64,
     participants_end: u64,
     sessions_end: u64,
     tombstones_end: u64,
     quota_end: u64,
+    joins_end: u64,
     end: u64,
     /// `None` unless data is in force.
     data: Option<DataRow>,
@@ -65,8 +70,10 @@ pub struct Snapshot {
     tombstones: u64,
     /// How many ids have no record; `None` unless R-ONCE is in force.
     ids: Option<u64>,
-    /// The positions that each record takes, with its data and its part of these ids.
+    /// The positions that each record takes, with its data and its part of these ids. Long data takes more.
     stride: u64,
+    /// The running sum of those extra positions before the first record (`long_records`).
+    extra_base: u64,
 }
 
 impl Snapshot {
@@ -82,7 +89,7 @@ impl Snapshot {
         self.end
     }
 
-    /// About how many records lie before a position.
+    /// About how many records lie before a position. One with long data counts as several.
     #[must_use]
     pub fn records_before(&self, position: u64) -> u64 {
         position.min(self.records_end) / self.stride
@@ -145,13 +152,17 @@ impl Ledger {
         // The head is followed by one row each for the required features, data and the count of ids, if in force.
         let head_rows =
             1 + u64::from(required.is_some()) + u64::from(data.is_some()) + u64::from(ids_without_records.is_some());
-        let records_end = head_rows + wide(self.records.len()) * stride;
+        let long_records = self.records.long_records();
+        let extra_base = long_records.extra_before(head.first);
+        let extra = long_records.extra_before(head.last.next()) - extra_base;
+        let records_end = head_rows + wide(self.records.len()) * stride + extra;
         let participants_end = records_end + wide(self.participants.rows());
         let sessions_end = participants_end + wide(self.sessions.rows()) * SESSION_ROWS;
         let tombstones = self.sessions.tombstones().held();
         let tombstones_end = sessions_end + (tombstones.end - tombstones.start);
         let quota_rows = self.quota.keep();
         let quota_end = tombstones_end + wide(quota_rows);
+        let joins_end = quota_end + self.keep_joins();
         Snapshot {
             number: self.snapshots,
             head,
@@ -161,12 +172,14 @@ impl Ledger {
             sessions_end,
             tombstones_end,
             quota_end,
-            end: quota_end + backlogs.unwrap_or(0) + u64::from(self.ancestry.parent().is_some()),
+            joins_end,
+            end: joins_end + backlogs.unwrap_or(0) + u64::from(self.ancestry.parent().is_some()),
             data,
             required,
             tombstones: tombstones.start,
             ids: ids_without_records,
             stride,
+            extra_base,
         }
     }
 
@@ -248,10 +261,12 @@ impl Ledger {
             self.sessions.tombstones().get(tombstone).map(Row::Ended)
         } else if position < snapshot.quota_end {
             self.quota.kept(narrow(position - snapshot.tombstones_end)).map(Row::Quota)
+        } else if position < snapshot.joins_end {
+            self.kept_join_row(position - snapshot.quota_end)
         } else if position + 1 == snapshot.end && self.ancestry.parent().is_some() {
             Some(Row::Ancestry(self.ancestry))
         } else {
-            self.data.kept_row(position - snapshot.quota_end)
+            self.data.kept_row(position - snapshot.joins_end)
         };
         Ok(row)
     }
@@ -277,7 +292,7 @@ impl Ledger {
     /// Passes to `put` the rows at the snapshot positions `within`, which lie among the records. Returns the position
     /// of the row that `put` has refused, or else the end of `within`.
     ///
-    /// Each record takes `stride` positions. A position holds at most one row, and most hold none:
+    /// Each record takes `stride` positions, and more for long data. A position holds at most one row, and most hold none:
     ///
     /// ```text
     /// data_at             parts_at             ids_at
@@ -289,20 +304,23 @@ impl Ledger {
         within: Range<u64>,
         put: &mut impl FnMut(&Row) -> bool,
     ) -> Result<u64, Overtaken> {
-        let Snapshot { head, ids, data, stride, records_start, .. } = *snapshot;
+        let Snapshot { head, ids, data, stride, records_start, extra_base, .. } = *snapshot;
         let id_count = ids.unwrap_or(0);
         let data_rows = data.map_or(0, |_| DATA_ROWS);
         let ids_per_record = stride - data_rows - RECORD_ROWS;
-        let first_index = (within.start - records_start) / stride;
-        let end_index = (within.end - records_start).div_ceil(stride);
-        for index in first_index..end_index {
-            let data_at = records_start + index * stride;
-            let parts_at = data_at + data_rows;
-            let ids_at = data_at + data_rows + RECORD_ROWS;
+        let long_records = self.records.long_records();
+        let first = long_records.place_at(within.start - records_start, head.first, extra_base, stride);
+        let Place { mut index, start, extra: first_extra } = first.ok_or(Overtaken)?;
+        let mut data_at = records_start + start;
+        while data_at < within.end {
+            let record = self.records.held(OrderNo::new(head.first.get() + index));
+            // Only the first record may be gone, if no more than its ids are wanted. That overtakes no snapshot.
+            let extra = record.map_or(first_extra, |record| extra_rows(record.data().len()));
+            let parts_at = data_at + data_rows + extra;
+            let ids_at = parts_at + RECORD_ROWS;
             let wanted = |position: u64, rows: u64| position.max(within.start)..within.end.min(position + rows);
-            // If only ids are wanted, the record may be gone without overtaking the snapshot.
             if within.start < ids_at {
-                let record = self.records.held(OrderNo::new(head.first.get() + index)).ok_or(Overtaken)?;
+                let record = record.ok_or(Overtaken)?;
                 let used_data_rows = record.data().len().div_ceil(PIECE_BYTES) as u64;
                 for position in wanted(data_at, used_data_rows) {
                     if let Some(row) = &rows::record_data(&record, position - data_at)
@@ -328,6 +346,8 @@ impl Ledger {
                     return Ok(position);
                 }
             }
+            index += 1;
+            data_at = ids_at + ids_per_record;
         }
         Ok(within.end)
     }
@@ -531,7 +551,10 @@ impl SnapshotLoader {
             }
             Row::Record(row) => self.record(ledger, head, row),
             Row::Data(row) => self.data.begin(ledger, row).ok_or(SnapshotError::OutOfTurn),
-            Row::RecordData(row) => self.data.record_data(row).ok_or(SnapshotError::DoesNotFit("piece of data")),
+            Row::RecordData(row) => {
+                self.data.record_data(ledger, row).ok_or(SnapshotError::DoesNotFit("piece of data"))
+            }
+            Row::Join(row) => ensure_fit(ledger.load_join_row(row), "piece of long data"),
             Row::Backlog(row) => self.data.backlog(ledger, row).ok_or(SnapshotError::DoesNotFit("backlog")),
             Row::Cells(row) => self.data.cells(ledger, row).ok_or(SnapshotError::DoesNotFit("backlog")),
             Row::Cursors(count, dropped) => self.data.cursors(ledger, *count, *dropped).ok_or(SnapshotError::OutOfTurn),
@@ -682,6 +705,7 @@ enum Stage {
     Sessions,
     Tombstones,
     Quota,
+    Joins,
     Backlogs,
     Cursors,
     Ancestry,
@@ -697,6 +721,7 @@ const fn stage_of(row: &Row) -> Stage {
         Row::Session(_) | Row::Slots(_) => Stage::Sessions,
         Row::Ended(_) => Stage::Tombstones,
         Row::Quota(_) => Stage::Quota,
+        Row::Join(_) => Stage::Joins,
         Row::Backlog(_) | Row::Cells(_) => Stage::Backlogs,
         Row::Cursors(..) | Row::Service(_) | Row::Cursor(_) | Row::LongCursor(_) => Stage::Cursors,
         Row::Ancestry(_) => Stage::Ancestry,

@@ -1,6 +1,8 @@
 //! The [`Ledger`] itself: its tables, and the steps that deliver an entry (listed in `lib.rs`).
 
 use alloc::boxed::Box;
+use alloc::vec;
+use alloc::vec::Vec;
 
 use ordain_types::{
     Cause, NodeId, OrderNo, ParticipantSeq, Participants, Principal, Refusal, RequestNo, SessionId, Timestamp, TxId,
@@ -78,8 +80,9 @@ pub struct Ledger {
     pub(super) counters: Counters,
     /// Snapshots begun here.
     pub(super) snapshots: u64,
-    /// Space for the transaction that is being copied into backlogs.
-    pub(super) encoded: [u8; TRANSACTION_MAX],
+    /// Space for the transaction that is being copied into backlogs, or loaded from a snapshot. It grows when the
+    /// ledger allocates for long data.
+    pub(super) encoded: Vec<u8>,
     #[cfg(target_arch = "x86_64")]
     avx2: Option<Avx2>,
     #[cfg(feature = "mutations")]
@@ -132,7 +135,7 @@ impl Ledger {
             time: Timestamp::new(0),
             counters: Counters::default(),
             snapshots: 0,
-            encoded: [0; TRANSACTION_MAX],
+            encoded: vec![0; TRANSACTION_MAX],
             #[cfg(target_arch = "x86_64")]
             avx2: Avx2::detect(),
             #[cfg(feature = "mutations")]

@@ -235,6 +235,14 @@
 //! | S278 | a reader's path drops long datagrams, and only one server answers | `client::query::reader` | `scenarios` |
 //! | S280 | an archive's reads fail for a while, others fill its disk, or all clocks are wrong | R-DELETE, R-REREAD | `scenarios` |
 //! | S290 | a replica dies, and its votes fill their backlog before its calls do | R-DROP-VOTER | `scenarios` |
+//! | S340 | a stream is cut amid the pieces of long data, and the rest is stamped again | R-LONG | `scenarios`, `mutations` |
+//! | S341 | pieces are stamped again into a ring that delivers nothing | R-LONG, R-ROOM | `scenarios` |
+//! | S342 | one writer floods a server with long data | R-LONG | `scenarios` |
+//! | S343 | long data comes while a member runs an older release | R-LONG, R-REQUIRE | `scenarios`, `mutations` |
+//! | S344 | the pieces of two servers interleave, or a server dies between two pieces | R-JOIN | `protocol::ledger`, `mutations` |
+//! | S345 | servers install an epoch before and after a piece | R-JOIN | `scenarios`, `mutations` |
+//! | S346 | a snapshot or a successor begins between two pieces | R-JOIN | `protocol::ledger`, `mutations` |
+//! | S347 | long data meets a small quota, or a small `retain_data` | R-FIT | `protocol::ledger`, `mutations` |
 
 use std::fmt;
 

@@ -205,6 +205,34 @@ pub enum RemovedRule {
     DeliverWholeRuns,
     /// R-DATA: an entry that is stamped again loses its data (S100).
     RestampWithoutData,
+    /// R-LONG: a continuation that is stamped again loses its flag (S340).
+    RestampAsShort,
+    /// R-LONG: new requests are admitted while pieces wait to be stamped again (S340).
+    AdmitAmidPieces,
+    /// R-LONG: pieces use the reserve of the ring, like other commands (S341).
+    PiecesUseReserve,
+    /// R-LONG: long requests may fill all that the ring has for transactions (S342).
+    LongDataFillsRing,
+    /// R-LONG: flow control charges nothing for the bytes of long data (S342).
+    ChargeAsShort,
+    /// R-LONG: pieces are stamped before long data is in force (S343).
+    LongDataUnrequired,
+    /// R-JOIN: all servers share one buffer (S344).
+    OneJoinBuffer,
+    /// R-JOIN: a first piece does not reset its buffer (S344).
+    FirstPieceAppends,
+    /// R-JOIN: an epoch change empties the buffers (S345).
+    EpochEmptiesJoins,
+    /// R-JOIN: a snapshot omits the buffers (S346).
+    SnapshotWithoutJoins,
+    /// R-JOIN: a snapshot reads the buffers as they are later, and not as they were when it began (S346).
+    SnapshotOfLaterJoins,
+    /// R-JOIN: a successor keeps the buffers (S346).
+    SuccessorKeepsJoins,
+    /// R-FIT: cursors are dropped for a transaction that exceeds half of their quota (S347).
+    DropForOversized,
+    /// R-FIT: `retain_data` stays as low as it was offered (S347).
+    RetainTooLittle,
     /// R-DATA: data comes into force although a member does not support it (S101).
     DataWithoutSupport,
     /// R-DATA: an older build may join after data is in force (S102).

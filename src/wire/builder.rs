@@ -16,8 +16,8 @@ use ordain_types::{DATA_MAX, FrameNo, PARTICIPANTS_MAX, Span, StreamId, Timestam
 
 use super::bytes::{Fields, Full};
 use super::frame::{
-    DATA, ENTRY_LEN_MAX, EntryView, FRAME_HEAD_LEN, FrameView, IdShare, LONG_FRAME_MAX, MARK, RUNS_SPAN_MAX, Since,
-    TS_MAX, Tail, data_len,
+    CONTINUATION, DATA, ENTRY_LEN_MAX, EntryView, FLAGS_AT, FRAME_HEAD_LEN, FrameView, IdShare, LONG_FRAME_MAX, MARK,
+    RUNS_SPAN_MAX, Since, TS_MAX, Tail, data_len,
 };
 
 /// Builds one frame payload after the other in its own memory, taken at construction.
@@ -106,6 +106,12 @@ impl FrameBuilder {
     #[doc(hidden)]
     pub fn push_with(&mut self, entry: &EntryView<'_>, since: Option<Since>, data: &[u8]) -> Result<(), Full> {
         self.writer.push(&mut self.buf, entry, since, data)
+    }
+
+    /// Makes the transaction that was pushed last a continuation.
+    #[doc(hidden)]
+    pub fn mark_continuation(&mut self) {
+        self.writer.mark_continuation(&mut self.buf);
     }
 
     /// Entries so far.
@@ -256,6 +262,13 @@ impl FrameWriter {
         Ok(())
     }
 
+    /// Makes the entry that was pushed last a continuation. It must be a transaction with data, and get no tail.
+    pub fn mark_continuation(&mut self, buf: &mut [u8]) {
+        let flags = &mut buf[self.head + FLAGS_AT];
+        assert!(self.count > 0 && *flags & !Since::FLAG == DATA, "an entry with flags {flags} continues nothing");
+        *flags |= CONTINUATION;
+    }
+
     #[inline]
     pub fn finish<'a>(&mut self, buf: &'a mut [u8]) -> FrameView<'a> {
         assert!(self.count > 0, "a frame without entries");
@@ -275,6 +288,8 @@ mod tests {
 
     use super::*;
     use crate::Participants;
+    use crate::command::LeadingPiece;
+    use crate::frame::TailEntry;
 
     #[test]
     fn entries_with_and_without_a_number_share_a_frame() {
@@ -333,6 +348,36 @@ mod tests {
                 assert_eq!(EntryView::after(bytes, offset), Some(next));
                 offset = next;
             }
+        }
+    }
+
+    #[test]
+    fn long_data_travels_as_commands_and_a_continuation_without_a_tail() {
+        let ids = [[7, 0, 0, 0]];
+        let participants = Participants::held(&ids);
+        let piece = LeadingPiece { server: ServerId::from_index(2).unwrap(), offset: 0, total: DATA_MAX + 1 };
+        let command = piece.entry(Timestamp::new(1));
+        let session = SessionId::default();
+        let last = EntryView { ts: Timestamp::new(2), session, request: RequestNo::new(3), participants, ..command };
+        let mut tail = [0; 100];
+        let tail_len = TailEntry { tx: TxId::default(), participants, data: &[] }.write(&mut tail).unwrap();
+        for has_tail in [false, true] {
+            let mut builder = FrameBuilder::new(2_000);
+            builder.start(StreamId::default(), FrameNo::new(1));
+            builder.allow_runs();
+            builder.push_with(&command, None, &[0xff; DATA_MAX]).unwrap();
+            builder.push_with(&last, Some(Since::default()), &[0xff]).unwrap();
+            builder.mark_continuation();
+            if has_tail {
+                builder.push_tail(Tail::new(&tail[..tail_len], 1));
+            }
+            let bytes = builder.finish().bytes();
+            assert_eq!(FrameView::parse(bytes).is_ok(), !has_tail);
+            let (first, last_at) = EntryView::at(bytes, FRAME_HEAD_LEN).unwrap();
+            assert_eq!((LeadingPiece::of(&first), LeadingPiece::of(&last)), (Some(piece), None));
+            assert!(!EntryView::is_continuation_at(bytes, FRAME_HEAD_LEN));
+            assert!(EntryView::is_continuation_at(bytes, last_at));
+            assert_eq!(EntryView::at(bytes, last_at).unwrap().0, last);
         }
     }
 

@@ -15,6 +15,7 @@
 //! | 8 archived | participant | 1 for the whole order | 0, 0 |
 //! | 9 placed | 0 | ignored | 0, 0 |
 //! | 10 listens | service | 0 | 0, 0 |
+//! | 11 piece | index of a server | the piece's offset in the long data | the length of that data, 0 |
 //!
 //! Kind 5 has data: the payload of the client's [BACKLOG](crate::data::backlog), with id 0.
 //! An ack of a number before its backlog has 2^63 and a timestamp in place of the cell. An add whose start is archived
@@ -22,13 +23,18 @@
 //! Kinds 8 and 9 have 74 bytes of data, which begin with five words. For kind 8: the position of the backlog's last
 //! change, the number before its start, the number and the cell of its new start, and its oldest timestamp. For kind 9:
 //! the principal, the session (two words), the request number, and the order number.
+//! Kind 11 has a piece of long data as its own data ([`LeadingPiece`]).
 //! Kind 6 has flag 19: an older build would skip a command that it does not know, but cannot read past this one.
 //!
 //! Journals store these entries, so every later release must read them.
-use ordain_types::{NodeId, OrderNo, ParticipantSeq, SessionId, Span, Timestamp, enum_with_text};
+use ordain_types::{
+    DATA_MAX, LONG_DATA_MAX, NodeId, OrderNo, ParticipantSeq, Participants, Principal, RequestNo, ServerId, SessionId,
+    Span, Timestamp, TxId, enum_with_text,
+};
 
 use crate::Features;
 use crate::data::cursor::CursorId;
+use crate::frame::{EntryView, Purpose};
 use crate::snapshot::CELL;
 use crate::transaction::TRANSACTION_MAX;
 
@@ -36,7 +42,7 @@ use crate::transaction::TRANSACTION_MAX;
 pub const REGISTERED_MAX: usize = 1_024;
 /// The smallest quota, in bytes.
 pub const QUOTA_MIN: usize = 16 << 10;
-/// The bytes that the longest transaction takes in a backlog, where each cell begins with a tag of 4 bytes.
+/// The bytes that the longest transaction without long data takes in a backlog. Each cell begins with a tag of 4 bytes.
 #[doc(hidden)]
 pub const ROOM_LEAST: u64 = (TRANSACTION_MAX.div_ceil(CELL - 4) * CELL) as u64;
 
@@ -178,6 +184,47 @@ impl BacklogState {
 pub const COMMAND_SESSION: Timestamp = Timestamp::new(u64::MAX);
 
 const REQUIRE: u64 = 6 << 32;
+const PIECE: u64 = 11 << 32;
+
+/// The command that carries a piece of long data, other than the last (R-LONG).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeadingPiece {
+    /// The server that has stamped it.
+    pub server: ServerId,
+    /// Where it begins in the data.
+    pub offset: usize,
+    /// The length of all the data.
+    pub total: usize,
+}
+
+impl LeadingPiece {
+    /// Its entry, with this timestamp.
+    #[must_use]
+    pub fn entry(self, ts: Timestamp) -> EntryView<'static> {
+        EntryView {
+            ts,
+            principal: Principal::new(self.offset as u64),
+            session: SessionId { created: COMMAND_SESSION, nonce: PIECE | u64::from(self.server.byte()) },
+            request: RequestNo::default(),
+            tx: TxId::new((self.total as u128).to_le_bytes()),
+            participants: Participants::default(),
+        }
+    }
+
+    /// The piece that an entry carries; `None` if it is another entry, or invalid.
+    #[must_use]
+    pub fn of(entry: &EntryView<'_>) -> Option<Self> {
+        if entry.purpose() != Purpose::Command {
+            return None;
+        }
+        // The XOR clears the high half only if the kind matches, and then the server's index is left.
+        let server = ServerId::from_index(usize::try_from(entry.session.nonce ^ PIECE).ok()?)?;
+        let offset = usize::try_from(entry.principal.get()).ok()?;
+        let total = usize::try_from(u128::from_le_bytes(entry.tx.bytes())).ok()?;
+        let is_valid = (DATA_MAX + 1..=LONG_DATA_MAX).contains(&total) && offset < total;
+        is_valid.then_some(Self { server, offset, total })
+    }
+}
 
 /// The session of the entry that forgets the participants which no record after `through` names.
 #[doc(hidden)]

@@ -32,6 +32,7 @@
 //! | 16777216 | has a vote in an epoch change that waits for its disk |
 //! | 33554432 | wants encrypted datagrams |
 //! | 67108864 | supports named cursors, in commands and snapshots |
+//! | 134217728 | supports all that is new in release 0.1.5 |
 //! | 268435456 | keeps a sender's order |
 //! | 536870912 | supports frames with runs |
 //! | 1073741824 | writes a checkpoint, or claims the turn for one |
@@ -41,7 +42,7 @@
 //! it.
 //!
 //! **One bit for each release.** Up to `8ceff1d` each feature took a bit, and that list is closed. All that a later
-//! release adds between servers shares that release's bit, which its servers always send. Only bits 27 and 31 are
+//! release adds between servers shares that release's bit, which its servers always send. Only bit 31 is
 //! still free, so a release that adds nothing between servers takes none. A released bit gains no new meaning.
 //!
 //! **When it is in force** (R-FEATURES). A server understands all of its release at any time, so only senders wait.
@@ -124,8 +125,11 @@ impl Features {
     /// All that is new in release 0.1.4.
     #[doc(hidden)]
     pub const RELEASE_0_1_4: Self = Self(1 << 23);
+    /// All that is new in release 0.1.5: long data (R-LONG).
+    #[doc(hidden)]
+    pub const RELEASE_0_1_5: Self = Self(1 << 27);
     /// All features that this release supports.
-    pub const ALL: Self = Self::OF_332EA33;
+    pub const ALL: Self = Self::OF_332EA33.with(Self::RELEASE_0_1_5);
     /// Those of release `332ea33`.
     #[doc(hidden)]
     pub const OF_332EA33: Self = Self::OF_80DC09F.with(Self::RELEASE_0_1_4);
@@ -328,8 +332,8 @@ mod tests {
         assert_eq!(Features::OF_8CEFF1D.0, 0x3452_1faf);
         assert_eq!(Features::OF_80DC09F.0, 0x345e_1faf);
         assert_eq!(Features::OF_332EA33.0, 0x34de_1faf);
-        // When the next release takes its bit, this becomes 1, and `OF_332EA33` joins the simulator's `BUILDS`.
-        assert_eq!(Features::ALL.without(Features::OF_332EA33).0.count_ones(), 0);
+        // A release takes at most one bit.
+        assert_eq!(Features::ALL.without(Features::OF_332EA33).0.count_ones(), 1);
     }
 
     #[test]

@@ -3,7 +3,9 @@
 //! `docs/reference/wire.md` has the layout.
 //!
 //! Snapshots and journals store these bytes, so every later release must read them.
-use ordain_types::{DATA_MAX, NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Principal, Timestamp, TxId};
+use ordain_types::{
+    DATA_MAX, LONG_DATA_MAX, NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Principal, Timestamp, TxId,
+};
 
 use super::WireError;
 use super::bytes::{Field as _, Fields, Reader};
@@ -13,8 +15,12 @@ use super::records::{RECORD_PART_LEN, RecordSource};
 const TRANSACTIONS: u8 = 0x6a;
 /// Bytes before the participants.
 pub const TRANSACTION_HEAD_LEN: usize = 35;
-/// Bytes of the longest transaction.
+/// Bytes of the longest transaction without long data.
 pub const TRANSACTION_MAX: usize = transaction_len(PARTICIPANTS_MAX, DATA_MAX);
+/// Bytes of the longest transaction with long data.
+pub const LONG_TRANSACTION_MAX: usize = transaction_len(PARTICIPANTS_MAX, LONG_DATA_MAX);
+
+const _: () = assert!(LONG_TRANSACTION_MAX <= u16::MAX as usize, "lengths and offsets have 16 bits");
 
 /// Bytes of a transaction with this many participants and bytes of data.
 #[inline]
@@ -32,6 +38,14 @@ pub fn len_of(head: &[u8; TRANSACTION_HEAD_LEN]) -> usize {
     transaction_len(participants.into(), u16::from_le_bytes([low, high]).into())
 }
 
+/// Whether the transaction that begins with these bytes has long data. False if they end before its length.
+#[inline]
+#[must_use]
+pub fn is_long(start: &[u8]) -> bool {
+    let Some(&[.., low, high]) = start.first_chunk::<TRANSACTION_HEAD_LEN>() else { return false };
+    usize::from(u16::from_le_bytes([low, high])) > DATA_MAX
+}
+
 /// The order number of the transaction that begins with these bytes, if they reach so far.
 #[inline]
 #[must_use]
@@ -39,30 +53,64 @@ pub fn order_of(start: &[u8]) -> Option<OrderNo> {
     start.first_chunk().map(|order| OrderNo::new(u64::from_le_bytes(*order)))
 }
 
-/// Encodes a transaction at the start of `buf`. `sender` is written only if there is data.
+/// Encodes a transaction without long data at the start of `buf`. `sender` is written only if there is data.
 ///
 /// # Panics
-/// If it has more participants or data than a transaction can have.
+/// If it has more participants or data than such a transaction can have.
 pub fn write<'b>(
     buf: &'b mut [u8; TRANSACTION_MAX],
-    (order, ts, tx): (OrderNo, Timestamp, TxId),
+    head: (OrderNo, Timestamp, TxId),
     parts: impl ExactSizeIterator<Item = (NodeId, ParticipantSeq)>,
     sender: Principal,
     data: &[u8],
 ) -> &'b [u8] {
-    assert!(parts.len() <= PARTICIPANTS_MAX && data.len() <= DATA_MAX, "a transaction beyond the limits");
-    let bytes = &mut buf[..transaction_len(parts.len(), data.len())];
-    let mut f = Fields::new(bytes);
+    assert!(data.len() <= DATA_MAX, "a transaction beyond the limits");
+    write_any(buf, head, parts, sender, data)
+}
+
+/// Like [`write()`], for a transaction that may have long data.
+///
+/// # Panics
+/// If it has more participants or data than a transaction can have, or `buf` is shorter than [`transaction_len`].
+#[inline]
+pub fn write_any<'b>(
+    buf: &'b mut [u8],
+    head: (OrderNo, Timestamp, TxId),
+    parts: impl ExactSizeIterator<Item = (NodeId, ParticipantSeq)>,
+    sender: Principal,
+    data: &[u8],
+) -> &'b [u8] {
+    let data_at = write_before_data(buf, head, parts, sender, data.len());
+    let bytes = &mut buf[..data_at + data.len()];
+    bytes[data_at..].copy_from_slice(data);
+    bytes
+}
+
+/// Encodes all of a transaction that comes before its `data_len` bytes of data. Returns the length of that.
+///
+/// # Panics
+/// If it has more participants or data than a transaction can have, or `buf` is too short.
+#[inline]
+pub fn write_before_data(
+    buf: &mut [u8],
+    (order, ts, tx): (OrderNo, Timestamp, TxId),
+    parts: impl ExactSizeIterator<Item = (NodeId, ParticipantSeq)>,
+    sender: Principal,
+    data_len: usize,
+) -> usize {
+    assert!(parts.len() <= PARTICIPANTS_MAX && data_len <= LONG_DATA_MAX, "a transaction beyond the limits");
+    let len = transaction_len(parts.len(), data_len) - data_len;
+    let mut f = Fields::new(&mut buf[..len]);
     f.field(order).field(ts).field(tx);
-    f.field(u8::try_from(parts.len()).unwrap_or(u8::MAX)).field(u16::try_from(data.len()).unwrap_or(u16::MAX));
+    f.field(u8::try_from(parts.len()).unwrap_or(u8::MAX)).field(u16::try_from(data_len).unwrap_or(u16::MAX));
     for (id, seq) in parts {
         f.field(id).field(seq);
     }
-    if !data.is_empty() {
-        f.field(sender).bytes(data);
+    if data_len > 0 {
+        f.field(sender);
     }
     f.done();
-    bytes
+    len
 }
 
 /// A validated transaction.
@@ -89,6 +137,24 @@ impl<'a> TransactionView<'a> {
     /// If a count is out of range.
     #[inline]
     pub fn split(bytes: &'a [u8]) -> Result<Option<(Self, &'a [u8])>, WireError> {
+        let Some((view, data_len, rest)) = Self::split_at_data(bytes)? else { return Ok(None) };
+        let Some((data, rest)) = rest.split_at_checked(data_len) else { return Ok(None) };
+        Ok(Some((Self { data, ..view }, rest)))
+    }
+
+    /// The transaction at the start of `bytes`, with its data left out; `None` if they end before its data.
+    ///
+    /// # Errors
+    /// If a count is out of range.
+    #[doc(hidden)]
+    #[inline]
+    pub fn without_data(bytes: &'a [u8]) -> Result<Option<Self>, WireError> {
+        Ok(Self::split_at_data(bytes)?.map(|(view, ..)| view))
+    }
+
+    /// Reads all that comes before the data. Also returns the length of the data, and the bytes from the data on.
+    #[inline(always)]
+    fn split_at_data(bytes: &'a [u8]) -> Result<Option<(Self, usize, &'a [u8])>, WireError> {
         let Some(head) = bytes.first_chunk() else { return Ok(None) };
         let mut r = Reader::new(TRANSACTIONS, bytes);
         let order = r.field::<OrderNo>("order")?;
@@ -98,14 +164,13 @@ impl<'a> TransactionView<'a> {
         let len: u16 = r.field("data")?;
         // Unlike a record, a transaction always has all of its parts, from the first on.
         r.check_parts(order, [count, 0, count])?;
-        r.within("data", len.into(), 0, DATA_MAX)?;
-        if bytes.len() < len_of(head) {
+        r.within("data", len.into(), 0, LONG_DATA_MAX)?;
+        if bytes.len() < len_of(head) - usize::from(len) {
             return Ok(None);
         }
         let parts = r.slice(RECORD_PART_LEN * usize::from(count))?.as_chunks().0;
         let sender = if len == 0 { None } else { Some(r.field("sender")?) };
-        let data = r.slice(len.into())?;
-        Ok(Some((Self { order, ts, tx, sender, data, parts }, r.rest())))
+        Ok(Some((Self { order, ts, tx, sender, data: &[], parts }, len.into(), r.rest())))
     }
 
     /// Its participants and their sequence numbers, in the order of the request.
@@ -143,22 +208,25 @@ mod tests {
     #[test]
     fn transaction_is_read_back_only_when_it_is_whole() {
         let head = (OrderNo::new(5), Timestamp::new(6), TxId::new([7; 16]));
-        for (count, len) in [(1, 0), (2, 1), (64, DATA_MAX)] {
+        for (count, len) in [(1, 0), (2, 1), (64, DATA_MAX), (1, DATA_MAX + 1), (64, LONG_DATA_MAX)] {
             let parts = (0..count).map(|id| (NodeId::new(id), ParticipantSeq::new(u64::from(id) + 9)));
-            let mut buf = [0; TRANSACTION_MAX];
-            let data = &[3; DATA_MAX][..len];
-            let bytes = write(&mut buf, head, parts.clone(), Principal::new(8), data);
+            let mut buf = vec![0; LONG_TRANSACTION_MAX];
+            let data = &vec![3; len][..];
+            let bytes = write_any(&mut buf, head, parts.clone(), Principal::new(8), data);
             let (read, rest) = TransactionView::split(bytes).unwrap().unwrap();
             assert_eq!((read.head(), read.data, rest), (head, data, &[][..]));
             assert_eq!(read.sender, (len > 0).then_some(Principal::new(8)));
             assert!(read.parts().eq(parts));
+            assert_eq!(is_long(bytes), len > DATA_MAX);
+            let without_data = TransactionView::without_data(&bytes[..bytes.len() - len]);
+            assert_eq!(without_data, Ok(Some(TransactionView { data: &[], ..read })));
             assert!((0..bytes.len()).all(|cut| TransactionView::split(&bytes[..cut]) == Ok(None)));
         }
     }
 
     #[test]
     fn counts_out_of_range_are_errors_before_the_rest_has_come() {
-        for [count, low, high] in [[0, 0, 0], [65, 0, 0], [1, 1, 4]] {
+        for [count, low, high] in [[0, 0, 0], [65, 0, 0], [1, 0x01, 0xfa]] {
             let mut head = [1; TRANSACTION_HEAD_LEN];
             head[32..].copy_from_slice(&[count, low, high]);
             assert!(TransactionView::split(&head).is_err());

@@ -307,21 +307,22 @@ impl Backlogs {
         Mark::from_parts(seq, low)
     }
 
-    /// Copies the transaction at `mark` into `buf`, and moves the mark past it. `None` at the end.
+    /// Copies the transaction at `mark` into `buf`, as far as it fits, and moves the mark past it. Returns the copy and
+    /// the transaction's length; `None` at the end.
     pub(crate) fn read<'b>(
         &self,
         backlog: &Backlog,
         mark: &mut Mark,
         buf: &'b mut [u8; TRANSACTION_MAX],
-    ) -> Option<&'b [u8]> {
+    ) -> Option<(&'b [u8], usize)> {
         if mark.seq >= backlog.row.end.seq {
             return None;
         }
         let mut cells = backlog.slots(mark.cell).map(|slot| &self.arena[slot][TAG_LEN..]).peekable();
         let first = *cells.peek()?;
         let len = len_of(first.first_chunk()?);
-        prefetch_bytes(first, AHEAD * CELL, len);
-        let bytes = buf.get_mut(..len)?;
+        let bytes = &mut buf[..len.min(TRANSACTION_MAX)];
+        prefetch_bytes(first, AHEAD * CELL, bytes.len());
         let (whole, rest) = bytes.as_chunks_mut::<CELL_PAYLOAD>();
         for (piece, cell) in whole.iter_mut().zip(&mut cells) {
             piece.copy_from_slice(cell);
@@ -329,8 +330,22 @@ impl Backlogs {
         if !rest.is_empty() {
             rest.copy_from_slice(&cells.next()?[..rest.len()]);
         }
-        *mark = Mark::from_parts(mark.seq + 1, mark.cell + cells_of(bytes.len()));
-        Some(bytes)
+        *mark = Mark::from_parts(mark.seq + 1, mark.cell + cells_of(len));
+        Some((bytes, len))
+    }
+
+    /// Fills `space` with the bytes from `offset` on of the transaction that begins at `first_cell`, which has so many.
+    pub(crate) fn copy_part(&self, backlog: &Backlog, first_cell: u64, offset: usize, mut space: &mut [u8]) {
+        let mut skipped = offset % CELL_PAYLOAD;
+        for slot in backlog.slots(first_cell + (offset / CELL_PAYLOAD) as u64) {
+            let bytes = &self.arena[slot][TAG_LEN + skipped..];
+            let Some(piece) = space.split_off_mut(..bytes.len()) else {
+                space.copy_from_slice(&bytes[..space.len()]);
+                return;
+            };
+            piece.copy_from_slice(bytes);
+            skipped = 0;
+        }
     }
 
     pub(super) fn cell(&self, backlog: &Backlog, cell: u64) -> &Cell {

@@ -24,7 +24,7 @@ use crate::state::Ledger;
 /// The number of a new backlog's end. It leaves room for the retained transactions that are put before it.
 pub(super) const FIRST_CELL: u64 = 1 << 32;
 
-const _: () = assert!(2 * cells_of(TRANSACTION_MAX) <= (QUOTA_MIN / CELL) as u64, "half a quota takes any transaction");
+const _: () = assert!(2 * cells_of(TRANSACTION_MAX) <= (QUOTA_MIN / CELL) as u64, "half a quota takes any short data");
 
 /// What an add will do.
 #[derive(Clone, Copy)]
@@ -550,15 +550,13 @@ impl Ledger {
     /// before it would use more than `cells_max` cells.
     pub(super) fn reach_back(&mut self, index: usize, after: u64, cells_max: u64) {
         let row = self.data.backlogs.all()[index].row;
-        let mut buf = [0; TRANSACTION_MAX];
         let newest = self.order_at(row.participant(), row.acked.seq);
         let missing = narrow(row.acked.seq.saturating_sub(after));
         for record in backwards(&self.records, row.participant(), newest).take(missing) {
-            let transaction = record.encode(&mut buf);
-            if self.data.backlogs.all()[index].used() + cells_of(transaction.len()) > cells_max {
+            if self.data.backlogs.all()[index].used() + cells_of(record.encoded_len()) > cells_max {
                 break;
             }
-            self.data.backlogs.prepend(index, transaction);
+            self.data.backlogs.prepend(index, record.encode(&mut self.encoded));
         }
     }
 }

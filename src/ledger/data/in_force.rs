@@ -1,8 +1,9 @@
 //! Puts limits of data in force (R-DATA), allocates for them, and says what is kept.
-use ordain_types::OrderNo;
+use ordain_types::{OrderNo, mutate};
 use ordain_wire::snapshot::CELL;
+use ordain_wire::transaction::LONG_TRANSACTION_MAX;
 
-use super::limits::{DataLimits, smallest};
+use super::limits::{DataLimits, holds_long_data, smallest};
 use super::ring::cells_of;
 use crate::limits::Limits;
 use crate::state::Ledger;
@@ -18,6 +19,11 @@ impl Ledger {
         }
         self.data.backlogs.reserve(limits.backlog);
         self.data.cursors.reserve();
+        if holds_long_data(limits.retain_data) {
+            self.data.joins.reserve();
+            self.encoded.reserve_exact(LONG_TRANSACTION_MAX - self.encoded.len());
+            self.encoded.resize(LONG_TRANSACTION_MAX, 0);
+        }
     }
 
     /// Removes a rule of the backlogs, in tests.
@@ -96,14 +102,22 @@ impl Ledger {
     #[inline]
     pub(crate) fn room_for_data(&self, len: usize) -> Option<DataLimits> {
         let is_full = || self.data_retained() + cells_of(len) * CELL > self.records.data_capacity();
-        (self.may_grow_for_data() && is_full()).then(|| self.data.limits.unwrap_or(DataLimits::LEAST))
+        // A ring that is not full may still be too small for long data, so then growth does not wait.
+        let must_grow = self.may_grow_for_data() && (self.has_long_data() || is_full());
+        must_grow.then(|| self.data.limits.unwrap_or(self.at_least_for_long_data(DataLimits::LEAST)))
+    }
+
+    /// R-FIT: raises limits to the least that long data needs, once that is in force.
+    pub(super) fn at_least_for_long_data(&self, limits: DataLimits) -> DataLimits {
+        mutate!(RetainTooLittle in self.data.backlogs.mutation => return limits);
+        if self.has_long_data() { limits.with(DataLimits::LEAST_WITH_LONG_DATA, usize::max) } else { limits }
     }
 
     /// Puts the smallest offers in force. That allocates nothing: an older build may have put a large offer in force
     /// for a moment.
     #[cold]
     pub(crate) fn apply_offers(&mut self) {
-        let limits = smallest(self.data.offers);
+        let limits = self.at_least_for_long_data(smallest(self.data.offers));
         self.counters.records_dropped += self.records.limit_data(limits.retain_data);
         self.data.limits = Some(limits);
     }

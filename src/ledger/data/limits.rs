@@ -4,9 +4,11 @@ use core::ops::RangeInclusive;
 use ordain_types::SERVERS_MAX;
 use ordain_wire::command::QUOTA_MIN;
 use ordain_wire::snapshot::CELL;
+use ordain_wire::transaction::LONG_TRANSACTION_MAX;
 
 use super::backlog::{self, narrow};
 use super::cursors::Cursors;
+use super::joins::Joins;
 use super::ring;
 
 pub(super) const KIB: usize = 1 << 10;
@@ -32,6 +34,9 @@ impl DataLimits {
     pub const LAPTOP: Self = Self::new(8 * MIB, 8 * MIB);
     /// What applies if data comes before any offer.
     pub(super) const LEAST: Self = Self::new(0, 0);
+    /// The least that applies once long data is in force (R-FIT). A quarter of `retain_data` then holds the
+    /// longest request of each of seven servers, as R-STALL needs.
+    pub const LEAST_WITH_LONG_DATA: Self = Self::new(2 * MIB, 0);
 
     /// These limits, each moved into its range and rounded down to whole cells.
     #[must_use]
@@ -54,7 +59,8 @@ impl DataLimits {
     /// Bytes that one ledger allocates for them.
     #[must_use]
     pub const fn bytes(&self) -> usize {
-        ring::bytes(self.retain_data) + backlog::bytes(self.backlog) + Cursors::BYTES
+        let for_long_data = if holds_long_data(self.retain_data) { Joins::BYTES + LONG_TRANSACTION_MAX } else { 0 };
+        ring::bytes(self.retain_data) + backlog::bytes(self.backlog) + Cursors::BYTES + for_long_data
     }
 
     /// Bytes that a server in a cluster of this size allocates for them. A spare ledger receives snapshots.
@@ -88,9 +94,15 @@ impl DataLimits {
     }
 }
 
+/// Whether long data can be in force with this `retain_data`. Only then does a ledger allocate for it.
+pub(super) const fn holds_long_data(retain_data: usize) -> bool {
+    retain_data >= DataLimits::LEAST_WITH_LONG_DATA.retain_data
+}
+
 /// The smallest of the offers, or the least limits if there is none.
 pub(super) fn smallest(offers: [Option<DataLimits>; SERVERS_MAX]) -> DataLimits {
     offers.into_iter().flatten().reduce(|one, other| one.with(other, usize::min)).unwrap_or(DataLimits::LEAST)
 }
 
-const _: () = assert!(ring::bytes(*DataLimits::RETAIN_DATA.end()) / CELL < 1 << 24, "a record could not find its data");
+const _: () =
+    assert!(ring::cells_with_slack(*DataLimits::RETAIN_DATA.end()) < 1 << 24, "a record could not find its data");

@@ -10,6 +10,7 @@
 //! |---|---|
 //! | `limits`, `in_force`, `state` | the limits; how they come into force; the fields of the ledger |
 //! | `ring` | the data of the retained records |
+//! | `joins`, `long_records`, `encoded` | long data: its pieces; its place in a snapshot; reading a part of it |
 //! | `backlog` | the unacknowledged transactions of registered participants |
 //! | `cursors`, `keeping`, `dropping` | who still needs them; what is kept for them; what happens when a backlog is full |
 //! | `archived` | what a majority has archived leaves the backlogs |
@@ -24,10 +25,13 @@ mod changes;
 pub(super) mod commands;
 pub mod cursors;
 mod dropping;
+pub(super) mod encoded;
 mod in_force;
+mod joins;
 mod keeping;
 pub mod late_acks;
 pub(super) mod limits;
+pub(super) mod long_records;
 pub(super) mod ring;
 pub mod roster;
 pub(super) mod rows;

@@ -10,14 +10,16 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 use ordain_types::prefetch::{prefetch_bytes, prefetch_item};
-use ordain_types::{DATA_MAX, OrderNo, Principal};
+use ordain_types::{DATA_MAX, LONG_DATA_MAX, OrderNo, Principal};
 use ordain_wire::snapshot::CELL;
+
+use super::limits::holds_long_data;
+use super::long_records::LongRecords;
 
 const HEAD_LEN: usize = 18;
 /// No cache holds the ring. So writing, expiring and overwriting each prefetch this many items ahead, assuming equal
 /// sizes.
 const AHEAD: usize = 4;
-const SLACK: usize = cells_of(DATA_MAX);
 
 /// The cells of an item with `len` bytes of data.
 pub(crate) const fn cells_of(len: usize) -> usize {
@@ -29,8 +31,18 @@ const fn cells_for(limit: usize) -> usize {
     limit / CELL + (limit / CELL).div_ceil(8)
 }
 
+/// The same with the slack for its longest item.
+pub(super) const fn cells_with_slack(limit: usize) -> usize {
+    cells_for(limit) + cells_of(if holds_long_data(limit) { LONG_DATA_MAX } else { DATA_MAX })
+}
+
+/// How many items with long data such a ring can hold.
+const fn long_items_max(limit: usize) -> usize {
+    if holds_long_data(limit) { cells_for(limit) / cells_of(DATA_MAX + 1) } else { 0 }
+}
+
 pub(super) const fn bytes(limit: usize) -> usize {
-    (cells_for(limit) + SLACK) * CELL
+    cells_with_slack(limit) * CELL + LongRecords::bytes(long_items_max(limit))
 }
 
 /// Where a record's data is, if it has any: one more than its first cell. It fits the padding of a record's row.
@@ -69,6 +81,7 @@ pub(crate) struct DataRing {
     held: usize,
     /// The last record whose data is overwritten.
     overwritten: OrderNo,
+    long: LongRecords,
 }
 
 impl DataRing {
@@ -77,7 +90,8 @@ impl DataRing {
         if limit > self.capacity && self.held == 0 {
             // Free the old ring first, so that both never exist at once.
             self.bytes = Vec::new();
-            self.bytes = vec![0; bytes(limit)];
+            self.bytes = vec![0; cells_with_slack(limit) * CELL];
+            self.long = LongRecords::with_capacity(long_items_max(limit));
             self.capacity = limit;
             self.cells = cells_for(limit);
             self.next = 0;
@@ -102,6 +116,11 @@ impl DataRing {
         self.retained_cells = 0;
         self.held = 0;
         self.overwritten = OrderNo::default();
+        self.long.clear();
+    }
+
+    pub(crate) const fn long_records(&self) -> &LongRecords {
+        &self.long
     }
 
     /// Forgets the items of records before `first`.
@@ -141,7 +160,7 @@ impl DataRing {
     /// Adds an item that [`DataRing::make_room`] has made room for. Counts of cells fit 24 bits, so no sum wraps.
     #[inline(always)]
     pub(crate) fn push(&mut self, order: OrderNo, sender: Principal, data: &[u8]) -> DataRef {
-        let len = u16::try_from(data.len()).expect("at most DATA_MAX");
+        let len = u16::try_from(data.len()).expect("at most LONG_DATA_MAX");
         let start = self.next;
         let cells = cells_of(data.len());
         self.retained_cells = self.retained_cells.wrapping_add(cells);
@@ -152,6 +171,9 @@ impl DataRing {
             self.held -= freed;
             self.overwritten = oldest_order;
         }
+        if data.len() > DATA_MAX {
+            self.long.push(order, data.len(), self.overwritten);
+        }
         let end = start.wrapping_add(cells);
         // An item that runs on into the slack counts as if it had wrapped around.
         self.next = end.checked_sub(self.cells).unwrap_or(end);
@@ -161,7 +183,10 @@ impl DataRing {
         head[8..16].copy_from_slice(&sender.get().to_le_bytes());
         head[16..].copy_from_slice(&len.to_le_bytes());
         rest.copy_from_slice(data);
-        prefetch_bytes(&self.bytes, start.wrapping_add(AHEAD * cells).wrapping_mul(CELL), cells * CELL);
+        if data.len() <= DATA_MAX {
+            // The processor's own prefetch serves a long copy.
+            prefetch_bytes(&self.bytes, start.wrapping_add(AHEAD * cells).wrapping_mul(CELL), cells * CELL);
+        }
         DataRef::of(start)
     }
 

@@ -5,7 +5,8 @@
 //! **Why backlogs never overtake a snapshot.** A cell is overwritten only after it was acknowledged, and then nobody needs
 //! it. So the sender leaves it out, and says how much is `gone`. The receiver counts such cells until it delivers that
 //! ack itself, but never reads them.
-use ordain_types::{DATA_MAX, Principal, Timestamp, mutate};
+use ordain_types::{DATA_MAX, LONG_DATA_MAX, Principal, Timestamp, mutate};
+use ordain_wire::Features;
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::snapshot::{
     BacklogRow, CELL, Cap, CellsRow, CursorRow, DataRow, Mark, PIECE_BYTES, Piece, RecordDataRow, Row, ServiceRow,
@@ -20,8 +21,6 @@ use super::state::DataState;
 use crate::records::Record;
 use crate::state::Ledger;
 
-/// Rows that the data of a record may need.
-pub(crate) const DATA_ROWS: u64 = DATA_MAX.div_ceil(PIECE_BYTES) as u64;
 const ROW_CELLS: u64 = (PIECE_BYTES / CELL) as u64;
 /// No cell has such a number, so that counting on cannot overflow.
 const CELL_END: u64 = 1 << 63;
@@ -158,10 +157,12 @@ impl Ledger {
     }
 
     /// Prepares the ledger for a successor with so many servers. It will never deliver the acks that freed cells during
-    /// a snapshot, nor a new offer of a server that it lacks.
+    /// a snapshot, a new offer of a server that it lacks, or the rest of any long data.
     pub fn settle_data(&mut self, servers: usize) {
         self.data.offers = core::array::from_fn(|server| self.data.limits.filter(|_| server < servers));
         self.settle_backlogs();
+        mutate!(SuccessorKeepsJoins in self.data.backlogs.mutation => return);
+        self.forget_pieces();
     }
 
     /// Makes each backlog begin after the cells that the loaded snapshot has left out, and adjusts its cursors.
@@ -199,13 +200,17 @@ impl Ledger {
     pub fn growth_for(&self, row: &Row) -> usize {
         match row {
             Row::Limits(limits) => self.room_for(limits).map_or(0, |room| room.bytes() - self.capacity.bytes()),
-            Row::Data(row) => {
-                let needed = needed(row);
-                let held = self.data_capacity();
-                held.map_or(needed.bytes(), |held| held.with(needed, usize::max).bytes() - held.bytes())
+            // The row with the offers allocates this, but a caller may ask about both rows before it loads either.
+            Row::Required(features) if features.has(Features::RELEASE_0_1_5) => {
+                self.growth_to(DataLimits::LEAST_WITH_LONG_DATA)
             }
+            Row::Data(row) => self.growth_to(self.at_least_for_long_data(needed(row))),
             _ => 0,
         }
+    }
+
+    fn growth_to(&self, needed: DataLimits) -> usize {
+        self.data_capacity().map_or(needed.bytes(), |held| held.with(needed, usize::max).bytes() - held.bytes())
     }
 }
 
@@ -236,31 +241,17 @@ fn is_consistent(cursor: &CursorRow, backlog: &Backlog, others: &[CursorRow]) ->
 
 /// Loads these rows. They come from a peer or a file, so each method checks its row, and returns `None` if it is
 /// invalid.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct DataLoader {
     /// The row with the servers' offers of limits, which must come before all other rows about data.
     offers_row: Option<DataRow>,
-    /// The data of the next record.
+    /// The sender of the next record, and how much of its data has come. That waits in the ledger's `encoded`.
     sender: Principal,
-    data: [u8; DATA_MAX],
     buffered_len: usize,
     /// The next cell of the last backlog.
     cell: u64,
     /// How many cursors are still to come.
     cursors_left: u64,
-}
-
-impl Default for DataLoader {
-    fn default() -> Self {
-        Self {
-            offers_row: None,
-            sender: Principal::default(),
-            data: [0; DATA_MAX],
-            buffered_len: 0,
-            cell: 0,
-            cursors_left: 0,
-        }
-    }
 }
 
 impl DataLoader {
@@ -272,17 +263,19 @@ impl DataLoader {
         self.offers_row = Some(*row);
         ledger.data.offers = offers(row);
         ledger.data.removed_at = row.removed_at;
-        ledger.reserve_data(needed(row));
+        ledger.reserve_data(ledger.at_least_for_long_data(needed(row)));
         ledger.apply_offers();
         Some(())
     }
 
     /// Buffers a piece of the next record's data; `None` if the piece comes too early, or makes the data too long.
-    pub(crate) fn record_data(&mut self, row: &RecordDataRow) -> Option<()> {
+    pub(crate) fn record_data(&mut self, ledger: &mut Ledger, row: &RecordDataRow) -> Option<()> {
         // The memory for data is reserved when the row with the offers is loaded, so that row must have come.
         self.offers_row?;
         let bytes = row.bytes.as_slice();
-        self.data.get_mut(self.buffered_len..self.buffered_len + bytes.len())?.copy_from_slice(bytes);
+        let data_max = if ledger.has_long_data() { LONG_DATA_MAX } else { DATA_MAX };
+        let buffer = ledger.encoded.get_mut(..data_max)?;
+        buffer.get_mut(self.buffered_len..self.buffered_len + bytes.len())?.copy_from_slice(bytes);
         self.sender = row.sender;
         self.buffered_len += bytes.len();
         Some(())
@@ -292,7 +285,7 @@ impl DataLoader {
     pub(crate) fn attach(&mut self, ledger: &mut Ledger) -> u64 {
         match core::mem::take(&mut self.buffered_len) {
             0 => 0,
-            len => ledger.records.attach(self.sender, &self.data[..len]),
+            len => ledger.records.attach(self.sender, &ledger.encoded[..len]),
         }
     }
 

@@ -4,6 +4,7 @@ use ordain_wire::snapshot::ServiceRow;
 
 use super::backlog::Backlogs;
 use super::cursors::Cursors;
+use super::joins::Joins;
 use super::limits::DataLimits;
 
 /// The replicated state, apart from the ring, which belongs to the records.
@@ -16,6 +17,7 @@ pub(crate) struct DataState {
     pub(super) removed_at: u64,
     pub(crate) backlogs: Backlogs,
     pub(super) cursors: Cursors,
+    pub(super) joins: Joins,
     /// The format of `archived` is in force.
     pub(crate) has_archive_format: bool,
     /// The rules of `votes` are in force.
@@ -38,5 +40,6 @@ impl DataState {
         self.service = ServiceRow::default();
         self.backlogs.clear();
         self.cursors.clear();
+        self.joins.clear();
     }
 }

@@ -19,7 +19,7 @@ impl Ledger {
     /// The same with data, from a frame that limits the principal to `share` of the participant ids.
     ///
     /// # Panics
-    /// As [`Ledger::deliver_entry`], and if the data is longer than [`DATA_MAX`](ordain_types::DATA_MAX).
+    /// As [`Ledger::deliver_entry`], and if the data is longer than a transaction can have here.
     pub fn deliver_data(&mut self, entry: &Entry<'_>, share: IdShare, data: &[u8]) -> Outcome {
         self.judge(entry, share, data).into()
     }

@@ -10,7 +10,7 @@
 //! again. Nothing waits for a run to fill. Runs become active by R-REQUIRE, after a bootstrap whose voters all support
 //! them, or when the operator sets `wire.runs`.
 
-use ordain_types::{DATA_MAX, OrderNo, Principal, RequestNo, SessionId};
+use ordain_types::{DATA_MAX, LONG_DATA_MAX, OrderNo, Principal, RequestNo, SessionId};
 use ordain_wire::frame::{Entries, EntryView as Entry, IdShare, Tail};
 use ordain_wire::snapshot::CELL;
 
@@ -25,7 +25,7 @@ use crate::tx_index::{Scalar, Search};
 /// How many entries ahead a line of the index is prefetched.
 const AHEAD: u64 = 8;
 /// With this much data in each, an Ethernet frame has at most twice [`AHEAD`] entries.
-const LONG_DATA: usize = 64;
+const MUCH_DATA: usize = 64;
 
 impl Ledger {
     /// Delivers a transaction, and entries of its tail. Returns the verdict of the last; all before it got new numbers.
@@ -41,7 +41,8 @@ impl Ledger {
         format: Format,
     ) -> DetailedOutcome {
         assert!(head.ts >= self.time, "delivered {} after {}", head.ts, self.time);
-        assert!(data.len() <= DATA_MAX, "{} bytes of data", data.len());
+        let is_allowed = data.len() <= DATA_MAX || (data.len() <= LONG_DATA_MAX && self.has_long_data());
+        assert!(is_allowed, "{} bytes of data", data.len());
         if !data.is_empty() && self.may_grow_for_data() {
             self.grow_for_data(data.len());
             // The next entry may need the ring to grow too, so the run is split here.
@@ -62,7 +63,7 @@ impl Ledger {
 
     /// Puts data in force if it is not yet, and enlarges the ring if `len` more bytes need that.
     #[cold]
-    pub(super) fn grow_for_data(&mut self, len: usize) {
+    pub(crate) fn grow_for_data(&mut self, len: usize) {
         if self.data_limits().is_none() {
             self.apply_offers();
         }
@@ -179,13 +180,13 @@ impl Ledger {
         self.records.warm_histories(order);
     }
 
-    /// Prefetches the index for a frame that is delivered later, if it has long data. Such a frame has too few entries
+    /// Prefetches the index for a frame that is delivered later, if it has much data. Such a frame has too few entries
     /// to hide the latency of the prefetches that `warm_frame` issues just before delivery.
     #[inline(never)]
     pub fn warm_later_frame(&self, frame: &[u8]) {
         let mut entries = Entries::of(frame);
         while let Some((head, data)) = entries.next_with_data()
-            && data.len() >= LONG_DATA
+            && data.len() >= MUCH_DATA
         {
             self.records.warm(head.tx);
             if entries.is_in_tail() {

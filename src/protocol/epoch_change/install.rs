@@ -10,6 +10,7 @@
 //! complete up to its cut; nothing past a cut is delivered or acknowledged again.
 //! **Limits**: twice as many streams as servers. Installing waits while undelivered closed ones fill all spare slots.
 use ordain_types::{DATA_MAX, Instance, PARTICIPANTS_MAX, ServerSet, mutate};
+use ordain_wire::command::LeadingPiece;
 
 use super::choose::is_idle;
 use super::describe::{Excused, describe_step, report_streams};
@@ -124,6 +125,8 @@ impl<W: Copy> Replica<W> {
         self.acknowledge();
         // The peers' suspicions and requests were for the old epoch, and would begin the next change at once.
         self.state.peers.forget_statuses();
+        // R-JOIN: the ledger's join buffers stay. Each server gets here at another point of the order.
+        mutate!(EpochEmptiesJoins in self.settings.mutation() => self.ledger.forget_pieces());
     }
 
     /// Counts the epoch that was just installed, and emits its events. `is_named` says whether `new` has this process
@@ -255,13 +258,24 @@ impl<W: Copy> Replica<W> {
                 instance: Instance::NONE,
                 is_retry: false,
             };
-            if !self.restamp(now, &request, data) {
+            let is_continuation = self.streams[row].is_pending_continuation();
+            mutate!(RestampAsShort in self.settings.mutation() => let is_continuation = false);
+            let piece = LeadingPiece::of(&entry);
+            let is_stamped = match piece {
+                Some(piece) => self.stamp_piece(now, piece, data),
+                None => self.restamp(now, &request, data),
+            };
+            if !is_stamped {
                 // The open stream is full. New requests are refused until a later turn has stamped the rest.
                 self.streams.set_backlog(true);
                 return;
             }
+            if is_continuation {
+                self.streams.mark_continuation();
+            }
             self.streams[row].pending_advance(next_offset);
-            self.counters.restamped += 1;
+            // The counters are about requests, and a long one counts once.
+            self.counters.restamped += u64::from(piece.is_none());
         }
     }
 }

@@ -32,10 +32,13 @@ pub(crate) mod truncation;
 use alloc::vec::Vec;
 use core::ops::{Index, IndexMut, Range};
 
-use ordain_types::{Epoch, FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId, Timestamp, mutate};
+use ordain_types::{DATA_MAX, Epoch, FrameNo, LocalTime, SERVERS_MAX, ServerId, Span, StreamId, Timestamp, mutate};
 use ordain_wire::Few;
 use ordain_wire::builder::FrameWriter;
-use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, IdShare, Since, Tail, data_len, id_share};
+use ordain_wire::command::LeadingPiece;
+use ordain_wire::frame::{
+    ENTRY_HEAD_LEN, EntryView, FRAME_HEAD_LEN, FrameView, IdShare, LONG_FRAME_MAX, Since, Tail, data_len, id_share,
+};
 use ordain_wire::snapshot::{Moment, StreamRow};
 
 use self::stream::{Acceptance, Stream, is_possible};
@@ -46,6 +49,9 @@ use super::mutations::{Mutation, RemovedRule};
 
 /// The streams of a snapshot. A server holds at most twice as many as there are servers.
 pub(crate) type StreamRows = Few<StreamRow, { 2 * SERVERS_MAX }>;
+
+/// The most bytes that a leading piece of long data takes in a ring: those of a frame that has nothing else.
+const PIECE_FRAME_LEN: usize = FRAME_HEAD_LEN + ENTRY_HEAD_LEN + Since::LEN + data_len(DATA_MAX);
 
 /// All streams of one server, indexed by row.
 #[derive(Debug)]
@@ -338,6 +344,7 @@ impl Streams {
 
     /// Reserves room for a frame that begins with this entry: its full length, so that it can always be closed.
     /// Control entries may use the reserve: transactions must not crowd out acknowledgements and new limits.
+    /// Pieces of long data may not, since they are parts of transactions.
     #[inline]
     fn reserve_frame(&mut self, row: usize, entry: &EntryView<'_>, data: &[u8]) -> bool {
         let own = &mut self.all[row];
@@ -345,11 +352,42 @@ impl Streams {
         // R-ROOM: undelivered frames must stay within `undelivered_max`. A single frame may exceed it.
         let leaves_reserve =
             own.store.used_from(own.head_frame()).is_none_or(|used| used + len <= self.undelivered_max);
-        let is_control = entry.participants.is_empty();
-        if !leaves_reserve && !is_control {
+        if !leaves_reserve && !may_use_reserve(entry, self.mutation) {
             return false;
         }
         own.store.reserve(len)
+    }
+
+    /// The bytes that must be free for the continuation of long data, which reserves a full frame.
+    fn continuation_len(&self) -> usize {
+        self.building.capacity().max(LONG_FRAME_MAX)
+    }
+
+    /// R-LONG: the bytes of own undelivered frames that a long request may not exceed. It leaves a quarter of the space
+    /// for transactions to short ones, which a flood of long requests would otherwise lock out.
+    const fn undelivered_max_for_pieces(&self) -> usize {
+        self.undelivered_max - self.undelivered_max / 4
+    }
+
+    /// R-LONG: in how many pieces a request may come, so that an empty ring has room for it.
+    pub(super) fn pieces_max(&self) -> usize {
+        1 + self.undelivered_max_for_pieces().saturating_sub(self.continuation_len()) / PIECE_FRAME_LEN
+    }
+
+    /// R-LONG: whether a request in so many pieces should be begun now.
+    pub(super) fn has_room_for_pieces(&self, count: usize) -> bool {
+        let Some(row) = self.written() else { return false };
+        let own = &self.all[row];
+        let building = if self.building.is_empty() { 0 } else { self.continuation_len() };
+        let used = own.store.used_from(own.head_frame()).unwrap_or(0) + building;
+        let needed = (count - 1) * PIECE_FRAME_LEN + self.continuation_len();
+        mutate!(LongDataFillsRing in self.mutation => return true);
+        used + needed <= self.undelivered_max_for_pieces()
+    }
+
+    /// Makes the transaction that was just written a continuation (R-LONG).
+    pub(super) fn mark_continuation(&mut self) {
+        self.building.mark_continuation(self.all[self.building_in].store.draft());
     }
 
     /// Appends an entry to the frame of this turn. If that frame is full, closes it and begins the next. Returns false
@@ -662,6 +700,14 @@ impl IndexMut<usize> for Streams {
     fn index_mut(&mut self, row: usize) -> &mut Stream {
         &mut self.all[row]
     }
+}
+
+/// R-ROOM: whether an entry may take space from the reserve of its ring.
+#[cold]
+fn may_use_reserve(entry: &EntryView<'_>, mutation: Mutation) -> bool {
+    let is_piece = LeadingPiece::of(entry).is_some();
+    mutate!(PiecesUseReserve in mutation => let is_piece = false);
+    entry.participants.is_empty() && !is_piece
 }
 
 /// Whether a stream's memory can be reused for a stream that `configuration` opens.

@@ -287,6 +287,12 @@ impl Stream {
         self.store.bytes(frame).map_or(&[], |bytes| EntryView::data_at(bytes, offset))
     }
 
+    /// Whether that entry is a continuation (R-LONG).
+    pub(crate) fn is_pending_continuation(&self) -> bool {
+        let (frame, offset) = self.pending;
+        self.store.bytes(frame).is_some_and(|bytes| EntryView::is_continuation_at(bytes, offset))
+    }
+
     /// R-ROOM: the frames before this one give way to a new one.
     fn first_needed(&self) -> FrameNo {
         mutate!(KeepDelivered in self.mutation => return self.store.first());

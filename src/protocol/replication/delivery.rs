@@ -15,6 +15,7 @@
 //! **Budget**: 1,600 instructions an entry for merge and ledger at three servers (`bench/budget.rs`).
 use ordain_types::prefetch::prefetch_bytes;
 use ordain_types::{Cause, OrderNo, Refusal, ServerId, SessionId, Span, StreamId, Timestamp, mutate};
+use ordain_wire::command::LeadingPiece;
 use ordain_wire::frame::{ENTRY_HEAD_LEN, Entries, EntryView, FRAME_HEAD_LEN, Tail, TailEntry};
 
 use super::blocked::{Blocked, Delivery};
@@ -247,6 +248,8 @@ impl<W: Copy> Replica<W> {
                 entries.catch_up(&tail);
                 turn_total += tail_len;
                 entries_in_tails += tail_len as usize;
+            } else if !data.is_empty() && EntryView::is_continuation_at(frame, entry_offset) {
+                self.deliver_continuation(origin, &entry, data, out);
             } else {
                 self.deliver_run(origin, &entry, data, None, out);
             }
@@ -316,7 +319,7 @@ impl<W: Copy> Replica<W> {
     #[expect(clippy::cast_possible_truncation, reason = "a run is short")]
     fn deliver_run<'a>(
         &mut self,
-        origin: Origin,
+        mut origin: Origin,
         head: &EntryView<'a>,
         data: &'a [u8],
         tail: Option<&mut Tail<'a>>,
@@ -326,12 +329,44 @@ impl<W: Copy> Replica<W> {
         let has_tail = tail.is_some();
         let last_verdict = if head.participants.is_empty() {
             control::deliver(&mut self.ledger, &mut self.commands.barriers, &mut self.counters, head, data, out);
+            // A leading piece has no place in the in-flight table. Its continuation stands for the request (R-LONG).
+            origin.must_answer &= LeadingPiece::of(head).is_none();
             None
         } else {
             Some(self.ledger.deliver_run(head, data, tail, origin.format))
         };
         // The timestamps of a run are consecutive, so the ledger's time shows how far it has come.
         let tail_len = if has_tail { self.ledger.time().since(head.ts).get() as u32 } else { 0 };
+        self.report_run(origin, head, order_before, tail_len, last_verdict, out);
+        tail_len
+    }
+
+    /// R-LONG: delivers the transaction that has the last piece of long data, and answers it.
+    #[inline(never)]
+    fn deliver_continuation(
+        &mut self,
+        origin: Origin,
+        entry: &EntryView<'_>,
+        last_piece: &[u8],
+        out: &mut impl Outbox<W>,
+    ) {
+        let order_before = self.ledger.last_order();
+        let verdict = self.ledger.deliver_continuation(origin.stream.server, entry, last_piece, origin.format);
+        let tail_len = 0;
+        self.report_run(origin, entry, order_before, tail_len, Some(verdict), out);
+    }
+
+    /// Tells `out` and the clients of a run that the ledger has just taken. `order_before` was its last number before.
+    #[inline(always)]
+    fn report_run(
+        &mut self,
+        origin: Origin,
+        head: &EntryView<'_>,
+        order_before: OrderNo,
+        tail_len: u32,
+        last_verdict: Option<DetailedOutcome>,
+        out: &mut impl Outbox<W>,
+    ) {
         let prediction =
             self.deadline_mode.settle(head, origin.stream.server, last_verdict, &mut self.streams, &mut self.counters);
 
@@ -346,7 +381,6 @@ impl<W: Copy> Replica<W> {
         if origin.must_answer {
             self.finish_own_run(head.request.get(), order_before, tail_len, last_verdict, prediction, out);
         }
-        tail_len
     }
 
     /// Answers a run of `tail_len + 1` requests of this server. The ledger ends a run at an entry that gets no new

@@ -82,7 +82,7 @@ impl<W: Copy> Replica<W> {
     ///
     /// R-RUN: if it is stamped, as much of `tail` goes with it as would be stamped one by one, and fits its frame.
     /// Returns how many those are; the caller passes the rest as another run. The tail's requests must be valid,
-    /// [cost](ordain_flow::Cost) as much as the head, and have data only if that has.
+    /// [cost](ordain_flow::Cost) as much as the head, and have data only if that has. Long data goes alone.
     ///
     /// # Panics
     /// If a stamped request does not fit into the in-flight table. That is a bug that endangers the order.
@@ -98,7 +98,7 @@ impl<W: Copy> Replica<W> {
         let in_flight_before = self.in_flight.len();
         self.submit_one(now, head, waiter, out);
         let is_stamped = self.in_flight.len() != in_flight_before;
-        if tail.is_empty() || !is_stamped || self.streams.room_for_tail() == 0 {
+        if tail.is_empty() || !is_stamped || head.is_long() || self.streams.room_for_tail() == 0 {
             return 0;
         }
         self.admit_tail(head.request.key(), tail, head.digests.after(1))
@@ -251,7 +251,7 @@ impl<W: Copy> Replica<W> {
     #[inline(never)]
     fn prepare_for_data(&mut self, now: Now, key: RequestKey, data: &[u8]) -> Result<(), Deferral> {
         if data.len() > DATA_MAX {
-            return Err(Deferral::new(Cause::DataTooLong, NO_DELAY));
+            self.prepare_for_long_data(now, key, data.len())?;
         }
         // A retry of a request in flight is not stamped again, and its first copy has passed these checks.
         if self.ledger.data_limits().is_some() || self.in_flight.contains(&key) {
@@ -266,6 +266,27 @@ impl<W: Copy> Replica<W> {
             Err(_) => false,
         };
         if has_begun { Ok(()) } else { Err(Deferral::new(Refusal::Overloaded, NO_ROOM)) }
+    }
+
+    /// R-LONG: a request may have long data within this server's limit, once that is in force. The first such request
+    /// has it put in force.
+    #[inline(never)]
+    fn prepare_for_long_data(&mut self, now: Now, key: RequestKey, len: usize) -> Result<(), Deferral> {
+        if self.in_flight.contains(&key) {
+            return Ok(());
+        }
+        // Another server may have a higher limit, and may have admitted an earlier attempt. So no refusal is final.
+        if len > self.data_max() {
+            return Err(Deferral::new(Cause::DataTooLong, NO_DELAY));
+        }
+        if !self.has_quorum(now) {
+            return Err(Deferral::new(Refusal::NoQuorum, UNAVAILABLE));
+        }
+        match self.require_long_data(now) {
+            Ok(()) => Ok(()),
+            Err(Declined::Unsupported) => Err(Deferral::new(Cause::DataUnsupported, NO_DELAY)),
+            Err(_) => Err(Deferral::new(Refusal::Overloaded, NO_ROOM)),
+        }
     }
 
     /// R-TURN: a request is in turn if its predecessor is in flight here or has a place. The ledger checks that too,
@@ -361,12 +382,16 @@ impl<W: Copy> Replica<W> {
             self.refuse(key, waiter, cause, Some(NO_DELAY), out);
             return;
         }
-        if self.streams.has_backlog() || self.in_flight.is_full() || self.commands.waits_for_archives {
+        let has_backlog = self.streams.has_backlog();
+        mutate!(AdmitAmidPieces in self.settings.mutation() => let has_backlog = false);
+        if has_backlog || self.in_flight.is_full() || self.commands.waits_for_archives {
             // Older requests are still waiting for room and have priority, or too few archives keep up with the order.
             self.refuse(key, waiter, Refusal::Overloaded, Some(NO_ROOM), out);
             return;
         }
-        let share = match self.flow.admit_costing(now.local, key.principal, new.cost()) {
+        let cost = new.cost();
+        mutate!(ChargeAsShort in self.settings.mutation() => let cost = Submission { data: &[], ..*new }.cost());
+        let share = match self.flow.admit_costing(now.local, key.principal, cost) {
             Ok(share) => share,
             Err(retry_after) => return self.refuse(key, waiter, Refusal::Overloaded, Some(retry_after), out),
         };
@@ -395,7 +420,12 @@ impl<W: Copy> Replica<W> {
         waiting: Waiting<W>,
     ) -> bool {
         debug_assert!(!self.in_flight.contains(&waiting.key), "a request is in flight at most once");
-        if !self.stamp(now, request, since, data) {
+        let is_stamped = if data.len() > DATA_MAX {
+            self.stamp_long(now, request, since, data)
+        } else {
+            self.stamp(now, request, since, data)
+        };
+        if !is_stamped {
             self.flow.leave(waiting.share);
             return false;
         }

@@ -8,7 +8,7 @@
 use alloc::boxed::Box;
 use alloc::vec;
 
-use ordain_types::{LocalTime, Span};
+use ordain_types::{DATA_MAX, LocalTime, Span};
 
 use super::barriers::Barriers;
 use crate::ledger::DataLimits;
@@ -25,6 +25,8 @@ pub(crate) struct Commands {
     /// The limits that this server offers.
     pub(crate) offer: DataLimits,
     offers_until: LocalTime,
+    /// The most bytes of data that the operator lets this server admit (R-LONG).
+    pub(crate) data_max: usize,
     pub(crate) barriers: Barriers,
     pub(crate) runs: Consent,
     /// Backpressure: too few archives keep up (R-STALL).
@@ -46,6 +48,7 @@ impl Commands {
         Self {
             offer: DataLimits::LAPTOP,
             offers_until: LocalTime::default(),
+            data_max: DATA_MAX,
             barriers: Barriers::default(),
             runs: Consent::Never,
             waits_for_archives: false,

@@ -1,5 +1,5 @@
 //! Delivers control entries: the end of a session, the expiry of participants, new limits, and commands.
-use ordain_wire::command::{forgotten_through, required_by};
+use ordain_wire::command::{LeadingPiece, forgotten_through, required_by};
 use ordain_wire::frame::{EntryView, Purpose};
 
 use super::barriers::Barriers;
@@ -18,6 +18,7 @@ pub(crate) fn deliver<W>(
     data: &[u8],
     out: &mut impl Outbox<W>,
 ) {
+    let data_limits_before = ledger.data_limits();
     match entry.purpose() {
         Purpose::Order => unreachable!("it asks for a number"),
         Purpose::End => {
@@ -28,13 +29,11 @@ pub(crate) fn deliver<W>(
         Purpose::Limits => put_in_force(ledger, entry, out),
         // A command has no session. That field encodes its kind, and for this kind the features to put in force.
         Purpose::Command if let Some(features) = required_by(entry.session) => ledger.require(entry.ts, features),
-        Purpose::Command => {
-            let before = ledger.data_limits();
-            ledger.deliver_command(entry.ts, Command::of(entry, data));
-            if let Some(limits) = ledger.data_limits().filter(|limits| Some(*limits) != before) {
-                out.event(Event::DataInForce { retain_data: limits.retain_data, backlog: limits.backlog });
-            }
-        }
+        Purpose::Command if let Some(piece) = LeadingPiece::of(entry) => ledger.deliver_piece(entry.ts, piece, data),
+        Purpose::Command => ledger.deliver_command(entry.ts, Command::of(entry, data)),
+    }
+    if let Some(limits) = ledger.data_limits().filter(|limits| Some(*limits) != data_limits_before) {
+        out.event(Event::DataInForce { retain_data: limits.retain_data, backlog: limits.backlog });
     }
 }
 

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `submission` | a request, as admission sees it |
 //! | `admission` | accepts, deduplicates or refuses a request; appends control entries |
+//! | `long_data` | stamps long data in pieces (R-LONG) |
 //! | `in_flight` | the requests that are stamped but not delivered, and who waits for each |
 //! | `digests` | tell a retry from another request with its number |
 //! | `answer` | the view from which an answer is encoded |
@@ -25,6 +26,7 @@ pub(crate) mod deadline_mode;
 pub mod digests;
 pub(crate) mod idempotency;
 pub mod in_flight;
+mod long_data;
 pub(crate) mod participant_expiry;
 mod provisional;
 pub(crate) mod submission;

@@ -1,6 +1,6 @@
 //! A request with all that admission needs to know of it.
 use ordain_flow::Cost;
-use ordain_types::OrderNo;
+use ordain_types::{DATA_MAX, OrderNo};
 
 use super::digests::Digests;
 use crate::interface::io::Request;
@@ -31,6 +31,12 @@ impl<'a> Submission<'a> {
     #[inline(always)]
     pub(super) fn cost(&self) -> Cost {
         Cost::of(self.request.participants.len(), self.request.depth).with_data(self.data.len())
+    }
+
+    /// Whether its data is longer than one entry can carry (R-LONG).
+    #[inline(always)]
+    pub(super) const fn is_long(&self) -> bool {
+        self.data.len() > DATA_MAX
     }
 
     #[inline(always)]

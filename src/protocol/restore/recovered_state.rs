@@ -12,7 +12,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use ordain_types::{FrameNo, Instance, LocalTime, OrderNo, ServerId, ServerSet, Span, StreamId, Timestamp};
-use ordain_wire::frame::{Entries, IdShare, Since};
+use ordain_wire::frame::{Entries, EntryView, IdShare, Since};
 use ordain_wire::history::Ancestry;
 use ordain_wire::peer::SETTINGS_MAX;
 use ordain_wire::snapshot::{Row, rows};
@@ -342,6 +342,9 @@ impl RecoveredState {
                 // This outbox sends nothing, and grants every request for memory.
                 let mut outbox = Silent(|_bytes: usize| true);
                 control::deliver::<()>(&mut ledger, &mut barriers, &mut counters, &entry, data, &mut outbox);
+            } else if EntryView::is_continuation_at(frame, offset) {
+                let (_, server) = position;
+                ledger.deliver_continuation(server, &entry, data, Format::of(frame));
             } else {
                 ledger.deliver_run(&entry, data, None, Format::of(frame));
             }

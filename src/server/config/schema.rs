@@ -12,7 +12,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use ordain_protocol::ledger::DataLimits;
-use ordain_types::Span;
+use ordain_types::{DATA_MAX, LONG_DATA_MAX, Span};
 use ordain_wire::encryption::Encryption;
 use ordain_wire::{PAYLOAD_MAX, PAYLOAD_MIN};
 
@@ -592,6 +592,10 @@ settings! {
         /// The participants that each principal may send transactions to. A principal that a list does not name sends
         /// nothing.
         allowed: Allowed = "all", Local, Kind::Allowed;
+        /// The most data that a transaction may have. Before you raise it above 1024, upgrade all servers, readers and
+        /// tools to release 0.1.5: once a client has sent more than that, no older server can join, and older readers
+        /// stop at such a transaction. `ledger.retain_data` then counts as at least 2MiB.
+        data_max: usize = "1024", Local, bytes(DATA_MAX..=LONG_DATA_MAX);
     }
     /// Who may act for which participants.
     act("act."): Act {

@@ -39,6 +39,7 @@ pub(super) const BASIC: &[&str] = &[
     "metrics.listen",
     "read.allowed",
     "write.allowed",
+    "write.data_max",
 ];
 
 /// A server to be written: its host and its two ports.

@@ -207,6 +207,7 @@ impl<'a> Recovery<'a> {
         let mut replica = Replica::new(settings.clone());
         let journal = self.plan.journal();
         replica.reserve_data(self.plan.data_limits());
+        replica.allow_data(self.plan.config.settings().write.data_max);
         replica.set_journal(Options { is_on: journal.on, checkpoint_bytes: journal.size, patience: journal.patience });
         replica
     }

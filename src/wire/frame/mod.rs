@@ -25,6 +25,9 @@
 //! Flag 18 or 19 marks a [command](super::command). Commands and data go only to servers that support them. A frame whose only
 //! entry is too long for a datagram travels in fragments ([`super::path`]).
 //!
+//! Flag 32 marks a *continuation*: a transaction whose data is the last piece of long data. The commands before it in
+//! its server's streams have the other pieces (R-LONG). It always has data, and never a tail.
+//!
 //! `since` is the low 48 bits of an order number from before the transaction's first attempt ([`super::since`]). It
 //! goes only to servers that support it.
 //!
@@ -77,13 +80,15 @@ const FORGET: u8 = 3;
 const COMMAND: u8 = 18;
 /// Flag of an entry: it is a command that requires features.
 const REQUIRE: u8 = 19;
+/// Flag of an entry: it is a transaction, and its data continues the pieces before it.
+pub(super) const CONTINUATION: u8 = 32;
 /// Added to the flag of an entry that has data.
 pub(super) const DATA: u8 = 8;
 /// Bytes of an entry before its participants.
 pub const ENTRY_HEAD_LEN: usize = 56;
 /// Where an entry has the number of its participants, and its flags.
 const COUNT_AT: usize = 52;
-const FLAGS_AT: usize = 53;
+pub(super) const FLAGS_AT: usize = 53;
 /// The largest valid timestamp, in the year 2262. However wrong a peer's clock is, a server that has accepted its
 /// frame can keep stamping without overflow.
 pub const TS_MAX: u64 = i64::MAX as u64;
@@ -227,6 +232,16 @@ impl<'a> EntryView<'a> {
         Entries::from(frame, offset.max(FRAME_HEAD_LEN)).next_with_data().map_or(&[], |(_, data)| data)
     }
 
+    /// Whether the data of the entry at `offset` is the last piece of long data.
+    #[doc(hidden)]
+    #[must_use]
+    #[inline(always)]
+    pub fn is_continuation_at(frame: &[u8], offset: usize) -> bool {
+        let has_flag = frame.get(offset.wrapping_add(FLAGS_AT)).is_some_and(|flags| flags & CONTINUATION != 0);
+        // An entry of a tail has no flags, so that byte belongs to something else.
+        has_flag && head_of(frame, offset) == (offset, 0)
+    }
+
     /// The timestamp of the entry at `offset`, as [`EntryView::at`] gives it.
     #[must_use]
     #[inline]
@@ -319,7 +334,7 @@ fn check_flags_and_count(r: &Reader<'_>, head: &[u8; ENTRY_HEAD_LEN]) -> Result<
     // The byte `flags` is a number for the entry's kind, plus one bit for `since` and one for data.
     let kind_and_data = flags & !Since::FLAG;
     let kind = kind_and_data & !DATA;
-    let is_transaction = kind == TRANSACTION;
+    let is_transaction = kind == TRANSACTION || kind_and_data == CONTINUATION | DATA;
     // Only transactions and commands may have data, so the other kinds match only without that bit.
     let is_known =
         is_transaction || kind == COMMAND || matches!(kind_and_data, SESSION_END | LIMITS | FORGET | REQUIRE);
@@ -342,7 +357,7 @@ fn check_flags_and_count(r: &Reader<'_>, head: &[u8; ENTRY_HEAD_LEN]) -> Result<
 #[inline(always)]
 fn check_purpose(r: &Reader<'_>, entry: &EntryView<'_>, kind_and_data: u8) -> Result<(), WireError> {
     let stated_kind = kind_and_data & !DATA;
-    let belongs_to_session = matches!(stated_kind, TRANSACTION | SESSION_END);
+    let belongs_to_session = matches!(stated_kind, TRANSACTION | CONTINUATION | SESSION_END);
     let has_request_number = entry.request.get() != 0;
     if has_request_number != belongs_to_session {
         return Err(r.out_of_range("request", entry.request.get(), u64::from(belongs_to_session), usize::MAX));

@@ -204,8 +204,10 @@ fn check_equal(r: &Reader<'_>, field: &'static str, value: u64, expected: usize)
 #[inline(never)]
 pub(super) fn read(bytes: &[u8], run: &[u8], most: u64, index: u16) -> Result<(u8, usize), WireError> {
     let r = Reader::new(FRAME, bytes);
-    let head_has_data = run.get(super::FLAGS_AT).is_some_and(|flags| flags & super::DATA != 0);
-    let data_max = if head_has_data { DATA_MAX } else { 0 };
+    let head_flags = run.get(super::FLAGS_AT).copied().unwrap_or_default();
+    let data_max = if head_flags & super::DATA != 0 { DATA_MAX } else { 0 };
+    // A continuation belongs to no run.
+    let most = if head_flags & super::CONTINUATION != 0 { 0 } else { most };
     let mut tail = Tail::new(bytes, RUN_MAX - 1);
     let mut count = 0_u8;
     // `next` skips two fields, so they are read first: bytes 0 and 1 are the entry's distance from the head, and byte 3

@@ -1,7 +1,7 @@
 //! The rows of a snapshot about data and backlogs. Their fields follow each other in the order given here.
 use core::fmt;
 
-use ordain_types::{NodeId, Principal, SERVERS_MAX, Span, Timestamp};
+use ordain_types::{NodeId, Principal, SERVERS_MAX, ServerId, Span, Timestamp};
 
 use crate::WireError;
 use crate::bytes::{Field, Fields, Reader};
@@ -265,6 +265,18 @@ impl RecordDataRow {
     pub const fn from_parts(sender: Principal, bytes: Piece) -> Self {
         Self { sender, bytes }
     }
+}
+
+/// The next bytes of a server's join buffer, which has the leading pieces of long data (R-JOIN).
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct JoinRow {
+    /// The server that has stamped the pieces.
+    pub server: ServerId,
+    /// The length that the data has with its last piece.
+    pub total: u16,
+    /// The bytes.
+    pub bytes: Piece,
 }
 
 /// Cells of the last backlog.

@@ -27,6 +27,7 @@
 //! | 23 | the [`Features`] that are in force for good; right after the head, and only if there are any | 4 |
 //! | 24 | service time: the last timestamp, the length of all outages; whether archives relieve backlogs. After row 21, if the release after `8ceff1d` is required | 17 |
 //! | 25 | then in place of 22: the same; when it last moved; its timestamp in the archive; since when its backlog is full, whether it is, and whether its quota is a cap | 103 |
+//! | 26 | a server, the length of the long data that it has begun, and the next bytes of that; before the backlogs | 5, then up to [`PIECE_BYTES`] |
 //!
 //! **Why rows.** Tables have a different layout at every server (their seeds differ), so a table is sent as whole rows,
 //! one by one. **Invariants**: every row fits the smallest allowed datagram. **Limits**: [`ROW_MAX`] bytes.
@@ -44,7 +45,7 @@ use super::{Features, PAYLOAD_MIN, WireError, body_max};
 mod data;
 
 pub use data::{
-    BacklogRow, CELL, Cap, CellsRow, CursorRow, DataRow, Mark, PIECE_BYTES, Piece, RecordDataRow, ServiceRow,
+    BacklogRow, CELL, Cap, CellsRow, CursorRow, DataRow, JoinRow, Mark, PIECE_BYTES, Piece, RecordDataRow, ServiceRow,
 };
 
 /// The first byte of each row.
@@ -74,6 +75,7 @@ mod row_type {
     pub(super) const REQUIRED: u8 = 23;
     pub(super) const SERVICE: u8 = 24;
     pub(super) const LONG_CURSOR: u8 = 25;
+    pub(super) const JOIN: u8 = 26;
 }
 
 /// Message type of SNAP, for errors.
@@ -282,6 +284,9 @@ pub enum Row {
     Data(DataRow),
     /// A piece of the next record's data.
     RecordData(RecordDataRow),
+    /// The next bytes of a server's join buffer.
+    #[doc(hidden)]
+    Join(JoinRow),
     /// A registered participant.
     Backlog(BacklogRow),
     /// Cells of its backlog.
@@ -320,6 +325,7 @@ impl Row {
             Self::Id(..) => 8 + TxId::LEN,
             Self::Data(_) => DataRow::LEN,
             Self::RecordData(row) => Principal::LEN + row.bytes.len(),
+            Self::Join(row) => ServerId::LEN + u16::LEN + row.bytes.len(),
             Self::Backlog(_) => BacklogRow::LEN,
             Self::Cursors(..) => 16,
             Self::Cursor(_) => CursorRow::LEN,
@@ -381,6 +387,7 @@ impl Row {
             Self::Id(ts, tx) => f.field(row_type::ID).field(*ts).field(*tx),
             Self::Data(row) => f.field(row_type::DATA).field(*row),
             Self::RecordData(row) => row.bytes.write(f.field(row_type::RECORD_DATA).field(row.sender)),
+            Self::Join(row) => row.bytes.write(f.field(row_type::JOIN).field(row.server).field(row.total)),
             Self::Backlog(row) => {
                 f.field(if row.is_order { row_type::ORDER_BACKLOG } else { row_type::BACKLOG }).field(*row)
             }
@@ -555,7 +562,10 @@ fn read(r: &mut Reader<'_>) -> Result<Row, WireError> {
         row_type::REQUIRED => Row::Required(r.field("features")?),
         row_type::SERVICE => Row::Service(r.field("service time")?),
         row_type::LONG_CURSOR => Row::LongCursor(r.field("cursor")?),
-        other => return Err(r.out_of_range("row type", other, row_type::HEAD.into(), row_type::LONG_CURSOR.into())),
+        row_type::JOIN => {
+            Row::Join(JoinRow { server: r.field("k")?, total: r.field("total")?, bytes: Piece::read(r)? })
+        }
+        other => return Err(r.out_of_range("row type", other, row_type::HEAD.into(), row_type::JOIN.into())),
     })
 }
 
@@ -599,6 +609,7 @@ mod tests {
             Row::Ended(SessionId { created: Timestamp::new(8), nonce: 9 }),
             Row::Required(Features::IN_ORDER),
             Row::Ancestry(Ancestry::default().then(ordain_types::Cut::default())),
+            Row::Join(JoinRow { server: ServerId::default(), total: 2_000, bytes: Piece::of(&[1; PIECE_BYTES]) }),
             Row::Ids(3),
             Row::Id(Timestamp::new(4), TxId::new([5; 16])),
             Row::Quota(QuotaRow { principal: Principal::new(3), ids: 4, owner: 5 }),

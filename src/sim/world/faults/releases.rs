@@ -2,8 +2,8 @@
 //!
 //! **How.** A process has only the features of its release, and must never be sent what that cannot read. A build from
 //! before the journal writes none, saves nothing when it stops, and ignores the votes of heirs. A restart upgrades it.
-//! `84588e9` and `0f955e9` may come back as themselves, and recover their journals. Only the latter has archives, so it
-//! is the only older release in schedules with the production setting.
+//! `84588e9` and the releases from `0f955e9` on may come back as themselves, and recover their journals. Only the latter
+//! have archives, so they are the only older releases in schedules with the production setting.
 //! **Not here**: the releases' own code and its faults (`tests/system` runs those).
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -34,13 +34,14 @@ const OF_84588E9: Features = OF_13F2B22
     .with(Features::JOURNAL)
     .with(Features::DATA);
 /// From `713c5e6` to the present build.
-const BUILDS: [Features; 7] = [
+const BUILDS: [Features; 8] = [
     Features::NOTHING,
     OF_13F2B22,
     OF_84588E9,
     Features::OF_8CEFF1D,
     Features::OF_0F955E9,
     Features::OF_80DC09F,
+    Features::OF_332EA33,
     Features::ALL,
 ];
 
@@ -68,7 +69,7 @@ impl Releases {
         let present = BUILDS.len() - 1;
         let oldest = match oldest {
             // Draws beyond the list mean the present build, so many schedules have no older one.
-            Oldest::Any => random.usize(0..12).min(present),
+            Oldest::Any => random.usize(0..2 * present).min(present),
             Oldest::WithArchives if random.u32(0..4) == 0 => {
                 let with_archives = BUILDS.iter().position(|build| build.has(Features::RELEASE_0_1_2));
                 with_archives.expect("the present build has archives")
@@ -95,7 +96,7 @@ impl Releases {
 
     /// The build of a server's next process, which has this seed.
     pub(crate) fn restart(&mut self, server: ServerId, seed: u64) -> Features {
-        let may_come_back = [OF_84588E9, Features::OF_0F955E9, Features::OF_80DC09F].contains(&self.of(server));
+        let may_come_back = self.of(server) == OF_84588E9 || self.of(server).has(Features::RELEASE_0_1_2);
         if !may_come_back || seed.is_multiple_of(3) {
             self.builds[server.index()] = Features::ALL;
         }

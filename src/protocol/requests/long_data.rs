@@ -1,0 +1,65 @@
+//! R-LONG: admits and stamps a request whose data is longer than an entry can carry.
+//!
+//! **How.** The leading pieces become commands, and the last piece is the data of an ordinary entry, the
+//! *continuation*. The ledger joins them (R-JOIN). Only the continuation is in the in-flight table, so retries, flow
+//! control and the answer see one request.
+//! **Why pieces.** Repair, the reorder buffer and loss probes all assume that a frame fits a datagram.
+//! **Invariants**: no other request's pieces come between those of one request. All are stamped in one step, and
+//! nothing is admitted while entries wait to be stamped again.
+//! **Limits**: `write.data_max`, and what the ring of this server's stream holds beside its reserve (R-ROOM).
+use ordain_types::{DATA_MAX, LONG_DATA_MAX, OrderNo, mutate};
+use ordain_wire::Features;
+use ordain_wire::command::{Declined, LeadingPiece};
+
+use crate::interface::io::{Now, Request};
+use crate::replica::Replica;
+
+impl<W: Copy> Replica<W> {
+    /// Lets this server admit up to so many bytes of data, within `DATA_MAX..=LONG_DATA_MAX`. Without this call it
+    /// admits no long data, but follows the order of servers that do.
+    pub fn allow_data(&mut self, bytes: usize) {
+        self.commands.data_max = bytes.clamp(DATA_MAX, LONG_DATA_MAX);
+    }
+
+    /// The most bytes of data that this server admits. It refuses more as `data_too_long`.
+    #[must_use]
+    pub fn data_max(&self) -> usize {
+        self.commands.data_max.min(self.streams.pieces_max() * DATA_MAX)
+    }
+
+    /// Puts long data in force, which keeps older builds out for good. Succeeds once that is delivered here.
+    pub(super) fn require_long_data(&mut self, now: Now) -> Result<(), Declined> {
+        mutate!(LongDataUnrequired in self.settings.mutation() => return Ok(()));
+        self.require(now, Features::RELEASE_0_1_5)
+    }
+
+    /// Stamps all entries of a long request. Returns false if there is no room for them.
+    #[inline(never)]
+    pub(super) fn stamp_long(&mut self, now: Now, request: &Request<'_>, since: OrderNo, data: &[u8]) -> bool {
+        let piece_count = data.len().div_ceil(DATA_MAX);
+        if !self.streams.has_room_for_pieces(piece_count) {
+            return false;
+        }
+        let (leading, last_piece) = data.split_at((piece_count - 1) * DATA_MAX);
+        for (index, bytes) in leading.chunks(DATA_MAX).enumerate() {
+            let piece = LeadingPiece { server: self.settings.me, offset: index * DATA_MAX, total: data.len() };
+            if !self.stamp_piece(now, piece, bytes) {
+                // The pieces so far do no harm, since the next request's first piece replaces them.
+                return false;
+            }
+        }
+        if !self.stamp(now, request, since, last_piece) {
+            return false;
+        }
+        self.streams.mark_continuation();
+        true
+    }
+
+    /// Stamps a leading piece. Returns false if there is no room for it.
+    pub(crate) fn stamp_piece(&mut self, now: Now, piece: LeadingPiece, bytes: &[u8]) -> bool {
+        // A piece gets no number, so its retry token says only that R-ONCE stays in force.
+        let since = self.since_field(now, self.ledger.last_order());
+        let ts = self.hlc.stamp(self.capped_clock(now));
+        self.streams.write(now.local, &piece.entry(ts), since, bytes, self.id_share(now), self.has_runs())
+    }
+}
