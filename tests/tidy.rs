@@ -254,10 +254,12 @@ fn the_architecture_page_shows_the_layers() {
 fn the_pure_crates_do_without_the_standard_library() {
     for (path, text) in sources().iter().filter(|(path, _)| !path.ends_with("types/random.rs")) {
         if top_folder(path)
-            .is_some_and(|name| ["types", "wire", "flow", "ledger", "protocol", "clock"].contains(&&*name))
+            .is_some_and(|name| ["types", "counters", "wire", "flow", "ledger", "protocol", "clock"].contains(&&*name))
         {
             let is_no_std = !path.ends_with("lib.rs") || text.contains("#![cfg_attr(not(test), no_std)]");
             let product = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+            // Tests keep the undone fix in a thread-local variable. No other build has this feature.
+            let product = product.replace("#[cfg(all(feature = \"mutations\", not(test)))]\nextern crate std;", "");
             assert!(is_no_std && !product.contains("extern crate std"), "{}", path.display());
         }
     }

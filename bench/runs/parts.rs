@@ -24,7 +24,7 @@ pub(crate) const PARTS: &[Part] = &[
         paths: "keys/ types/principal.rs wire/aegis.rs wire/aegis_without_avx.rs wire/auth.rs wire/bulk.rs
                 wire/encryption.rs wire/envelope.rs",
     },
-    Part { name: "client", budget_in: Some("src/client/sans_io/mod.rs"), paths: "client/ workload/" },
+    Part { name: "client", budget_in: Some("src/session/sans_io/mod.rs"), paths: "client/ session/ workload/" },
     Part {
         name: "parse_request",
         budget_in: Some("src/server/ingress/mod.rs"),
@@ -35,7 +35,7 @@ pub(crate) const PARTS: &[Part] = &[
         name: "admit",
         budget_in: Some("src/protocol/requests/admission.rs"),
         paths: "flow/ protocol/replica/wiring/requests.rs protocol/requests/
-                server/config/flow_weights.rs server/config/acl.rs server/ingress/
+                config/flow_weights.rs config/acl.rs server/ingress/
                 server/key_rotation/usage.rs server/order/runs.rs server/rights/ wire/address_validation.rs
                 wire/connection.rs",
     },
@@ -90,7 +90,7 @@ pub(crate) const PARTS: &[Part] = &[
         paths: "clock/ protocol/failure_detector/ protocol/quorum.rs protocol/replica/wiring/sampling.rs
                 server/order/duplicate_id.rs server/order/timing/ server/ingress/timing.rs wire/timing.rs
                 server/order/publish_metrics.rs server/order/wait_timing.rs server/reporting/stats_writer.rs
-                server/time/ stats/ wire/clock.rs",
+                counters/ server/time/ stats/ wire/clock.rs",
     },
     Part {
         name: "background",
@@ -103,9 +103,9 @@ pub(crate) const PARTS: &[Part] = &[
                 protocol/replica/wiring/reopen.rs protocol/replica/wiring/snapshot_receiver.rs
                 protocol/replica/wiring/snapshot_sender.rs protocol/replica/wiring/leader.rs
                 protocol/replica/wiring/failure_detector.rs protocol/replica/wiring/settings_exchange.rs
-                protocol/state_transfer/ server/compat.rs server/config/ server/key_rotation/ server/local.rs
+                protocol/state_transfer/ server/compat.rs config/ server/key_rotation/ server/local.rs
                 server/launch/ server/lib.rs server/order/delivery_budget.rs server/order/queries/ server/tally.rs
-                server/host/ server/journal_watch/ server/limits.rs server/reporting/
+                server/journal_watch/ server/limits.rs server/reporting/
                 server/order/relay.rs wire/data/relay.rs
                 server/startup/ server/supervisor/ sim/ tune/ wire/bootstrap.rs wire/compat.rs wire/config.rs
                 wire/epoch_change.rs wire/error.rs wire/forward.rs wire/records.rs wire/snapshot/ wire/status.rs

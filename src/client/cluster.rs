@@ -8,13 +8,13 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use ordain_keys::Identity;
 use ordain_os::clock;
 use ordain_os::net::portable;
+use ordain_session::instance_quorum::InstanceVotes;
+use ordain_session::sans_io::Machine;
 use ordain_types::{Instance, Refusal, ServerId};
 use ordain_wire::PAYLOAD_DEFAULT;
 use ordain_wire::auth::PrincipalKey;
 
-use crate::instance_quorum::InstanceVotes;
-use crate::sans_io::machine::Machine;
-pub use crate::sans_io::types::RefusedSession;
+pub use ordain_session::sans_io::RefusedSession;
 
 /// Where a cluster's servers are, and the identity with which a client talks to them.
 #[derive(Clone, Debug)]

@@ -2,52 +2,42 @@
 
 // | module | job |
 // |---|---|
-// | `tx_host` | the blocking and the async client |
-// | `sans_io` | their logic, without I/O: sessions, flow control, retries, failover |
+// | `tx_host` | the blocking and the async client; the crate `session` has their logic |
 // | `query` | reads the order |
 // | `subscription` | follows a participant's transactions, with their data |
 // | `outcomes` | gives the outcomes of transactions, and waits for them |
-// | `outbox` | packs their messages into datagrams |
 // | `service` | a replica that applies transactions with the user's function |
 // | `gate` | a participant's reordering buffer |
 // | `cluster` | the servers' addresses, and the client's identity |
 // | `connector`, `names` | what all of these are opened from; has them follow host names |
 // | `warnings`, `refused_sends` | what no call can return; sends that this host refuses |
 // | `io_thread` | the thread behind the async types |
-// | `instance_quorum` | which instance of the order a client trusts |
-// | `retry_token` | the token that makes a late retry idempotent |
-// | `trace` | one JSON line for each request, as `ordain verify` reads it |
 // | `stop` | stops all servers of a cluster over the network |
 // | `duration`, `random`, `short_list` | durations as text; random bits; a list without an allocation |
 
-#[doc(hidden)]
-pub mod channel;
 pub mod cluster;
 #[doc(hidden)]
 pub mod connector;
 mod duration;
 pub mod gate;
-#[doc(hidden)]
-pub mod instance_quorum;
 mod io_thread;
 #[doc(hidden)]
 pub mod names;
-mod outbox;
 mod outcomes;
 pub mod query;
 mod random;
 mod refused_sends;
-#[doc(hidden)]
-pub mod retry_token;
-pub mod sans_io;
 mod service;
 mod short_list;
 pub mod stop;
 #[doc(hidden)]
 pub mod subscription;
-pub mod trace;
 pub mod tx_host;
 mod warnings;
+
+#[doc(hidden)]
+pub use ordain_session::{channel, instance_quorum, retry_token};
+pub use ordain_session::{sans_io, trace};
 
 pub use self::cluster::Cluster;
 pub use self::connector::{Connector, ConnectorError};
@@ -57,8 +47,6 @@ pub use self::gate::{GateError, Participant, Response};
 pub use self::outcomes::{AsyncOutcomes, OutcomeError, Outcomes, Question, Ticket};
 pub use self::query::{CursorOptions, QueryError, Reader, Registry, RegistryError};
 pub use self::random::seed;
-pub use self::retry_token::{RetryToken, RetryTokenError};
-pub use self::sans_io::{Ask, Choice, Handle, Proof, SubmitError};
 pub use self::service::{
     BatchLost, Call, CallFailed, Commit, Difference, FailCallError, Failure, FreshError, FreshReader, FreshStep,
     FreshWait, KEEP_RESULTS, Record, ServeError, Service, Store, StoreError, StoredId, Tentative, TrialStart,
@@ -71,6 +59,8 @@ pub use self::tx_host::{
     AsyncClient, CallError, Client, Done, OpenError, Options, OrderError, Place, PlacePart, Provisional, SendError,
     Sent, WaitFor, split_results,
 };
+pub use ordain_session::retry_token::{RetryToken, RetryTokenError};
+pub use ordain_session::sans_io::{Ask, Choice, Handle, Proof, SubmitError};
 #[cfg(not(test))]
 mod compat;
 

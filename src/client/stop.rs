@@ -9,6 +9,8 @@ use std::net::UdpSocket;
 use std::time::Duration;
 
 use ordain_os::clock;
+use ordain_session::channel::Channel;
+use ordain_session::instance_quorum::InstanceVotes;
 use ordain_types::{Instance, LocalTime, Principal, SERVERS_MAX, ServerId, SessionId, Span};
 use ordain_wire::auth::{NameError, principal_id};
 use ordain_wire::client::{ToClient, parse_to_client};
@@ -16,9 +18,7 @@ use ordain_wire::encryption::ClientHead;
 use ordain_wire::stop::Stop;
 use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Opened, PAYLOAD_MAX, PAYLOAD_MIN, body_max};
 
-use crate::channel::Channel;
 use crate::cluster::Cluster;
-use crate::instance_quorum::InstanceVotes;
 use crate::names::Names;
 use crate::query::reader::Reader;
 use crate::refused_sends::RefusedSends;

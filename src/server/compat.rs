@@ -60,17 +60,6 @@ impl crate::time::ClockView {
 }
 
 #[doc(hidden)]
-impl crate::config::error::Faults {
-    /// `value` if nothing is wrong.
-    ///
-    /// # Errors
-    /// The faults, if there are any.
-    pub fn none_or<T>(self, value: T) -> Result<T, Self> {
-        if self.is_empty() { Ok(value) } else { Err(self) }
-    }
-}
-
-#[doc(hidden)]
 impl crate::messages::RequestSlot {
     #[must_use]
     pub fn participants(&self) -> &[u8] {

@@ -1,4 +1,4 @@
-//! A running server: its configuration, its roles, and the threads that run them.
+//! A running server: its roles, and the threads that run them.
 //!
 //! A module uses only those below it in this table.
 //!
@@ -13,18 +13,17 @@
 //! | [`time`] | cluster time, from the kernel's and the device's timestamps |
 //! | `key_rotation` | reloading keys while the server runs |
 //! | [`rights`] | what each principal may do, and the log of those that are refused |
-//! | [`config`] | `ordain.toml`: the table of settings, parsing and validation |
 //! | `limits`, `tally` | the limits that several modules share, and counts for quotas |
 //! | [`messages`] | the messages between `ingress` and `order` |
 //! | [`reporting`] | the stats file, the latency logs, systemd |
-//! | [`host`] | the instance file, permissions, free memory, addresses |
+//! | [`config`], [`host`] | the crate `config`: `ordain.toml`, and a host's state directory |
 //!
 //! **Budget**: 3,800 instructions an entry at three servers and the client, without MACs and copying
 //! (`bench/budget.rs`).
 #![expect(clippy::missing_errors_doc, reason = "an internal crate")]
 
-pub mod config;
-pub mod host;
+pub use ordain_config::{self as config, host};
+
 pub mod ingress;
 mod journal_watch;
 pub mod key_rotation;

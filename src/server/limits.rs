@@ -1,5 +1,6 @@
 //! The limits that several parts of a server must agree on. Its test checks the main values in
 //! `docs/reference/limits.md`.
+pub use ordain_config::schema::{QUERY_SLOTS, SUBSCRIBERS_MAX};
 use ordain_types::{HISTORY_MAX, PARTICIPANTS_MAX, Span};
 use ordain_wire::answer::{ANSWER_HEAD_LEN, part_len};
 use ordain_wire::bytes::HEAD_LEN;
@@ -8,10 +9,6 @@ use crate::messages::REPLY_MAX;
 
 /// How long a server may take to finish what it holds.
 pub const DRAIN_MAX: Span = Span::secs(5);
-/// Maximum number of subscribers at a time.
-pub const SUBSCRIBERS_MAX: usize = 2_048;
-/// Maximum number of queued queries and subscribers' requests from each ingress.
-pub const QUERY_SLOTS: usize = 2_048;
 /// Slots that the longest answer takes. The answers to a run take no more.
 pub(crate) const LONGEST_ANSWER: usize = slots(PARTICIPANTS_MAX, HISTORY_MAX);
 

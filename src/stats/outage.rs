@@ -3,7 +3,6 @@
 //! **Why one.** The `order` role judges by the same test with which it refuses requests, and publishes the result.
 //! `ordain status`, `ordain_orders`, the log and systemd only read it, so they cannot disagree with clients.
 //! **Not here**: what only all servers together show, such as why one is silent (`cli::status::verdict`).
-use ordain_protocol::replica::{Now, Replica};
 use ordain_types::{ServerSet, Span};
 
 /// A disk that keeps a record waiting for this long is reported, whether or not its server still votes.
@@ -31,24 +30,6 @@ pub enum Outage {
 }
 
 impl Outage {
-    /// Why a server orders nothing. `None` if it orders, or would if it were asked; and for a process that is not in
-    /// the configuration. `is_ready` says that it has saved its instance and learnt cluster time.
-    pub fn of<W: Copy>(replica: &Replica<W>, now: Now, is_ready: bool) -> Option<Self> {
-        if !replica.is_in_configuration() {
-            None
-        } else if !replica.reaches_majority(now) {
-            Some(Self::NoMajority)
-        } else if !replica.is_member() || replica.is_catching_up() {
-            Some(Self::CatchingUp)
-        } else if !is_ready {
-            Some(Self::Unready)
-        } else if !replica.has_quorum(now) {
-            Some(Self::NoVotes(replica.no_vote()))
-        } else {
-            replica.overdue_change(now.local).map(Self::Changing)
-        }
-    }
-
     /// Whether a majority is in touch, and yet decides nothing.
     #[must_use]
     pub fn lacks_votes(self) -> bool {

@@ -7,6 +7,7 @@
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use ordain_session::outbox::Outbox;
 use ordain_types::{Instance, LocalTime, NodeId, OrderNo, ServerId, ServerSet, Span, majority_of, mutate};
 use ordain_wire::data::relay::{Asker, Relay, Subject, Verb};
 
@@ -18,7 +19,6 @@ use super::responder::EXPIRED;
 use super::tags::Tags;
 use super::ticket::Ticket;
 use super::watch::Watches;
-use crate::outbox::Outbox;
 use crate::short_list::ShortList;
 use crate::warnings::{WARN_AFTER, WARN_EVERY};
 

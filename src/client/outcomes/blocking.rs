@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use ordain_os::net::gather::Gather;
 use ordain_os::{clock, poll};
+use ordain_session::channel::CLEAR_TTL;
 use ordain_types::{Instance, LocalTime, NodeId, SERVERS_MAX, ServerSet, Span, Timestamp};
 use ordain_wire::client::ToClient;
 
@@ -13,7 +14,6 @@ use super::error::OutcomeError;
 use super::responder::{Question, Reply};
 use super::sides::Sides;
 use super::ticket::Ticket;
-use crate::channel::CLEAR_TTL;
 use crate::connector::Connector;
 use crate::query::link::{Buffers, Heard, Link};
 use crate::warnings::Warnings;

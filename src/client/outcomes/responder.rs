@@ -5,6 +5,7 @@
 //! **Limits**: [`KEPT_MAX`] each of outcomes, waiting askers, and questions for the program. Askers repeat what is dropped.
 use std::collections::{BTreeMap, BTreeSet};
 
+use ordain_session::outbox::Outbox;
 use ordain_types::{Instance, LocalTime, NodeId, OrderNo, Participants, ServerId, ServerSet, Span, Timestamp, mutate};
 use ordain_wire::data::relay::{Asker, BYTES_MAX, OUTCOME_MAX, Piece, Relay, Subject, Verb};
 use ordain_wire::history::Landmark;
@@ -14,7 +15,6 @@ use super::limits::{KEPT_MAX, PAUSE_MIN, RENEW_PAUSE_MAX};
 use super::recent::{Key, Recent};
 use super::ticket::Ticket;
 use super::watch::Watchers;
-use crate::outbox::Outbox;
 
 /// How long an asker that does not repeat its question is taken to wait.
 const WAITER_TTL: Span = Span::secs(3);

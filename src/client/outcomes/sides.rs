@@ -1,4 +1,6 @@
 //! The asker and the responder of one socket, without I/O.
+use ordain_session::channel::is_unreadable;
+use ordain_session::outbox::Outbox;
 use ordain_types::{Instance, LocalTime, NodeId, Refusal, ServerId, ServerSet, Span, majority_of};
 use ordain_wire::client::ToClient;
 use ordain_wire::data::relay::{Relay, Verb};
@@ -6,8 +8,6 @@ use ordain_wire::data::relay::{Relay, Verb};
 use super::asker::{Overdue, Questions};
 use super::error::OutcomeError;
 use super::responder::{EXPIRED, Responder};
-use crate::channel::is_unreadable;
-use crate::outbox::Outbox;
 
 #[derive(Debug)]
 pub(crate) struct Sides {

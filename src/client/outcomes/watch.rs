@@ -10,11 +10,11 @@
 //! though never if it knows the landmark to be lost.
 use std::collections::HashMap;
 
+use ordain_session::outbox::Outbox;
 use ordain_types::{LocalTime, NodeId, Principal, ServerId, Span};
 use ordain_wire::data::relay::{Asker, Relay, Subject, Verb};
 
 use super::id_map::IdMap;
-use crate::outbox::Outbox;
 
 const WATCHES_MAX: usize = 1_024;
 /// How often a busy caller renews a watch, how long it then relies on it, and how long a responder keeps it.

@@ -4,6 +4,7 @@ use std::io;
 use std::os::fd::AsFd as _;
 
 use ordain_os::{clock, poll};
+use ordain_session::channel::is_unreadable;
 use ordain_types::{Instance, LocalTime, Refusal, Span};
 use ordain_wire::backup::{Backup, BackupRows};
 use ordain_wire::client::ToClient;
@@ -12,7 +13,6 @@ use ordain_wire::transfer::{RttEstimator, Transfer};
 use super::error::QueryError;
 use super::link::Heard;
 use super::reader::{BATCH, PAGE_SIZES, Reader, page_slots};
-use crate::channel::is_unreadable;
 
 /// Few, since clients' requests wait behind them.
 const IN_FLIGHT: u64 = 16;

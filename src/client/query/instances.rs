@@ -1,10 +1,11 @@
-//! Which instance a reader trusts ([`crate::instance_quorum`]).
+//! Which instance a reader trusts ([`ordain_session::instance_quorum`]).
 //!
 //! It polls the servers with an OPEN: every release answers that, and it costs a server no memory.
 
 use std::os::fd::AsFd as _;
 
 use ordain_os::{clock, poll};
+use ordain_session::instance_quorum::InstanceVotes;
 use ordain_types::{Instance, LocalTime, OrderNo, Refusal, RequestNo, ServerId, Span};
 use ordain_wire::PAYLOAD_MAX;
 use ordain_wire::client::{Open, Refused, ToClient};
@@ -14,7 +15,6 @@ use super::error::QueryError;
 use super::link::Heard;
 use super::reader::{OtherInstance, Reader, Received, sum};
 use crate::connector::{Connector, in_family};
-use crate::instance_quorum::InstanceVotes;
 
 /// The first and the longest pause before silent servers are asked again.
 const PAUSE_MIN: Span = Span::millis(10);

@@ -8,6 +8,8 @@ use ordain_os::clock;
 use ordain_os::net::gather::{Gather, Inbox};
 use ordain_os::net::portable::Udp;
 use ordain_os::net::refusal::RefusedSend;
+use ordain_session::channel::Channel;
+use ordain_session::outbox::{Outbox, Path};
 use ordain_types::{Instance, LocalTime, Principal, SERVERS_MAX, ServerId, SessionId};
 use ordain_wire::address_validation::Challenge;
 use ordain_wire::auth::{NameError, principal_id};
@@ -16,11 +18,9 @@ use ordain_wire::client::{Open, ToClientMessages, parse_to_client};
 use ordain_wire::encryption::Encryption;
 use ordain_wire::{BodyWriter, ClientEnvelope, Full, Opened, PAYLOAD_MAX, PAYLOAD_MIN};
 
-use crate::channel::Channel;
 use crate::cluster::Cluster;
 use crate::connector::Connector;
 use crate::names::Names;
-use crate::outbox::{Outbox, Path};
 use crate::random::seed;
 use crate::refused_sends::RefusedSends;
 

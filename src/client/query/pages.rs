@@ -2,10 +2,9 @@
 //!
 //! **Limits**: one record under construction. **Not here**: lost, late and duplicate pages (`range_read`).
 
+use ordain_session::trace::line::{comma, hex, number};
 use ordain_types::{NodeId, OrderNo, ParticipantSeq, Timestamp, TxId};
 use ordain_wire::records::RecordsView;
-
-use crate::trace::line::{comma, hex, number};
 
 /// The most records that a FOLLOW of a released client asks for.
 #[cfg(not(test))]

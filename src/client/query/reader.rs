@@ -3,6 +3,7 @@
 use std::os::fd::AsFd as _;
 
 use ordain_os::{clock, poll};
+use ordain_session::channel::{CLEAR_TTL, is_unreadable};
 use ordain_types::{Instance, LocalTime, Refusal, ServerId, Span, TxId, mutate};
 use ordain_wire::bulk::Extras;
 use ordain_wire::client::{Refused, ToClient};
@@ -17,7 +18,6 @@ use super::pages::{Joiner, Record};
 use super::patience::Patience;
 use super::range_read::{RangeRead, Retry, TIMEOUTS};
 use super::with_data::{Step, WithData};
-use crate::channel::{CLEAR_TTL, is_unreadable};
 use crate::cluster::Cluster;
 use crate::connector::Connector;
 

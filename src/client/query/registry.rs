@@ -9,6 +9,7 @@ use std::error::Error;
 use std::fmt;
 
 use ordain_os::{clock, poll};
+use ordain_session::channel::is_unreadable;
 use ordain_types::{Instance, NodeId, ParticipantSeq, ServerSet, Span, majority_of};
 use ordain_wire::command::{BacklogState, Change, Declined, NO_QUOTA, QUOTA_MIN, REGISTERED_MAX};
 use ordain_wire::data::backlog::{Action, Backlog};
@@ -19,7 +20,6 @@ use ordain_wire::snapshot::CELL;
 use super::error::QueryError;
 use super::range_read::Retry;
 use super::reader::{Backlogs, Reader, Received, sum};
-use crate::channel::is_unreadable;
 use crate::cluster::Cluster;
 
 /// How long [`Registry::open`] lets a call wait.

@@ -1,10 +1,9 @@
 //! What a subscriber knows of the server that it uses. A move to another server begins this anew.
 
+use ordain_session::sans_io::path_mtu::SizeLimit;
 use ordain_types::{LocalTime, ServerId, Span};
 use ordain_wire::data::read::Transactions;
 use ordain_wire::transfer::RttEstimator;
-
-use crate::sans_io::path_mtu::SizeLimit;
 
 /// The timeout until a round trip is measured.
 const INITIAL_TIMEOUT: Span = Span::millis(5);

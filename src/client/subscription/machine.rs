@@ -12,6 +12,9 @@
 //! again. If the caller has taken it, the subscription ends for good.
 //! **Not here**: the messages and the server's side ([`ordain_wire::data::read`]).
 
+use ordain_session::channel::is_unreadable;
+use ordain_session::instance_quorum::InstanceVotes;
+use ordain_session::sans_io::path_mtu::TO_SMALLEST;
 use ordain_types::{
     Cut, Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, ServerSet, SessionId, Span, mutate,
     updated,
@@ -35,9 +38,6 @@ use super::error::SubscriptionError;
 use super::outgoing::{Message, Outgoing};
 use super::search::{Obstacle, Search};
 use super::stream::{Invalid, Stream};
-use crate::channel::is_unreadable;
-use crate::instance_quorum::InstanceVotes;
-use crate::sans_io::path_mtu::TO_SMALLEST;
 
 /// The id of READs and acknowledgements. No subscription has it.
 const READ_ID: u32 = 0;

@@ -4,7 +4,7 @@
 //! subscriber that is served well probes one server a second, which reveals that its own lags. One that is not served
 //! well *searches*: it probes all servers, in rounds with exponential backoff.
 //! **Why a majority decides an error.** One server may have another retention, another `read.allowed` or another
-//! release, or may even belong to another cluster ([`crate::instance_quorum`]).
+//! release, or may even belong to another cluster ([`ordain_session::instance_quorum`]).
 
 use std::mem::discriminant;
 

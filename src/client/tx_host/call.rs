@@ -7,6 +7,8 @@ use std::error::Error;
 use std::fmt;
 
 use ordain_os::clock;
+use ordain_session::retry_token::RetryToken;
+use ordain_session::sans_io::{Ask, Handle};
 use ordain_types::{LocalTime, NodeId, TxId};
 
 use super::all_results::{AllResults, split_results};
@@ -17,8 +19,6 @@ use super::send_error::SendError;
 use crate::outcomes::error::OutcomeError;
 use crate::outcomes::pieces::Answer;
 use crate::outcomes::sides::Sides;
-use crate::retry_token::RetryToken;
-use crate::sans_io::types::{Ask, Handle};
 
 /// Why a call returned no result.
 #[non_exhaustive]

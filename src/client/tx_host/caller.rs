@@ -1,13 +1,13 @@
 //! [`Caller`]: the results of calls, for a program that drives a [`Machine`] over sockets of its own.
 //!
 //! It uses the same messages as [`Client::call`](crate::Client::call), on the sockets of the requests.
+use ordain_session::sans_io::Event;
+use ordain_session::sans_io::Machine;
 use ordain_types::{LocalTime, ServerId};
 
 use crate::outcomes::error::OutcomeError;
 use crate::outcomes::sides::Sides;
 use crate::outcomes::ticket::Ticket;
-use crate::sans_io::machine::Machine;
-use crate::sans_io::types::Event;
 
 /// The open questions for the results of one machine's calls.
 #[derive(Debug)]

@@ -8,6 +8,9 @@ use std::time::Duration;
 use ordain_os::net::gather::{Gather, Inbox};
 use ordain_os::net::portable::{self, ClientSocket};
 use ordain_os::{clock, poll};
+use ordain_session::retry_token::RetryToken;
+use ordain_session::sans_io::Machine;
+use ordain_session::sans_io::{Ask, Completion, Config, End, Event, Handle, ServerView, SubmitError, Verdict};
 use ordain_types::{Instance, LocalTime, Refusal, ServerId, Span};
 use ordain_wire::PAYLOAD_MAX;
 
@@ -22,9 +25,6 @@ use crate::connector::Connector;
 use crate::names::{Host, Names};
 use crate::outcomes::sides::Sides;
 use crate::refused_sends::RefusedSends;
-use crate::retry_token::RetryToken;
-use crate::sans_io::machine::Machine;
-use crate::sans_io::types::{Ask, Completion, Config, End, Event, Handle, ServerView, SubmitError, Verdict};
 use crate::warnings::Warnings;
 
 /// Datagrams read before retries and sends have their turn.
@@ -40,7 +40,7 @@ const ANSWER_BYTES: usize = 1_024;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Datagrams, retries and failovers.
-    pub machine: crate::sans_io::types::Counters,
+    pub machine: ordain_session::sans_io::Counters,
     /// Datagrams that were dropped because they did not come from a server's address.
     pub foreign: u64,
     /// Datagrams that the kernel refused to send. Their requests are retried.
@@ -728,7 +728,7 @@ mod tests {
     use ordain_wire::auth::PrincipalKey;
 
     use super::*;
-    use crate::sans_io::types::Choice;
+    use ordain_session::sans_io::Choice;
 
     fn cluster() -> Cluster {
         let servers = vec!["127.0.0.1:7101".parse().unwrap(); 3];

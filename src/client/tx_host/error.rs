@@ -1,11 +1,13 @@
 //! The client's errors, and what a Tx host should do about each.
 //!
-//! **Not here**: which refusal ends a request and which is retried ([`crate::sans_io`]).
+//! **Not here**: which refusal ends a request and which is retried ([`ordain_session::sans_io`]).
 
 use std::error::Error;
 use std::{fmt, io};
 
 use ordain_os::net::SocketError;
+use ordain_session::instance_quorum::OtherOrder;
+use ordain_session::sans_io::{SubmitError, Verdict};
 use ordain_types::{Instance, Refusal, SERVERS_MAX, ServerId, Span};
 use ordain_wire::VERSION;
 use ordain_wire::auth::NameError;
@@ -13,8 +15,6 @@ use ordain_wire::client::Fault;
 
 use crate::cluster::SessionRefusals;
 use crate::duration::human;
-use crate::instance_quorum::OtherOrder;
-use crate::sans_io::types::{SubmitError, Verdict};
 
 /// Why a client could not be created.
 pub enum OpenError {

@@ -1,4 +1,4 @@
-//! The client of a Tx host: a socket and a clock around [`super::sans_io`].
+//! The client of a Tx host: a socket and a clock around [`ordain_session::sans_io`].
 //!
 //! | file | job |
 //! |---|---|
@@ -48,4 +48,4 @@ pub use self::open_calls::WaitFor;
 pub use self::options::{IN_FLIGHT_MAX, Options, Provisional};
 pub use self::place::{Done, Place, PlacePart, Sent};
 pub use self::send_error::SendError;
-pub use crate::sans_io::types::{Ask, Choice, Early, Handle, Proof, SubmitError};
+pub use ordain_session::sans_io::{Ask, Choice, Early, Handle, Proof, SubmitError};

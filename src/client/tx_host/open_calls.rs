@@ -1,12 +1,12 @@
 //! The calls that a client has in flight. `call` drives them.
 
+use ordain_session::retry_token::RetryToken;
+use ordain_session::sans_io::Handle;
 use ordain_types::LocalTime;
 
 use super::all_results::AllResults;
 use super::place::Sent;
 use crate::outcomes::id_map::IdMap;
-use crate::retry_token::RetryToken;
-use crate::sans_io::types::Handle;
 
 /// What ends a request.
 #[doc(hidden)]

@@ -1,12 +1,12 @@
 //! The settings of a client, and their ranges.
 use std::ops::RangeInclusive;
 
+use ordain_session::sans_io::{Choice, Config};
 use ordain_types::{Instance, PARTICIPANTS_MAX, SERVERS_MAX, Span, WINDOW};
 use ordain_wire::{PAYLOAD_MAX, PAYLOAD_MIN};
 
 use super::error::OpenError;
 use crate::cluster::Cluster;
-use crate::sans_io::types::{Choice, Config};
 
 /// Most requests in flight of one client.
 pub const IN_FLIGHT_MAX: usize = 1 << 16;

@@ -3,6 +3,8 @@
 //! **Why flat.** The histories of all participants share one list, so that a place takes at most two allocations however
 //! many participants it has.
 
+use ordain_session::sans_io::{Completion, Early, End, Handle, Proof};
+use ordain_session::trace::line::{Earlier, Line, Outcome, Part};
 use ordain_types::{
     Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, RequestNo, ServerId, SessionId, Span, Timestamp,
     TxId,
@@ -12,9 +14,7 @@ use ordain_wire::answer::AnswerView;
 use super::error::OrderError;
 use super::send_error::SendError;
 use crate::outcomes::error::OutcomeError;
-use crate::sans_io::types::{Completion, Early, End, Handle, Proof};
 use crate::short_list::ShortList;
-use crate::trace::line::{Earlier, Line, Outcome, Part};
 
 /// A transaction's place: its number in the total order, and its number in the sequence of each participant.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,11 +1,11 @@
 //! Retry tokens in a [`Client`]: those that the program passes, and those that the client keeps by itself.
 
 use ordain_os::clock;
+use ordain_session::retry_token::RetryToken;
 use ordain_types::{LocalTime, TxId, mutate};
 
 use super::client::Client;
 use super::error::OrderError;
-use crate::retry_token::RetryToken;
 
 impl Client {
     /// Gets a token for transactions that have not been attempted yet. Save it with their ids, and pass it to

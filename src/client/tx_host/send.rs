@@ -1,13 +1,13 @@
 //! Sends transactions with their data through a [`Client`].
 
+use ordain_session::retry_token::RetryToken;
+use ordain_session::sans_io::{Ask, Handle};
 use ordain_types::{NodeId, TxId};
 
 use super::client::Client;
 use super::open_calls::WaitFor;
 use super::place::{Place, Sent};
 use super::send_error::SendError;
-use crate::retry_token::RetryToken;
-use crate::sans_io::types::{Ask, Handle};
 
 impl Client {
     /// Orders a transaction together with its data, and returns its certain place within

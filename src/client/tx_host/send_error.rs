@@ -3,11 +3,11 @@
 use std::error::Error;
 use std::{fmt, io};
 
+use ordain_session::sans_io::{Completion, Loss, SubmitError, Verdict};
 use ordain_types::{Cause, Cut, DATA_MAX, Instance, NodeId, OrderNo};
 use ordain_wire::client::Fault;
 
 use super::error::OrderError;
-use crate::sans_io::types::{Completion, Loss, SubmitError, Verdict};
 
 /// Why [`Client::send`](crate::Client::send) returned no place. Each variant says what to do.
 ///

@@ -7,13 +7,13 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
+use ordain_session::retry_token::RetryToken;
+use ordain_session::sans_io::SubmitError;
 use ordain_types::TxId;
 
 use super::error::OrderError;
 use super::options::IN_FLIGHT_MAX;
 use super::send_error::SendError;
-use crate::retry_token::RetryToken;
-use crate::sans_io::types::SubmitError;
 
 /// All requests in flight may end undecided together.
 const TOKENS_MAX: usize = IN_FLIGHT_MAX;

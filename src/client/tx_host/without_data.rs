@@ -2,14 +2,14 @@
 
 use std::io;
 
+use ordain_session::retry_token::RetryToken;
+use ordain_session::sans_io::{Ask, Handle, SubmitError};
 use ordain_types::{LocalTime, NodeId, TxId};
 
 use super::client::Client;
 use super::error::OrderError;
 use super::place::{Done, Place};
 use super::send_error::SendError;
-use crate::retry_token::RetryToken;
-use crate::sans_io::types::{Ask, Handle, SubmitError};
 
 /// # Older calls
 /// They stay supported, but carry no data, and their errors are less precise.

@@ -37,11 +37,7 @@ impl Cause {
     /// The name used in statistics.
     #[must_use]
     pub const fn name(self) -> &'static str {
-        match self {
-            Self::Sender => "sender",
-            Self::Link => "link",
-            Self::Crash => "crash",
-        }
+        ordain_counters::CAUSES[self as usize]
     }
 }
 

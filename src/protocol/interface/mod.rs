@@ -6,7 +6,7 @@
 //! | `settings`, `ledger_plan` | what a replica and its ledgers are built from |
 //! | `events`, `counters` | what it reports to the log and to the metrics |
 
-pub mod counters;
+pub use ordain_counters as counters;
 pub(crate) mod events;
 pub(crate) mod io;
 pub(crate) mod ledger_plan;

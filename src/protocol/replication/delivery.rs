@@ -26,6 +26,7 @@ use crate::interface::settings::Settings;
 use crate::ledger::{DetailedOutcome, Format, Ledger, Why};
 use crate::mutations::RemovedRule;
 use crate::replica::Replica;
+use crate::requests::admission::count_refusal;
 use crate::requests::answer::{Answer, Standing};
 use crate::requests::control;
 use crate::requests::deadline_mode::Prediction;
@@ -505,7 +506,7 @@ impl<W: Copy> Replica<W> {
                 if let Why::Plain(refusal) = why {
                     self.state.participant_expiry.on_refusal(refusal);
                 }
-                self.counters.count_refusal(why);
+                count_refusal(&mut self.counters, why);
                 let retry_after = retry_after(&self.ledger, &self.settings, why, key.session);
                 let refused = Refused::new(key, why, retry_after, self.flow.grant(share));
                 out.refuse(waiter, &self.pointing_to_archive(refused, why));

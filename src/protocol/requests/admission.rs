@@ -26,7 +26,7 @@ use crate::interface::io::{Now, Outbox, Refused, Request};
 use crate::interface::settings::Settings;
 use crate::ledger::{Ledger, Participants, Why};
 use crate::log::Streams;
-use crate::replica::Replica;
+use crate::replica::{Counters, Replica};
 
 /// The retry delays given to a client when there is no room for a frame, and when this server cannot order at all.
 const NO_ROOM: Span = Span::millis(5);
@@ -56,6 +56,15 @@ enum LandmarkCheck {
     /// The request only asks whether it has expired, and it has.
     Expired,
     Refused(Why),
+}
+
+/// Counts a refusal. A full backlog is no lack of participant ids, though it travels as one.
+pub(crate) fn count_refusal(counters: &mut Counters, why: Why) {
+    match why {
+        Why::Cause(Cause::Backlogged(_) | Cause::OrderBacklogged) => counters.backlogged += 1,
+        Why::Cause(Cause::OutOfTurn) => counters.out_of_turn += 1,
+        _ => counters.refused[usize::from(why.refusal().code()) - 1] += 1,
+    }
 }
 
 impl<W: Copy> Replica<W> {
@@ -202,7 +211,7 @@ impl<W: Copy> Replica<W> {
     #[cold]
     fn refuse_as_expired(&mut self, key: RequestKey, waiter: W, out: &mut impl Outbox<W>) {
         let why = Why::from(Refusal::WindowExceeded);
-        self.counters.count_refusal(why);
+        count_refusal(&mut self.counters, why);
         let refused = Refused::new(key, why, Some(NO_DELAY), self.flow.grant_of(key.principal));
         out.refuse(waiter, &Refused { detail: ordain_wire::client::Refused::EXPIRED, ..refused });
     }
@@ -511,7 +520,7 @@ impl<W: Copy> Replica<W> {
             return;
         }
         let why = Why::from(Refusal::NoQuorum);
-        self.counters.count_refusal(why);
+        count_refusal(&mut self.counters, why);
         out.refuse(waiter, &Refused::new(key, why, Some(UNAVAILABLE), self.flow.grant_of(key.principal)));
     }
 
@@ -529,7 +538,7 @@ impl<W: Copy> Replica<W> {
             return;
         }
         let why = why.into();
-        self.counters.count_refusal(why);
+        count_refusal(&mut self.counters, why);
         let refused = Refused::new(key, why, retry_after, self.flow.grant_of(key.principal));
         out.refuse(waiter, &self.pointing_to_archive(refused, why));
     }

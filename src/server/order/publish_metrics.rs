@@ -44,6 +44,25 @@ pub(super) struct Published {
 }
 
 impl Order {
+    /// Why this server orders nothing. `None` if it orders, or would if it were asked; and for a process that is not in
+    /// the configuration.
+    fn outage(&self, now: Now) -> Option<Outage> {
+        let replica = &self.replica;
+        if !replica.is_in_configuration() {
+            None
+        } else if !replica.reaches_majority(now) {
+            Some(Outage::NoMajority)
+        } else if !replica.is_member() || replica.is_catching_up() {
+            Some(Outage::CatchingUp)
+        } else if !self.may_number() {
+            Some(Outage::Unready)
+        } else if !replica.has_quorum(now) {
+            Some(Outage::NoVotes(replica.no_vote()))
+        } else {
+            replica.overdue_change(now.local).map(Outage::Changing)
+        }
+    }
+
     /// Publishes the metrics, unless they are recent, the order can still spare any one server, and no stop is
     /// requested. Returns when to call again: `NEVER` once they are up to date.
     #[inline]
@@ -60,7 +79,7 @@ impl Order {
         self.journal_delivered_when_idle(now.local);
         // The gauge `insurance` says how a silent server is handled at the moment.
         self.out.metrics.insurance.set(self.replica.in_force(now) as u64);
-        self.out.metrics.outage.set(Outage::of(&self.replica, now, self.may_number()).map_or(0, Outage::number));
+        self.out.metrics.outage.set(self.outage(now).map_or(0, Outage::number));
         let lead = self.replica.timestamp_lead(now);
         self.out.metrics.timestamp_lead_ns.set(lead.get());
         // Ages are measured in the time of the timestamps.
@@ -221,10 +240,11 @@ impl Order {
 
     #[inline(never)]
     fn publish_standstills(&mut self, now: Now) {
-        let orders = Outage::of(&self.replica, now, self.may_number()).is_none();
+        let orders = self.outage(now).is_none();
         let standstills = &mut self.published.standstills;
         if orders {
-            standstills.observe(now.local, self.replica.ledger().waiting_services());
+            let waiting = self.replica.ledger().waiting_services();
+            standstills.observe(now.local, waiting.map(|it| (it.service, it.progress)));
         } else {
             // The replicas cannot move their cursors, or this server does not see it.
             standstills.clear();

@@ -6,7 +6,6 @@
 //! four are named. Nothing is allocated after the start.
 use std::cmp::Reverse;
 
-use ordain_protocol::ledger::Waiting;
 use ordain_types::{LocalTime, NodeId, Span};
 use ordain_wire::command::REGISTERED_MAX;
 use serde::Serialize;
@@ -53,7 +52,9 @@ impl Standstill {
 
 #[derive(Clone, Copy, Debug)]
 struct Watched {
-    waiting: Waiting,
+    service: NodeId,
+    /// A number that changes whenever one of its replicas moves its cursor.
+    progress: u64,
     /// How long it has been just so.
     waited: Span,
 }
@@ -79,19 +80,20 @@ impl Default for Standstills {
 }
 
 impl Standstills {
-    /// Updates how long each service with calls to apply has stood still. `services` must be sorted by id.
-    pub fn observe(&mut self, now: LocalTime, services: impl Iterator<Item = Waiting>) {
+    /// Updates how long each service with calls to apply has stood still. `services` yields their ids, in order,
+    /// each with its progress.
+    pub fn observe(&mut self, now: LocalTime, services: impl Iterator<Item = (NodeId, u64)>) {
         let elapsed = now.since(self.looked_at).min(GAP_MAX);
         self.looked_at = now;
         std::mem::swap(&mut self.watched, &mut self.earlier);
         self.watched.clear();
-        for waiting in services.take(REGISTERED_MAX) {
-            let index = self.earlier.binary_search_by_key(&waiting.service, |earlier| earlier.waiting.service);
+        for (service, progress) in services.take(REGISTERED_MAX) {
+            let index = self.earlier.binary_search_by_key(&service, |earlier| earlier.service);
             let waited = match index.map(|index| self.earlier[index]) {
-                Ok(earlier) if earlier.waiting == waiting => Span::new(earlier.waited.get() + elapsed.get()),
+                Ok(earlier) if earlier.progress == progress => Span::new(earlier.waited.get() + elapsed.get()),
                 _ => Span::default(),
             };
-            self.watched.push(Watched { waiting, waited });
+            self.watched.push(Watched { service, progress, waited });
         }
     }
 
@@ -106,7 +108,7 @@ impl Standstills {
         let mut count = 0;
         for watched in self.watched.iter().filter(|watched| watched.waited >= STILL_AFTER) {
             count += 1;
-            let service = watched.waiting.service;
+            let service = watched.service;
             let waited_s = watched.waited.get() / Span::secs(1).get();
             let standstill = Standstill { participant: service.get(), waited_s, listens: listens(service) };
             if let Some(row) = named.iter().position(|other| other.is_none_or(|it| standstill.rank() < it.rank())) {
@@ -131,7 +133,7 @@ mod tests {
     /// Looks at these services and their progress in each of these seconds.
     fn watch(standstills: &mut Standstills, seconds: std::ops::RangeInclusive<u64>, services: &[(u32, u64)]) {
         for second in seconds {
-            let waiting = services.iter().map(|&(id, progress)| Waiting { service: NodeId::new(id), progress });
+            let waiting = services.iter().map(|&(id, progress)| (NodeId::new(id), progress));
             standstills.observe(LocalTime::default().plus(Span::secs(second)), waiting);
         }
     }

@@ -9,7 +9,7 @@
 //! part of the declaration. A name includes its unit, if it has one.
 //! **Limits**: [`INGRESS_ELEMENTS`] ingresses and as many servers as a cluster can have.
 //! **Not here**: the counting itself (the roles).
-use ordain_protocol::interface::counters::REFUSALS;
+use ordain_counters::REFUSALS;
 use ordain_types::SERVERS_MAX;
 use ordain_wire::DropReason;
 use ordain_wire::snapshot::LIMITS;

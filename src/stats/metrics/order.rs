@@ -1,5 +1,5 @@
 //! The metrics of the role `order`.
-use ordain_protocol::interface::counters::{CAUSES, Counters, REFUSALS, with_counters};
+use ordain_counters::{CAUSES, Counters, REFUSALS, with_counters};
 
 #[cfg(doc)]
 use super::State;
@@ -8,7 +8,7 @@ use super::{
 };
 use crate::cells::{Cell, Counter, Gauge, Histogram};
 
-// The replica's counters, declared in `protocol/replica/counters.rs`, follow the rows of this block.
+// The replica's counters, declared in the crate `counters`, follow the rows of this block.
 with_counters! {
     blocks
     /// The role `order`: the protocol and the peer socket.
@@ -190,7 +190,7 @@ with_counters! {
         clock_handovers: Counter, "";
         /// Times this host's wall clock was set, or changed its rate so much that it counts as set.
         clock_wall_set: Counter, "";
-        /// The failure handling that is now in force: [`InForce`](ordain_protocol::replica::InForce).
+        /// The failure handling that is now in force: `InForce`.
         insurance: Gauge, "";
         /// The age of the oldest record in memory. A later retry needs an archive to get its place; 0: no record was
         /// dropped yet.

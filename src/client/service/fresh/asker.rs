@@ -6,6 +6,7 @@
 //! majority has named.
 use std::os::fd::{AsFd, BorrowedFd};
 
+use ordain_session::instance_quorum::InstanceVotes;
 use ordain_types::{
     Fix, Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, ServerSet, Span, majority_of, mutate,
 };
@@ -18,7 +19,6 @@ use ordain_wire::since::put_since;
 
 use super::error::{FreshError, Obstacle};
 use crate::connector::Connector;
-use crate::instance_quorum::InstanceVotes;
 use crate::query::error::QueryError;
 use crate::query::link::{Heard, Link};
 use crate::subscription::bookmark::{Bookmark, Position};

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::os::fd::{AsFd as _, BorrowedFd};
 
 use ordain_os::clock;
+use ordain_session::sans_io::{Ask, Choice, SubmitError};
 use ordain_types::{Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Span, TxId, mutate};
 use ordain_wire::command::BacklogState;
 use ordain_wire::data::votes;
@@ -23,7 +24,6 @@ use super::tally::Tally;
 use super::together::Together;
 use super::vote::{Author, Body, CallNo, Checkpoint, Message, YES_MAX};
 use crate::random::seed;
-use crate::sans_io::types::{Ask, Choice, SubmitError};
 use crate::subscription::blocking::Subscription;
 use crate::subscription::bookmark::Position;
 use crate::subscription::error::SubscriptionError;

@@ -10,12 +10,12 @@ use std::sync::mpsc::{Receiver, SyncSender};
 use std::sync::{Arc, Mutex};
 
 use ordain_os::{clock, poll};
+use ordain_session::retry_token::RetryToken;
+use ordain_session::sans_io::{Ask, Handle};
 use ordain_types::{LocalTime, NodeId, Span, TxId};
 
 use super::oneshot::Reply;
 use crate::io_thread::{IoThread, lock, must_end};
-use crate::retry_token::RetryToken;
-use crate::sans_io::types::{Ask, Handle};
 use crate::tx_host::client::Client;
 use crate::tx_host::close::failure;
 use crate::tx_host::open_calls::WaitFor;

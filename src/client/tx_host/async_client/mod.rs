@@ -18,6 +18,8 @@ use std::sync::mpsc::{self, TrySendError};
 use std::sync::{Arc, Mutex};
 
 use ordain_os::clock;
+use ordain_session::retry_token::RetryToken;
+use ordain_session::sans_io::SubmitError;
 use ordain_types::{Instance, NodeId, TxId};
 
 use self::driver::{Job, Request, Shared, Tail};
@@ -32,8 +34,6 @@ use super::send_error::SendError;
 use crate::cluster::Cluster;
 use crate::connector::Connector;
 use crate::io_thread::{IoThread, lock};
-use crate::retry_token::RetryToken;
-use crate::sans_io::types::SubmitError;
 
 /// A client for async programs, under any runtime.
 ///

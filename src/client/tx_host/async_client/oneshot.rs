@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Poll, Waker};
 
 use crate::io_thread::lock;
-use crate::retry_token::RetryToken;
 use crate::tx_host::send_error::SendError;
+use ordain_session::retry_token::RetryToken;
 
 struct Slot<T> {
     result: Option<Result<T, SendError>>,

@@ -1,0 +1,36 @@
+//! The defaults that depend on other settings.
+
+use crate::schema::{Setting, find};
+use crate::value::Value;
+
+/// An archive serves what has left memory, and all that memory retains is written again with every checkpoint.
+const RETAIN_DATA_WITH_ARCHIVE: &str = "16MiB";
+
+/// What selects among the defaults of a setting.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Defaults {
+    pub(crate) is_laptop: bool,
+    pub(crate) has_archive: bool,
+}
+
+impl Defaults {
+    /// `written` returns the text that was given for a key, if any.
+    pub(crate) fn selected_by<'a>(written: impl Fn(&str) -> Option<&'a str>) -> Self {
+        let value = |key| {
+            let (_, setting) = find(key)?;
+            setting.kind.parse(written(key)?)
+        };
+        Self {
+            is_laptop: value("ledger.profile") == Some(Value::Word("laptop".to_owned())),
+            has_archive: matches!(value("archive.size"), Some(Value::Number(1..))),
+        }
+    }
+
+    pub(crate) fn of(self, setting: &Setting) -> &'static str {
+        match setting.laptop {
+            Some(laptop) if self.is_laptop => laptop,
+            _ if self.has_archive && setting.key == "ledger.retain_data" => RETAIN_DATA_WITH_ARCHIVE,
+            _ => setting.default,
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! Which instance each server reports, and which of them a client may trust.
+//!
+//! **Why a majority.** A server of another cluster may have this cluster's key (a copied directory) and one of its
+//! addresses (a reused one). Its datagrams are authentic, and only its instance gives it away. So a client trusts an
+//! instance when a majority of its servers report it. From then on, one server of that instance is enough.
+//! **Not here**: what a client does about such a server (`sans_io::instances`, `client::query`, `client::stop`).
+
+use ordain_types::{Instance, SERVERS_MAX, ServerId, majority_of};
+
+/// What a sender is told of an instance that does not name the sender's own among its ancestors.
+#[doc(hidden)]
+pub struct OtherOrder(pub Instance);
+
+impl std::fmt::Display for OtherOrder {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "the cluster began a new order (instance {}), or runs another restore: earlier places and retry tokens may be \
+             void. Reconcile the participants, and send again only what they do not have",
+            self.0
+        )
+    }
+}
+
+/// The instance that each server named last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct InstanceVotes {
+    /// `None`: not heard. [`Instance::NONE`]: it belongs to no instance.
+    named: [Option<Instance>; SERVERS_MAX],
+    servers: usize,
+}
+
+impl InstanceVotes {
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn new(servers: usize) -> Self {
+        Self { named: [None; SERVERS_MAX], servers }
+    }
+
+    #[inline]
+    #[doc(hidden)]
+    pub const fn record(&mut self, server: ServerId, instance: Instance) {
+        self.named[server.index()] = Some(instance);
+    }
+
+    /// Forgets who named an instance that is over.
+    #[doc(hidden)]
+    pub fn forget(&mut self, over: Instance) {
+        for named in &mut self.named {
+            if *named == Some(over) {
+                *named = None;
+            }
+        }
+    }
+
+    /// The servers that were heard.
+    #[doc(hidden)]
+    pub fn heard(&self) -> impl Iterator<Item = (ServerId, Instance)> + '_ {
+        self.named.iter().enumerate().filter_map(|(index, named)| ServerId::from_index(index).zip(*named))
+    }
+
+    /// The instance that this server named, if it belongs to one.
+    #[doc(hidden)]
+    pub fn of(&self, server: ServerId) -> Option<Instance> {
+        self.named[server.index()].filter(|named| *named != Instance::NONE)
+    }
+
+    /// The instance that a majority of the servers names.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn majority(&self) -> Option<Instance> {
+        let count = |instance: Instance| self.heard().filter(|(_, named)| *named == instance).count();
+        self.other_instances(Instance::NONE)
+            .map(|(_, named)| named)
+            .find(|named| count(*named) >= majority_of(self.servers))
+    }
+
+    /// The servers that report an instance other than `own`.
+    #[doc(hidden)]
+    pub fn other_instances(&self, own: Instance) -> impl Iterator<Item = (ServerId, Instance)> + '_ {
+        self.heard().filter(move |(_, named)| *named != own && *named != Instance::NONE)
+    }
+
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn has_heard(&self, server: ServerId) -> bool {
+        self.named[server.index()].is_some()
+    }
+
+    /// Whether every server was heard.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.heard().count() == self.servers
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn votes(servers: usize, named: &[u64]) -> InstanceVotes {
+        let mut votes = InstanceVotes::new(servers);
+        for (index, instance) in named.iter().enumerate() {
+            votes.record(ServerId::from_index(index).unwrap(), Instance::new(*instance));
+        }
+        votes
+    }
+
+    #[test]
+    fn majority_is_of_all_servers_not_of_those_heard() {
+        let cases: [(usize, &[u64], Option<u64>); 7] = [
+            (1, &[7], Some(7)),
+            (3, &[7], None),
+            (3, &[7, 8], None),
+            (3, &[8, 7, 7], Some(7)),
+            (3, &[0, 0, 7], None),
+            (5, &[7, 7, 8, 8, 0], None),
+            (5, &[7, 8, 7, 8, 7], Some(7)),
+        ];
+        for (servers, named, wanted) in cases {
+            assert_eq!(votes(servers, named).majority(), wanted.map(Instance::new), "{named:?}");
+        }
+    }
+
+    #[test]
+    fn server_without_an_instance_is_not_of_another_instance() {
+        let other_instances: Vec<_> = votes(3, &[7, 0, 8]).other_instances(Instance::new(7)).collect();
+        assert_eq!(other_instances, [(ServerId::from_index(2).unwrap(), Instance::new(8))]);
+    }
+}

@@ -1,0 +1,134 @@
+//! Makes retries idempotent: each request carries an order number from before its transaction's first attempt
+//! ([`ordain_wire::since`]).
+//!
+//! **Which number.** The caller's, or else the latest that this client knows when the request is first sent.
+//! **Why it must be recent.** The servers also refuse a new transaction if they have forgotten ids after its number. A
+//! busy client learns numbers from its answers. One that has learnt none for
+//! `FRESH` first probes all servers with an OPEN, which costs them no memory,
+//! and sends no request until one replies. The local clock decides only when to probe.
+//! **Invariants.** A request's number never changes. Servers that do not support it are neither sent it nor waited for.
+
+use ordain_types::{LocalTime, ServerId, ServerSet};
+use ordain_wire::BodyWriter;
+use ordain_wire::client::Open;
+
+use super::Machine;
+use crate::channel::CLEAR_TTL;
+use crate::retry_token::RetryToken;
+use crate::sans_io::backoff::{LEVELS, backoff};
+use crate::sans_io::latest_order::{AWAITED, NO_SESSION, Probe};
+use crate::sans_io::types::{Ask, Handle, SubmitError};
+
+impl Machine {
+    /// A token for a transaction that has not been attempted yet. `None` while the client asks the servers for one:
+    /// call again after the next datagram.
+    pub fn retry_token(&mut self, now: LocalTime) -> Option<RetryToken> {
+        let is_recent = self.ensure_recent(now);
+        if is_recent { self.last_token() } else { None }
+    }
+
+    /// A token from what was last heard. It is as safe as a recent one, but reaches less far.
+    #[doc(hidden)]
+    pub fn last_token(&self) -> Option<RetryToken> {
+        if self.sessions.open() == 0 {
+            return None;
+        }
+        Some(self.before_loss.unwrap_or(self.token_since(self.latest.last)))
+    }
+
+    /// Like [`Machine::submit`], with a token from before the transaction's first attempt, which may be this one.
+    ///
+    /// # Errors
+    /// As [`Machine::submit`]. [`SubmitError::InstanceChanged`] if the token is neither of this instance nor
+    /// of one that it continues.
+    pub fn submit_with(&mut self, now: LocalTime, ask: &Ask<'_>, token: RetryToken) -> Result<Handle, SubmitError> {
+        // Until a session is open, the client may not know its instance or that one's ancestors.
+        if !self.continues(token.instance()) && self.sessions.open() > 0 {
+            return Err(SubmitError::InstanceChanged(self.instance));
+        }
+        if self.needs_probe_despite_token(now) {
+            self.start_probe(now);
+        }
+        // The caller's token must reach the servers. So from now on requests carry their tokens, even if no server has
+        // announced support for them.
+        self.latest.is_enabled = true;
+        let handle = self.submit_since(now, ask, Some(token.order()))?;
+        self.pool.get_mut(handle.slot).has_given_token = true;
+        if token.instance() != self.instance || token.landmark != self.latest.landmark {
+            // The token may be from before a restore or rollback. Keep it, so that each attempt names its landmark: the
+            // transaction by which the servers can tell whether the token is of their history.
+            self.pool.set_token(handle.slot, token);
+        }
+        Ok(handle)
+    }
+
+    /// Whether to probe the servers before a request that brings its own token, and so needs no recent order number.
+    #[inline(always)]
+    fn needs_probe_despite_token(&self, now: LocalTime) -> bool {
+        // `unchecked` is a transaction after which the order may have paused, as it does for a rollback. The probe asks
+        // whether the servers still have that transaction.
+        let must_rule_out_rollback = self.latest.unchecked.is_some() && now >= self.latest.fresh_until;
+        // Requests wait for the reply to a probe, so a client that has not used tokens so far is spared the delay.
+        let has_used_tokens = self.latest.is_enabled;
+        has_used_tokens && (must_rule_out_rollback || self.may_have_missed_encryption(now))
+    }
+
+    /// Whether the cluster may have come to require encryption while this client was idle. A probe finds that out.
+    fn may_have_missed_encryption(&self, now: LocalTime) -> bool {
+        now.since(self.latest.fresh_until) >= CLEAR_TTL && self.sessions.open() > 0 && !self.auth.channel.is_required()
+    }
+
+    /// Returns whether the last number learnt is recent, and asks for another if not.
+    #[inline]
+    pub(super) fn ensure_recent(&mut self, now: LocalTime) -> bool {
+        let is_recent = now < self.latest.fresh_until;
+        if !is_recent {
+            self.start_probe(now);
+        }
+        is_recent
+    }
+
+    /// Asks all servers for their last number and their instance, until one replies or requests time out. A timeout
+    /// that is shorter than the round trip must not end the wait, or no token would ever come.
+    pub(super) fn start_probe(&mut self, now: LocalTime) {
+        self.latest.check_silence(now);
+        self.latest.wanted_until = now.plus(self.config.timeout.max(AWAITED));
+        self.poll_probe(now);
+    }
+
+    /// Asks all servers for their last number, unless the latest probe may still be answered.
+    #[cold]
+    pub(super) fn poll_probe(&mut self, now: LocalTime) {
+        let Self { latest, random, config, .. } = self;
+        // `AWAITED` is a probe's lifetime. After it a reply would not be recent, so a new probe begins.
+        let before = latest.probe.filter(|probe| now.since(probe.began) < AWAITED);
+        if before.is_some_and(|probe| now < probe.retry_at) {
+            return;
+        }
+        let unsent = ServerSet::all(config.servers);
+        // A repetition keeps its nonce, so that a slow reply still counts.
+        let mut probe = match before {
+            Some(probe) => Probe { attempts: (probe.attempts + 1).min(LEVELS), unsent, ..probe },
+            None => {
+                // A probe is an OPEN whose nonce has `NO_SESSION` in the bits that otherwise name the session.
+                let nonce = random.u64(..) | NO_SESSION;
+                Probe { nonce, began: now, retry_at: now, attempts: 1, unsent, refused: ServerSet::default() }
+            }
+        };
+        // The pauses between repetitions grow from the shortest failover timeout.
+        probe.retry_at = now.plus(backoff(config.notice_min, probe.attempts));
+        // The nonce outlives the probe, so that the replies of slower servers are still recognized as this client's.
+        latest.nonce = Some(probe.nonce);
+        // Probing ends once no request wants the number any more.
+        latest.probe = (now < latest.wanted_until).then_some(probe);
+    }
+
+    /// Writes the probe, if this server is still to be asked.
+    pub(super) fn put_probe(&mut self, server: ServerId, body: &mut BodyWriter<'_>) {
+        let Some(probe) = self.latest.probe.as_mut().filter(|probe| probe.unsent.contains(server)) else { return };
+        let open = Open { nonce: probe.nonce, name: &self.config.name };
+        if open.put(body).is_ok() {
+            probe.unsent.remove(server);
+        }
+    }
+}

@@ -1,0 +1,459 @@
+//! Writes the requests that wait for a server into a datagram, and records each attempt.
+//!
+//! **Terms.** A *landmark* identifies a history by one of its transactions (`history`). A request's *since* is an order
+//! number from before its first attempt. An envelope's session field carries the *packet*, which numbers the datagram
+//! (`connection`), or else a *label*, which names one request (`data`).
+//! **Not here**: which server a request goes to, and when (`retries`); the rules for requests with data (`data`).
+
+use ordain_types::{Instance, LocalTime, OrderNo, ServerId, ServerSet, SessionId, Span};
+use ordain_wire::bulk::{Extras, pad};
+use ordain_wire::client::{RequestView, put_session};
+use ordain_wire::connection::Packet;
+use ordain_wire::data::send::SendView;
+use ordain_wire::encryption::Encryption;
+use ordain_wire::history::Landmark;
+use ordain_wire::since::put_since;
+use ordain_wire::timing::Timed;
+use ordain_wire::{
+    BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, OVERHEAD, PAYLOAD_MIN, Participants, body_max, serial,
+};
+
+use super::{Machine, next};
+use crate::outbox::{Outbox, Path};
+use crate::sans_io::backoff::{LEVELS, backoff};
+use crate::sans_io::in_flight::{InFlight, Queue};
+use crate::sans_io::types::Choice;
+
+/// What a datagram has stated last. Each value holds for the requests that follow, so only a change is written.
+struct InForce {
+    session: SessionId,
+    landmark: Landmark,
+    since: Option<OrderNo>,
+}
+
+/// How long one datagram may be, and how it is sealed.
+struct Framing {
+    /// The longest datagram, not counting the nonce.
+    payload: usize,
+    /// The longest reply; 0 leaves that to the server.
+    reply_max: u16,
+    encrypts: bool,
+    /// The length of the nonce; 0 in clear text.
+    nonce_len: usize,
+    /// The server's extensions that the datagram may use.
+    offered: Extras,
+}
+
+impl Machine {
+    /// Writes one datagram for `server` into `buf`, with as much as fits; returns its length, 0 if there is nothing.
+    ///
+    /// `now` must have been read before the datagram is sent.
+    pub fn fill(&mut self, now: LocalTime, server: ServerId, buf: &mut [u8]) -> usize {
+        if let Some(len) = self.fill_proof(server, buf) {
+            return len;
+        }
+        self.rotate_sessions();
+        let payload_max = self.config.payload_max.min(buf.len());
+        if payload_max < PAYLOAD_MIN {
+            return 0;
+        }
+        let is_handshake = self.is_handshake_next(server);
+        let framing = self.choose_framing(now, server, payload_max, is_handshake);
+        // The envelope's session field usually carries the datagram's packet number. Sessions are named in the body.
+        let mut envelope_session = self.connections[server.index()].packet().as_session();
+        let mut body = BodyWriter::new(&mut buf[ENVELOPE_LEN..ENVELOPE_LEN + body_max(framing.payload)]);
+        if is_handshake {
+            self.put_handshake(now, server, &mut body);
+        } else {
+            envelope_session = self.put_requests(now, server, OVERHEAD + framing.nonce_len, &mut body);
+            // The kernel batches only datagrams of equal length, so pad this one if the server can read padding.
+            if framing.offered.reads_pad() && self.has_more_for_batch(server) {
+                pad(&mut body, body_max(framing.payload));
+            }
+        }
+        let body_len = body.len();
+        if body_len == 0 {
+            return 0;
+        }
+        self.seal_datagram(server, &framing, envelope_session, buf, body_len)
+    }
+
+    /// Whether the next datagram to `server` is for OPENs instead of requests. An OPEN asks for a session, or probes
+    /// for the latest order number.
+    #[inline(always)]
+    fn is_handshake_next(&self, server: ServerId) -> bool {
+        let requests_await_probe = self.latest.blocks_requests(self.config.servers);
+        !self.opens[server.index()].is_empty() || self.latest.is_unsent(server) || requests_await_probe
+    }
+
+    /// Whether another datagram to `server` follows, and may leave in one batch with the one just written.
+    #[inline(always)]
+    fn has_more_for_batch(&self, server: ServerId) -> bool {
+        self.out[server.index()].first().is_some() && !self.sends_alone(server)
+    }
+
+    /// Chooses the size, the encryption and the extensions of the next datagram to `server`.
+    #[inline(always)]
+    fn choose_framing(&mut self, now: LocalTime, server: ServerId, payload_max: usize, is_handshake: bool) -> Framing {
+        // A first attempt has the usual size. A retry is one or two steps smaller, in case the path loses long
+        // datagrams.
+        let size_steps = self.out[server.index()].first().map_or(0, |slot| self.pool.get(slot).size_steps());
+        let is_retry = size_steps > 0;
+        // Unanswered OPENs shrink too: by one step for their first two retries, and by two steps from the third.
+        let size_steps = if is_handshake { self.open_attempts.div_ceil(2).max(size_steps) } else { size_steps };
+        let (payload, reply_max) = self.payload_and_reply_max(now, server, payload_max, size_steps);
+
+        // Where clear text is allowed, an OPEN in clear also finds a server that has gone back to an older release.
+        let encrypts = if is_handshake { self.auth.channel.is_required() } else { self.auth.channel.encrypts(server) };
+        // A retry uses no extension, so that a server of any release can read it.
+        let offered = if is_retry { Extras::default() } else { self.auth.offered(now, server) };
+        let nonce_len = if encrypts { offered.with(Encryption::On).nonce_len() } else { 0 };
+        Framing { payload: payload - nonce_len, reply_max, encrypts, nonce_len, offered }
+    }
+
+    /// Counts the datagram whose body is in `buf`, adds its envelope, and encrypts or authenticates it. Returns its
+    /// length.
+    #[inline(always)]
+    fn seal_datagram(
+        &mut self,
+        server: ServerId,
+        framing: &Framing,
+        envelope_session: SessionId,
+        buf: &mut [u8],
+        body_len: usize,
+    ) -> usize {
+        self.counters.sent += 1;
+        self.connections[server.index()].note_sent();
+        let envelope = self.envelope(envelope_session);
+        let serial = serial::of_count(self.counters.sent);
+        if framing.encrypts {
+            let head = self.auth.head(framing.reply_max, serial);
+            return self.auth.channel.seal(server, framing.offered, buf, &envelope, head, body_len);
+        }
+        self.auth.seal(framing.offered, body_len).with_serial(buf, &envelope, framing.reply_max, serial, body_len)
+    }
+
+    /// The size limits of a datagram to `server` and of its replies, each lowered by `size_steps` steps.
+    #[inline(always)]
+    fn payload_and_reply_max(
+        &mut self,
+        now: LocalTime,
+        server: ServerId,
+        payload_max: usize,
+        size_steps: u8,
+    ) -> (usize, u16) {
+        let mtu = &mut self.mtu[server.index()];
+        mtu.outbound.expire(now);
+        mtu.inbound.expire(now);
+        let payload = mtu.outbound.below(payload_max, size_steps);
+        let reply_max = mtu.inbound.below(payload_max, size_steps);
+        // Zero leaves the size of replies to the server.
+        let reply_max = if reply_max < payload_max { u16::try_from(reply_max).unwrap_or(0) } else { 0 };
+        (payload, reply_max)
+    }
+
+    /// Lets the next requests use another session.
+    #[inline]
+    fn rotate_sessions(&mut self) {
+        let Some(last) = self.sessions.rotate() else { return };
+        if self.config.choice == Choice::Spread && self.sessions.open() < self.sessions.len().min(self.config.servers) {
+            // With fewer sessions than servers, rotate the session's home so that all servers get requests.
+            let session = self.sessions.get_mut(last);
+            session.home = next(session.home, self.config.servers);
+        }
+    }
+
+    /// The session of this client's RELAY messages. It is random, so that no recorded reply is taken.
+    pub(super) fn relay_session(&self) -> SessionId {
+        SessionId { nonce: self.config.seed | 1 << 63, ..SessionId::default() }
+    }
+
+    /// What a server has announced last.
+    #[doc(hidden)]
+    pub const fn offered_by(&self, server: ServerId) -> Extras {
+        self.auth.last_offered(server)
+    }
+
+    /// Like [`Machine::fill`], with RELAY messages. So calls need no second socket, and are encrypted like requests.
+    #[doc(hidden)]
+    pub fn fill_relays(&mut self, now: LocalTime, server: ServerId, outbox: &mut Outbox, buf: &mut [u8]) -> usize {
+        let envelope = ClientEnvelope { instance: Instance::NONE, ..self.envelope(self.relay_session()) };
+        let path = Path { server, offered: self.offered_by(server), envelope, payload_max: self.config.payload_max };
+        outbox.fill(now, &path, &mut self.auth.channel, buf)
+    }
+
+    /// Writes as many requests as fit, and returns the session for the envelope.
+    /// Each request that is written in full leaves the send queue, and its retry timer starts. `overhead` is the
+    /// datagram's length without its body.
+    fn put_requests(
+        &mut self,
+        now: LocalTime,
+        server: ServerId,
+        overhead: usize,
+        body: &mut BodyWriter<'_>,
+    ) -> SessionId {
+        let Some(first_slot) = self.out[server.index()].first() else { return SessionId::default() };
+        let reads_data = self.auth.offered(now, server).reads_data();
+        let packet = self.connections[server.index()].packet();
+        let (envelope_session, mut requests_left) = self.envelope_and_request_limit(first_slot, reads_data, packet);
+        let mut in_force = InForce { session: envelope_session, landmark: Landmark::NONE, since: None };
+        let timeout = self.attempt_timeout(server, 0);
+        // Every datagram states its packet number. This writes it into the body, unless the envelope has it already.
+        let fits = put_session(body, &mut in_force.session, packet.as_session());
+        debug_assert!(fits.is_ok(), "the body is empty");
+        let empty_len = body.len();
+        let mut needs_landmarks = self.check_history_in_doubt(now);
+        while requests_left > 0 {
+            let Some(slot) = self.out[server.index()].first() else { break };
+            let flight = self.pool.get(slot);
+            let len_before = body.len();
+            let is_first = len_before == empty_len;
+            // A landmark holds for the rest of the datagram, so after one each request needs its own.
+            needs_landmarks = needs_landmarks || flight.has_token || flight.attempts > 0;
+            // A prefix has no effect without its request, so the part that did fit may stay.
+            let Ok(()) = self.put_prefix(now, slot, needs_landmarks, &mut in_force, body) else { break };
+            let flight = self.pool.get(slot);
+            let written = self.put_request(slot, is_first, reads_data, &mut in_force.session, body);
+            // A retry starts a new datagram if this one would exceed its size limit.
+            let is_too_long =
+                flight.attempts > 0 && !is_first && body.len() + overhead > self.size_limit(server, flight);
+            let bytes = match written {
+                Some(bytes) if !is_too_long => bytes,
+                _ => {
+                    // Take back the request and all that was written for it. It stays queued for the next datagram.
+                    body.truncate(len_before);
+                    break;
+                }
+            };
+            if flight.tried.contains(server) && flight.data_sent == 0 {
+                // A retry at this server begins here. The refusal `forbidden` covers all attempts only if it answers
+                // this packet or a later one (R-RIGHTS).
+                *self.pool.repeated_in(slot, server) = packet.short_number();
+            }
+            let is_complete = self.pool.get_mut(slot).note_written(server, bytes);
+            if !is_complete {
+                // The rest of its data goes into the next datagram.
+                break;
+            }
+            self.note_sent(slot, now, timeout, server, body.len() + overhead);
+            requests_left -= 1;
+            if requests_left > 0 && !needs_landmarks {
+                // This is the fast path for the following requests that need no prefix of their own.
+                requests_left = self.put_run(slot, requests_left, reads_data, overhead, body);
+            }
+        }
+        envelope_session
+    }
+
+    /// For a datagram that begins with the request in `first_slot`: the value of its envelope's session field, and how
+    /// many requests it may have. `reads_data` says whether the server is known to support requests with data.
+    #[inline(always)]
+    fn envelope_and_request_limit(&self, first_slot: u32, reads_data: bool, packet: Packet) -> (SessionId, usize) {
+        if self.pool.get(first_slot).data_len > 0 && !reads_data {
+            // A server that cannot read data refuses the whole datagram, and echoes only the session field. So the
+            // request goes alone, and the field has a label by which the client finds the refused request.
+            return (self.label(first_slot), 1);
+        }
+        (packet.as_session(), self.config.requests_per_datagram)
+    }
+
+    /// Whether the servers may have lost transactions that this client has seen: it has had no answer for a while,
+    /// which this call notes, or it knows of a loss that the program has not accepted yet.
+    #[inline(always)]
+    fn check_history_in_doubt(&mut self, now: LocalTime) -> bool {
+        let is_unconfirmed = self.latest.check_silence(now);
+        is_unconfirmed || self.before_loss.is_some()
+    }
+
+    /// Writes the messages that precede a request, as far as it needs them. LANDMARK names a transaction that the
+    /// server's history must have, SINCE has the retry token's order number, and TIMED asks for the server's timing.
+    #[inline(always)]
+    fn put_prefix(
+        &mut self,
+        now: LocalTime,
+        slot: u32,
+        needs_landmark: bool,
+        in_force: &mut InForce,
+        body: &mut BodyWriter<'_>,
+    ) -> Result<(), Full> {
+        if needs_landmark {
+            self.put_landmark_if_changed(slot, in_force, body)?;
+        }
+        self.put_since_if_changed(slot, in_force, body)?;
+        if self.pool.get(slot).is_timed {
+            Timed { echo: now.get() }.put(body, &mut in_force.session)?;
+        }
+        Ok(())
+    }
+
+    /// Writes a request's landmark, unless that is in force already.
+    #[inline(always)]
+    fn put_landmark_if_changed(
+        &mut self,
+        slot: u32,
+        in_force: &mut InForce,
+        body: &mut BodyWriter<'_>,
+    ) -> Result<(), Full> {
+        let landmark = self.landmark_for(slot);
+        if landmark != in_force.landmark && self.latest.is_enabled {
+            landmark.put(body, &mut in_force.session)?;
+            in_force.landmark = landmark;
+        }
+        Ok(())
+    }
+
+    /// Writes a request's since, unless that is in force already.
+    #[inline(always)]
+    fn put_since_if_changed(
+        &mut self,
+        slot: u32,
+        in_force: &mut InForce,
+        body: &mut BodyWriter<'_>,
+    ) -> Result<(), Full> {
+        // The first attempt fixes this number for all retries (R-ONCE).
+        let since = *self.pool.get_mut(slot).since.get_or_insert(self.latest.last);
+        if in_force.since != Some(since) && self.latest.is_enabled {
+            put_since(body, &mut in_force.session, since)?;
+            in_force.since = Some(since);
+        }
+        Ok(())
+    }
+
+    /// Writes one request behind its session. Returns how many bytes of data it wrote, or `None` if the request needs
+    /// another datagram. Only the first of a datagram is cut into pieces.
+    #[inline(always)]
+    fn put_request(
+        &self,
+        slot: u32,
+        is_first: bool,
+        reads_data: bool,
+        in_force: &mut SessionId,
+        body: &mut BodyWriter<'_>,
+    ) -> Option<usize> {
+        let flight = self.pool.get(slot);
+        put_session(body, in_force, self.sessions.get(flight.session).id).ok()?;
+        if flight.data_len == 0 {
+            self.request(slot).put(body).ok()?;
+            return Some(0);
+        }
+        // A server that cannot read data refuses the whole datagram, so such a request goes alone.
+        if !is_first && !reads_data {
+            return None;
+        }
+        self.put_send(slot, is_first, body).ok()
+    }
+
+    /// After the first attempt of `head`, writes up to `left` more first attempts, which share its timer. Returns what
+    /// is left of `left`.
+    ///
+    /// Nothing is written between them. So each must have the head's session and `since`, and no stored token, which
+    /// would need a landmark. A request that has no `since` yet gets the latest order number.
+    #[inline(always)]
+    fn put_run(
+        &mut self,
+        head: u32,
+        mut left: usize,
+        reads_data: bool,
+        overhead: usize,
+        body: &mut BodyWriter<'_>,
+    ) -> usize {
+        let InFlight { session, since, asked, sent, expires, .. } = *self.pool.get(head);
+        let Some(first) = self.out[asked.index()].first() else { return left };
+        let mut slot = first;
+        let mut last = None;
+        let mut tried = ServerSet::default();
+        tried.insert(asked);
+        while left > 0 {
+            let flight = self.pool.get(slot);
+            let is_new = flight.attempts == 0 && flight.tried.is_empty() && !flight.has_token;
+            let continues_run = is_new
+                && !flight.is_timed
+                && flight.session == session
+                && flight.since.or(Some(self.latest.last)) == since;
+            if !continues_run {
+                break;
+            }
+            let fits = match flight.data_len {
+                0 => put_unrolled(self.request(slot), body),
+                _ => reads_data && SendView::new(self.request(slot), self.pool.data(slot)).put(body).is_ok(),
+            };
+            if !fits {
+                break;
+            }
+            // This is what `note_written` and `note_sent` do for a first attempt. The queues change once, below.
+            let flight = self.pool.get_mut(slot);
+            flight.since = since;
+            flight.sent = sent;
+            flight.resent = sent;
+            flight.expires = expires;
+            flight.attempts = 1;
+            flight.attempts_here = 1;
+            flight.tried = tried;
+            flight.queue = Queue::Wait(0);
+            flight.datagram_len = u16::try_from(body.len() + overhead).unwrap_or(u16::MAX);
+            last = Some(slot);
+            left -= 1;
+            let Some(next) = self.pool.queues.after(slot) else { break };
+            slot = next;
+        }
+        if let Some(last) = last {
+            self.pool.queues.remove_run(&mut self.out[asked.index()], first, last);
+            self.pool.queues.push_run(&mut self.wait[asked.index()][0], first, last);
+        }
+        left
+    }
+
+    #[inline(always)]
+    pub(super) fn request(&self, slot: u32) -> RequestView<'_> {
+        let flight = self.pool.get(slot);
+        RequestView {
+            request: flight.request,
+            tx: flight.tx,
+            depth: flight.depth,
+            retry: flight.attempts > 0,
+            participants: Participants::new(self.pool.participants(slot)),
+        }
+    }
+
+    /// Moves a request that was just written from the server's queue to those that wait for its answer.
+    /// `timeout` is that of a first attempt.
+    #[inline(always)]
+    fn note_sent(&mut self, slot: u32, now: LocalTime, timeout: Span, server: ServerId, datagram_len: usize) {
+        let flight = self.pool.get_mut(slot);
+        let server_index = server.index();
+        let mut level = 0;
+        if flight.attempts == 0 {
+            flight.sent = now;
+        } else {
+            self.counters.retries += 1;
+            // The first retry at a live server does not raise the backoff level.
+            let is_repeat = flight.attempts_here > 0 && !self.health[server_index].avoid;
+            level = u8::try_from(flight.attempts - u32::from(is_repeat)).unwrap_or(LEVELS).min(LEVELS - 1);
+        }
+        flight.attempts += 1;
+        flight.has_new_landmark = false;
+        flight.attempts_here = flight.attempts_here.saturating_add(1);
+        flight.datagram_len = u16::try_from(datagram_len).unwrap_or(u16::MAX);
+        flight.resent = now;
+        flight.expires = now.plus(if level == 0 { timeout } else { backoff(timeout, level) });
+        // It stays at the same server, so the credits do not change.
+        flight.queue = Queue::Wait(level);
+        self.pool.queues.remove(&mut self.out[server_index], slot);
+        self.pool.queues.push_back(&mut self.wait[server_index][usize::from(level)], slot);
+        self.waits_used[server_index] = self.waits_used[server_index].max(usize::from(level) + 1);
+    }
+}
+
+/// Writes a request, and returns whether it fits. Where the compiler knows its length, it needs no call to copy it.
+#[inline(always)]
+fn put_unrolled(request: RequestView<'_>, body: &mut BodyWriter<'_>) -> bool {
+    let with_len =
+        |len| RequestView { participants: Participants::new(&request.participants.bytes()[..len]), ..request };
+    // A participant takes 4 bytes. All arms write the same, but the first two with a constant length.
+    let written = match request.participants.len() {
+        1 => with_len(4).put(body),
+        2 => with_len(8).put(body),
+        _ => request.put(body),
+    };
+    written.is_ok()
+}
