@@ -45,10 +45,14 @@ pub struct Outbox {
 
 /// Where a datagram goes, and what that server has announced.
 pub struct Path {
-    pub(crate) server: ServerId,
-    pub(crate) offered: Extras,
-    pub(crate) envelope: ClientEnvelope,
-    pub(crate) payload_max: usize,
+    /// The server.
+    pub server: ServerId,
+    /// The extensions that it offers.
+    pub offered: Extras,
+    /// The envelope of datagrams to it.
+    pub envelope: ClientEnvelope,
+    /// The largest datagram that its path carries.
+    pub payload_max: usize,
 }
 
 impl Outbox {
@@ -72,8 +76,8 @@ impl Outbox {
         self.messages.iter().position(|messages| !messages.is_empty()).and_then(ServerId::from_index)
     }
 
-    #[cfg(test)]
-    pub(crate) fn take_all(&mut self, mut each: impl FnMut(Relay<'_>)) {
+    /// Takes all messages without packing them, for tests that pass them on directly.
+    pub fn take_all(&mut self, mut each: impl FnMut(Relay<'_>)) {
         for message in self.messages.iter_mut().flat_map(|messages| messages.drain(..)) {
             each(message.relay(&self.bytes));
         }
