@@ -104,7 +104,7 @@ impl Backends {
     ) -> Result<Box<dyn Backend>, UringError> {
         config.check(sockets.len())?;
         let asked = (self.path != Path::Plain).then(|| Granted::ask(&config, &sockets, &sleeper));
-        let sockets = Sockets::new(&config, sockets)?;
+        let sockets = config.with_send_buffers(sockets)?;
         let uring = match asked {
             Some(Ok(granted)) => Uring::with(granted, sockets, sleeper),
             // Only `auto` falls back, and not for a lack of descriptors: without them, no path gets far.

@@ -21,7 +21,7 @@
 //! after a merge with a log that has no counts, and `unfinished` after a merge with a run that has no end.
 //!
 //! **Files.** [`mod@write`] writes a log, [`read`] reads it row by row (`decode`: a row's histogram; [`dialect`]: the
-//! habits of other programs), [`series`] keeps the data for summaries and plots,
+//! habits of other programs; `item`: what it yields), [`series`] keeps the data for summaries and plots,
 //! `select` chooses a part by `time` and tag (`tee`: from a pipe),
 //! [`merge`] merges logs, [`compare`] tests whether runs differ beyond noise, and [`plot`] draws them.
 //! [`percentiles`] has the rules for lost and for too few requests, and [`units`] prints a latency.
@@ -34,6 +34,7 @@ pub mod compare;
 mod decode;
 pub mod dialect;
 pub mod events;
+mod item;
 pub mod losses;
 pub mod merge;
 pub mod percentiles;

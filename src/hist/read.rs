@@ -15,13 +15,13 @@ use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use flate2::bufread::MultiGzDecoder;
-use hdrhistogram::Histogram;
 use hdrhistogram::serialization::Deserializer;
 use ordain_types::{Span, Timestamp};
 
 use super::about::About;
 use super::decode::{self, SHORT};
 use super::dialect::{self, Dialect, Evidence, Origin, SecondColumn, Unit};
+pub use super::item::{Item, Row};
 use super::losses::{self, Losses};
 use super::runs::{self, Runs};
 
@@ -32,33 +32,6 @@ const ZEROS_MAX: u64 = 256 << 20;
 const BUFFER_BYTES: usize = 128 << 10;
 /// Without a base, times that are this much before the start time are relative to it, as in the other readers.
 const YEAR_S: f64 = 365.0 * 86_400.0;
-
-/// A row.
-#[derive(Debug)]
-pub struct Row {
-    /// The tag, in logs that hold several histograms.
-    pub tag: Option<String>,
-    /// Its start as written in the file: relative to the base if there is one, else in seconds since 1970.
-    pub start: Span,
-    /// Its beginning by the wall clock, as far as the log tells.
-    pub at: Timestamp,
-    /// How long it lasts.
-    pub length: Span,
-    /// What was recorded.
-    pub histogram: Histogram<u64>,
-    /// The requests that ended without an answer.
-    #[doc(hidden)]
-    pub losses: Losses,
-}
-
-/// One item of a log.
-#[derive(Debug)]
-pub enum Item {
-    /// A row.
-    Row(Row),
-    /// An event, with its wall clock time.
-    Event(Timestamp, String),
-}
 
 /// Why a log could not be read.
 #[derive(Debug, thiserror::Error)]

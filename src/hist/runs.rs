@@ -9,7 +9,7 @@
 
 use std::collections::VecDeque;
 
-use super::read::Item;
+use super::item::Item;
 
 /// The comments around a load's rows, after their `#`.
 pub(super) const BEGAN: &str = "[Run: began]";

@@ -12,7 +12,7 @@ use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
 use serde::{Serialize, Serializer};
 
-use super::exposition::real;
+use super::cells::real;
 use super::metrics::{FULLEST, NAME_WORDS, Order};
 use super::warnings::is_near;
 

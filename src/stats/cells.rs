@@ -371,6 +371,12 @@ fn bucket_start(bucket: usize) -> u64 {
     bucket.checked_sub(1).map_or(0, |before| bucket_end(before) + 1)
 }
 
+/// A count as a float.
+#[expect(clippy::cast_precision_loss, reason = "counts beyond 2^53 need no last digit")]
+pub(super) const fn real(count: u64) -> f64 {
+    count as f64
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

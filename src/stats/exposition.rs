@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::backlogs::Lag;
 use super::backlogs::standstills::Standstill;
-use super::cells::{Distribution, Kind, bucket, bucket_end};
+use super::cells::{Distribution, Kind, bucket, bucket_end, real};
 use super::directory::MetricEntry;
 use super::metrics::State;
 use super::read::{Read, ReadBlock, Snapshot};
@@ -251,11 +251,6 @@ fn histogram(name: &str, labels: &str, times: &Distribution, series: &mut String
 fn line(series: &mut String, name: &str, labels: &str, value: f64) {
     let written = writeln!(series, "{name}{{{labels}}} {value}");
     debug_assert!(written.is_ok(), "writing to a String cannot fail");
-}
-
-#[expect(clippy::cast_precision_loss, reason = "Prometheus knows no other numbers")]
-pub(super) const fn real(value: u64) -> f64 {
-    value as f64
 }
 
 #[expect(clippy::cast_precision_loss, reason = "Prometheus knows no other numbers")]

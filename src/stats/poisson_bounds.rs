@@ -7,6 +7,8 @@
 //! **Not here**: what is counted.
 use serde::Serialize;
 
+use super::cells::real;
+
 /// The probability that each bound excludes: one in twenty.
 const LEFT_OUT: f64 = 0.05;
 
@@ -31,11 +33,6 @@ impl Share {
         let share = |mean: f64| (mean / real(all)).min(1.0);
         Some(Self { rate: share(real(found)), rate_min: share(mean_min(found)), rate_max: share(mean_max(found)) })
     }
-}
-
-#[expect(clippy::cast_precision_loss, reason = "counts beyond 2^53 need no last digit")]
-fn real(count: u64) -> f64 {
-    count as f64
 }
 
 /// The largest mean at which `found` or fewer events still have a probability of 5 %.

@@ -13,7 +13,6 @@ use ordain_types::Principal;
 use super::address_validation::{FLAGS_AT, PROVES};
 use super::auth::{self, PrincipalKey, TAG_LEN};
 use super::bytes::{BodyWriter, Raw};
-use super::encryption::{ENCRYPTS, Encryption, NONCE_LEN};
 use super::envelope::{ClientEnvelope, Kind, Opened, open_either, seal_by};
 use super::{DropReason, Notice, aegis};
 
@@ -86,34 +85,6 @@ impl Extras {
     #[must_use]
     pub const fn wants_aes(self, body_len: usize) -> bool {
         self.0 & Self::AES != 0 && body_len >= AES_BODY_MIN
-    }
-
-    /// These extensions, and the flags of `encryption`.
-    #[doc(hidden)]
-    #[inline]
-    #[must_use]
-    pub const fn with(self, encryption: Encryption) -> Self {
-        Self(self.0 | encryption.flags())
-    }
-
-    /// Whether [`Self::with`] has added encryption.
-    #[doc(hidden)]
-    #[inline]
-    #[must_use]
-    pub const fn encrypts(self) -> bool {
-        self.0 & ENCRYPTS != 0
-    }
-
-    /// The bytes that a nonce takes from the room for messages; 0 without encryption.
-    #[doc(hidden)]
-    #[inline]
-    #[must_use]
-    pub const fn nonce_len(self) -> usize {
-        match (self.encrypts(), self.reads_aegis()) {
-            (false, _) => 0,
-            (true, false) => NONCE_LEN,
-            (true, true) => aegis::NONCE_LEN,
-        }
     }
 
     /// These extensions, and AEGIS if this build has it.

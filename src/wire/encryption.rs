@@ -42,7 +42,7 @@ const KIND_SERVER: u8 = 10;
 /// With AEGIS, each of these kinds is so much higher.
 const WITH_AEGIS: u8 = 3;
 /// The flag of a client that can encrypt, and of a server that asks it to.
-pub(super) const ENCRYPTS: u8 = 0x20;
+const ENCRYPTS: u8 = 0x20;
 /// The flag of a server that requires it.
 const REQUIRES: u8 = 0x40;
 
@@ -73,11 +73,41 @@ impl Encryption {
         }
     }
 
-    pub(super) const fn flags(self) -> u8 {
+    const fn flags(self) -> u8 {
         match self {
             Self::Off => 0,
             Self::On => ENCRYPTS,
             Self::Required => ENCRYPTS | REQUIRES,
+        }
+    }
+}
+
+impl Extras {
+    /// These extensions, and the flags of `encryption`.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub const fn with(self, encryption: Encryption) -> Self {
+        Self(self.0 | encryption.flags())
+    }
+
+    /// Whether [`Self::with`] has added encryption.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub const fn encrypts(self) -> bool {
+        self.0 & ENCRYPTS != 0
+    }
+
+    /// The bytes that a nonce takes from the room for messages; 0 without encryption.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub const fn nonce_len(self) -> usize {
+        match (self.encrypts(), self.reads_aegis()) {
+            (false, _) => 0,
+            (true, false) => NONCE_LEN,
+            (true, true) => aegis::NONCE_LEN,
         }
     }
 }

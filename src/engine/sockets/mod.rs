@@ -13,6 +13,7 @@ mod outbox;
 mod pages;
 mod send_errors;
 
+use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use ordain_os::clock;
@@ -28,7 +29,6 @@ use self::message::Message;
 pub(crate) use self::outbox::{Outbox, Prepared, SEND_FLAGS, Sent};
 pub(crate) use self::pages::{PAGE, Pages};
 use crate::backend::{Counters, Received, SendRefused, SocketId};
-use crate::uring::{UringConfig, UringError};
 
 /// One of the worker's sockets.
 pub(crate) struct Port {
@@ -67,7 +67,7 @@ pub(crate) struct Sockets {
 }
 
 impl Sockets {
-    pub(crate) fn new(config: &UringConfig, sockets: Vec<Socket>) -> Result<Self, UringError> {
+    pub(crate) fn new(sockets: Vec<Socket>, send_buffers: u16, payload_max: usize) -> io::Result<Self> {
         let port = |socket: Socket| Port {
             gso: GsoLimit::new(socket.gathers()),
             locals: LocalAddresses::new(socket.local().ip().is_unspecified()),
@@ -77,7 +77,7 @@ impl Sockets {
         };
         Ok(Self {
             ports: sockets.into_iter().map(port).collect(),
-            sends: Outbox::new(config.send_buffers, config.payload_max)?,
+            sends: Outbox::new(send_buffers, payload_max)?,
             low_mtus: Vec::with_capacity(send_errors::REPORTS_MAX),
             fragmenting: 0,
             fragmenting_until: LocalTime::default(),

@@ -10,7 +10,7 @@
 //! (`send_errors`).
 
 use std::net::{IpAddr, SocketAddr};
-use std::ptr;
+use std::{io, ptr};
 
 use ordain_os::net::offload::Segments;
 use ordain_os::route::{Address, Controls};
@@ -18,7 +18,6 @@ use ordain_os::route::{Address, Controls};
 use super::message::NO_HEADER;
 use super::pages::{PAGE, Pages};
 use crate::backend::SocketId;
-use crate::uring::UringError;
 
 /// Log2 of the number of cached destinations. A datagram to an evicted destination begins a new batch.
 const RECENT_BITS: u32 = 6;
@@ -129,9 +128,8 @@ pub(crate) struct Outbox {
 unsafe impl Send for Outbox {}
 
 impl Outbox {
-    pub(crate) fn new(count: u16, payload_max: usize) -> Result<Self, UringError> {
-        let bytes = usize::from(count) * payload_max;
-        let data = Pages::new(bytes).map_err(|cause| UringError::from_system("send buffers", bytes, cause))?;
+    pub(crate) fn new(count: u16, payload_max: usize) -> io::Result<Self> {
+        let data = Pages::new(usize::from(count) * payload_max)?;
         let nothing = libc::iovec { iov_base: ptr::null_mut(), iov_len: 0 };
         Ok(Self {
             data,

@@ -5,11 +5,11 @@
 //! it again after [`BufferRing::publish`].
 //! **Limits**: fixed at construction. **Not here**: what is sent (`outbox`).
 
+use std::io;
 use std::sync::atomic::AtomicU16;
 
 use io_uring::{IoUring, types};
 
-use super::setup::UringError;
 use crate::sockets::{PAGE, Pages};
 use crate::sync::Ordering;
 
@@ -25,15 +25,13 @@ pub(super) struct BufferRing {
 
 impl BufferRing {
     /// Registers `count` buffers (a power of two) as `group`.
-    pub(super) fn new(ring: &IoUring, group: u16, count: u16, buffer_len: usize) -> Result<Self, UringError> {
-        let bytes = Self::bytes(count, buffer_len);
-        let failed = |cause| UringError::from_system("a ring of receive buffers", bytes, cause);
-        let entries = Pages::new(usize::from(count) * size_of::<types::BufRingEntry>()).map_err(failed)?;
-        let data = Pages::new(usize::from(count) * buffer_len).map_err(failed)?;
+    pub(super) fn new(ring: &IoUring, group: u16, count: u16, buffer_len: usize) -> io::Result<Self> {
+        let entries = Pages::new(usize::from(count) * size_of::<types::BufRingEntry>())?;
+        let data = Pages::new(usize::from(count) * buffer_len)?;
         let start = entries.at(0).addr();
         let start = u64::try_from(start).unwrap_or(0);
         // SAFETY: page-aligned, long enough, and held until after the ring is closed (`Uring`'s field order).
-        unsafe { ring.submitter().register_buf_ring_with_flags(start, count, group, 0) }.map_err(failed)?;
+        unsafe { ring.submitter().register_buf_ring_with_flags(start, count, group, 0) }?;
         let mut buffers = Self { entries, data, count, buffer_len, tail: 0 };
         for buffer in 0..count {
             buffers.put_back(buffer);

@@ -108,7 +108,10 @@ impl Granted {
         let mut ports = Vec::with_capacity(sockets.len());
         for (group, socket) in (0..).zip(sockets) {
             let (count, payload) = config.receive(socket.merges());
-            let buffers = BufferRing::new(&ring, group, count, Layout::buffer_len(payload))?;
+            let buffer_len = Layout::buffer_len(payload);
+            let bytes = BufferRing::bytes(count, buffer_len);
+            let buffers = BufferRing::new(&ring, group, count, buffer_len)
+                .map_err(|cause| UringError::from_system("a ring of receive buffers", bytes, cause))?;
             ports.push(Port { buffers, armed: false, backoff: Backoff::default(), unpublished: false });
         }
         Ok(Self { ring, ports, features })
@@ -142,7 +145,7 @@ impl Uring {
     /// [`UringError`]: what the kernel refused, why, and the fix.
     pub fn new(config: UringConfig, sockets: Vec<Socket>, sleeper: Sleeper) -> Result<Self, UringError> {
         let granted = Granted::ask(&config, &sockets, &sleeper)?;
-        Ok(Self::with(granted, Sockets::new(&config, sockets)?, sleeper))
+        Ok(Self::with(granted, config.with_send_buffers(sockets)?, sleeper))
     }
 
     pub(crate) fn with(Granted { ring, ports, features }: Granted, sockets: Sockets, sleeper: Sleeper) -> Self {

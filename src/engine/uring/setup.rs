@@ -14,7 +14,7 @@ use ordain_os::net::Socket;
 use super::layout::Layout;
 use super::memory::BufferRing;
 use crate::huge_pages;
-use crate::sockets::Outbox;
+use crate::sockets::{Outbox, Sockets};
 use crate::waker::Sleeper;
 
 /// Longest payload: that of a jumbo frame of 9000 bytes.
@@ -93,6 +93,13 @@ impl UringConfig {
             return Err(UringError::Entries { receive: self.receive_buffers, send: self.send_buffers, sockets });
         }
         Ok(())
+    }
+
+    /// Allocates the send buffers for `sockets`.
+    pub(crate) fn with_send_buffers(&self, sockets: Vec<Socket>) -> Result<Sockets, UringError> {
+        let bytes = usize::from(self.send_buffers) * self.payload_max;
+        Sockets::new(sockets, self.send_buffers, self.payload_max)
+            .map_err(|cause| UringError::from_system("send buffers", bytes, cause))
     }
 
     /// Room for every send, and for arming every socket, the eventfd and a watched descriptor.

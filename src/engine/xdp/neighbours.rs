@@ -16,6 +16,7 @@ use ordain_os::clock;
 use ordain_types::{LocalTime, Span};
 
 use super::netlink::Netlink;
+use super::packet::Hop;
 use super::policies::{Policies, Redirects};
 use super::selectors::Ports;
 use crate::plain::{poll, watching};
@@ -29,16 +30,6 @@ const ENTRIES: usize = 4_096;
 /// The entries that a destination may use.
 const WAYS: usize = 4;
 const QUESTIONS: usize = 512;
-
-/// What a frame to one destination needs.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Hop {
-    pub(super) source: IpAddr,
-    /// The next hop's address, then the device's.
-    pub(super) macs: [[u8; 6]; 2],
-    /// Of the path, as far as the kernel knows.
-    pub(super) mtu: usize,
-}
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Entry {

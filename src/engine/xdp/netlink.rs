@@ -9,7 +9,7 @@ use std::os::fd::{AsRawFd as _, RawFd};
 
 use nix::sys::socket::{NetlinkAddr, bind, setsockopt, sockopt};
 
-use super::neighbours::Hop;
+use super::packet::Hop;
 use super::socket::raw_socket;
 
 const ANSWER_MAX: usize = 32 << 10;

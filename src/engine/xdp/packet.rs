@@ -5,8 +5,6 @@
 //! **Not here**: which frames arrive (`program`). Source: RFC 768, RFC 791, RFC 1071, RFC 8200.
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
-use super::neighbours::Hop;
-
 // The lengths of the headers.
 pub(super) const ETHERNET: usize = 14;
 pub(super) const IPV4: usize = 20;
@@ -14,6 +12,16 @@ pub(super) const IPV6: usize = 40;
 pub(super) const UDP: usize = 8;
 const PROTOCOL: u8 = 17;
 const HOP_LIMIT: u8 = 64;
+
+/// What a frame to one destination needs.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Hop {
+    pub(super) source: IpAddr,
+    /// The next hop's address, then the device's.
+    pub(super) macs: [[u8; 6]; 2],
+    /// Of the path, as far as the kernel knows.
+    pub(super) mtu: usize,
+}
 
 /// A received datagram.
 #[derive(Debug, PartialEq, Eq)]

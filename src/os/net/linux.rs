@@ -11,12 +11,10 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::{fmt, io};
 
-use nix::sys::socket::{
-    self, AddressFamily, GetSockOpt, SetSockOpt, SockFlag, SockType, SockaddrStorage, TimestampingFlag, getsockopt,
-    setsockopt, sockopt,
-};
+use nix::sys::socket::{GetSockOpt, SetSockOpt, TimestampingFlag, getsockopt, setsockopt, sockopt};
 use nix::{getsockopt_impl, sockopt_impl};
 
+use super::raw::{bind, open};
 use super::refusal::LastRefusal;
 use super::spare::ServerSpare;
 use super::{SocketError, classify};
@@ -351,15 +349,6 @@ impl Drops {
 fn dropped(socket: BorrowedFd<'_>) -> Option<u32> {
     sockopt_impl!(MemInfo, GetOnly, libc::SOL_SOCKET, libc::SO_MEMINFO, [u32; 9]);
     getsockopt(&socket, MemInfo).ok().map(|info| info[8])
-}
-
-pub(super) fn open(host: IpAddr) -> io::Result<OwnedFd> {
-    let family = if host.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
-    Ok(socket::socket(family, SockType::Datagram, SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC, None)?)
-}
-
-pub(super) fn bind(fd: &OwnedFd, address: SocketAddr) -> io::Result<()> {
-    Ok(socket::bind(fd.as_raw_fd(), &SockaddrStorage::from(address))?)
 }
 
 /// Requests a buffer size, first trying to exceed the system's limit (needs CAP_NET_ADMIN). Returns what was granted.

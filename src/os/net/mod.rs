@@ -2,7 +2,7 @@
 //!
 //! `linux` has the sockets of servers. `portable` has those of clients, which need only POSIX. `gather` sends
 //! and receives them in batches, by the rules of `offload`. `spare` sends what a full socket does not take, and `refusal`
-//! names the sends that this host refuses.
+//! names the sends that this host refuses. `raw` opens a descriptor.
 
 use std::error::Error;
 use std::net::SocketAddr;
@@ -13,6 +13,8 @@ pub mod gather;
 mod linux;
 pub mod offload;
 pub mod portable;
+#[cfg(target_os = "linux")]
+mod raw;
 pub mod refusal;
 #[cfg(target_os = "linux")]
 pub mod spare;

@@ -21,7 +21,7 @@ use std::sync::Mutex;
 use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 use ordain_types::{LocalTime, SERVERS_MAX, Span};
 
-use super::linux::{bind, open};
+use super::raw::{bind, open};
 use crate::clock;
 use crate::route::{self, MtuDiscovery};
 

@@ -10,7 +10,7 @@ use ordain_types::{LocalTime, SERVERS_MAX, ServerId, Span};
 use serde::Serialize;
 
 use super::hiccups::{Hiccups, Meter, Pauses};
-use super::report::seconds;
+use super::units::seconds;
 
 /// A healthy server may lose the race for a few requests to the server that gets their retries, but not for so many.
 const ASKED_IN_VAIN: u64 = 10;

@@ -50,6 +50,7 @@ mod schedule;
 mod submit;
 pub mod timeline;
 mod tracker;
+mod units;
 pub mod workload;
 
 use ordain_client::Connector;

@@ -22,7 +22,8 @@ use serde::Serialize;
 
 use super::breakdown::Breakdown;
 use super::samples::Samples;
-use super::workload::Summary;
+pub use super::units::{float, micros, seconds};
+use super::units::{millis, rounded};
 
 /// In [`Report::refused`]: requests that were never sent, because of backpressure when they were due.
 pub const HELD_BACK: &str = "held_back";
@@ -520,32 +521,29 @@ impl Numbers {
     }
 }
 
-/// Microseconds, to a thousandth.
-#[must_use]
-pub fn micros(ns: u64) -> f64 {
-    float(ns) / 1_000.0
-}
-
-/// Milliseconds, to a thousandth.
-fn millis(span: Span) -> f64 {
-    float(span.get() / 1_000) / 1_000.0
-}
-
-/// Seconds, to a millionth.
-#[must_use]
-pub fn seconds(span: Span) -> f64 {
-    float(span.get() / 1_000) / 1_000_000.0
-}
-
-fn rounded(value: f64) -> f64 {
-    (value * 10.0).round() / 10.0
-}
-
-/// A count as a float, rounded above 2^53.
-#[expect(clippy::cast_precision_loss, reason = "for reports: 53 bits of nanoseconds are a hundred days")]
-#[must_use]
-pub fn float(value: u64) -> f64 {
-    value as f64
+/// What a report adds if its transactions are followed beyond their answers.
+///
+/// Such a report counts a request as `ordered` only once it is complete. The others are `unanswered` or refused, so no
+/// figure looks better for them.
+#[derive(Clone, Debug, Default, Serialize)]
+#[non_exhaustive]
+pub struct Summary {
+    /// The workload's name.
+    pub name: &'static str,
+    /// From the intended start to the sender's answer, for the complete requests.
+    pub answer_us: Latency,
+    /// The requests that have a place in the order but are not complete, by reason.
+    pub incomplete: BTreeMap<&'static str, u64>,
+    /// The service's reason for the first call that it failed.
+    pub first_failure: Option<String>,
+    /// How many of the complete calls the service has declined.
+    pub declined: u64,
+    /// Its reason for the first of them.
+    pub first_decline: Option<String>,
+    /// Whether all built-in participants are registered; `None` if there are none.
+    pub registered: Option<bool>,
+    /// Transactions of others that the built-in participants have read and skipped.
+    pub foreign: u64,
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use ordain_types::{LocalTime, NodeId, Span};
 /// -ln(x) for x evenly from 1/2 to 1. A uniform number is such an x, halved for each leading zero. So exponential gaps,
 /// right to 0.2 % of their mean, need no logarithm, which would be the largest cost of a request under backpressure.
 static LOGARITHMS: LazyLock<[f64; 256]> =
-    LazyLock::new(|| std::array::from_fn(|at| (512.0 / (super::report::float(at as u64) + 256.5)).ln()));
+    LazyLock::new(|| std::array::from_fn(|at| (512.0 / (super::units::float(at as u64) + 256.5)).ln()));
 
 /// How intended starts are spread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

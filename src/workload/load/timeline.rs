@@ -7,7 +7,7 @@
 
 use ordain_types::{LocalTime, SERVERS_MAX, ServerId, Span};
 
-use super::report::{float, seconds};
+use super::units::{float, seconds};
 
 const SLOTS: usize = 256;
 /// The first width of a slot; three doublings make it a second.

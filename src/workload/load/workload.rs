@@ -7,7 +7,6 @@
 //! backlog would raise alerts. If an operator has registered them, their acknowledgements move those cursors.
 //! **Not here**: following a transaction to its end (`tracker`), the built-in participants (`built_in`).
 
-use std::collections::BTreeMap;
 use std::io;
 
 use ordain_client::cluster::Cluster;
@@ -15,9 +14,9 @@ use ordain_client::sans_io::Choice;
 use ordain_client::{OutcomeError, QueryError, RegistryError, SubscriptionError, seed};
 use ordain_os::net::Coalesce;
 use ordain_types::{Cause, NodeId, OrderNo, Principal, Refusal, Span};
-use serde::Serialize;
 
-use super::report::{Latency, Report};
+use super::report::Report;
+pub use super::report::Summary;
 use super::{Arrival, Plan, Skew};
 
 /// The most built-in participants of one load. Each has its own sockets.
@@ -239,31 +238,6 @@ pub enum WorkloadError {
     /// A socket or a thread failed.
     #[error("the load's participants: {0}")]
     Io(#[from] io::Error),
-}
-
-/// What a report adds if its transactions are followed beyond their answers.
-///
-/// Such a report counts a request as `ordered` only once it is complete. The others are `unanswered` or refused, so no
-/// figure looks better for them.
-#[derive(Clone, Debug, Default, Serialize)]
-#[non_exhaustive]
-pub struct Summary {
-    /// [`Workload::name`].
-    pub name: &'static str,
-    /// From the intended start to the sender's answer, for the complete requests.
-    pub answer_us: Latency,
-    /// The requests that have a place in the order but are not complete, by reason.
-    pub incomplete: BTreeMap<&'static str, u64>,
-    /// The service's reason for the first call that it failed.
-    pub first_failure: Option<String>,
-    /// How many of the complete calls the service has declined.
-    pub declined: u64,
-    /// Its reason for the first of them.
-    pub first_decline: Option<String>,
-    /// Whether all built-in participants are registered; `None` if there are none.
-    pub registered: Option<bool>,
-    /// Transactions of others that the built-in participants have read and skipped.
-    pub foreign: u64,
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@
 use ordain_types::{LocalTime, ServerId, ServerSet, Span};
 
 use super::sample::{Part, Sample};
-use crate::load::report::float;
+use crate::load::units::float;
 
 /// Healthy hosts differ by less than this.
 const PART_MIN: Span = Span::millis(1);

@@ -25,7 +25,7 @@ use serde::{Serialize, Serializer};
 pub use self::culprit::Culprit;
 pub use self::sample::Part;
 use self::sample::Sample;
-use super::report::micros;
+use super::units::micros;
 
 /// The samples that the median and the mean need.
 pub const MEDIAN_NEEDS: usize = 20;
