@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use ordain::types::Span;
-use ordain_engine::affinity::place;
+use ordain_engine::affinity::pin_and_prioritize;
 use ordain_engine::net::Coalesce;
 use ordain_engine::path::Path;
 use ordain_workload::load::Phase;
@@ -121,7 +121,7 @@ fn measure(cluster: &Cluster, path: Path, load: Load, duration: Span) -> Result<
         Load::Light { spins } => {
             let mut generator = load::generator(cluster, Shape { sessions: 1, path, ..PLAIN })?;
             if spins {
-                let placed = place(Some(1), None);
+                let placed = pin_and_prioritize(Some(1), None);
                 if !placed.is_granted() {
                     return Err(format!("the generator runs on {placed}").into());
                 }

@@ -31,7 +31,7 @@ pub(crate) fn with_longest_stall<T>(work: impl FnOnce() -> T) -> (T, Span) {
 }
 
 fn longest_stall(cpu: usize, ended: &Receiver<()>) -> Span {
-    let placed = affinity::place(Some(cpu), None);
+    let placed = affinity::pin_and_prioritize(Some(cpu), None);
     assert!(placed.is_granted(), "a thread cannot be pinned to processor {cpu}");
     let mut longest = Span::default();
     let mut due = clock::monotonic().plus(TICK);

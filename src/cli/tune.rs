@@ -9,7 +9,7 @@ use clap::builder::PossibleValuesParser;
 use ordain_tune::host::{Host, Knob};
 use ordain_tune::profile::{Profile, ProfileError};
 use ordain_tune::record::{Change, Record, RecordError, Undone};
-use ordain_tune::stages::{DROP_IN, Finding, IRQBALANCE, RIGHTS_DROP_IN, STAGES, Verdict, look};
+use ordain_tune::stages::{CheckOutcome, DROP_IN, Finding, IRQBALANCE, RIGHTS_DROP_IN, STAGES, look};
 use serde_json::json;
 
 use crate::error::{Error, Status};
@@ -151,12 +151,12 @@ fn check(host: &Host, args: &Check) -> Result<ExitCode, Error> {
     let profile = args.stages.profile(name.as_deref().unwrap_or("dedicated"))?;
     let mut found = look(host, &profile)?;
     found.retain(|finding| args.stages.has(finding.stage));
-    let is_short = |finding: &Finding| matches!(finding.verdict, Verdict::Short(..) | Verdict::ByHand);
+    let is_short = |finding: &Finding| matches!(finding.verdict, CheckOutcome::Short(..) | CheckOutcome::ByHand);
     let short = found.iter().filter(|finding| is_short(finding)).count();
     if args.json {
         out::line(as_json(&profile, applied.as_ref(), &found))?;
     } else {
-        let good = found.iter().filter(|finding| finding.verdict == Verdict::Good).count();
+        let good = found.iter().filter(|finding| finding.verdict == CheckOutcome::Good).count();
         for text in found.iter().map(words).filter(|text| !text.is_empty()) {
             out::text(text + "\n")?;
         }
@@ -165,7 +165,7 @@ fn check(host: &Host, args: &Check) -> Result<ExitCode, Error> {
             "profile {}: {good} as wanted, {short} to fix, {cannot} that this host cannot have",
             profile.name
         ))?;
-        if found.iter().any(|finding| matches!(finding.verdict, Verdict::Short(..))) {
+        if found.iter().any(|finding| matches!(finding.verdict, CheckOutcome::Short(..))) {
             let stages = &args.stages.stages;
             let only = if stages.is_empty() { String::new() } else { format!(" --stage {}", stages.join(",")) };
             out::note(format_args!("Fix them all with: ordain tune apply {}{only}", profile.name));
@@ -178,9 +178,9 @@ fn check(host: &Host, args: &Check) -> Result<ExitCode, Error> {
 fn words(finding: &Finding) -> String {
     let Finding { stage, subject, is, want, effect, mend, .. } = finding;
     match &finding.verdict {
-        Verdict::Good => String::new(),
-        Verdict::Impossible(why) => format!("{stage:<10}  cannot have  {subject}: {why}"),
-        Verdict::Short(..) | Verdict::ByHand => {
+        CheckOutcome::Good => String::new(),
+        CheckOutcome::Impossible(why) => format!("{stage:<10}  cannot have  {subject}: {why}"),
+        CheckOutcome::Short(..) | CheckOutcome::ByHand => {
             let reboot = if finding.reboot { " (needs a reboot)" } else { "" };
             let pad = "";
             format!(
@@ -195,10 +195,10 @@ fn as_json(profile: &Profile, applied: Option<&Record>, found: &[Finding]) -> se
         .iter()
         .map(|finding| {
             let (verdict, why) = match &finding.verdict {
-                Verdict::Good => ("good", None),
-                Verdict::Short(..) => ("short", None),
-                Verdict::ByHand => ("by_hand", None),
-                Verdict::Impossible(why) => ("impossible", Some(why)),
+                CheckOutcome::Good => ("good", None),
+                CheckOutcome::Short(..) => ("short", None),
+                CheckOutcome::ByHand => ("by_hand", None),
+                CheckOutcome::Impossible(why) => ("impossible", Some(why)),
             };
             let Finding { stage, subject, is, want, effect, mend, reboot, .. } = finding;
             json!({"stage": stage, "subject": subject, "is": is, "want": want, "verdict": verdict, "why": why,
@@ -273,7 +273,7 @@ fn set_stages(host: &Host, profile: &Profile, wanted: &BTreeSet<String>, record:
         let findings = look(host, profile)?;
         for Finding { subject, is, want, verdict, .. } in findings.iter().filter(|found| found.stage == stage) {
             match verdict {
-                Verdict::Short(knob, value) => match record.change(host, stage, knob, value)? {
+                CheckOutcome::Short(knob, value) => match record.change(host, stage, knob, value)? {
                     Ok(()) => {
                         tally.set += 1;
                         out::line(format_args!("{stage}: {subject} was {is}, is {want}"))?;
@@ -287,8 +287,8 @@ fn set_stages(host: &Host, profile: &Profile, wanted: &BTreeSet<String>, record:
                         out::note(format_args!("ordain: {stage}: {subject}: refused: {cause}"));
                     }
                 },
-                Verdict::ByHand => tally.by_hand += 1,
-                Verdict::Good | Verdict::Impossible(_) => {}
+                CheckOutcome::ByHand => tally.by_hand += 1,
+                CheckOutcome::Good | CheckOutcome::Impossible(_) => {}
             }
         }
     }

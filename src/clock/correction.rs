@@ -6,7 +6,7 @@
 
 use ordain_types::{Reading, Span};
 
-use super::line::part;
+use super::line::scale_by_ppb;
 
 /// The least time between two changes of the rate.
 pub const ADJUST_EVERY: Span = Span::millis(100);
@@ -46,7 +46,7 @@ impl Correction {
         let length = i64::try_from(span.get()).unwrap_or(i64::MAX);
         // One step may come at once. The later ones are in force for half of the span on average.
         let later_steps_ppb = length.saturating_mul(STEP_PPB) / ADJUST_EVERY.get().cast_signed();
-        part(length, STEP_PPB + later_steps_ppb / 2).unsigned_abs()
+        scale_by_ppb(length, STEP_PPB + later_steps_ppb / 2).unsigned_abs()
     }
 }
 
@@ -63,7 +63,7 @@ mod tests {
             if correction.is_due(here) {
                 correction.adjust(here, i64::MAX, 1_000_000);
             }
-            deviation += part(1_000_000, correction.rate_ppb()).unsigned_abs();
+            deviation += scale_by_ppb(1_000_000, correction.rate_ppb()).unsigned_abs();
             let stated = Correction::deviation_within(Span::millis(millis + 1));
             assert!(deviation <= stated && stated <= 2 * deviation, "{deviation} and {stated} ns after {millis} ms");
         }
@@ -75,7 +75,7 @@ mod tests {
         let mut offset_ns = -50_000_000;
         for step in 0..8_000 {
             correction.adjust(Reading::new(step * ADJUST_EVERY.get()), offset_ns, 100_000);
-            offset_ns -= part(ADJUST_EVERY.get().cast_signed(), correction.rate_ppb());
+            offset_ns -= scale_by_ppb(ADJUST_EVERY.get().cast_signed(), correction.rate_ppb());
             assert!(offset_ns <= 0 && correction.rate_ppb() >= -100_000, "{offset_ns} ns, {correction:?}");
         }
         assert!(offset_ns > -1_000, "{offset_ns}");

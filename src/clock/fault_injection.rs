@@ -38,7 +38,7 @@ impl Hook {
     #[cold]
     fn faulty(&self, host: Reading) -> Reading {
         let gone = host.less(self.since);
-        let drifted = super::line::part(gone, self.drift_ppb);
+        let drifted = super::line::scale_by_ppb(gone, self.drift_ppb);
         let jumped = if self.jump_at.is_some_and(|at| host >= at) { self.jump_ns } else { 0 };
         let off = self.offset_ns.saturating_add(drifted).saturating_add(jumped);
         Reading::new(BASE.saturating_add(host.get()).saturating_add_signed(off))

@@ -72,4 +72,4 @@ mod compat;
 #[cfg(not(test))]
 #[doc(hidden)]
 pub use compat::*;
-pub use machine::{Clock, Reason, Role, Settings, Standing};
+pub use machine::{Clock, ClockStatus, Reason, Role, Settings};

@@ -27,7 +27,7 @@ pub struct Line {
 
 /// `ppb` billionths of `length`, rounded towards zero.
 #[inline]
-pub(super) fn part(length: i64, ppb: i64) -> i64 {
+pub(super) fn scale_by_ppb(length: i64, ppb: i64) -> i64 {
     // Fast path: readings are usually close to the last bend, so a 64-bit multiplication is enough.
     if let Some(product) = length.checked_mul(ppb) {
         return product / 1_000_000_000;
@@ -53,7 +53,7 @@ impl Line {
     pub fn at(&self, here: Reading) -> Timestamp {
         let elapsed = here.less(self.here);
         let slewed = elapsed.clamp(0, self.slew_for.get().cast_signed());
-        let gained = part(elapsed, self.rate_ppb).saturating_add(part(slewed, self.slew_ppb));
+        let gained = scale_by_ppb(elapsed, self.rate_ppb).saturating_add(scale_by_ppb(slewed, self.slew_ppb));
         Timestamp::new(self.cluster.get().saturating_add_signed(elapsed.saturating_add(gained)))
     }
 

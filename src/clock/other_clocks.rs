@@ -11,7 +11,7 @@
 
 use ordain_types::{Look, Reading, Span, Timestamp};
 
-use super::line::{BILLION, part};
+use super::line::{BILLION, scale_by_ppb};
 
 /// A new line is started after this time.
 const STRETCH: Span = Span::millis(50);
@@ -42,38 +42,38 @@ impl Stretch {
         let width = sample.after.less(sample.before);
         let mut stretch =
             Self { began_at: sample.middle(), shown: sample.shown, rate_ppb, error_ppb, low: 0, high: 0, width };
-        stretch.hold(sample);
+        stretch.cover(sample);
         stretch
     }
 
     /// The oscillator reading that the line gives for a time of the other clock.
-    fn on(&self, shown: Timestamp) -> Reading {
+    fn reading_at(&self, shown: Timestamp) -> Reading {
         let elapsed = shown.get().wrapping_sub(self.shown.get()).cast_signed();
-        let own_elapsed = elapsed.saturating_add(part(elapsed, self.rate_ppb));
+        let own_elapsed = elapsed.saturating_add(scale_by_ppb(elapsed, self.rate_ppb));
         Reading::new(self.began_at.get().saturating_add_signed(own_elapsed))
     }
 
     /// Widens `low` and `high` so that they cover a sample's deviation from the line.
-    fn hold(&mut self, sample: &Look) {
-        let on = self.on(sample.shown);
+    fn cover(&mut self, sample: &Look) {
+        let on = self.reading_at(sample.shown);
         self.low = self.low.min(sample.before.less(on));
         self.high = self.high.max(sample.after.less(on));
     }
 
-    /// As `hold`. Returns how far `low` or `high` had to move, whichever moved more.
+    /// As `cover`. Returns how far `low` or `high` had to move, whichever moved more.
     #[inline(always)]
     fn widen_for(&mut self, sample: &Look) -> i64 {
         let low_before = self.low;
         let high_before = self.high;
-        self.hold(sample);
+        self.cover(sample);
         low_before.saturating_sub(self.low).max(self.high.saturating_sub(high_before))
     }
 
     /// The earliest and latest reading for `stamp`: the line's value, widened by the samples' deviations, the error of
     /// the rate, and 1 ns for rounding.
-    fn date(&self, stamp: Timestamp) -> (Reading, Reading) {
-        let on = self.on(stamp);
-        let off = part(on.less(self.began_at), self.error_ppb).saturating_abs().saturating_add(1);
+    fn reading_bounds(&self, stamp: Timestamp) -> (Reading, Reading) {
+        let on = self.reading_at(stamp);
+        let off = scale_by_ppb(on.less(self.began_at), self.error_ppb).saturating_abs().saturating_add(1);
         let at = |off: i64| Reading::new(on.get().saturating_add_signed(off));
         (at(self.low.saturating_sub(off)), at(self.high.saturating_add(off)))
     }
@@ -104,7 +104,7 @@ pub struct ForeignClock {
 
 impl ForeignClock {
     /// Adds a sample. It begins a new line if the clock was stepped, or if the present line is old enough.
-    pub fn look(&mut self, sample: &Look) {
+    pub fn add_sample(&mut self, sample: &Look) {
         self.last = Some(*sample);
         let Some(line) = &mut self.current_line else {
             self.current_line = Some(Stretch::new(sample, 0, RATE_MAX_PPB));
@@ -113,7 +113,7 @@ impl ForeignClock {
         let elapsed = sample.after.since(line.began_at);
         let widened_by = line.widen_for(sample);
         let width = sample.after.less(sample.before);
-        let drift_max = part(elapsed.get().min(i64::MAX.unsigned_abs()).cast_signed(), RATE_MAX_PPB);
+        let drift_max = scale_by_ppb(elapsed.get().min(i64::MAX.unsigned_abs()).cast_signed(), RATE_MAX_PPB);
         // A step is a deviation that neither the sample's width nor drift explains. Drift has a known limit only if the
         // clock's rate is plausible.
         let explained = STEP_MIN.saturating_add(width).saturating_add(drift_max);
@@ -131,23 +131,23 @@ impl ForeignClock {
 
     /// When the clock was last sampled.
     #[must_use]
-    pub fn looked(&self) -> Option<Reading> {
+    pub fn last_sampled(&self) -> Option<Reading> {
         self.last.map(|sample| sample.after)
     }
 
     /// How often the clock was stepped, or changed its rate so much that it counts as a step.
     #[must_use]
-    pub fn set(&self) -> u64 {
+    pub fn steps(&self) -> u64 {
         self.steps
     }
 
     /// The earliest and latest oscillator reading at which the clock showed `stamp`; `None` if unknown. The last sample
     /// must be later than the timestamp.
     #[must_use]
-    pub fn date(&self, stamp: Timestamp) -> Option<(Reading, Reading)> {
+    pub fn reading_bounds(&self, stamp: Timestamp) -> Option<(Reading, Reading)> {
         let current = self.current_line?;
-        let (mut early, mut late) = current.date(stamp);
-        if let Some((first, last)) = self.previous_line.map(|previous| previous.date(stamp)) {
+        let (mut early, mut late) = current.reading_bounds(stamp);
+        if let Some((first, last)) = self.previous_line.map(|previous| previous.reading_bounds(stamp)) {
             early = early.min(first);
             late = late.max(last);
         }
@@ -157,7 +157,7 @@ impl ForeignClock {
 
     /// The other clock's time at an oscillator reading soon after the last sample.
     #[must_use]
-    pub fn shows(&self, own: Reading) -> Timestamp {
+    pub fn time_at(&self, own: Reading) -> Timestamp {
         let shown = |sample: Look| sample.shown.get().wrapping_add_signed(own.less(sample.middle()));
         Timestamp::new(self.last.map_or(0, shown))
     }
@@ -178,8 +178,8 @@ mod tests {
     }
 
     impl Steered {
-        fn shows(&self, now: u64) -> u64 {
-            let gained = part((now - self.since).cast_signed(), self.ppb);
+        fn time_at(&self, now: u64) -> u64 {
+            let gained = scale_by_ppb((now - self.since).cast_signed(), self.ppb);
             now.wrapping_add_signed(self.ahead + gained)
         }
     }
@@ -198,10 +198,10 @@ mod tests {
         for _ in 0..50_000 {
             now += rng.u64(10 * US..20 * MS);
             let stamped = now - rng.u64(0..age.min(now - steered_at));
-            let stamp = Timestamp::new(clock.shows(stamped));
+            let stamp = Timestamp::new(clock.time_at(stamped));
             if rng.u32(0..20) == 0 && now - steered_at > 300 * MS {
                 // Adjust the clock between the timestamp and the sample.
-                let ahead = clock.shows(now).wrapping_sub(now).cast_signed() + rng.i64(-steps..=steps);
+                let ahead = clock.time_at(now).wrapping_sub(now).cast_signed() + rng.i64(-steps..=steps);
                 clock = Steered { since: now, ahead, ppb: rng.i64(-ppb..=ppb) };
                 steered_at = now;
             }
@@ -211,8 +211,8 @@ mod tests {
             now += slow;
             let before = Reading::new(before);
             let after = Reading::new(now);
-            foreign.look(&Look { before, shown: Timestamp::new(clock.shows(at)), after });
-            let Some((early, late)) = foreign.date(stamp) else {
+            foreign.add_sample(&Look { before, shown: Timestamp::new(clock.time_at(at)), after });
+            let Some((early, late)) = foreign.reading_bounds(stamp) else {
                 none += 1;
                 continue;
             };
@@ -253,16 +253,16 @@ mod tests {
         };
         let mut foreign = ForeignClock::default();
         let day = 86_400_000 * MS;
-        (100..150).for_each(|ms| foreign.look(&sample(ms * MS, day + ms * MS)));
-        assert_eq!(foreign.set(), 0);
-        (150..400).for_each(|ms| foreign.look(&sample(ms * MS, ms * MS)));
-        assert_eq!(foreign.set(), 1);
-        assert_eq!(foreign.date(Timestamp::new(100 * MS)), None, "older than what is known");
+        (100..150).for_each(|ms| foreign.add_sample(&sample(ms * MS, day + ms * MS)));
+        assert_eq!(foreign.steps(), 0);
+        (150..400).for_each(|ms| foreign.add_sample(&sample(ms * MS, ms * MS)));
+        assert_eq!(foreign.steps(), 1);
+        assert_eq!(foreign.reading_bounds(Timestamp::new(100 * MS)), None, "older than what is known");
         assert_eq!(
-            foreign.date(Timestamp::new(day + 399 * MS)).map(|(early, _)| early > Reading::new(day)),
+            foreign.reading_bounds(Timestamp::new(day + 399 * MS)).map(|(early, _)| early > Reading::new(day)),
             Some(true)
         );
-        let (early, late) = foreign.date(Timestamp::new(399 * MS)).expect("dated");
+        let (early, late) = foreign.reading_bounds(Timestamp::new(399 * MS)).expect("dated");
         assert!(late.since(early).get() < US && early.get().abs_diff(399 * MS) < US, "{early:?} {late:?}");
     }
 }

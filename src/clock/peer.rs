@@ -5,7 +5,7 @@
 use ordain_types::{Incarnation, Reading, RoundTrip, ServerId, Span, Timestamp};
 use ordain_wire::clock::{Wall, WallTrust};
 
-use super::line::part;
+use super::line::scale_by_ppb;
 use super::peer_offset::{Drift, Exchange, PeerOffset};
 use super::requests::Requests;
 
@@ -26,7 +26,7 @@ pub(super) struct PeerTime {
 impl PeerTime {
     /// The peer's cluster time when its oscillator has advanced by `elapsed` ns, if it keeps its rate.
     pub(super) fn cluster_after(&self, elapsed: i64) -> u64 {
-        self.cluster.get().saturating_add_signed(elapsed.saturating_add(part(elapsed, self.rate_ppb)))
+        self.cluster.get().saturating_add_signed(elapsed.saturating_add(scale_by_ppb(elapsed, self.rate_ppb)))
     }
 }
 

@@ -235,7 +235,7 @@ impl PeerOffset {
 
     /// Adds an exchange, and returns how it fits the earlier ones. It becomes a sample for the estimate only if it fits
     /// and no outlier is pending.
-    pub(super) fn take(&mut self, exchange: &Exchange, sampling: Sampling) -> Consistency {
+    pub(super) fn add_exchange(&mut self, exchange: &Exchange, sampling: Sampling) -> Consistency {
         if !exchange.is_possible(self.drift) {
             return Consistency::Impossible;
         }
@@ -422,7 +422,7 @@ mod tests {
         for n in 0..40_u64 {
             let (there, back) = [(3, 3), (900, 3), (3, 700), (4, 2)][usize::try_from(n % 4).expect("small")];
             let at = START + n * 50_000;
-            assert_eq!(peer.take(&exchange(at, there, back, 80), Sampling::New), Consistency::Fits);
+            assert_eq!(peer.add_exchange(&exchange(at, there, back, 80), Sampling::New), Consistency::Fits);
             let now = Reading::new((at + 1_000) * 1_000);
             let truth = 5_000_000_000 + (at + 1_000).cast_signed() * 80 / 1_000;
             let (low, high) = peer.bounds(now).expect("bounds");
@@ -441,29 +441,29 @@ mod tests {
     fn a_jump_is_held_possible_and_then_believed() {
         let mut peer = PeerOffset::new(Drift::of(50, Mutation::NONE));
         for n in 0..10 {
-            peer.take(&exchange(START + n * 50_000, 5, 5, 0), Sampling::New);
+            peer.add_exchange(&exchange(START + n * 50_000, 5, 5, 0), Sampling::New);
         }
         let jumped = |n: u64| {
             let plain = exchange(START + n * 50_000, 5, 5, 0);
             Exchange { t2: plain.t2.plus(Span::millis(2)), t3: plain.t3.plus(Span::millis(2)), ..plain }
         };
-        assert_eq!(peer.take(&jumped(10), Sampling::New), Consistency::Inconsistent);
+        assert_eq!(peer.add_exchange(&jumped(10), Sampling::New), Consistency::Inconsistent);
         let (low, high) = peer.bounds(jumped(10).t4).expect("bounds");
         assert!(low < 4_998_050_000 && high > 4_999_950_000, "{low} to {high} holds both");
         assert_eq!(
-            peer.take(&exchange(START + 550_000, 5, 5, 0), Sampling::New),
+            peer.add_exchange(&exchange(START + 550_000, 5, 5, 0), Sampling::New),
             Consistency::Fits,
             "it was an outlier"
         );
         assert!(!peer.is_inconsistent() && peer.is_usable());
-        assert_eq!(peer.take(&jumped(12), Sampling::New), Consistency::Inconsistent);
+        assert_eq!(peer.add_exchange(&jumped(12), Sampling::New), Consistency::Inconsistent);
         assert_eq!(
-            peer.take(&jumped(12), Sampling::Refined),
+            peer.add_exchange(&jumped(12), Sampling::Refined),
             Consistency::Inconsistent,
             "the same again confirms nothing"
         );
-        assert_eq!(peer.take(&jumped(13), Sampling::New), Consistency::Inconsistent);
-        let Consistency::Jumped(by) = peer.take(&jumped(14), Sampling::New) else { panic!("three agree") };
+        assert_eq!(peer.add_exchange(&jumped(13), Sampling::New), Consistency::Inconsistent);
+        let Consistency::Jumped(by) = peer.add_exchange(&jumped(14), Sampling::New) else { panic!("three agree") };
         assert!((by + 2_000_000).abs() < 30_000, "{by}");
         assert!(!peer.is_usable(), "for a while");
     }
@@ -473,13 +473,17 @@ mod tests {
         let mut peer = PeerOffset::new(Drift::of(50, Mutation::NONE));
         let plain = exchange(START, 5, 5, 0);
         let longer = Exchange { t3: plain.t3.plus(Span::millis(1)), ..plain };
-        assert_eq!(peer.take(&longer, Sampling::New), Consistency::Impossible, "held for longer than it was away");
+        assert_eq!(
+            peer.add_exchange(&longer, Sampling::New),
+            Consistency::Impossible,
+            "held for longer than it was away"
+        );
         let backwards = Exchange { t3: Reading::new(1), ..plain };
-        assert_eq!(peer.take(&backwards, Sampling::New), Consistency::Impossible);
+        assert_eq!(peer.add_exchange(&backwards, Sampling::New), Consistency::Impossible);
         let wild =
             Exchange { t1: Reading::new(0), t2: Reading::new(u64::MAX), t3: Reading::new(u64::MAX), t4: plain.t4 };
-        let _any = peer.take(&wild, Sampling::New);
-        let _any = peer.take(&plain, Sampling::New);
+        let _any = peer.add_exchange(&wild, Sampling::New);
+        let _any = peer.add_exchange(&plain, Sampling::New);
         let _no_panic = (peer.bounds(Reading::new(u64::MAX)), peer.estimate(Reading::new(7)));
     }
 }

@@ -51,14 +51,14 @@ impl Requests {
     }
 
     /// Records the kernel's send stamp of a request.
-    pub(super) fn left(&mut self, written: Reading, left: Reading) {
+    pub(super) fn on_transmitted(&mut self, written: Reading, left: Reading) {
         if let Some(at) = self.find(written) {
             self.open[at].left_at = left.max(written);
         }
     }
 
     /// Ends the request that a reply names, and returns when it left; `None` if it is not open.
-    pub(super) fn answered(&mut self, written: Reading) -> Option<Reading> {
+    pub(super) fn on_reply(&mut self, written: Reading) -> Option<Reading> {
         let at = self.find(written)?;
         let left = self.open[at].left_at;
         // The earlier requests were overtaken, and end as lost. This one leaves with them, but is no loss.
@@ -95,12 +95,12 @@ mod tests {
         for number in 0..100 {
             requests.add(at(number), true);
             if let Some(earlier) = number.checked_sub(20) {
-                assert_eq!(requests.answered(at(earlier)), Some(at(earlier)));
-                assert_eq!(requests.answered(at(earlier)), None);
+                assert_eq!(requests.on_reply(at(earlier)), Some(at(earlier)));
+                assert_eq!(requests.on_reply(at(earlier)), None);
             }
         }
         assert_eq!(requests.loss.ppm(), Some(0));
-        assert!(requests.answered(at(99)).is_some() && requests.answered(at(98)).is_none());
+        assert!(requests.on_reply(at(99)).is_some() && requests.on_reply(at(98)).is_none());
         assert!(requests.loss.ppm() > Some(100_000));
     }
 }

@@ -21,7 +21,7 @@ const SMALL_LEAD: Span = Span::secs(1);
 
 /// Whether a start may still wait for clocks to be synchronised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Patience {
+pub(super) enum SyncWait {
     Left,
     Over,
 }
@@ -42,7 +42,7 @@ pub(super) fn judge(
     clocks: &WallClocks,
     wall_time: Timestamp,
     last_ordered: Timestamp,
-    patience: Patience,
+    patience: SyncWait,
     mutation: Mutation,
 ) -> Start {
     let is_trusted = clocks.trusted_one_shows(wall_time);
@@ -61,8 +61,8 @@ pub(super) fn judge(
         return Start::At(wall_time.max(last_ordered));
     }
     match patience {
-        Patience::Left => Start::AwaitSync,
-        Patience::Over => {
+        SyncWait::Left => Start::AwaitSync,
+        SyncWait::Over => {
             // A start that is too early is put right at once by a restart. So one trusted clock outweighs doubted ones.
             let cautious = clocks.latest_trusted().map_or(wall_time, |trusted| trusted.min(wall_time));
             Start::At(cautious.max(last_ordered))
@@ -112,7 +112,7 @@ mod tests {
                 clocks.add(second(*time), *trust);
             }
             let of_majority = clocks.start(Missing::Overdue).unwrap();
-            let starts = [Patience::Left, Patience::Over]
+            let starts = [SyncWait::Left, SyncWait::Over]
                 .map(|patience| judge(&clocks, of_majority, second(500), patience, Mutation::NONE));
             let at_once = at_once.map_or(Start::AwaitSync, |seconds| Start::At(second(seconds)));
             assert_eq!(starts, [at_once, Start::At(second(at_last))], "{shown:?}");

@@ -93,7 +93,7 @@ impl Reason {
 
 /// The clock's status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct ClockStatus {
     /// Its role in keeping cluster time.
     pub role: Role,
     /// Why it is not trusted; `None` if it is.

@@ -73,7 +73,7 @@ impl fmt::Display for Placement {
 
 /// Pins the calling thread to `cpu` and puts it into SCHED_FIFO with priority `fifo`, as far as asked and allowed.
 #[must_use]
-pub fn place(cpu: Option<usize>, fifo: Option<u8>) -> Placement {
+pub fn pin_and_prioritize(cpu: Option<usize>, fifo: Option<u8>) -> Placement {
     let cpu = cpu.map(|cpu| (cpu, pin(cpu)));
     let fifo = fifo.map(|priority| (priority, set_fifo(priority)));
     Placement { cpu, fifo }
@@ -86,7 +86,7 @@ fn pin(cpu: usize) -> bool {
 }
 
 /// Calls `spawn` so that the threads it starts stay off the processors `taken`, unless no other is allowed.
-pub fn away_from<T>(taken: &[usize], spawn: impl FnOnce() -> T) -> T {
+pub fn spawn_avoiding<T>(taken: &[usize], spawn: impl FnOnce() -> T) -> T {
     let Ok(allowed) = sched_getaffinity(THIS_THREAD) else { return spawn() };
     let mut others = allowed;
     let removed = taken.iter().try_for_each(|cpu| others.unset(*cpu));
@@ -130,7 +130,7 @@ fn attributes() -> Option<libc::sched_attr> {
 }
 
 /// Gives the calling thread the lowest priority (nice 19), if that is allowed.
-pub fn give_way() {
+pub fn lower_priority() {
     // SAFETY: process 0 is, on Linux, the calling thread alone.
     let _ = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 19) };
 }
@@ -144,7 +144,7 @@ pub fn cpus() -> usize {
 /// Whether `cpu` is reserved for pinned threads: the kernel isolates it, or it lies outside this thread's affinity mask
 /// and pinning to it is allowed. [`cpus`] does not count such a processor as spare.
 #[must_use]
-pub fn is_set_apart(cpu: usize) -> bool {
+pub fn is_isolated(cpu: usize) -> bool {
     let is_in_mask = allowed_cpus().is_none_or(|mask| mask.contains(&cpu));
     let isolated = std::fs::read_to_string("/sys/devices/system/cpu/isolated").unwrap_or_default();
     let is_isolated = isolated.trim().split(',').any(|run| {
@@ -173,7 +173,7 @@ mod tests {
     #[test]
     fn a_processor_that_does_not_exist_is_reported() {
         let placed = std::thread::scope(|scope| {
-            scope.spawn(|| place(Some(1000), None)).join().expect("the thread ends").to_string()
+            scope.spawn(|| pin_and_prioritize(Some(1000), None)).join().expect("the thread ends").to_string()
         });
         assert!(placed.contains("not allowed on 1000"), "{placed}");
     }
@@ -181,7 +181,7 @@ mod tests {
     #[test]
     fn a_short_slice_leaves_the_priority_alone() {
         let check = || {
-            give_way();
+            lower_priority();
             let before = attributes().unwrap();
             shorten_slice();
             let after = attributes().unwrap();

@@ -2,7 +2,9 @@
 #![expect(missing_docs, reason = "hidden from the documentation")]
 
 pub use ordain_os::{clock, names, net, poll, resolver};
+use ordain_types::{Look, Timestamp};
 
+use crate::affinity::Placement;
 pub use crate::{huge_pages as pages, sleep_state as doze, vm_generation as generation};
 
 ordain_types::released_modules! {
@@ -16,14 +18,6 @@ ordain_types::released_modules! {
 }
 
 #[doc(hidden)]
-impl crate::backend::SocketId {
-    #[must_use]
-    pub const fn place(self) -> usize {
-        self.index()
-    }
-}
-
-#[doc(hidden)]
 impl crate::uring::Uring {
     /// Does nothing: each sleep has its own timeout.
     #[must_use]
@@ -32,9 +26,21 @@ impl crate::uring::Uring {
     }
 }
 
-#[doc(hidden)]
-impl crate::waker::Sleeper {
-    pub fn hear(&self) {
-        self.clear();
+ordain_types::released_methods! {
+    impl crate::device::DeviceClock {
+        fn look(self: &Self) -> Option<Look> = sample;
+    }
+    impl stamped::Stamped {
+        fn left(self: &mut Self) -> Option<(u32, Timestamp)> = next_timestamp;
+        fn stamps(self: &Self) -> bool = has_timestamps;
+    }
+    impl cores::Running {
+        fn placed(self: &Self) -> &Placement = placement;
+    }
+    impl crate::backend::SocketId {
+        const fn place(self: Self) -> usize = index;
+    }
+    impl wake::Bell {
+        fn hear(self: &Self) = clear;
     }
 }

@@ -114,14 +114,14 @@ impl DeviceClock {
 
     /// Uses a system clock instead of a device's, for tests.
     #[must_use]
-    pub fn played_by(id: libc::clockid_t) -> Self {
+    pub fn from_system_clock(id: libc::clockid_t) -> Self {
         Self { _file: None, id }
     }
 
     /// Samples the clock between two oscillator readings, and returns the tightest of a few; `None` if it is
     /// unreadable.
     #[must_use]
-    pub fn look(&self) -> Option<Look> {
+    pub fn sample(&self) -> Option<Look> {
         clock::closest(CLOSE, || self.read())
     }
 
@@ -143,9 +143,9 @@ mod tests {
     /// No device here has a clock, so a kernel clock, which is read by the same call, stands in.
     #[test]
     fn a_device_clock_is_read_between_two_readings() {
-        let device = DeviceClock::played_by(libc::CLOCK_TAI);
-        let first = device.look().expect("read");
-        let second = device.look().expect("read");
+        let device = DeviceClock::from_system_clock(libc::CLOCK_TAI);
+        let first = device.sample().expect("read");
+        let second = device.sample().expect("read");
         assert!(first.before <= first.after && first.after <= second.before && first.shown <= second.shown);
     }
 
@@ -153,7 +153,7 @@ mod tests {
     fn a_file_that_is_no_clock_cannot_be_read() {
         let file = File::open("/dev/null").expect("it is there");
         let device = DeviceClock { id: id(file.as_raw_fd()), _file: Some(file) };
-        assert!(device.look().is_none());
+        assert!(device.sample().is_none());
         assert!(DeviceClock::open(99_999).is_err());
         assert_eq!(id(3), -29, "as the kernel's macro has it");
     }

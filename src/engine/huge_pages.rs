@@ -5,14 +5,14 @@
 //! TLB as well as its data caches; under a hypervisor such a miss walks two page tables. Pages
 //! of 2 MiB make that rare. And a page that is first touched while an entry is delivered costs that entry a fault.
 //! A server that wakes from a sleep finds the TLB empty, and misses it once for each of its many small objects.
-//! So [`gather`] puts these into huge pages too, which saves 2 to 3 % of the latency at light load. Prefetching after a
-//! sleep, or placing the hot functions together, saves 1 % at most.
+//! So [`use_one_heap`] puts these into huge pages too, which saves 2 to 3 % of the latency at light load. Prefetching
+//! after a sleep, or placing the hot functions together, saves 1 % at most.
 //! **How.** [`advise`] calls madvise(2) (`MADV_HUGEPAGE`, `MADV_POPULATE_WRITE`, `MADV_COLLAPSE`) on every existing
 //! private, anonymous mapping that holds a table. A server calls it after allocating its tables and buffers, and before
 //! starting its workers. The kernel would otherwise move the rest into huge pages within seconds, and stall the server
 //! for milliseconds while it copies. If the kernel refuses, only speed suffers.
-//! **Limits**: only [`gather`] costs memory, and it needs the GNU C library. `/sys/kernel/mm/transparent_hugepage/enabled`
-//! set to `never` leaves small pages.
+//! **Limits**: only [`use_one_heap`] costs memory, and it needs the GNU C library.
+//! `/sys/kernel/mm/transparent_hugepage/enabled` set to `never` leaves small pages.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::fmt;
@@ -37,7 +37,7 @@ static IS_SERVER: OnceLock<()> = OnceLock::new();
 /// How [`lock`] has locked the memory.
 static LOCKED: OnceLock<MlockAllFlags> = OnceLock::new();
 
-/// The system's allocator. After [`gather`], it asks for huge pages before a large table is first written.
+/// The system's allocator. After [`use_one_heap`], it asks for huge pages before a large table is first written.
 /// Otherwise the kernel clears the table in small pages, and [`advise`] has to copy it.
 #[derive(Clone, Copy, Debug)]
 pub struct Allocator;
@@ -106,7 +106,7 @@ impl fmt::Display for Advised {
 /// pages. The heap keeps up to [`LEAST`] in reserve, or its newest objects would lie beyond its last whole huge page.
 ///
 /// This affects the whole process. Call it before starting any thread.
-pub fn gather() {
+pub fn use_one_heap() {
     IS_SERVER.get_or_init(|| ());
     #[cfg(target_env = "gnu")]
     {
@@ -119,9 +119,9 @@ pub fn gather() {
     }
 }
 
-/// Instead of [`gather`]: makes the C library give every table a mapping of its own, which the host gets back when the
-/// table is freed. By default it stops doing so once it has freed one.
-pub fn scatter() {
+/// Instead of [`use_one_heap`]: makes the C library give every table a mapping of its own, which the host gets back
+/// when the table is freed. By default it stops doing so once it has freed one.
+pub fn use_separate_mappings() {
     #[cfg(target_env = "gnu")]
     // SAFETY: this setting only changes where later allocations lie.
     let _ = unsafe { libc::mallopt(libc::M_MMAP_THRESHOLD, 128 << 10) };

@@ -57,7 +57,7 @@ impl TxTimestampSocket {
 
     /// Whether the kernel accepted the request for tx timestamps.
     #[must_use]
-    pub fn stamps(&self) -> bool {
+    pub fn has_timestamps(&self) -> bool {
         self.enabled
     }
 
@@ -95,7 +95,7 @@ impl TxTimestampSocket {
             self.last_refusal.note(error.raw_os_error().unwrap_or(0), bound, to);
         }
         // Kernels differ in whether they count a failed send. So drop the timestamps that wait, and restart the count.
-        while self.left().is_some() {}
+        while self.next_timestamp().is_some() {}
         self.enabled = self.enable().is_ok();
         None
     }
@@ -109,7 +109,7 @@ impl TxTimestampSocket {
     }
 
     /// Takes the next tx timestamp from the kernel: the datagram's sequence number and when it left, by the wall clock.
-    pub fn left(&mut self) -> Option<(u32, Timestamp)> {
+    pub fn next_timestamp(&mut self) -> Option<(u32, Timestamp)> {
         let mut control = Control([0; CONTROL]);
         let flags = MsgFlags::MSG_ERRQUEUE | MsgFlags::MSG_DONTWAIT;
         let message = recvmsg::<()>(self.socket.as_raw_fd(), &mut [], Some(&mut control.0), flags).ok()?;
@@ -142,15 +142,15 @@ mod tests {
         let receiver = UdpSocket::bind((HERE, 0)).expect("a port");
         let to = receiver.local_addr().expect("its address");
         let mut socket = TxTimestampSocket::bind(HERE).expect("a socket");
-        assert!(socket.stamps());
+        assert!(socket.has_timestamps());
         for wanted in 0..3 {
             let before = clock::realtime();
             assert_eq!(socket.send(to, &[7; 40]), Some(wanted));
-            let (number, left) = socket.left().expect("a timestamp");
+            let (number, left) = socket.next_timestamp().expect("a timestamp");
             assert_eq!(number, wanted);
             assert!(left >= before && left <= clock::realtime(), "{left} is not in between");
         }
-        assert_eq!(socket.left(), None);
+        assert_eq!(socket.next_timestamp(), None);
     }
 
     #[test]
@@ -161,6 +161,6 @@ mod tests {
         socket.send(to, &[1; 10]).expect("sent");
         assert_eq!(socket.send(to, &vec![1; 70_000]), None, "too long");
         let number = socket.send(to, &[1; 10]).expect("sent");
-        assert_eq!(socket.left().map(|(at, _)| at), Some(number));
+        assert_eq!(socket.next_timestamp().map(|(at, _)| at), Some(number));
     }
 }

@@ -23,7 +23,7 @@ use ordain_stats::file::{Owner, View};
 use ordain_stats::metrics::WorkerCounters;
 use ordain_types::{LocalTime, Reading, Span};
 
-use super::affinity::{Placement, cpus, place, shorten_slice};
+use super::affinity::{Placement, cpus, pin_and_prioritize, shorten_slice};
 use super::backend::{Backend, Counters, Io, Received, SocketId};
 use super::stop::Stop;
 
@@ -476,7 +476,7 @@ impl<B: Backend + 'static> Worker<B> {
         let (report, started) = mpsc::sync_channel(1);
         let stop = stop.clone();
         let body = move || {
-            let placed = place(self.config.cpu, self.config.fifo);
+            let placed = pin_and_prioritize(self.config.cpu, self.config.fifo);
             shorten_slice();
             let result = self.backend.start().map(|()| (placed, self.backend.describe()));
             let failed = result.is_err();
@@ -507,7 +507,7 @@ impl Running {
 
     /// Its processor and priority.
     #[must_use]
-    pub fn placed(&self) -> &Placement {
+    pub fn placement(&self) -> &Placement {
         &self.placed
     }
 

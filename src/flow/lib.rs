@@ -36,6 +36,8 @@ use alloc::vec::Vec;
 use ordain_types::{LocalTime, Principal, Span};
 use ordain_wire::Notice;
 
+#[cfg(not(test))]
+mod compat;
 mod cost;
 pub mod shares;
 pub mod window;
@@ -106,7 +108,7 @@ pub struct Control {
     in_flight: u32,
     /// The cost of the large answers that were repeated since the last update.
     repeated_answers_cost: u32,
-    /// What the entries delivered since the last [`Control::took`] cost beyond as many ordinary requests.
+    /// What the entries delivered since the last [`Control::record_cost`] cost beyond as many ordinary requests.
     delivered_extra: usize,
     /// Until when this server asks for the brake.
     brakes_until: Option<LocalTime>,
@@ -149,7 +151,7 @@ impl Control {
     pub fn admit_costing(&mut self, now: LocalTime, principal: Principal, cost: Cost) -> Result<Share, Span> {
         let share = self.shares.find_or_add(principal, now).costing(cost);
         if self.in_flight >= self.unreserved_window() && self.is_on && self.capacity(share).left == 0 {
-            return Err(self.window.refused(cost.get()));
+            return Err(self.window.on_refused(cost.get()));
         }
         self.enter(share, 1);
         Ok(share)
@@ -245,7 +247,7 @@ impl Control {
     }
 
     /// Counts an entry that cannot be refused as in flight for this principal.
-    pub fn enter_always(&mut self, now: LocalTime, principal: Principal) -> Share {
+    pub fn force_admit(&mut self, now: LocalTime, principal: Principal) -> Share {
         let share = self.shares.find_or_add(principal, now);
         self.enter(share, 1);
         share
@@ -260,14 +262,14 @@ impl Control {
 
     /// A request that was admitted is not in flight any more.
     #[inline]
-    pub fn leave(&mut self, share: Share) {
-        self.all_leave(share, 1);
+    pub fn complete(&mut self, share: Share) {
+        self.complete_many(share, 1);
     }
 
     /// The same for `count` requests.
-    /// What they cost beyond ordinary requests is kept for `took`, which measures the time per ordinary request.
+    /// What they cost beyond ordinary requests is kept for `record_cost`, which measures the time per ordinary request.
     #[inline]
-    pub fn all_leave(&mut self, share: Share, count: u32) {
+    pub fn complete_many(&mut self, share: Share, count: u32) {
         self.delivered_extra = self.delivered_extra.wrapping_add(share.cost().extra() as usize * count as usize);
         self.release(share, count);
     }
@@ -280,19 +282,19 @@ impl Control {
 
     /// Records that `count` entries of another server were delivered, of `bytes` in all. Wide ones take longer.
     #[inline(always)]
-    pub fn merged(&mut self, count: u32, bytes: usize) {
+    pub fn on_peer_entries(&mut self, count: u32, bytes: usize) {
         self.delivered_extra = self.delivered_extra.wrapping_add(Cost::extra_of_entries(count, bytes));
     }
 
     /// Records the age of `count` delivered entries.
     #[inline]
-    pub fn delivered(&mut self, now: LocalTime, age: Span, count: u32) {
-        self.window.delivered(now, age, count);
+    pub fn on_delivered(&mut self, now: LocalTime, age: Span, count: u32) {
+        self.window.on_delivered(now, age, count);
     }
 
     /// Excludes earlier entries from the lag, because they waited for an epoch change that has just ended.
-    pub fn excuse(&mut self, now: LocalTime) {
-        self.window.excuse(now);
+    pub fn ignore_earlier_lag(&mut self, now: LocalTime) {
+        self.window.ignore_earlier_lag(now);
     }
 
     /// Sets the round trip that ordering an entry takes.
@@ -302,31 +304,31 @@ impl Control {
 
     /// Records how long a request waited before it was processed.
     #[inline]
-    pub fn waited(&mut self, wait: Span) {
-        self.all_waited(wait, 1);
+    pub fn record_wait(&mut self, wait: Span) {
+        self.record_waits(wait, 1);
     }
 
     /// The same for `count` requests.
-    pub fn all_waited(&mut self, wait: Span, count: u32) {
-        self.window.waited(wait, count);
+    pub fn record_waits(&mut self, wait: Span, count: u32) {
+        self.window.record_wait(wait, count);
     }
 
     /// Records that `count` consecutive entries kept the processor busy for `busy`.
-    pub fn took(&mut self, busy: Span, count: u32) {
+    pub fn record_cost(&mut self, busy: Span, count: u32) {
         let extra = u32::try_from(self.delivered_extra).unwrap_or(u32::MAX);
         self.delivered_extra = 0;
-        self.window.took(busy, count.saturating_add(extra));
+        self.window.record_cost(busy, count.saturating_add(extra));
     }
 
     /// At the end of a turn, updates the window and the shares if that is due. `bound` is the failure timeout D. `lags`
-    /// are the lags of the live servers, by server index, as `Control::stated` encodes them.
+    /// are the lags of the live servers, by server index, as `Control::advertised_lag` encodes them.
     #[inline]
     pub fn turn(&mut self, now: LocalTime, bound: Option<Span>, lags: impl Iterator<Item = (u8, u16)>) {
         if self.window.is_due(now) {
             if self.brakes_until.is_some_and(|until| until <= now) {
                 self.brakes_until = None;
             }
-            let mut is_braked = self.brakes();
+            let mut is_braked = self.is_braking();
             let mut slowest_peer = ServerLag::default();
             for (server, stated) in lags {
                 let lag = Span::new(u64::from(stated) * window::UNIT);
@@ -356,22 +358,22 @@ impl Control {
 
     /// Whether this server asks for the brake.
     #[must_use]
-    pub const fn brakes(&self) -> bool {
+    pub const fn is_braking(&self) -> bool {
         self.brakes_until.is_some()
     }
 
     /// This server's own lag, as headers state it.
     #[must_use]
     #[inline]
-    pub fn stated(&self) -> u16 {
+    pub fn advertised_lag(&self) -> u16 {
         let lag = u16::try_from(self.window.lag().get() / window::UNIT).unwrap_or(u16::MAX);
-        if self.brakes() { BRAKE } else { lag.min(BRAKE - 1) }
+        if self.is_braking() { BRAKE } else { lag.min(BRAKE - 1) }
     }
 
     /// The credit: how many requests the clients of this share may have in flight; 0 if unspecified.
     #[must_use]
     #[inline(always)]
-    pub fn grant(&self, share: Share) -> u16 {
+    pub fn credit(&self, share: Share) -> u16 {
         if !self.is_on {
             return 0;
         }
@@ -381,11 +383,11 @@ impl Control {
         u16::try_from(credit).unwrap_or(u16::MAX).min(Notice::FREELY - 1)
     }
 
-    /// Like `grant`, for a principal that may not have a share yet.
+    /// Like `credit`, for a principal that may not have a share yet.
     #[must_use]
     #[inline]
-    pub fn grant_of(&self, principal: Principal) -> u16 {
-        self.grant(self.shares.find(principal))
+    pub fn credit_of(&self, principal: Principal) -> u16 {
+        self.credit(self.shares.find(principal))
     }
 
     /// Resets all in-flight counts to zero.
@@ -408,14 +410,14 @@ impl Control {
     }
 
     /// Records the name that an active principal gives.
-    pub fn name(&mut self, now: LocalTime, principal: Principal, name: &[u8]) {
+    pub fn record_name(&mut self, now: LocalTime, principal: Principal, name: &[u8]) {
         self.shares.find_or_add(principal, now);
-        self.shares.name(principal, name);
+        self.shares.record_name(principal, name);
     }
 
     /// Fills `found` with the busiest principals by recent admissions. Returns their number.
-    pub fn largest(&self, found: &mut [Asker]) -> usize {
-        self.shares.largest(self.window.size(), found)
+    pub fn busiest(&self, found: &mut [Asker]) -> usize {
+        self.shares.busiest(self.window.size(), found)
     }
 
     /// Memory it takes.

@@ -236,7 +236,7 @@ impl Shares {
 
     /// A principal's weighted part of `total`.
     #[inline]
-    fn part(&self, row: &Row, total: u32) -> u32 {
+    fn weighted_part(&self, row: &Row, total: u32) -> u32 {
         // All principals without a row together count as one more.
         let weights = self.weights + u32::from(self.free.is_empty());
         let part = u64::from(total) * u64::from(row.weight) / u64::from(weights.max(1));
@@ -247,7 +247,7 @@ impl Shares {
     #[inline]
     pub(super) fn is_below(&self, share: Share) -> bool {
         let row = &self.rows[usize::from(share.row)];
-        row.recent < self.part(row, self.recent) + AHEAD * FIXED_POINT_ONE
+        row.recent < self.weighted_part(row, self.recent) + AHEAD * FIXED_POINT_ONE
     }
 
     /// The capacity that the principal of `share` has, however full the window of `size` is. Only a light user has any:
@@ -256,10 +256,10 @@ impl Shares {
     pub(super) fn reserved(&self, share: Share, size: u32) -> u32 {
         let row = &self.rows[usize::from(share.row)];
         // `FIXED_POINT_ONE` stands for the request that would be admitted next.
-        if row.recent + FIXED_POINT_ONE > self.part(row, self.recent) / 2 {
+        if row.recent + FIXED_POINT_ONE > self.weighted_part(row, self.recent) / 2 {
             return 0;
         }
-        let allowance = self.part(row, size);
+        let allowance = self.weighted_part(row, size);
         let cost_in_flight = row.in_flight + row.extra;
         let left = allowance.saturating_sub(cost_in_flight);
         // The allowance may be a single request, but requests arrive unevenly. So any rest allows a burst of `AHEAD`.
@@ -326,7 +326,7 @@ impl Shares {
     }
 
     /// Remembers the name that a principal gave.
-    pub(super) fn name(&mut self, principal: Principal, name: &[u8]) {
+    pub(super) fn record_name(&mut self, principal: Principal, name: &[u8]) {
         let padded = core::array::from_fn(|index| name.get(index).copied().unwrap_or(0));
         self.names[Self::home(principal) % PRINCIPALS] = (principal, padded);
     }
@@ -346,7 +346,7 @@ impl Shares {
     }
 
     /// Fills `found` with the busiest principals by recent admissions, in descending order. Returns their number.
-    pub(super) fn largest(&self, window_size: u32, found: &mut [Asker]) -> usize {
+    pub(super) fn busiest(&self, window_size: u32, found: &mut [Asker]) -> usize {
         let mut count = 0;
         for row in &self.used {
             let row = &self.rows[usize::from(*row)];
@@ -357,7 +357,7 @@ impl Shares {
                 found[rank..count].rotate_right(1);
                 let Row { principal, in_flight, recent, .. } = *row;
                 let name = self.name_of(principal);
-                let allowed_requests = row.requests_for(self.part(row, window_size)).max(1);
+                let allowed_requests = row.requests_for(self.weighted_part(row, window_size)).max(1);
                 found[rank] = Asker { name, under_way: in_flight, part: allowed_requests, late: recent };
             }
         }
@@ -375,13 +375,13 @@ mod tests {
         let named = Principal::new(7 << 32);
         let later = LocalTime::default().plus(RECENT);
         shares.find_or_add(named, LocalTime::default());
-        shares.name(named, b"billing");
+        shares.record_name(named, b"billing");
         shares.update(later);
         let mut found = [Asker::default(); 2];
-        assert_eq!(shares.largest(64, &mut found), 0);
+        assert_eq!(shares.busiest(64, &mut found), 0);
         shares.find_or_add(named, later);
         shares.find_or_add(Principal::new(0xab1), later);
-        assert_eq!(shares.largest(64, &mut found), 2);
+        assert_eq!(shares.busiest(64, &mut found), 2);
         assert!(found[0].name.starts_with(b"billing\0") && found[1].name.starts_with(b"0000000000000ab1\0"));
     }
 

@@ -150,24 +150,24 @@ impl Model {
             let client = self.clients[flight.client];
             let age = done - flight.stamped;
             for (server, control) in self.controls.iter_mut().enumerate() {
-                control.delivered(LocalTime::new(done), Span::new(age), 1);
+                control.on_delivered(LocalTime::new(done), Span::new(age), 1);
                 if server == client.server {
                     busy[server] += self.cost * client.shape.takes;
                 } else {
                     busy[server] += self.cost * client.shape.recorded;
-                    control.merged(1, entry_len(client.shape.participants));
+                    control.on_peer_entries(1, entry_len(client.shape.participants));
                 }
             }
             let control = &mut self.controls[client.server];
-            control.leave(flight.share);
-            self.credits[flight.client] = control.grant(flight.share);
+            control.complete(flight.share);
+            self.credits[flight.client] = control.credit(flight.share);
             self.in_flight[flight.client] -= 1;
             counts[flight.client].ordered += 1;
             counts[flight.client].ages.push(age);
         }
         if count > 0 {
             for (control, busy) in self.controls.iter_mut().zip(busy) {
-                control.took(Span::new(busy), count);
+                control.record_cost(Span::new(busy), count);
             }
         }
     }
@@ -197,7 +197,7 @@ impl Model {
                     Err(wait) => {
                         assert!(wait >= Span::millis(1) && wait <= Span::secs(1));
                         self.waits.push(wait);
-                        self.credits[at] = self.controls[client.server].grant_of(client.principal);
+                        self.credits[at] = self.controls[client.server].credit_of(client.principal);
                         counts[at].refused += 1;
                     }
                 }
@@ -206,7 +206,7 @@ impl Model {
     }
 
     fn turn(&mut self) {
-        let mut lags: Vec<(u8, u16)> = (0..3).zip(self.controls.iter().map(Control::stated)).collect();
+        let mut lags: Vec<(u8, u16)> = (0..3).zip(self.controls.iter().map(Control::advertised_lag)).collect();
         lags[2].1 = lags[2].1.max(self.slow);
         for control in &mut self.controls {
             let now = LocalTime::new(self.now);
@@ -345,7 +345,7 @@ fn a_server_that_dies_costs_nobody_a_refusal() {
         let waiting = total(&model.play(12, load));
         let now = LocalTime::new(model.now);
         for control in model.controls.iter_mut() {
-            control.excuse(now);
+            control.ignore_earlier_lag(now);
         }
         let after = total(&model.play(300, load));
         let refused = waiting.refused + waiting.deferred + after.refused + after.deferred;
@@ -436,7 +436,7 @@ fn a_retry_that_asks_for_a_deeper_history_pays_for_it() {
     let mut share = control.admit_costing(now, principal(1), Cost::of(64, 0)).unwrap();
     control.recharge(&mut share, Cost::of(64, 16));
     assert_eq!(control.in_flight, 57);
-    control.leave(share);
+    control.complete(share);
     assert_eq!(control.in_flight, 0);
 }
 
@@ -509,15 +509,15 @@ fn nothing_that_is_measured_can_stop_a_server() {
         let mut now = LocalTime::default();
         for step in 0..400_u32 {
             now = now.plus(Span::new(any().get() % 30_000_000_000));
-            control.delivered(now, any(), 1);
-            control.waited(any());
-            control.took(any(), step % 3);
+            control.on_delivered(now, any(), 1);
+            control.record_wait(any());
+            control.record_cost(any(), step % 3);
             let lag = u16::try_from(any().get() & 0xffff).unwrap();
             control.turn(now, Some(any()), [(1, lag)].into_iter());
             if let Ok(share) = control.admit(now, principal(any().get() % 5))
                 && step % 2 == 0
             {
-                control.leave(share);
+                control.complete(share);
             }
             assert!(control.view().window > 0);
         }
@@ -529,8 +529,8 @@ fn one_servers_brake_slows_all_and_ends_by_itself() {
     let [mut sender, mut other] = [0, 1].map(|me| Control::new(&Settings::default(), 8_192, me));
     let admitted_at = |millis: u64, sender: &mut Control, other: &mut Control| {
         let now = LocalTime::new(millis * 1_000_000);
-        sender.turn(now, None, [(1, other.stated())].into_iter());
-        other.turn(now, None, [(0, sender.stated())].into_iter());
+        sender.turn(now, None, [(1, other.advertised_lag())].into_iter());
+        other.turn(now, None, [(0, sender.advertised_lag())].into_iter());
         [sender, other].map(|control| {
             control.clear();
             (0..100).filter(|_| control.admit(now, principal(1)).is_ok()).count()
@@ -558,12 +558,12 @@ fn a_run_gets_the_credit_that_its_requests_would_get_one_by_one() {
             splits += usize::from((1..len).contains(&count));
             admitted.extend(share.map(|share| (share, u32::try_from(count).unwrap())));
             if let Some((share, count)) = admitted.pop_front_if(|_| step % 2 == 0) {
-                runs.all_leave(share, count);
+                runs.complete_many(share, count);
                 for _ in 0..count {
-                    singles.leave(share);
+                    singles.complete(share);
                 }
             }
-            assert_eq!(runs.grant_of(principal), singles.grant_of(principal));
+            assert_eq!(runs.credit_of(principal), singles.credit_of(principal));
         }
         assert!(splits > 10, "{splits}");
     }

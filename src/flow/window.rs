@@ -249,31 +249,31 @@ impl Window {
     }
 
     /// Counts a refusal, and returns the retry delay.
-    pub(super) fn refused(&mut self, cost: u32) -> Span {
+    pub(super) fn on_refused(&mut self, cost: u32) -> Span {
         self.refused += cost;
         self.retry_after
     }
 
-    /// Records the age of `count` delivered entries, unless they date from before the last `excuse`.
+    /// Records the age of `count` delivered entries, unless they date from before the last `ignore_earlier_lag`.
     #[inline]
-    pub(super) fn delivered(&mut self, now: LocalTime, age: Span, count: u32) {
+    pub(super) fn on_delivered(&mut self, now: LocalTime, age: Span, count: u32) {
         if now.since(self.excused_until) > age {
             self.ages.add(age, count);
         }
     }
 
     /// Excludes earlier entries from the lag, because they waited for an epoch change.
-    pub(super) const fn excuse(&mut self, now: LocalTime) {
+    pub(super) const fn ignore_earlier_lag(&mut self, now: LocalTime) {
         self.excused_until = now;
     }
 
     #[inline]
-    pub(super) fn waited(&mut self, wait: Span, count: u32) {
+    pub(super) fn record_wait(&mut self, wait: Span, count: u32) {
         self.waits.add(wait, count);
     }
 
     /// Updates the moving average of an entry's cost: `count` entries have kept this server busy for `busy`.
-    pub(super) fn took(&mut self, busy: Span, count: u32) {
+    pub(super) fn record_cost(&mut self, busy: Span, count: u32) {
         let each = (busy.get() / u64::from(count.max(1))).min(AGE_MAX);
         // Cap the sample, since it may include a stall, and give larger batches more weight.
         let sample = each.min(self.cost * 8);

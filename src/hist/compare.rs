@@ -70,7 +70,7 @@ impl Measure {
 
 /// The result of a comparison.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Verdict {
+pub enum Conclusion {
     /// The second side is slower.
     Slower {
         /// Which measure shows it best.
@@ -161,12 +161,12 @@ fn value(percentile: Percentile) -> Option<f64> {
 
 /// Judges both sides by all measures together.
 #[must_use]
-pub fn judge(measures: &[Measure]) -> Verdict {
-    let Some(first) = measures.first() else { return Verdict::CannotTell };
+pub fn judge(measures: &[Measure]) -> Conclusion {
+    let Some(first) = measures.first() else { return Conclusion::CannotTell };
     let before = first.before.len();
     let after = first.after.len();
     if before.min(after) < RUNS_MIN {
-        return Verdict::CannotTell;
+        return Conclusion::CannotTell;
     }
     // Centre each measure on zero and scale it by its own spread.
     let scaled: Vec<Vec<f64>> = measures.iter().map(scaled).collect();
@@ -184,11 +184,11 @@ pub fn judge(measures: &[Measure]) -> Verdict {
     });
     let chance = |as_much: usize| float(as_much.max(1)) / float(split_count.max(1));
     if chance(as_slow) <= CHANCE_MAX {
-        Verdict::Slower { measure: slower.measure, chance: chance(as_slow) }
+        Conclusion::Slower { measure: slower.measure, chance: chance(as_slow) }
     } else if chance(as_fast) <= CHANCE_MAX {
-        Verdict::Faster { measure: faster.measure, chance: chance(as_fast) }
+        Conclusion::Faster { measure: faster.measure, chance: chance(as_fast) }
     } else {
-        Verdict::Same
+        Conclusion::Same
     }
 }
 
@@ -331,14 +331,14 @@ mod tests {
     #[test]
     fn equal_sides_give_hardly_an_alarm_and_a_fifth_slower_is_noticed() {
         let mut random = fastrand::Rng::with_seed(7);
-        let mut count = |runs_a_side, factor, wanted: fn(&Verdict) -> bool| {
+        let mut count = |runs_a_side, factor, wanted: fn(&Conclusion) -> bool| {
             (0..400).filter(|_| wanted(&judge(&runs(&mut random, runs_a_side, 0.05, factor)))).count()
         };
-        let slower = |verdict: &Verdict| matches!(verdict, Verdict::Slower { .. });
+        let slower = |verdict: &Conclusion| matches!(verdict, Conclusion::Slower { .. });
         // 0.5 % of 400 are 2.
         assert!(count(5, 1.0, slower) <= 8);
         assert!(count(6, 1.2, slower) >= 380);
-        assert!(count(6, 1.0 / 1.2, |verdict| matches!(verdict, Verdict::Faster { .. })) >= 380);
+        assert!(count(6, 1.0 / 1.2, |verdict| matches!(verdict, Conclusion::Faster { .. })) >= 380);
     }
 
     /// One run of the second side was disturbed by something else.
@@ -347,20 +347,20 @@ mod tests {
         let before = [326.0, 361.0, 286.0, 314.0, 343.0, 368.0, 300.0];
         let after = [457.0, 618.0, 9_158.0, 612.0, 603.0, 495.0, 520.0];
         let measure = Measure { tag: None, point: "p50", before: before.to_vec(), after: after.to_vec() };
-        assert!(matches!(judge(&[measure]), Verdict::Slower { measure: 0, .. }));
+        assert!(matches!(judge(&[measure]), Conclusion::Slower { measure: 0, .. }));
     }
 
     #[test]
     fn two_single_runs_tell_nothing() {
         let measure = Measure { tag: None, point: "p50", before: vec![1e6], after: vec![3e6] };
         assert!((measure.ratio() - 3.0).abs() < 1e-9);
-        assert_eq!(judge(&[measure]), Verdict::CannotTell);
-        assert_eq!(judge(&[]), Verdict::CannotTell);
+        assert_eq!(judge(&[measure]), Conclusion::CannotTell);
+        assert_eq!(judge(&[]), Conclusion::CannotTell);
     }
 
     #[test]
     fn runs_that_are_all_the_same_are_no_alarm() {
         let measure = Measure { tag: None, point: "p50", before: vec![1e6; 6], after: vec![1e6; 6] };
-        assert_eq!(judge(&[measure]), Verdict::Same);
+        assert_eq!(judge(&[measure]), Conclusion::Same);
     }
 }

@@ -13,7 +13,7 @@
 //! - `aside` moves a journal out of the way, and back; `space` says what the file system has, and what it promises.
 //!
 //! **Invariants.** No write touches a sector that holds synced data. No crash leaves a state that is taken for damage.
-//! A failed write or sync is never tried again (R-DISK).
+//! A failed write or sync is never tried again, since the kernel may have dropped the data (R-DISK).
 //!
 //! **Not here**: what the records mean, and when they are written (`protocol::journal`).
 #![expect(clippy::missing_errors_doc, clippy::missing_panics_doc, missing_docs, reason = "an internal crate")]

@@ -2,7 +2,8 @@
 //!
 //! **Why it can tell.** Each block says how many blocks were synced when it was written. A power cut spoils only blocks
 //! that were not synced, so no block that it leaves can count more than are readable. If one does, synced data is lost.
-//! **Limits**: loss that takes all later blocks with it looks like a torn tail. R-ONE-MORE guards against that.
+//! **Limits**: loss that takes all later blocks with it looks like a torn tail. So a bare majority of restarted servers
+//! waits for one more (R-ONE-MORE).
 //!
 //! The *chain* is the blocks that follow each other without a break. A block's `sequence` counts blocks, not entries.
 //! A *spare* is a file that is allocated, and has no block of the chain yet.

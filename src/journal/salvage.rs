@@ -2,7 +2,8 @@
 //!
 //! **Why it may go past damage.** A block's checksum covers its place and its journal, and a checkpoint needs no earlier
 //! record. So any unbroken run of blocks with a whole checkpoint is a state that the server has had.
-//! **Invariants**: nothing is written, and a salvaged journal takes no writer. A server never goes on from one (R-READ).
+//! **Invariants**: nothing is written, and a salvaged journal takes no writer. A server never goes on from one, since
+//! it may lack synced votes (R-READ).
 
 use super::error::{Damage, JournalError};
 use super::format::{FileHeader, Position};

@@ -31,7 +31,7 @@ impl Ledger {
         }
     }
 
-    /// Notes that all members can follow R-ONCE. This changes no outcome, because each entry says what applies to it.
+    /// Notes that all members check retry tokens. This changes no outcome, because each entry says what applies to it.
     pub fn expect_numbers(&mut self) {
         self.records.keep_ids(true);
     }
@@ -39,12 +39,12 @@ impl Ledger {
     /// Whether the entry being delivered may have a place whose id is forgotten.
     #[inline(always)]
     pub(super) fn may_have_forgotten(&self) -> bool {
-        // More numbers were given since the entry's token than ids are remembered. Without R-ONCE in force, the entry
-        // has no token, and `since` is not its own.
+        // More numbers were given since the entry's token than ids are remembered. While tokens are not checked, the
+        // entry has no token, and `since` is not its own.
         self.since.behind(self.records.last()) > self.records.ids_len() as u64 && self.records.keeps_ids()
     }
 
-    /// Whether R-ONCE is in force.
+    /// Whether the check of retry tokens (R-ONCE) is in force.
     #[must_use]
     pub const fn checks_retries(&self) -> bool {
         self.records.keeps_ids()
@@ -240,7 +240,7 @@ mod tests {
                 let next = entry(ledger.delivered() + 1, tx as u64, *width);
                 let will_retain_since = speculation.will_retain_since(&ledger, Since::of(OrderNo::new(*since)));
                 let early = speculation
-                    .foresee(&ledger, &next, IdShare::ALL, ServerId::default())
+                    .predict(&ledger, &next, IdShare::ALL, ServerId::default())
                     .filter(|_| will_retain_since);
                 let is_remembered = *since + 1 >= ledger.ids_from().get();
                 let outcome = ask(&mut ledger, tx as u64, *width, Some(*since));

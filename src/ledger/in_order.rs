@@ -13,7 +13,7 @@ use super::state::Ledger;
 use super::state::verdict::InSession;
 
 impl Ledger {
-    /// Whether R-TURN applies to a request. It does not while older builds may take part, since those ignore it.
+    /// Whether a request must follow its predecessor. Not while older builds may take part, which ignore the rule.
     #[inline(always)]
     fn keeps_order_of(&self, request: RequestNo) -> bool {
         request.is_in_order() && self.required.has(Features::IN_ORDER)

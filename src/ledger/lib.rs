@@ -28,11 +28,11 @@
 //! `sessions_full`, and `session_unknown` for a session too far in the future, are temporary, so a retry may succeed.
 //!
 //! **Invariants**, asserted in release: stamps rise from delivery to delivery; order numbers and sequences are dense;
-//! a request has at most one number, and so has a transaction, within retention or under R-ONCE.
+//! a request has at most one number, and so has a transaction, within retention or by its retry token (R-ONCE).
 //! **Limits**: [`Limits`], all allocated by [`Ledger::new`]. Tables grow only through an entry that raises a limit
 //! (`limits_in_force`).
 //! **Reading**: [`Ledger::page`] returns a transaction's record, a participant's sequence, or the order.
-//! [`Ledger::begin_snapshot`] copies the ledger to a server that has none. [`Speculation::foresee`] predicts the
+//! [`Ledger::begin_snapshot`] copies the ledger to a server that has none. [`Speculation::predict`] predicts the
 //! outcomes of the next entries.
 //! **Not here**: bytes of answers (`wire`), when an entry is delivered.
 //!
@@ -44,7 +44,7 @@
 //! | `records`, `tx_index`, `simd` | the retained records, and their index by transaction id |
 //! | `participants`, `quota` | each participant's sequence; how many ids each principal has introduced |
 //! | `data` | the data of transactions, and the backlogs of registered participants |
-//! | `idempotency` | R-ONCE at delivery |
+//! | `idempotency` | refuses a retry that it could no longer recognise (R-ONCE) |
 //! | `in_order` | R-TURN: a sender's order |
 //! | `history` | the instances that this one continues; whether it has what a client has seen |
 //! | `limits`, `limits_in_force` | the sizes of the tables, and how an entry changes them |

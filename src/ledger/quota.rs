@@ -291,7 +291,7 @@ mod tests {
                 let mut outcomes = Vec::new();
                 for batch in asked.chunks(8) {
                     speculation.clear();
-                    let foresee = |(entry, share): &_| speculation.foresee(ledger, entry, *share, ServerId::default());
+                    let foresee = |(entry, share): &_| speculation.predict(ledger, entry, *share, ServerId::default());
                     let early: Vec<_> = batch.iter().map_while(foresee).collect();
                     let certain: Vec<_> =
                         batch.iter().map(|(entry, share)| ledger.deliver_data(entry, *share, &[])).collect();

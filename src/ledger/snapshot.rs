@@ -68,7 +68,7 @@ pub struct Snapshot {
     required: Option<Features>,
     /// The position of the oldest tombstone.
     tombstones: u64,
-    /// How many ids have no record; `None` unless R-ONCE is in force.
+    /// How many ids have no record; `None` unless retry tokens are checked (R-ONCE).
     ids: Option<u64>,
     /// The positions that each record takes, with its data and its part of these ids. Long data takes more.
     stride: u64,
@@ -140,8 +140,8 @@ impl Ledger {
             sessions: wide(self.sessions.len()),
             counters: counted(&self.counters, self.sessions.evicted()),
         };
-        // Under R-ONCE, the ledger remembers the transaction ids of some dropped records. They are sent in equal shares
-        // after the retained records.
+        // To check retries, the ledger remembers the transaction ids of some dropped records. They are sent in equal
+        // shares after the retained records.
         let ids_without_records = self.checks_retries().then(|| head.first.get() - self.ids_from().get());
         let (data, backlogs) = self.keep_data().unzip();
         // Every record gets the same number of positions, used or not, so a division finds the record at a position.

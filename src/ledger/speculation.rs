@@ -4,7 +4,8 @@
 //! the predicted records, numbered on from the ledger's last, and their participants' sequence numbers. Everything else
 //! is read from the ledger.
 //! **It never guesses.** If the ledger would or might refuse an entry (a full table, an eviction, a window, a backlog,
-//! the end of retention), [`Speculation::foresee`] returns `None`. No later entry is answered until that one is delivered.
+//! the end of retention), [`Speculation::predict`] returns `None`. No later entry is answered until that one is
+//! delivered.
 //! **Invariants**: if exactly these entries are then delivered, the ledger produces the predicted outcomes (a test
 //! checks this). Histories match too, except that retention may have shortened them.
 //! **Limits**: the number of entries given at construction, [`PARTS`] parts per entry, and as many distinct
@@ -121,7 +122,7 @@ impl Speculation {
     ///
     /// # Panics
     /// If the ledger has diverged from the predictions and [`Speculation::clear`] was not called.
-    pub fn foresee(&mut self, ledger: &Ledger, entry: &Entry<'_>, share: IdShare, server: ServerId) -> Option<Outcome> {
+    pub fn predict(&mut self, ledger: &Ledger, entry: &Entry<'_>, share: IdShare, server: ServerId) -> Option<Outcome> {
         if self.entries.len() == self.capacity || entry.request.get() == 0 || entry.participants.check().is_err() {
             return None;
         }
@@ -153,7 +154,7 @@ impl Speculation {
     }
 
     /// Whether every record after the number that the next entry names will be retained when that entry is delivered.
-    /// If not, R-ONCE might refuse it.
+    /// If not, its retry token may be refused as too old (R-ONCE).
     #[must_use]
     pub fn will_retain_since(&self, ledger: &Ledger, since: Since) -> bool {
         // After `clear`, old records stay here until the next prediction.
@@ -170,7 +171,7 @@ impl Speculation {
     }
 
     /// Marks the last predicted entry as answered.
-    pub fn tell_last(&mut self) {
+    pub fn mark_last_answered(&mut self) {
         if let Some(last) = self.entries.back_mut() {
             last.told = true;
         }
@@ -392,7 +393,7 @@ mod tests {
             for at in 0..entries.len() {
                 next = next.max(at);
                 while next < entries.len() && random.u32(0..8) != 0 {
-                    let Some(outcome) = speculation.foresee(&ledger, &entry(next), IdShare::ALL, ServerId::default())
+                    let Some(outcome) = speculation.predict(&ledger, &entry(next), IdShare::ALL, ServerId::default())
                     else {
                         break;
                     };
@@ -447,9 +448,9 @@ mod tests {
         let mut speculation = Speculation::new(8, 1);
         let entries = [entry(1, 1), entry(2, u64::MAX - 1), entry(3, u64::MAX), entry(4, u64::MAX - 63)];
         let predicted =
-            entries.map(|entry| speculation.foresee(&ledger, &entry, IdShare::ALL, ServerId::default()).unwrap());
+            entries.map(|entry| speculation.predict(&ledger, &entry, IdShare::ALL, ServerId::default()).unwrap());
         assert_eq!(
-            speculation.foresee(&ledger, &entry(5, u64::MAX - 64), IdShare::ALL, ServerId::default()),
+            speculation.predict(&ledger, &entry(5, u64::MAX - 64), IdShare::ALL, ServerId::default()),
             None,
             "below the window"
         );
@@ -465,7 +466,7 @@ mod tests {
             assert_eq!(ledger.deliver_entry(&entry(at, at)), Outcome::Numbered(OrderNo::new(at)));
         }
         for at in [5, 6] {
-            speculation.foresee(&ledger, &entry(at, at), IdShare::ALL, ServerId::default()).unwrap();
+            speculation.predict(&ledger, &entry(at, at), IdShare::ALL, ServerId::default()).unwrap();
         }
         let expected = |speculation: &Speculation, order| {
             let part = speculation.record(OrderNo::new(order)).unwrap().part_at(0);
@@ -474,7 +475,7 @@ mod tests {
         };
         assert_eq!(expected(&speculation, 5), (5, [(4, 5), (3, 3), (2, 2), (1, 1)].to_vec()));
         speculation.clear();
-        speculation.foresee(&ledger, &entry(6, 6), IdShare::ALL, ServerId::default()).unwrap();
+        speculation.predict(&ledger, &entry(6, 6), IdShare::ALL, ServerId::default()).unwrap();
         assert_eq!(expected(&speculation, 4), (4, [(3, 3), (2, 2), (1, 1)].to_vec()));
     }
 }

@@ -386,7 +386,7 @@ impl Ledger {
         self.forget_duplicates = enabled;
     }
 
-    /// The mutation of scenario S50.
+    /// The mutation of scenario S50: from now on a session that was ended can be created again.
     #[cfg(feature = "mutations")]
     pub const fn mutate_forget_ends(&mut self, enabled: bool) {
         self.sessions.mutate_forget_ends(enabled);

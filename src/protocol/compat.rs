@@ -1,8 +1,11 @@
 //! Paths that released programs use. Unit tests are built without them, so our own code cannot.
 #![expect(missing_docs, reason = "hidden from the documentation")]
 
-use ordain_wire::frame::Tail;
+use ordain_wire::frame::{EntryView, Tail};
 
+use crate::failure_detector::deadline_misses::FrameArrival;
+use crate::log::frame_ring::FrameMeta;
+use crate::log::stream::Next;
 use crate::replica::{Now, Outbox, Request, Submission};
 pub use crate::replication::acks;
 pub use crate::transport::peer_addresses as addresses;
@@ -84,11 +87,6 @@ impl stream::Stream {
     pub fn pulled(&mut self, to: FrameNo, now: LocalTime, eta: Span) {
         self.repair.on_pull_sent(to, now, eta);
     }
-
-    #[must_use]
-    pub fn told(&self) -> ordain_wire::snapshot::StreamRow {
-        self.snapshot_row()
-    }
 }
 
 #[doc(hidden)]
@@ -105,5 +103,46 @@ impl<W: Copy> machine::Core<W> {
     #[must_use]
     pub fn heard_by(&self, server: ServerId) -> LocalTime {
         self.last_heard_by(server).max(self.state.failure_detector.since())
+    }
+}
+
+#[doc(hidden)]
+impl<A: Copy + Eq> addresses::Addresses<A> {
+    pub fn came(
+        &mut self,
+        from: A,
+        sender: (ServerId, Incarnation, Timestamp),
+        is_newest: bool,
+        now: LocalTime,
+    ) -> Option<A> {
+        self.on_datagram(from, sender, is_newest, now)
+    }
+}
+
+ordain_types::released_methods! {
+    impl stream::Stream {
+        fn fin(self: &Self) -> Option<FrameNo> = final_cut;
+        fn is_lacking(self: &Self) -> bool = is_missing_next_frame;
+        fn head_came(self: &Self) -> Option<FrameArrival> = head_arrival;
+        fn head_place(self: &Self) -> Option<(FrameMeta, usize)> = head_position;
+        fn unforeseen(self: &Self) -> (FrameNo, usize) = first_unpredicted;
+        fn next_unforeseen(self: &Self) -> Next = next_unpredicted;
+        fn unforeseen_entry(self: &Self) -> Option<(EntryView<'_>, (FrameNo, usize))> = unpredicted_entry;
+        fn foresee(self: &mut Self, to: (FrameNo, usize)) = mark_predicted;
+        fn forget_foreseen(self: &mut Self) = clear_predictions;
+        fn put_off(self: &mut Self, now: LocalTime, wait: Span) = postpone_pull;
+        fn told(self: &Self) -> ordain_wire::snapshot::StreamRow = snapshot_row;
+    }
+    impl store::Held {
+        const fn came(self: &Self) -> FrameArrival = arrival;
+    }
+    impl hlc::Pace {
+        fn heard(
+            self: &mut Self, from: ServerId, sent: Option<Timestamp>, received: LocalTime, servers: usize,
+        ) = on_datagram;
+    }
+    impl path::Path {
+        fn met(self: &mut Self, now: LocalTime) = on_new_incarnation;
+        fn came(self: &mut Self, nonce: u64, bytes: usize, now: LocalTime) -> bool = on_probe_reply;
     }
 }

@@ -9,7 +9,7 @@ pub mod client {
         cluster::{RefusedSession, SessionRefusals},
         gate::{Place as GatePlace, Released, Source, backfill::Fetched},
         query::{Record, Subscriber},
-        sans_io::{Counters as ProtocolCounters, Early, ServerView, Verdict},
+        sans_io::{Counters as ProtocolCounters, Early, RefusalDetails as Verdict, ServerView},
         tx_host::Counters,
     };
     #[doc(hidden)]
@@ -53,7 +53,7 @@ pub mod client {
     pub mod machine {
         pub use ordain_client::machine::{
             Ask, Choice, Completion, Config, Counters, Early, End, Event, Handle, Machine, PeerView, Proof,
-            SubmitError, Verdict,
+            RefusalDetails as Verdict, SubmitError,
         };
     }
 
@@ -165,12 +165,14 @@ pub mod engine {
 
     #[cfg(feature = "server")]
     pub mod pages {
-        pub use ordain_engine::pages::{Advised, LEAST, advise, gather};
+        pub use ordain_engine::pages::{Advised, LEAST, advise, use_one_heap as gather};
     }
 
     #[cfg(feature = "server")]
     pub mod place {
-        pub use ordain_engine::place::{Placed, cpus, give_way, place, shorten_slice};
+        pub use ordain_engine::place::{
+            Placed, cpus, lower_priority as give_way, pin_and_prioritize as place, shorten_slice,
+        };
     }
 
     pub mod poll {
@@ -205,7 +207,7 @@ pub mod engine {
         };
 
         pub mod probe {
-            pub use ordain_engine::uring::probe::stamps_come;
+            pub use ordain_engine::uring::probe::has_rx_timestamps as stamps_come;
         }
     }
 

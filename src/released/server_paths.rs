@@ -103,7 +103,7 @@ pub mod cli {
         }
 
         pub mod verdict {
-            pub use ordain_cli::status::verdict::Verdict;
+            pub use ordain_cli::status::verdict::ClusterHealth as Verdict;
         }
     }
 
@@ -130,7 +130,7 @@ pub mod cli {
 
 #[doc(hidden)]
 pub mod clock {
-    pub use ordain_clock::{Clock, Reason, Role, Settings, Standing};
+    pub use ordain_clock::{Clock, ClockStatus as Standing, Reason, Role, Settings};
 
     pub mod beside {
         pub use ordain_clock::beside::{Beside, ForeignClock};
@@ -145,7 +145,9 @@ pub mod clock {
     }
 
     pub mod machine {
-        pub use ordain_clock::machine::{ANSWER_EVERY, Clock, Counters, Now, Reason, Role, Settings, Standing};
+        pub use ordain_clock::machine::{
+            ANSWER_EVERY, Clock, ClockStatus as Standing, Counters, Now, Reason, Role, Settings,
+        };
     }
 
     pub mod plant {
@@ -171,7 +173,7 @@ pub mod hist {
     pub use ordain_hist::{LATENCY_NS_MAX, histogram, sum};
 
     pub mod compare {
-        pub use ordain_hist::compare::{CHANCE_MAX, Measure, RUNS_MIN, Verdict, judge, measures, median};
+        pub use ordain_hist::compare::{CHANCE_MAX, Conclusion as Verdict, Measure, RUNS_MIN, judge, measures, median};
     }
 
     pub mod merge {
@@ -239,13 +241,13 @@ pub mod protocol {
         pub use ordain_protocol::epoch::{CHAIN, Reported, Stays, Waited};
 
         pub mod choose {
-            pub use ordain_protocol::epoch::choose::{Wishes, choose, is_idle};
+            pub use ordain_protocol::epoch::choose::{RequestedChanges as Wishes, choose, is_idle};
         }
     }
 
     pub mod fresh {
         pub use ordain_protocol::fresh::{
-            Arrival, Freshness, LAPSE, LIVES, Marker, OVERTAKEN_MAX, REPLY_MAX, Reply, Verdict,
+            Arrival, Freshness, LAPSE, LIVES, Marker, OVERTAKEN_MAX, REPLY_MAX, ReplayCheck as Verdict, Reply,
         };
     }
 
@@ -271,8 +273,8 @@ pub mod protocol {
 
     pub mod machine {
         pub use ordain_protocol::machine::{
-            Answer, Apart, Core, Counters, Differs, Event, GaveUp, InForce, Insurance, Now, Outbox, Redundancy,
-            Refused, Request, Sender, Settings, Stamps, Standing, Step, To, Waited,
+            Answer, Apart, Core, Counters, Differs, Event, Finality as Standing, GaveUp, InForce, Insurance, Now,
+            Outbox, Redundancy, Refused, Request, Sender, Settings, Stamps, Step, To, Waited,
         };
     }
 
@@ -553,6 +555,6 @@ pub mod tune {
     }
 
     pub mod stages {
-        pub use ordain_tune::stages::{Finding, STAGES, Verdict, look};
+        pub use ordain_tune::stages::{CheckOutcome as Verdict, Finding, STAGES, look};
     }
 }

@@ -1,13 +1,20 @@
 //! Paths that released programs use. Unit tests are built without them, so our own code cannot.
 #![allow(missing_docs, reason = "hidden aliases")]
 
+use std::net::SocketAddr;
+
+use ordain_engine::worker::Now as EngineNow;
 pub use ordain_keys as keys;
+use ordain_types::{Incarnation, LocalTime, Reading, ServerId, Timestamp};
 
 pub use crate::config::{
     acl as allowed, flow_weights as weights, schema as settings, template, units as quantity, value,
 };
+use crate::order::peer_resolver::At;
+use crate::reporting::{metrics_view::RoleMetrics, stats_file::StatsFile};
 pub use crate::startup::socket_buffers as shortage;
 pub use crate::supervisor::prometheus as scrape;
+use crate::time::{ClockView, rx_timestamps::ReceiveStamps};
 
 ordain_types::released_modules! {
     assembly = crate::startup { socket_buffers::Shortage, * }
@@ -51,22 +58,44 @@ impl crate::time::Timekeeper {
 }
 
 #[doc(hidden)]
-impl crate::time::ClockView {
+impl ClockView {
     #[must_use]
-    pub fn stamp(&self) -> (ordain_types::Timestamp, u32) {
+    pub fn stamp(&self) -> (Timestamp, u32) {
         let now = ordain_os::clock::oscillator();
         (self.at(now), self.eps_at(now))
     }
 }
 
-#[doc(hidden)]
-impl crate::messages::RequestSlot {
-    #[must_use]
-    pub fn participants(&self) -> &[u8] {
-        self.payload()
+ordain_types::released_methods! {
+    impl timekeeper::Timekeeper {
+        fn dial(self: &Self) -> ClockView = clock_view;
+        fn place(self: &mut Self, at: usize, address: SocketAddr) = set_address;
+        fn look(self: &mut Self, now: EngineNow) = sample_clocks;
+        fn heard(
+            self: &mut Self, now: EngineNow, from: ServerId, inc: Incarnation, sent: Timestamp, eps_ns: u32,
+        ) = on_peer_datagram;
+        fn is_its(body: &[u8]) -> bool = is_clock_message;
+        fn rests_until(self: &Self, now: EngineNow) -> Option<LocalTime> = next_turn_at;
     }
-
-    pub fn set_participants(&mut self, bytes: &[u8]) {
-        self.set_payload(bytes);
+    impl timekeeper::Dial {
+        fn shows(self: &Self) -> bool = is_known;
+    }
+    impl stamps::Stamps {
+        fn look(self: &mut Self, now: Reading) = sample_clocks;
+        fn came(self: &mut Self, stamps: ReceiveStamps) -> (Reading, Reading) = arrival_time;
+        fn left(self: &mut Self, stamp: Timestamp) -> Option<Reading> = departure_time;
+        fn wall_set(self: &Self) -> u64 = wall_steps;
+    }
+    impl whereabouts::Whereabouts {
+        fn came(
+            self: &mut Self, from: SocketAddr, sender: (ServerId, Incarnation, Timestamp), lives: bool, now: LocalTime,
+        ) -> Option<At> = on_datagram;
+    }
+    impl whereabouts::PeerResolver {
+        fn look(self: &mut Self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) = poll;
+    }
+    impl crate::messages::RequestSlot {
+        fn participants(self: &Self) -> &[u8] = payload;
+        fn set_participants(self: &mut Self, bytes: &[u8]) = set_payload;
     }
 }

@@ -2,9 +2,9 @@
 use std::net::SocketAddr;
 
 use ordain_protocol::ledger::Ledger;
-use ordain_protocol::replica::{Answer, Event, LedgerPlan, Outbox, Refused, Sender, Standing, To};
+use ordain_protocol::replica::{Answer, Event, Finality, LedgerPlan, Outbox, Refused, Sender, To};
 use ordain_protocol::requests::in_flight::RequestKey;
-use ordain_protocol::transport::anti_replay::{Arrival, Verdict};
+use ordain_protocol::transport::anti_replay::{Arrival, ReplayCheck};
 use ordain_server::order::simulated::Tap;
 use ordain_types::{Instance, Span, StreamId, Timestamp, TxId};
 use ordain_wire::anti_replay::Postmark;
@@ -25,7 +25,7 @@ pub(super) struct Answered {
     pub(super) order: u64,
     pub(super) depth: u8,
     pub(super) instance: Instance,
-    pub(super) standing: Standing,
+    pub(super) standing: Finality,
     /// The oldest number the server retained.
     pub(super) from: u64,
     /// Timestamp, transaction and parts; `None` if the record was not there.
@@ -35,7 +35,7 @@ pub(super) struct Answered {
 /// What R-FRESH has made of a datagram.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Judged {
-    pub(super) verdict: Verdict,
+    pub(super) verdict: ReplayCheck,
     pub(super) from: Sender,
     pub(super) postmark: Postmark,
 }
@@ -159,8 +159,8 @@ impl Tap for StepOutput {
         self.checks_replays
     }
 
-    fn verdict(&mut self, got: &Arrival<'_, SocketAddr>, verdict: Verdict) -> Verdict {
-        let verdict = if self.takes_replays && verdict == Verdict::Stale { Verdict::Fresh } else { verdict };
+    fn verdict(&mut self, got: &Arrival<'_, SocketAddr>, verdict: ReplayCheck) -> ReplayCheck {
+        let verdict = if self.takes_replays && verdict == ReplayCheck::Stale { ReplayCheck::Fresh } else { verdict };
         self.judged = Some(Judged { verdict, from: got.from, postmark: got.postmark });
         verdict
     }

@@ -9,8 +9,8 @@ use ordain_protocol::ledger::{DataLimits, Ledger, Limits, Participants};
 use ordain_protocol::mutations::{Mutation, RemovedRule};
 use ordain_protocol::replica::recovery::RecoveryError;
 use ordain_protocol::replica::{
-    Answer, Differs, Event, Insurance, LedgerPlan, Now, Outbox, Redundancy, Refused, Replica, Request, Sender,
-    Settings, Stamps, Standing, Submission, To,
+    Answer, Differs, Event, Finality, Insurance, LedgerPlan, Now, Outbox, Redundancy, Refused, Replica, Request,
+    Sender, Settings, Stamps, Submission, To,
 };
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::{Instance, LocalTime, OrderNo, Principal, RequestNo, ServerId, SessionId, Span, Timestamp, TxId};
@@ -156,9 +156,9 @@ impl Outbox<u32> for Output {
     fn answer(&mut self, waiter: u32, answer: &Answer<'_>) {
         let order = answer.order.get();
         match answer.standing {
-            Standing::Certain => self.answers.push((waiter, order)),
-            Standing::Provisional => self.ends.push((waiter, End::Provisional(order))),
-            Standing::Corrected => self.ends.push((waiter, End::Corrected(order))),
+            Finality::Certain => self.answers.push((waiter, order)),
+            Finality::Provisional => self.ends.push((waiter, End::Provisional(order))),
+            Finality::Corrected => self.ends.push((waiter, End::Corrected(order))),
         }
     }
     fn confirm(&mut self, waiter: u32, _: &RequestKey) {

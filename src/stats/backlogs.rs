@@ -98,15 +98,15 @@ struct Rank {
 
 /// Where a cursor stands among those of its participant. Only the slowest decides whether their quota is reached.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum CursorPace {
     Slowest,
     Ahead,
 }
 
 impl Ranking {
     /// Inserts a cursor by its rank, the highest first. If all rows are taken, the lowest drops out.
-    fn offer(&mut self, state: BacklogState, standing: Standing) {
-        let is_slowest = standing == Standing::Slowest;
+    fn offer(&mut self, state: BacklogState, pace: CursorPace) {
+        let is_slowest = pace == CursorPace::Slowest;
         let is_near = is_slowest && is_near(state.bytes, state.quota);
         // Many stopped replicas must not hide a full backlog.
         let has_room_for_stopped = || self.0.iter().flatten().filter(|(rank, _)| rank.is_stopped).count() < FULLEST / 2;
@@ -124,16 +124,16 @@ impl Ranking {
     }
 
     /// Offers either `slowest`, its participant's slowest cursor so far, or the `next` cursor. Returns the other, whose
-    /// standing is open until all cursors of its participant have been seen.
+    /// pace is open until all cursors of its participant have been seen.
     fn offer_one_of(&mut self, slowest: BacklogState, next: BacklogState) -> BacklogState {
         if slowest.cursor.participant() != next.cursor.participant() {
-            self.offer(slowest, Standing::Slowest);
+            self.offer(slowest, CursorPace::Slowest);
             next
         } else if slowest.acked > next.acked {
-            self.offer(slowest, Standing::Ahead);
+            self.offer(slowest, CursorPace::Ahead);
             next
         } else {
-            self.offer(next, Standing::Ahead);
+            self.offer(next, CursorPace::Ahead);
             slowest
         }
     }
@@ -181,7 +181,7 @@ pub fn publish(states: impl Iterator<Item = BacklogState>, now: Timestamp, to: &
         }
     }
     if let Some(state) = slowest {
-        ranking.offer(state, Standing::Slowest);
+        ranking.offer(state, CursorPace::Slowest);
     }
     let fullest = ranking.rows_with(oldest);
     to.cursors.set(cursors);
@@ -361,8 +361,8 @@ mod tests {
         for id in 0..20 {
             let mut stopped = state(100 + id, 0, 16);
             stopped.cursor = CursorId::new(Some(stopped.id), "stopped.a").unwrap();
-            ranking.offer(state(id, 16, 16), Standing::Slowest);
-            ranking.offer(stopped, Standing::Ahead);
+            ranking.offer(state(id, 16, 16), CursorPace::Slowest);
+            ranking.offer(stopped, CursorPace::Ahead);
         }
         let stopped = ranking.0.iter().flatten().filter(|(_, state)| votes::is_stopped(state.cursor));
         assert_eq!(stopped.count(), FULLEST / 2);

@@ -41,6 +41,22 @@ macro_rules! released_modules {
     };
 }
 
+/// Keeps the released names of renamed methods, from rows of `fn old(self: &Self, ..) -> Output = new;`.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! released_methods {
+    ($(impl $owner:ty {
+        $($($old:ident)+ ($($argument:ident: $type:ty),* $(,)?) $(-> $output:ty)? = $new:ident;)+
+    })+) => {
+        $(#[doc(hidden)]
+        impl $owner {
+            $(pub $($old)+($($argument: $type),*) $(-> $output)? {
+                Self::$new($($argument),*)
+            })+
+        })+
+    };
+}
+
 /// Implements `Debug` as `Display` for public errors, because Rust prints an error returned from `main` with `Debug`.
 #[doc(hidden)]
 #[macro_export]

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! The era and the envelope's `sent` form the datagram's packet number ([`Mark`]). The packet numbers of one process
-//! rise strictly. R-FRESH says which datagrams a server accepts.
+//! rise strictly. A server accepts each number once, and only after a challenge (R-FRESH).
 //!
 //! **Why no counter.** A counter that never wraps does not fit three bytes, and with a longer envelope the frames that
 //! older servers build would not fit.

@@ -132,7 +132,7 @@ impl ArchiveRedundancy {
 fixed_message! {
     /// ARCHIVE: the state of the sender's archive (R-ARCHIVED).
     ///
-    /// Replayed: only R-FRESH keeps it from counting, which every server that reads it has.
+    /// Replayed: only replay protection (R-FRESH) stops it, which every server that reads it has.
     Report = 53, 50 {
         /// What the archive is doing.
         health: Health,

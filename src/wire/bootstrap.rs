@@ -94,7 +94,7 @@ fixed_message! {
     ///         | inc | terms |
     /// ```
     ///
-    /// Replayed: only R-FRESH stops it. It would win a vote for a dead process, or pass for a stateless server.
+    /// Replayed: only the replay check stops it from winning a dead process a vote, or passing for a stateless server.
     Hello = 9, 8 {
         /// The sender's incarnation.
         inc: Incarnation,
@@ -109,8 +109,8 @@ fixed_message! {
     ///         | inc | to | terms |
     /// ```
     ///
-    /// Replayed: it counts only for the incarnation that it names. Only R-FRESH keeps it from passing for a stateless
-    /// server.
+    /// Replayed: it counts only for the incarnation that it names. Only the replay check keeps it from passing for a
+    /// stateless server.
     Pledge = 10, 16 {
         /// The sender's incarnation.
         inc: Incarnation,
@@ -127,8 +127,8 @@ fixed_message! {
     ///         | inc | nonce | pos,u64 | terms |      nonce: the addressee's, of its CHALLENGE; 0: none had yet
     /// ```
     ///
-    /// Replayed: it promotes nobody once its nonce has expired. Only R-FRESH keeps it from passing for a stateless
-    /// server.
+    /// Replayed: it promotes nobody once its nonce has expired. Only the replay check keeps it from passing for a
+    /// stateless server.
     Join = 14, 24 {
         /// The learner's incarnation.
         inc: Incarnation,
@@ -165,7 +165,7 @@ fixed_message! {
     ///         | instance | inc there, u64  | e, u32 |
     /// ```
     ///
-    /// Replayed: only R-FRESH stops it. A starting server would look for an instance that has ended.
+    /// Replayed: only the replay check stops it. A starting server would look for an instance that has ended.
     Exists = 11, 20 {
         /// The instance.
         instance: Instance,
@@ -184,7 +184,7 @@ fixed_message! {
     ///         | mine, u64 | yours, u64 | index u8 |      index 0..23: a setting; 254: n; 255: the vacant servers
     /// ```
     ///
-    /// Replayed: only R-FRESH stops it. It would cause a wrong line in the log.
+    /// Replayed: only the replay check stops it. It would cause a wrong line in the log.
     SettingsMismatch = 12, 17 {
         /// The sender's value.
         mine: u64,

@@ -26,7 +26,7 @@ fixed_message! {
     ///         | t1, ns   |
     /// ```
     ///
-    /// Replayed: only R-FRESH stops it. It would use up the rate limit for replies to its sender.
+    /// Replayed: only the replay check stops it. It would use up the rate limit for replies to its sender.
     DelayRequest = 25, 8 {
         /// The requester's clock reading when it wrote this message.
         sent: Reading,
@@ -144,7 +144,7 @@ fixed_message! {
     /// ```
     /// aux: 1 if the sender doubts its wall clock, and the receiver's release is after `80dc09f`; otherwise 0.
     ///
-    /// Replayed: only R-FRESH stops it. Its sender's wall clock would seem to be behind.
+    /// Replayed: only the replay check stops it. Its sender's wall clock would seem to be behind.
     Wall = 31, 20 {
         /// The time since 1970 when the sender wrote this.
         time: Timestamp,

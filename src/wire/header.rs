@@ -23,8 +23,8 @@
 //!
 //! Replayed: its statements stay true, and its news is not the newest, so it is no sign of life.
 //!
-//! The header is broadcast, so it has echoes for all servers; each receiver finds its own by its index. R-TAKE says
-//! what a receiver may conclude from a header.
+//! The header is broadcast, so it has echoes for all servers; each receiver finds its own by its index.
+//! Acknowledgements count only in their own epoch, and a promise only once the frames that it covers are held (R-TAKE).
 //!
 //! **Limits**: [`HEADER_LEN_MAX`] bytes.
 //!

@@ -224,8 +224,8 @@ impl ConfigRequest {
 ///         | id, u64 | from, u64 | to, u64 | end, u64 | rows |      from <= to <= end; end 0: it is over, begin another
 /// ```
 ///
-/// Replayed: rows count only from the process that was asked, and in their order. Only R-FRESH keeps a learner from
-/// beginning with an older snapshot of that process.
+/// Replayed: rows count only from the process that was asked, and in their order. Only the replay check keeps a learner
+/// from beginning with an older snapshot of that process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Snap<'a> {
     /// Which snapshot of the sender's.

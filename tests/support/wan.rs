@@ -170,7 +170,7 @@ impl Shared {
 
     fn relay(&self, mut tun: &File) -> io::Result<()> {
         // A busy host must not add to the delay. Without the privilege, it does.
-        drop(affinity::place(None, Some(1)));
+        drop(affinity::pin_and_prioritize(None, Some(1)));
         // By when they are due, and then in the order of their arrival.
         let mut held = BTreeMap::<(LocalTime, u64), Vec<u8>>::new();
         let mut packet = [0; MTU];

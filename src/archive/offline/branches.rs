@@ -14,7 +14,7 @@ use crate::name::Kind;
 
 /// What a branch is to its instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum BranchStatus {
     /// The history with the newest transaction.
     Newest,
     /// Another one, whose files' names do not show that.
@@ -27,7 +27,7 @@ pub enum Standing {
 #[derive(Debug)]
 pub struct Branch {
     pub instance: Instance,
-    pub standing: Standing,
+    pub status: BranchStatus,
     /// At least one. Files that several branches share count for the newest.
     pub pieces: Vec<Piece>,
     /// The holes in the newest branch.
@@ -51,18 +51,18 @@ impl<F: Files> Copies<F> {
         }
         let mut branches = Vec::new();
         for ((instance, is_set_aside), pieces) in groups {
-            let standing = if is_set_aside { Standing::RolledBack } else { Standing::Newest };
-            branches.append(&mut self.split(instance, standing, pieces)?);
+            let status = if is_set_aside { BranchStatus::RolledBack } else { BranchStatus::Newest };
+            branches.append(&mut self.split(instance, status, pieces)?);
         }
         branches.sort_by_key(Branch::end);
         Ok(branches)
     }
 
-    /// Takes one history after the other out of some pieces. The first gets this standing.
+    /// Takes one history after the other out of some pieces. The first gets this status.
     fn split(
         &mut self,
         instance: Instance,
-        mut standing: Standing,
+        mut status: BranchStatus,
         mut rest: Vec<Piece>,
     ) -> Result<Vec<Branch>, Fault> {
         let mut branches = Vec::new();
@@ -70,7 +70,7 @@ impl<F: Files> Copies<F> {
         while let Some(newest) = rest.pop() {
             let mut chain = Chain::default();
             chain.add(newest.clone());
-            let mut branch = Branch { instance, standing, pieces: vec![newest], missing: Numbers::default() };
+            let mut branch = Branch { instance, status, pieces: vec![newest], missing: Numbers::default() };
             let mut forks = Vec::new();
             for (piece, fit) in chain.admit(&mut self.sources, std::mem::take(&mut rest))? {
                 if let Fit::Forked(fork) = fit {
@@ -80,17 +80,17 @@ impl<F: Files> Copies<F> {
                     branch.pieces.push(piece);
                 }
             }
-            if standing == Standing::Newest {
+            if status == BranchStatus::Newest {
                 branch.missing = self.holes(&branch, &chain)?;
             }
             branches.push(branch);
 
             rest.sort_by_key(|piece| (piece.last.ts, piece.last.order));
             // The next branch is made of the pieces that contradict this one, and is described by the earliest fork.
-            if standing != Standing::RolledBack
+            if status != BranchStatus::RolledBack
                 && let Some(earliest) = forks.into_iter().min_by_key(|fork| fork.theirs.order)
             {
-                standing = Standing::Forked(earliest);
+                status = BranchStatus::Forked(earliest);
             }
         }
         Ok(branches)

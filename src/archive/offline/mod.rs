@@ -10,7 +10,7 @@ mod lineage;
 #[cfg(test)]
 mod tests;
 
-pub use self::branches::{Branch, Standing};
+pub use self::branches::{Branch, BranchStatus};
 pub use self::copies::{Copies, Depth, File, cover, numbers_in};
 pub use self::copy::Copy;
 pub use self::lineage::{History, Lineage, Rival};

@@ -49,8 +49,8 @@ fn files_are_sorted_into_branches_with_their_holes() {
     ];
     let describe = |branch: &Branch| {
         let held = numbers_in(&branch.pieces);
-        match branch.standing {
-            Standing::Forked(fork) => format!("{held} forks at {}", fork.theirs.order),
+        match branch.status {
+            BranchStatus::Forked(fork) => format!("{held} forks at {}", fork.theirs.order),
             _ if branch.missing.is_empty() => held.to_string(),
             _ => format!("{held} lacks {}", branch.missing),
         }

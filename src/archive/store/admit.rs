@@ -6,7 +6,7 @@
 //!
 //! **Limits**: [`AT_ONCE`] files with each view, the newest first, so that a large archive stores the order at once.
 //!
-//! **Terms.** A *spare* is a file that is not in use. Its *standing* says why. The *head* is the open file for the
+//! **Terms.** A *spare* is a file that is not in use. Its *state* says why. The *head* is the open file for the
 //! ledger's transactions. A *piece* is what a read of one file has found. Numbers are order numbers.
 
 use std::io;
@@ -17,7 +17,7 @@ use ordain_types::mutate;
 
 use super::deletion::Goal;
 use super::in_use::{FileInUse, Index};
-use super::spares::{Failed, Spare, Standing};
+use super::spares::{Failed, Spare, SpareState};
 use super::state::{Source, Store, Trouble};
 use crate::batch::Batch;
 use crate::chain::{Chain, Fit, Mark, Piece};
@@ -56,7 +56,7 @@ impl<F: Files> Store<F> {
 
     /// Reads the unjudged spares, the newest first, and returns up to [`AT_ONCE`] pieces to judge.
     fn examine_unjudged(&mut self) -> Vec<Piece> {
-        let unjudged = self.history.spares.matching(|spare| spare.standing == Standing::Unjudged);
+        let unjudged = self.history.spares.matching(|spare| spare.state == SpareState::Unjudged);
         let mut pieces = Vec::new();
         for spare in unjudged.into_iter().rev() {
             match self.examine(spare) {
@@ -99,24 +99,24 @@ impl<F: Files> Store<F> {
         Ok(())
     }
 
-    /// Reads what a spare shares with this history. If there is nothing to judge, it gets another standing.
+    /// Reads what a spare shares with this history. If there is nothing to judge, it gets another state.
     fn examine(&mut self, mut spare: Spare) -> io::Result<Option<Piece>> {
         let name = spare.name;
         let shared = if name.kind == Kind::Lost { 0 } else { self.view.shared_with(name.instance) };
         spare.last = spare.last.min(shared);
         self.history.spares.put(spare);
-        let (standing, piece) = match self.read_spare(&mut spare, shared) {
-            Ok(Some(piece)) => (Standing::Unjudged, Some(piece)),
-            Ok(None) => (Standing::Foreign, None),
+        let (state, piece) = match self.read_spare(&mut spare, shared) {
+            Ok(Some(piece)) => (SpareState::Unjudged, Some(piece)),
+            Ok(None) => (SpareState::Foreign, None),
             // Somebody has written to it lately, so it is probably a copy that is not finished yet.
-            Err(Fault::Damaged(_)) if spare.changed_at.is_some() => (Standing::Arriving, None),
-            Err(Fault::Damaged(_)) => (Standing::Damaged, None),
+            Err(Fault::Damaged(_)) if spare.changed_at.is_some() => (SpareState::Arriving, None),
+            Err(Fault::Damaged(_)) => (SpareState::Damaged, None),
             Err(Fault::Io(cause)) => return Err(cause),
         };
         if piece.as_ref().is_none_or(|piece| piece.read_error.is_none()) {
             spare.failure = None;
         }
-        self.history.spares.put(Spare { standing, ..spare });
+        self.history.spares.put(Spare { state, ..spare });
         Ok(piece)
     }
 
@@ -213,20 +213,20 @@ impl<F: Files> Store<F> {
         }
     }
 
-    /// Saves what a piece adds to this history, if its file cannot be used as it is. Then gives the spare its standing.
+    /// Saves what a piece adds to this history, if its file cannot be used as it is. Then gives the spare its state.
     fn admit_in_part(&mut self, piece: &Piece, fit: Fit) -> Result<(), Trouble> {
         let through = match fit {
             Fit::Forked(fork) => fork.shared.min(piece.last.order),
             Fit::Proven | Fit::Unproven => piece.last.order,
         };
-        let standing = if self.has_failed() {
+        let state = if self.has_failed() {
             self.borrow(piece, through)?;
-            Standing::Unsaved
+            SpareState::Unsaved
         } else {
             self.save(piece, through)?;
             match fit {
-                Fit::Forked(fork) => Standing::Rival(fork),
-                Fit::Proven | Fit::Unproven => Standing::Redundant,
+                Fit::Forked(fork) => SpareState::Rival(fork),
+                Fit::Proven | Fit::Unproven => SpareState::Redundant,
             }
         };
         // What could not be read may be sound, so there is no verdict yet.
@@ -235,9 +235,9 @@ impl<F: Files> Store<F> {
             return Ok(());
         }
         let spare = self.history.spares.get(&piece.name).expect("a spare that is being judged is not deleted");
-        self.history.spares.put(Spare { standing, last: through, ..spare });
+        self.history.spares.put(Spare { state, last: through, ..spare });
         // A file that a crash has left open goes now, so that the next has room. A failed disk would refuse.
-        if standing == Standing::Redundant {
+        if state == SpareState::Redundant {
             self.delete(Goal::Tidy)?;
         }
         Ok(())

@@ -17,7 +17,7 @@
 use ordain_types::{Fix, Span, Timestamp, mutate};
 
 use super::directory::COPY_STALL_MAX;
-use super::spares::{Failed, Spare, Standing};
+use super::spares::{Failed, Spare, SpareState};
 use super::state::{History, Source};
 use crate::files::{Deletion, Reason};
 use crate::format::FILE_MAX;
@@ -181,30 +181,30 @@ impl Evidence<'_> {
         // A file is named lost only after its part of this history was saved. The ledger tells where another instance
         // has parted from ours. Neither rests on a read that may have failed, and no later read could change it.
         let is_named_foreign = name.kind == Kind::Lost || self.view.shared_with(name.instance) < name.first;
-        match spare.standing {
-            Standing::Scrap => Some(Reason::Scrap),
-            Standing::Foreign | Standing::Unreadable if is_named_foreign => Some(Reason::OtherHistory),
+        match spare.state {
+            SpareState::Scrap => Some(Reason::Scrap),
+            SpareState::Foreign | SpareState::Unreadable if is_named_foreign => Some(Reason::OtherHistory),
             // These were read without an error, and what is sound in them is saved.
-            Standing::Redundant | Standing::Foreign => {
+            SpareState::Redundant | SpareState::Foreign => {
                 // If no other file has one of its numbers, it is damaged there, and its bytes may be all that is left
                 // of that transaction. But no server has written a file that large, so junk is not kept for that.
                 let is_junk = spare.size > FILE_MAX.into();
                 (is_replaced() || is_junk).then_some(Reason::Duplicate)
             }
-            Standing::Unreadable if Fix::DeleteInTurn.is_undone() => Some(Reason::Duplicate),
+            SpareState::Unreadable if Fix::DeleteInTurn.is_undone() => Some(Reason::Duplicate),
             // Until the ledger has passed the files in use, they may be the ones that are of a lost branch.
-            Standing::Unreadable => {
+            SpareState::Unreadable => {
                 let is_confirmed = unconfirmed.is_none() && extent.last <= feed.through;
                 (is_confirmed && is_replaced()).then_some(Reason::Duplicate)
             }
             // These are yet to be judged, or may have transactions that are yet to be saved.
-            Standing::Unjudged
-            | Standing::Arriving
-            | Standing::Unproven
-            | Standing::Rival(_)
-            | Standing::Lost(_)
-            | Standing::Damaged
-            | Standing::Unsaved => None,
+            SpareState::Unjudged
+            | SpareState::Arriving
+            | SpareState::Unproven
+            | SpareState::Rival(_)
+            | SpareState::Lost(_)
+            | SpareState::Damaged
+            | SpareState::Unsaved => None,
         }
     }
 
@@ -215,9 +215,9 @@ impl Evidence<'_> {
         // our own, and stay for the operator.
         let is_own = spare.name.instance == self.view.instance && spare.name.kind != Kind::Lost;
         let may_grow = spare.changed_at.is_some_and(|at| now.since(at) < COPY_STALL_MAX);
-        match spare.standing {
-            Standing::Scrap => true,
-            Standing::Unreadable => is_own,
+        match spare.state {
+            SpareState::Scrap => true,
+            SpareState::Unreadable => is_own,
             // An open file that nobody writes any more goes if it is our own, or has no sound transaction at all.
             _ => spare.name.kind == Kind::Open && !may_grow && (is_own || spare.last_ts == Timestamp::default()),
         }
@@ -257,14 +257,14 @@ impl Evidence<'_> {
     /// The lowest number at which the feed's open file or an unjudged spare begins, or else `u64::MAX`.
     fn first_busy(self) -> u64 {
         let History { spares, outputs, .. } = self.history;
-        let unjudged = spares.iter().filter(|spare| spare.standing == Standing::Unjudged).map(|spare| spare.name.first);
+        let unjudged = spares.iter().filter(|spare| spare.state == SpareState::Unjudged).map(|spare| spare.name.first);
         let head = outputs[Source::Feed as usize].file.as_ref().map(|head| head.writer.name.first);
         unjudged.chain(head).min().unwrap_or(u64::MAX)
     }
 
     /// Whether a spare may be deleted, but only in its turn, because it is not surplus.
     fn goes_in_turn(self, spare: &Spare) -> bool {
-        let is_stuck = matches!(spare.standing, Standing::Unreadable | Standing::Unsaved | Standing::Unproven);
+        let is_stuck = matches!(spare.state, SpareState::Unreadable | SpareState::Unsaved | SpareState::Unproven);
         (is_stuck || spare.is_dispensable()) && !spare.has_failed(Failed::Removal) && self.why_surplus(spare).is_none()
     }
 }

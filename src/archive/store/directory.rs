@@ -1,6 +1,6 @@
 //! Notices the files that others have added, changed or deleted.
 //!
-//! **Terms.** A *spare* is a file that is not in use, and its *standing* says why. A *marker* is an empty `.unproven`
+//! **Terms.** A *spare* is a file that is not in use, and its *state* says why. A *marker* is an empty `.unproven`
 //! file, which says that a copied file is not yet shown to be of this history. `doubts` has the files that need such
 //! proof, by the names of their markers.
 
@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use ordain_types::Span;
 
-use super::spares::{Failed, Marker, Spare, Standing};
+use super::spares::{Failed, Marker, Spare, SpareState};
 use super::state::{Store, Trouble};
 use crate::files::Files;
 use crate::name::{Kind, Name};
@@ -45,7 +45,7 @@ impl<F: Files> Store<F> {
             }
             // An error shows again when the file is read.
             let size = self.files.size(name).unwrap_or(0);
-            self.history.spares.put(Spare { changed_at, ..Spare::new(*name, size, Standing::Unjudged) });
+            self.history.spares.put(Spare { changed_at, ..Spare::new(*name, size, SpareState::Unjudged) });
         }
         self.history.is_listed = true;
         self.measure_disk()?;
@@ -59,11 +59,11 @@ impl<F: Files> Store<F> {
         let mut lost = Numbers::default();
         for name in names {
             if self.history.in_use.iter().any(|file| file.name == *name) {
-                self.withdraw(*name, Standing::Unreadable);
+                self.withdraw(*name, SpareState::Unreadable);
             }
             // A file in use is an unreadable spare by now: it was withdrawn above, or when a reader missed it.
             let spare = self.history.spares.remove(name);
-            if let Some(spare) = spare.filter(|spare| spare.standing == Standing::Unreadable) {
+            if let Some(spare) = spare.filter(|spare| spare.state == SpareState::Unreadable) {
                 lost.insert(name.first..=spare.last.min(self.view.last.get()));
                 self.counters.unasked_deletions += 1;
             }
@@ -83,20 +83,20 @@ impl<F: Files> Store<F> {
         let resized = closed.filter(|file| self.files.size(&file.name).is_ok_and(|size| size != file.size));
         let names: Vec<Name> = resized.map(|file| file.name).collect();
         for name in names {
-            self.withdraw(name, Standing::Damaged);
+            self.withdraw(name, SpareState::Damaged);
         }
     }
 
     /// Has the unreadable files judged again whose pause is over, beginning with the one that is most overdue.
     fn retry_unreadable(&mut self) {
         let retry_at = |spare: &Spare| spare.failure.map(|failure| failure.retry_at).unwrap_or_default();
-        let is_due = |spare: &Spare| spare.standing == Standing::Unreadable && retry_at(spare) <= self.view.now;
+        let is_due = |spare: &Spare| spare.state == SpareState::Unreadable && retry_at(spare) <= self.view.now;
         let mut due = self.history.spares.matching(is_due);
         due.sort_by_key(retry_at);
         let mut bytes = 0_u64;
         for spare in due {
             if bytes < REREAD_BYTES {
-                self.history.spares.put(Spare { standing: Standing::Unjudged, ..spare });
+                self.history.spares.put(Spare { state: SpareState::Unjudged, ..spare });
             }
             // Only these files are read in full because of their failure, so only they count against the limit.
             if spare.has_failed(Failed::Medium) {
@@ -112,18 +112,20 @@ impl<F: Files> Store<F> {
         let size = self.files.size(&spare.name).unwrap_or(spare.size);
         let has_stalled = spare.changed_at.is_none_or(|at| now.since(at) >= COPY_STALL_MAX);
         // The size of a file that could not be read may have been unknown.
-        let has_grown = size > spare.size && (spare.size > 0 || spare.standing != Standing::Unreadable);
-        let changed = match spare.standing {
+        let has_grown = size > spare.size && (spare.size > 0 || spare.state != SpareState::Unreadable);
+        let changed = match spare.state {
             // These wait for the disk to take writes.
-            Standing::Damaged | Standing::Lost(_) | Standing::Unsaved | Standing::Scrap => Spare { size, ..spare },
+            SpareState::Damaged | SpareState::Lost(_) | SpareState::Unsaved | SpareState::Scrap => {
+                Spare { size, ..spare }
+            }
             // A copy goes on even if its file was renamed meanwhile.
             _ if size != spare.size => {
                 let changed_at = if has_grown { Some(now) } else { spare.changed_at };
-                Spare { changed_at, ..Spare::new(spare.name, size, Standing::Unjudged) }
+                Spare { changed_at, ..Spare::new(spare.name, size, SpareState::Unjudged) }
             }
-            Standing::Arriving if has_stalled => Spare { standing: Standing::Unjudged, changed_at: None, ..spare },
+            SpareState::Arriving if has_stalled => Spare { state: SpareState::Unjudged, changed_at: None, ..spare },
             // Some tools give a file its full size first, and fill it then.
-            Standing::Arriving => Spare { standing: Standing::Unjudged, ..spare },
+            SpareState::Arriving => Spare { state: SpareState::Unjudged, ..spare },
             _ => spare,
         };
         self.history.spares.put(changed);

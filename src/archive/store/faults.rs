@@ -2,7 +2,7 @@
 //!
 //! **Invariant**: trouble with one file hides no other, and a failed write hides nothing that was written before it.
 //!
-//! **Terms.** A *spare* is a file that is not in use. Its *standing* says why. To *withdraw* a file makes it a spare.
+//! **Terms.** A *spare* is a file that is not in use. Its *state* says why. To *withdraw* a file makes it a spare.
 //! The *head* is the open file for the ledger's transactions.
 
 use std::io;
@@ -11,7 +11,7 @@ use std::ops::RangeInclusive;
 use ordain_types::{LocalTime, Span};
 
 use super::in_use::Index;
-use super::spares::{Failed, Failure, Spare, Standing};
+use super::spares::{Failed, Failure, Spare, SpareState};
 use super::state::{Source, Store, Trouble, Writing};
 use crate::chain::{Fork, Origin, Piece};
 use crate::files::Files;
@@ -40,7 +40,7 @@ impl<F: Files> Store<F> {
             self.history.peers.postpone(&fetch.question);
         }
         match trouble {
-            Trouble::Damaged(name) => self.withdraw(name, Standing::Damaged),
+            Trouble::Damaged(name) => self.withdraw(name, SpareState::Damaged),
             Trouble::Unreadable(name, cause) => self.put_off(name, Failed::of_read(&cause), &cause),
             Trouble::Disk(cause) => self.stop_writing(&cause),
         }
@@ -50,7 +50,7 @@ impl<F: Files> Store<F> {
     /// Leaves a file to a later attempt, and concludes nothing about it (R-REREAD).
     pub(super) fn put_off(&mut self, name: Name, what: Failed, cause: &io::Error) {
         let now = self.view.now;
-        self.withdraw(name, Standing::Unreadable);
+        self.withdraw(name, SpareState::Unreadable);
         let spare = self.history.spares.get(&name).expect("it was just withdrawn");
         self.history.spares.put(Spare { failure: Some(Failure::after(spare.failure, what, now)), ..spare });
 
@@ -96,7 +96,7 @@ impl<F: Files> Store<F> {
         let has_vanished = cause.kind() == io::ErrorKind::NotFound && self.history.is_listed;
         let head = self.history.in_use.iter().find(|file| matches!(file.index, Index::Head)).map(|file| file.name);
         if let Some(name) = head {
-            self.withdraw(name, if has_vanished { Standing::Unreadable } else { Standing::Unjudged });
+            self.withdraw(name, if has_vanished { SpareState::Unreadable } else { SpareState::Unjudged });
         }
         self.discard_file(Source::Feed);
         // The failed call may have created or renamed a file all the same.
@@ -139,24 +139,24 @@ impl<F: Files> Store<F> {
         self.history.unsynced.clear();
 
         // Readers may have borrowed these spares in place. Only what no file in use has is saved, so that ends here.
-        for spare in self.history.spares.matching(|spare| spare.standing == Standing::Unsaved) {
+        for spare in self.history.spares.matching(|spare| spare.state == SpareState::Unsaved) {
             self.history.in_use.remove(&spare.name);
         }
-        self.history.spares.judge_again(|standing| standing == Standing::Unsaved);
+        self.history.spares.judge_again(|state| state == SpareState::Unsaved);
         self.history.writing = Writing::Working;
         Ok(())
     }
 
     /// Makes a spare of a file, which may be in use, and looks for its transactions in all other places.
-    pub(super) fn withdraw(&mut self, name: Name, standing: Standing) {
+    pub(super) fn withdraw(&mut self, name: Name, state: SpareState) {
         if self.head().is_some_and(|head| head.writer.name == name) {
             self.output(Source::Feed).file = None;
         }
         let withdrawn = self.history.in_use.remove(&name);
-        let mut spare = Spare::new(name, 0, standing);
+        let mut spare = Spare::new(name, 0, state);
         if let Some(known) = self.history.spares.get(&name) {
             // What was read of it may be wrong now.
-            spare = Spare { standing, last_ts: name.ts, ..known };
+            spare = Spare { state, last_ts: name.ts, ..known };
         } else if let Some(file) = &withdrawn {
             spare.size = file.size;
             spare.last = file.extent.last;
@@ -165,7 +165,7 @@ impl<F: Files> Store<F> {
         self.history.spares.put(spare);
         // Spares that this file made useless may be needed now, and the ledger may still have its transactions.
         if withdrawn.is_some() {
-            self.history.spares.judge_again(|standing| matches!(standing, Standing::Redundant | Standing::Rival(_)));
+            self.history.spares.judge_again(|state| matches!(state, SpareState::Redundant | SpareState::Rival(_)));
             // Both caches may rest on the withdrawn file.
             self.history.hints.clear();
             self.history.sequences.clear();
@@ -177,7 +177,7 @@ impl<F: Files> Store<F> {
     pub(super) fn withdraw_lost(&mut self, numbers: &RangeInclusive<u64>, fork: Fork) {
         while self.history.in_use.has_any(numbers) {
             let name = self.history.in_use[self.history.in_use.seek(*numbers.start())].name;
-            self.withdraw(name, Standing::Lost(fork));
+            self.withdraw(name, SpareState::Lost(fork));
         }
     }
 
@@ -189,11 +189,11 @@ impl<F: Files> Store<F> {
         let are_files_confirmed = self.history.feed.through > 0 && self.history.unconfirmed.is_none();
         let mut forks = Vec::new();
         for spare in self.history.spares.matching(|spare| !spare.is_dispensable()) {
-            match spare.standing {
-                Standing::Damaged => self.rename_damaged(spare)?,
+            match spare.state {
+                SpareState::Damaged => self.rename_damaged(spare)?,
                 // Until the ledger has confirmed the files in use, they may be the ones that are of the lost branch.
-                Standing::Rival(_) if !are_files_confirmed => {}
-                Standing::Lost(fork) | Standing::Rival(fork) => {
+                SpareState::Rival(_) if !are_files_confirmed => {}
+                SpareState::Lost(fork) | SpareState::Rival(fork) => {
                     self.rename_lost(spare, fork)?;
                     forks.push(fork);
                 }
@@ -238,7 +238,7 @@ impl<F: Files> Store<F> {
         let name = Name { kind, ..spare.name };
         self.files.rename(&spare.name, &name)?;
         self.history.spares.remove(&spare.name);
-        self.history.spares.put(Spare { name, standing: Standing::Unjudged, ..spare });
+        self.history.spares.put(Spare { name, state: SpareState::Unjudged, ..spare });
         Ok(name)
     }
 }

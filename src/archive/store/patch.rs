@@ -14,7 +14,7 @@ use std::slice;
 use ordain_types::{Span, mutate};
 
 use super::peers::Question;
-use super::spares::Standing;
+use super::spares::SpareState;
 use super::state::{Fetch, Purpose, Source, Store, Trouble, Unconfirmed, Writing};
 use super::write::Written;
 use crate::batch::{Batch, Record};
@@ -81,7 +81,7 @@ impl<F: Files> Store<F> {
             }
         }
         // The spares may have what seems to be missing.
-        if self.history.spares.count(Standing::Unjudged) == 0 {
+        if self.history.spares.count(SpareState::Unjudged) == 0 {
             self.begin_fetch();
         }
         Ok(())

@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::slice;
 
-use super::spares::{Marker, Spare, Standing};
+use super::spares::{Marker, Spare, SpareState};
 use super::state::{Source, Store, Trouble};
 use crate::chain::{Chain, Fit, Origin, Piece};
 use crate::files::{Fault, Files};
@@ -45,7 +45,8 @@ impl Evidence {
 }
 
 impl<F: Files> Store<F> {
-    /// Returns the pieces that need no proof, have one, or are contradicted. The others become [`Standing::Unproven`].
+    /// Returns the pieces that need no proof, have one, or are contradicted. The others become
+    /// [`SpareState::Unproven`].
     pub(super) fn hold_back_unproven(&mut self, mut pieces: Vec<Piece>) -> Result<Vec<Piece>, Trouble> {
         if self.history.doubts.is_empty() {
             return Ok(pieces);
@@ -66,7 +67,7 @@ impl<F: Files> Store<F> {
                 evidence.chain.add(piece.clone());
                 decided.push(piece);
             } else if let Some(spare) = self.history.spares.remove(&piece.name) {
-                self.history.spares.put(Spare { standing: Standing::Unproven, ..spare });
+                self.history.spares.put(Spare { state: SpareState::Unproven, ..spare });
             }
         }
         Ok(decided)
@@ -96,8 +97,8 @@ impl<F: Files> Store<F> {
         }
         let vouched = file.first - 1..=file.last;
         let spares = &mut self.history.spares;
-        if spares.iter().any(|spare| spare.standing == Standing::Unproven && vouched.contains(&spare.last)) {
-            spares.judge_again(|standing| standing == Standing::Unproven);
+        if spares.iter().any(|spare| spare.state == SpareState::Unproven && vouched.contains(&spare.last)) {
+            spares.judge_again(|state| state == SpareState::Unproven);
         }
     }
 
@@ -108,7 +109,7 @@ impl<F: Files> Store<F> {
         doubts.retain(|name, marker| *marker == Marker::Unwritten || listed.contains(name));
         // A written marker is gone, which is how an operator vouches for its file.
         if doubts.len() < before {
-            self.history.spares.judge_again(|standing| standing == Standing::Unproven);
+            self.history.spares.judge_again(|state| state == SpareState::Unproven);
         }
         doubts.extend(listed.iter().map(|name| (*name, Marker::Written)));
     }
@@ -124,7 +125,7 @@ impl<F: Files> Store<F> {
         for spare in self.history.spares.matching(|spare| !spare.is_dispensable()) {
             let name = spare.name.marker();
             let marker = obsolete.remove(&name);
-            if marker == Some(Marker::Unwritten) && spare.standing == Standing::Unproven {
+            if marker == Some(Marker::Unwritten) && spare.state == SpareState::Unproven {
                 self.files.create(&name)?;
                 self.files.sync(&name)?;
                 // A rename closes the file, which frees its buffer.

@@ -9,7 +9,7 @@ use ordain_wire::archive::{ArchiveNeed, Health, Keeping};
 
 use super::faults::NOTE_EVERY;
 use super::in_use::{FileInUse, Index};
-use super::spares::Standing;
+use super::spares::SpareState;
 use super::state::{Store, Trouble, Writing};
 use crate::files::Files;
 use crate::holdings::{Presence, Survey};
@@ -66,7 +66,7 @@ impl<F: Files> Store<F> {
             missing: span - held.count(),
             hole,
             lost: history.lost.count(),
-            unreadable_files: history.spares.count(Standing::Unreadable) as u64,
+            unreadable_files: history.spares.count(SpareState::Unreadable) as u64,
             bytes: self.bytes(),
             needed_bytes: needed_files.map(|file| file.size).sum(),
             limit_bytes: self.limit_bytes,
@@ -248,7 +248,7 @@ impl<F: Files> Store<F> {
     /// Whether more will be known of these numbers without anybody's help.
     fn expects(&self, numbers: &Numbers) -> bool {
         let history = &self.history;
-        let is_loading = history.feed.through == 0 || history.spares.count(Standing::Unjudged) > 0;
+        let is_loading = history.feed.through == 0 || history.spares.count(SpareState::Unjudged) > 0;
         history.writing == Writing::Working && (is_loading || history.peers.may_yield(numbers))
     }
 

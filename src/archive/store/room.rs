@@ -10,7 +10,7 @@ use ordain_types::Span;
 
 use super::deletion::{self, Goal, Shortage};
 use super::faults::NOTE_EVERY;
-use super::spares::{Failed, Spare, Standing};
+use super::spares::{Failed, Spare, SpareState};
 use super::state::{Source, Store, Trouble};
 use crate::files::{Deletion, Files, Reason};
 use crate::holdings::Extent;
@@ -185,7 +185,7 @@ impl<F: Files> Store<F> {
     /// Gives up a marker, or a file that this process has written and never used. After an error, it is tried again later.
     pub(super) fn scrap(&mut self, name: Name) -> Result<(), Trouble> {
         let size = self.files.size(&name).unwrap_or(0);
-        self.history.spares.put(Spare::new(name, size, Standing::Scrap));
+        self.history.spares.put(Spare::new(name, size, SpareState::Scrap));
         self.delete(Goal::Tidy)?;
         Ok(())
     }
@@ -197,7 +197,7 @@ impl<F: Files> Store<F> {
             let name = deletion.name();
             // Putting a deletion off marks the file as unreadable, to be judged again later. Scrap, which the archive
             // has itself written and given up, must stay scrap. So its error counts as one of the disk.
-            let may_put_off = self.history.spares.get(&name).is_some_and(|spare| spare.standing != Standing::Scrap);
+            let may_put_off = self.history.spares.get(&name).is_some_and(|spare| spare.state != SpareState::Scrap);
             match self.files.remove(deletion) {
                 // Only this entry is at fault, so the archive goes on.
                 Err(cause)

@@ -15,7 +15,7 @@ use crate::numbers::Numbers;
 const READ_PAUSE_MAX: Span = Span::secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
+pub(super) enum SpareState {
     /// It is yet to be compared with the history.
     Unjudged,
     /// It has appeared lately, and has no proper end. Somebody is probably still copying it.
@@ -77,7 +77,7 @@ impl Failure {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Spare {
     pub(super) name: Name,
-    pub(super) standing: Standing,
+    pub(super) state: SpareState,
     pub(super) size: u64,
     /// It has no number of this history after this one.
     pub(super) last: u64,
@@ -90,11 +90,11 @@ pub(super) struct Spare {
 
 impl Spare {
     /// A size of 0 may also be one that is not known.
-    pub(super) fn new(name: Name, size: u64, standing: Standing) -> Self {
+    pub(super) fn new(name: Name, size: u64, state: SpareState) -> Self {
         // The name of an open file has no end, but its size bounds its numbers.
         let count_max = size / (CHECK_LEN + TRANSACTION_HEAD_LEN) as u64;
         let last = if name.has_index() || size == 0 { name.most() } else { name.first.saturating_add(count_max) };
-        Self { name, standing, size, last, last_ts: name.ts, changed_at: None, failure: None }
+        Self { name, state, size, last, last_ts: name.ts, changed_at: None, failure: None }
     }
 
     pub(super) fn has_failed(&self, what: Failed) -> bool {
@@ -103,7 +103,7 @@ impl Spare {
 
     /// Whether it has nothing more to give to this history.
     pub(super) const fn is_dispensable(&self) -> bool {
-        matches!(self.standing, Standing::Redundant | Standing::Foreign | Standing::Scrap)
+        matches!(self.state, SpareState::Redundant | SpareState::Foreign | SpareState::Scrap)
     }
 }
 
@@ -134,8 +134,8 @@ impl Spares {
         self.0.get(name).copied()
     }
 
-    pub(super) fn count(&self, standing: Standing) -> usize {
-        self.iter().filter(|spare| spare.standing == standing).count()
+    pub(super) fn count(&self, state: SpareState) -> usize {
+        self.iter().filter(|spare| spare.state == state).count()
     }
 
     /// Adds a spare, or replaces the one with its name.
@@ -147,9 +147,9 @@ impl Spares {
         self.0.remove(name)
     }
 
-    pub(super) fn judge_again(&mut self, is_due: impl Fn(Standing) -> bool) {
-        for spare in self.0.values_mut().filter(|spare| is_due(spare.standing)) {
-            spare.standing = Standing::Unjudged;
+    pub(super) fn judge_again(&mut self, is_due: impl Fn(SpareState) -> bool) {
+        for spare in self.0.values_mut().filter(|spare| is_due(spare.state)) {
+            spare.state = SpareState::Unjudged;
         }
     }
 
@@ -167,15 +167,15 @@ impl Spares {
 
     /// The numbers of this history that spares may still yield.
     pub(super) fn undecided(&self) -> Numbers {
-        let range_of = |spare: Spare| match spare.standing {
-            Standing::Rival(_) | Standing::Redundant | Standing::Foreign | Standing::Scrap => None,
-            Standing::Lost(fork) => Some(spare.name.first..=spare.last.min(fork.shared)),
-            Standing::Unproven
-            | Standing::Unjudged
-            | Standing::Arriving
-            | Standing::Unreadable
-            | Standing::Damaged
-            | Standing::Unsaved => Some(spare.name.first..=spare.last),
+        let range_of = |spare: Spare| match spare.state {
+            SpareState::Rival(_) | SpareState::Redundant | SpareState::Foreign | SpareState::Scrap => None,
+            SpareState::Lost(fork) => Some(spare.name.first..=spare.last.min(fork.shared)),
+            SpareState::Unproven
+            | SpareState::Unjudged
+            | SpareState::Arriving
+            | SpareState::Unreadable
+            | SpareState::Damaged
+            | SpareState::Unsaved => Some(spare.name.first..=spare.last),
         };
         self.iter().filter_map(range_of).collect()
     }

@@ -8,7 +8,7 @@
 use ordain_types::{Timestamp, mutate};
 
 use super::in_use::{FileInUse, Index};
-use super::spares::{Spare, Standing};
+use super::spares::{Spare, SpareState};
 use super::state::{OpenFile, Source, Store, Trouble};
 use crate::batch::{Batch, Record};
 use crate::chain::{Fit, Mark, Origin};
@@ -215,7 +215,7 @@ impl<F: Files> Store<F> {
     /// judged now, or if another source has brought some of its numbers meanwhile.
     fn admit_closed(&mut self, source: Source, name: Name, size: u64, file: FileInUse) -> Result<(), Trouble> {
         // List the file as a spare (known, but not in use) first, so that it stays one if `judge_fetched` fails.
-        self.history.spares.put(Spare::new(name, size, Standing::Unjudged));
+        self.history.spares.put(Spare::new(name, size, SpareState::Unjudged));
         if source == Source::Peer {
             let fit = match self.judge_fetched(name) {
                 Err(Trouble::Unreadable(failed, cause)) if failed == name => {

@@ -1,6 +1,6 @@
 //! `ordain journal check` and `ordain journal export` for archives. Both read every byte, and judge alike.
 
-use ordain_archive::offline::{Branch, Standing, numbers_in};
+use ordain_archive::offline::{Branch, BranchStatus, numbers_in};
 use ordain_hist::time::rfc3339;
 use ordain_recovery::archives::Archives;
 use ordain_recovery::backup::inspect::{Flaw, survey, walk};
@@ -62,16 +62,16 @@ pub(crate) fn check(mut archives: Archives, json: bool) -> Result<Status, Error>
 fn branch_as_json(branch: &Branch) -> serde_json::Value {
     let ranges: Vec<[u64; 2]> =
         numbers_in(&branch.pieces).ranges().map(|range| [*range.start(), *range.end()]).collect();
-    json!({"instance": branch.instance.to_string(), "rolled_back": branch.standing != Standing::Newest, "ranges": ranges})
+    json!({"instance": branch.instance.to_string(), "rolled_back": branch.status != BranchStatus::Newest, "ranges": ranges})
 }
 
 fn print_branch(branch: &Branch) -> Result<(), Error> {
-    let rolled_back = if branch.standing == Standing::Newest { "" } else { ", rolled back" };
+    let rolled_back = if branch.status == BranchStatus::Newest { "" } else { ", rolled back" };
     let numbers = numbers_in(&branch.pieces);
     let start = rfc3339(branch.pieces.iter().map(|piece| piece.first.ts).min().unwrap_or_default());
     let end = rfc3339(branch.end());
     out::line(format_args!("instance  {}{rolled_back}: numbers {numbers}; {start} to {end}", branch.instance))?;
-    if matches!(branch.standing, Standing::Forked(_)) {
+    if matches!(branch.status, BranchStatus::Forked(_)) {
         for piece in &branch.pieces {
             out::line(format_args!("FORKED    {}", piece.name))?;
         }
@@ -89,7 +89,7 @@ pub(crate) fn export(mut archives: Archives, json: bool) -> Result<Status, Error
     }
     for branch in &branches {
         if branches.len() > 1 {
-            let which = if branch.standing == Standing::Newest { "" } else { ", as it was before a rollback," };
+            let which = if branch.status == BranchStatus::Newest { "" } else { ", as it was before a rollback," };
             out::note(format_args!("ordain: instance {}{which} follows", branch.instance));
         }
         let mut text = Vec::new();

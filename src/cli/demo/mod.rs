@@ -113,13 +113,13 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     };
     let traces = [Trace::open(&trace_path)?];
     let checked = check(&traces, Options { from: Some(OrderNo::new(1)), ..Options::default() })?;
-    let verdict = Verdict::of(&checked, exited_cleanly);
-    let verified = verdict == Verdict::Verified;
+    let outcome = RunOutcome::of(&checked, exited_cleanly);
+    let verified = outcome == RunOutcome::Verified;
     if args.json {
         let json = Json { report: &report, verified, crash: cost, interrupted };
         out::line(serde_json::to_string(&json).unwrap_or_default())?;
     } else {
-        print_results(&report, cost.as_ref(), &checked, verdict)?;
+        print_results(&report, cost.as_ref(), &checked, outcome)?;
     }
     for warning in show::warnings(&report) {
         out::note(format_args!("ordain: {warning}"));
@@ -150,7 +150,7 @@ fn announce(args: &Args) {
 
 /// What a run has shown about the order.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Verdict {
+enum RunOutcome {
     Verified,
     /// The check has failed, or no request was ordered.
     Unverified,
@@ -158,7 +158,7 @@ enum Verdict {
     ServerFailed,
 }
 
-impl Verdict {
+impl RunOutcome {
     fn of(checked: &Checked, exited_cleanly: bool) -> Self {
         if !exited_cleanly {
             Self::ServerFailed
@@ -171,19 +171,19 @@ impl Verdict {
 }
 
 /// Prints the results for people.
-fn print_results(report: &Report, cost: Option<&Cost>, checked: &Checked, verdict: Verdict) -> Result<(), Error> {
+fn print_results(report: &Report, cost: Option<&Cost>, checked: &Checked, outcome: RunOutcome) -> Result<(), Error> {
     // A newcomer would read the unit `us` as a word.
     out::text(show::table(report).replace(" us ", " µs ").replace(" us\n", " µs\n"))?;
     if let Some(cost) = cost {
         out::text(cost.text())?;
     }
-    match verdict {
-        Verdict::Verified => out::text(proof(checked, report))?,
-        Verdict::Unverified => {
+    match outcome {
+        RunOutcome::Verified => out::text(proof(checked, report))?,
+        RunOutcome::Unverified => {
             out::line("the check of all answers, those of the warm-up included, found:")?;
             out::text(verify::text(checked))?;
         }
-        Verdict::ServerFailed => out::line("order not verified: a server did not exit cleanly")?,
+        RunOutcome::ServerFailed => out::line("order not verified: a server did not exit cleanly")?,
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use ordain_hist::about::{self, About, Difference};
-use ordain_hist::compare::{self, LeftOut, Measure, RUNS_MIN, Verdict};
+use ordain_hist::compare::{self, Conclusion, LeftOut, Measure, RUNS_MIN};
 use ordain_hist::losses::Losses;
 use ordain_hist::percentiles::{LOST_NOTE, Percentile, requests_needed};
 use ordain_hist::series::Log;
@@ -220,7 +220,7 @@ struct Comparison {
     left_out: Vec<LeftOut>,
     loads: Loads,
     /// On the latencies.
-    verdict: Verdict,
+    verdict: Conclusion,
 }
 
 #[derive(Serialize)]
@@ -284,7 +284,7 @@ impl Comparison {
     }
 
     fn passes(&self) -> bool {
-        let is_slower = matches!(self.verdict, Verdict::Slower { .. });
+        let is_slower = matches!(self.verdict, Conclusion::Slower { .. });
         !self.may_have_later_losses() && !is_slower && self.loads.obstacle().is_none()
     }
 
@@ -338,13 +338,13 @@ impl Comparison {
     fn json_verdict(&self) -> (&'static str, Option<f64>) {
         match self.verdict {
             _ if self.loads.obstacle().is_some() => ("cannot_tell", None),
-            Verdict::Slower { chance, .. } => ("slower", Some(chance)),
+            Conclusion::Slower { chance, .. } => ("slower", Some(chance)),
             // A lost request is slower than any answer, and programs know only these four words.
             _ if self.after.lost_share() > self.before.lost_share() => ("slower", None),
             _ if self.may_have_later_losses() => ("cannot_tell", None),
-            Verdict::Faster { chance, .. } => ("faster", Some(chance)),
-            Verdict::Same => ("same", None),
-            Verdict::CannotTell => ("cannot_tell", None),
+            Conclusion::Faster { chance, .. } => ("faster", Some(chance)),
+            Conclusion::Same => ("same", None),
+            Conclusion::CannotTell => ("cannot_tell", None),
         }
     }
 
@@ -423,11 +423,13 @@ impl Comparison {
             format!("{word}: {}{by} ({odds})", name(measure.tag.as_deref(), measure.point))
         };
         match self.verdict {
-            Verdict::Slower { measure, chance } => difference("slower", &self.measures[measure], chance),
-            Verdict::Faster { measure, chance } => difference("faster", &self.measures[measure], chance),
-            Verdict::Same if self.after.losses.is_complete => "no difference beyond the noise between runs".to_owned(),
-            Verdict::Same => "no difference beyond the noise between runs, among the answered requests".to_owned(),
-            Verdict::CannotTell => format!(
+            Conclusion::Slower { measure, chance } => difference("slower", &self.measures[measure], chance),
+            Conclusion::Faster { measure, chance } => difference("faster", &self.measures[measure], chance),
+            Conclusion::Same if self.after.losses.is_complete => {
+                "no difference beyond the noise between runs".to_owned()
+            }
+            Conclusion::Same => "no difference beyond the noise between runs, among the answered requests".to_owned(),
+            Conclusion::CannotTell => format!(
                 "cannot tell: {} and {} runs do not show how much runs differ by themselves; give at least {RUNS_MIN} a \
                  side, with --before and --after",
                 self.before.runs, self.after.runs

@@ -108,7 +108,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
         check_is_free(args, out)?;
     }
     // A ledger loads much faster into huge pages, and clients wait.
-    huge_pages::gather();
+    huge_pages::use_one_heap();
     let site = site::of(args.server.load()?)?;
     let restore = args.restore_at(&site);
     match restore.plan()? {

@@ -178,9 +178,9 @@ fn serve(args: &Args, signals: &Arc<AtomicUsize>, is_stopped: &dyn Fn() -> bool)
     }
     // The laptop profile has no memory to spare.
     if config.settings().ledger.profile == Profile::Laptop {
-        huge_pages::scatter();
+        huge_pages::use_separate_mappings();
     } else {
-        huge_pages::gather();
+        huge_pages::use_one_heap();
     }
     let log = log().map_err(|cause| StartError::System { what: "the log's thread", cause })?;
     let mut server = match start(args, &config, is_stopped) {

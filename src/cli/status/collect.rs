@@ -22,7 +22,7 @@ use super::condition::is_live;
 use super::report::Report;
 use super::report::parts::Moment;
 use super::verdict::absence::{hearer, mark_departed};
-use super::verdict::{Verdict, refused_sends};
+use super::verdict::{ClusterHealth, refused_sends};
 use super::{keys, other_instances, remote};
 use crate::error::{Error, Status};
 use crate::flags::config::load;
@@ -171,7 +171,7 @@ impl Source {
     /// An error if no server answers and none has run on this host.
     pub(crate) fn nobody(&self, seen: &ServerReports) -> Option<Error> {
         if matches!(self, Self::Addresses(_)) && seen.servers.iter().all(|server| server.running.is_none()) {
-            return Some(Error::unreachable(Verdict::of(&seen.servers).line));
+            return Some(Error::unreachable(ClusterHealth::of(&seen.servers).line));
         }
         let Self::Cluster(config, _) = self else { return None };
         let may_run = |server: &Report| {

@@ -19,7 +19,7 @@ use serde_json::json;
 
 use self::collect::{Files, ServerReports, Source};
 use self::report::Report;
-use self::verdict::{ServiceTrouble, Verdict};
+use self::verdict::{ClusterHealth, ServiceTrouble};
 use crate::error::{Error, Status};
 use crate::out;
 
@@ -246,7 +246,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if let Some(error) = last {
         return Err(error);
     }
-    let is_denied = seen.is_cluster && Verdict::of(&seen.servers).status == Status::Permission;
+    let is_denied = seen.is_cluster && ClusterHealth::of(&seen.servers).status == Status::Permission;
     Ok(if is_denied { Status::Permission.into() } else { ExitCode::SUCCESS })
 }
 
@@ -277,7 +277,7 @@ fn object(report: &Report) -> Result<(), Error> {
 fn check(source: &Source, service_trouble: ServiceTrouble, json: bool) -> Result<ExitCode, Error> {
     let until = clock::monotonic().plus(CHECK_TIMEOUT);
     let verdict = loop {
-        let verdict = Verdict::judge(&source.collect().servers, service_trouble);
+        let verdict = ClusterHealth::judge(&source.collect().servers, service_trouble);
         if verdict.status == Status::Done || clock::monotonic() >= until {
             break verdict;
         }

@@ -66,7 +66,7 @@ fn blank_report(server: &Report, id: ServerId, named: Instance, servers: usize) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::status::verdict::Verdict;
+    use crate::status::verdict::ClusterHealth;
 
     /// Which servers are foreign, of live ones in these states and instances; 0 is none, and `None` a silent server.
     fn foreign(all: [Option<(&'static str, u64)>; 3], known: Option<u64>) -> (Vec<u64>, String) {
@@ -79,7 +79,7 @@ mod tests {
         let mut servers: Vec<Report> = (1..).zip(all).map(report).collect();
         mark(&mut servers, known.map(Instance::new));
         let ids = servers.iter().filter(|server| server.stranger.is_some()).filter_map(|server| server.id);
-        (ids.collect(), Verdict::of(&servers).line)
+        (ids.collect(), ClusterHealth::of(&servers).line)
     }
 
     #[test]

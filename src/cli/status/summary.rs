@@ -6,7 +6,7 @@ use std::fmt::Display;
 use super::condition::{is_heir, is_live};
 use super::report::Report;
 use super::units::or_dash;
-use super::verdict::Verdict;
+use super::verdict::ClusterHealth;
 use super::verdict::absence::Absence;
 
 /// The headings of the columns of [`row`].
@@ -17,7 +17,7 @@ pub(crate) const WIDTHS: [usize; 9] = [6, 9, 6, 11, 9, 9, 7, 8, 7];
 
 /// Formats the cluster overview.
 pub(super) fn cluster(servers: &[Report]) -> String {
-    let mut page = format!("{}\n{}\n", Verdict::of(servers).line, aligned(&HEADINGS));
+    let mut page = format!("{}\n{}\n", ClusterHealth::of(servers).line, aligned(&HEADINGS));
     for server in servers {
         page.push_str(&aligned(&row(server)));
         page.push('\n');

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, TryRecvError};
 use std::time::Duration;
 
-use ordain_engine::affinity::give_way;
+use ordain_engine::affinity::lower_priority;
 use ordain_os::clock;
 use ordain_os::poll::{has_gone, readable};
 use ordain_types::{LocalTime, Span};
@@ -95,7 +95,7 @@ fn start_polling(mut source: Source, every: Span, pages: u64) -> Result<Receiver
     let (sender, updates) = mpsc::sync_channel(1);
     let polling = move || {
         // Yield the processor to servers on this host.
-        give_way();
+        lower_priority();
         let mut due = clock::monotonic();
         let mut names = source.connector().map(|connector| connector.names()).unwrap_or_default();
         for page in 0..pages {

@@ -16,7 +16,7 @@ use crate::error::Status;
 use crate::status::collect::ServerReports;
 use crate::status::condition::is_live;
 use crate::status::summary::{HEADINGS, WIDTHS, row};
-use crate::status::verdict::Verdict;
+use crate::status::verdict::ClusterHealth;
 
 const HEADING: Style = Style::new().add_modifier(Modifier::BOLD);
 const CHOSEN: Style = Style::new().add_modifier(Modifier::REVERSED);
@@ -124,7 +124,7 @@ impl Screen {
         let mut text = format!("{name}{} servers", self.seen.servers.len());
         let mut style = Style::new();
         if self.seen.is_cluster {
-            let Verdict { status, line } = Verdict::of(&self.seen.servers);
+            let ClusterHealth { status, line } = ClusterHealth::of(&self.seen.servers);
             let (color, word, sign) = match status {
                 Status::Done => (Color::Green, "ok", "+"),
                 Status::No => (Color::Yellow, "warn", "!"),

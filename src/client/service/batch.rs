@@ -204,7 +204,7 @@ impl OpenBatch {
 
     /// Lets the next commit store that it depends on `vote`, unless it depends on a later vote already. `together_at`
     /// is the timestamp of the call that the vote decides, if shards commit that call together.
-    pub(super) fn rest_on(&mut self, vote: Bookmark, together_at: Option<Timestamp>) {
+    pub(super) fn depend_on(&mut self, vote: Bookmark, together_at: Option<Timestamp>) {
         let Some(vote_progress) = &mut self.progress.votes else { return };
         let is_later = vote_progress.basis.position().seq < vote.position().seq;
         mutate!(StoreVotePosition => let is_later = false);

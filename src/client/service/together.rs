@@ -92,7 +92,7 @@ impl Together {
 
     /// The server that all these shards prefer. Their votes on a call then share a frame and a sync, and are read where
     /// they are first delivered.
-    pub(super) fn meeting_place(&self, servers: usize) -> Option<ServerId> {
+    pub(super) fn preferred_server(&self, servers: usize) -> Option<ServerId> {
         ServerId::from_index(self.shards.first()?.get() as usize % servers)
     }
 
@@ -109,7 +109,7 @@ pub(super) fn listed(shards: &[NodeId]) -> String {
 }
 
 /// Says how a shard commits a call.
-pub(super) fn manner(shards: &[NodeId]) -> String {
+pub(super) fn describe_commit_mode(shards: &[NodeId]) -> String {
     if shards.is_empty() { "alone".to_owned() } else { format!("together as {}", listed(shards)) }
 }
 
@@ -117,7 +117,7 @@ pub(super) fn manner(shards: &[NodeId]) -> String {
 pub(super) fn mismatch(one: NodeId, its_shards: &[NodeId], other: NodeId, other_shards: &[NodeId]) -> String {
     format!(
         "participant {one} commits this call {}, but participant {other} {}; {ADVICE}",
-        manner(its_shards),
-        manner(other_shards)
+        describe_commit_mode(its_shards),
+        describe_commit_mode(other_shards)
     )
 }

@@ -10,7 +10,7 @@ use ordain_os::net::portable::{self, ClientSocket};
 use ordain_os::{clock, poll};
 use ordain_session::retry_token::RetryToken;
 use ordain_session::sans_io::Machine;
-use ordain_session::sans_io::{Ask, Completion, Config, End, Event, Handle, ServerView, SubmitError, Verdict};
+use ordain_session::sans_io::{Ask, Completion, Config, End, Event, Handle, RefusalDetails, ServerView, SubmitError};
 use ordain_types::{Instance, LocalTime, Refusal, ServerId, Span};
 use ordain_wire::PAYLOAD_MAX;
 
@@ -553,7 +553,7 @@ impl Client {
         let machine = &self.machine;
         match machine.no_session() {
             None => OrderError::Unreachable,
-            Some(Verdict { refusal: Refusal::NotMember | Refusal::NoQuorum, .. }) => {
+            Some(RefusalDetails { refusal: Refusal::NotMember | Refusal::NoQuorum, .. }) => {
                 OrderError::NoSession(self.cluster.heard(machine.open_refusals(), machine.votes(), machine.instance()))
             }
             Some(verdict) => OrderError::from_verdict(verdict, ServerId::default()),

@@ -7,7 +7,7 @@ use std::{fmt, io};
 
 use ordain_os::net::SocketError;
 use ordain_session::instance_quorum::OtherOrder;
-use ordain_session::sans_io::{SubmitError, Verdict};
+use ordain_session::sans_io::{RefusalDetails, SubmitError};
 use ordain_types::{Instance, Refusal, SERVERS_MAX, ServerId, Span};
 use ordain_wire::VERSION;
 use ordain_wire::auth::NameError;
@@ -252,7 +252,7 @@ impl OrderError {
     /// Converts a server's refusal into an error.
     #[doc(hidden)]
     #[must_use]
-    pub fn from_verdict(verdict: Verdict, server: ServerId) -> Self {
+    pub fn from_verdict(verdict: RefusalDetails, server: ServerId) -> Self {
         match verdict.refusal {
             Refusal::Overloaded => Self::Overloaded(verdict.retry_after),
             Refusal::NoQuorum => Self::NoQuorum,
@@ -308,7 +308,7 @@ mod tests {
     fn every_refusal_has_its_own_message() {
         let mut texts: Vec<String> = Vec::new();
         for refusal in Refusal::ALL {
-            let verdict = Verdict { refusal, retry_after: Span::millis(5), detail: 2 };
+            let verdict = RefusalDetails { refusal, retry_after: Span::millis(5), detail: 2 };
             let error = OrderError::from_verdict(verdict, ServerId::default());
             assert_eq!(error.is_undecided(), refusal == Refusal::WindowExceeded, "{error}");
             texts.push(error.to_string());

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::{fmt, io};
 
-use ordain_session::sans_io::{Completion, Loss, SubmitError, Verdict};
+use ordain_session::sans_io::{Completion, Loss, RefusalDetails, SubmitError};
 use ordain_types::{Cause, Cut, DATA_MAX, Instance, NodeId, OrderNo};
 use ordain_wire::client::Fault;
 
@@ -96,7 +96,7 @@ impl SendError {
     }
 
     /// The error for a request that was refused.
-    pub(super) fn of(verdict: Verdict, request: &Completion<'_>) -> Self {
+    pub(super) fn of(verdict: RefusalDetails, request: &Completion<'_>) -> Self {
         let precise = Cause::of(verdict.refusal, verdict.detail).and_then(|cause| match cause {
             Cause::Backlogged(index) => request.participants.iter().nth(index.into()).map(Self::Backlogged),
             Cause::OrderBacklogged => Some(Self::OrderBacklogged),

@@ -6,7 +6,7 @@ use ordain_types::{Reading, Span, mutate};
 
 use super::{Clock, DatedBound, Followers, ROUNDING, Role};
 use crate::correction::Correction;
-use crate::line::{SLEW_MAX_PPB, part};
+use crate::line::{SLEW_MAX_PPB, scale_by_ppb};
 use crate::mutations::OmittedTerm;
 
 impl Clock {
@@ -32,7 +32,7 @@ impl Clock {
     /// The error bound against the previously followed peer. Servers that hear that peer may rely on it for a while.
     fn error_against_previous(&self, now: Reading) -> Span {
         match self.previous_bound {
-            Some(DatedBound { eps, at }) if now.since(at) < self.known_after() => {
+            Some(DatedBound { eps, at }) if now.since(at) < self.report_expiry_at_peers() => {
                 Span::new(eps.get().saturating_add(self.max_deviation(now.since(at))))
             }
             _ => Span::default(),
@@ -42,7 +42,7 @@ impl Clock {
     /// Whether it is certain that no live peer follows another server.
     pub(super) fn is_undisputed(&self, now: Reading) -> bool {
         let Some(Followers { peers, at }) = self.followers else { return false };
-        now.since(at) < self.live_for() && peers.contains_all(self.live_set(now))
+        now.since(at) < self.silence_timeout() && peers.contains_all(self.live_set(now))
     }
 
     /// Bounds on a peer's cluster time at a local reading, according to the line that the peer reported.
@@ -71,7 +71,7 @@ impl Clock {
 
     /// How far a line can deviate within `span`, if it changes from the fastest rate to the slowest.
     pub(super) fn max_deviation(&self, span: Span) -> u64 {
-        part(span.get().min(i64::MAX.unsigned_abs()).cast_signed(), self.bend_ppb()).unsigned_abs()
+        scale_by_ppb(span.get().min(i64::MAX.unsigned_abs()).cast_signed(), self.bend_ppb()).unsigned_abs()
     }
 
     /// Bounds the difference between this server's cluster time and the reference's, when following the server at
@@ -103,7 +103,7 @@ impl Clock {
         let report = |index: usize| self.peers[index].report.map_or(0, |report| report.rate_ppb.abs());
         let theirs = self.others().map(report).max().unwrap_or(0).min(self.rate_max());
         let rates = theirs + self.line.map_or(0, |line| line.rate_ppb().abs());
-        let rates = part(span.get().min(i64::MAX.unsigned_abs()).cast_signed(), rates).unsigned_abs();
+        let rates = scale_by_ppb(span.get().min(i64::MAX.unsigned_abs()).cast_signed(), rates).unsigned_abs();
         self.drift.over(span).unsigned_abs().saturating_mul(2).saturating_add(rates)
     }
 

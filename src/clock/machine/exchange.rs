@@ -9,13 +9,13 @@ use ordain_types::{Incarnation, Reading, ServerId, Span, Timestamp};
 use ordain_wire::clock::{DelayRequest, FollowUp, Sync};
 
 use super::{ANSWER_EVERY, Clock, ROUNDING, Reason, Role};
-use crate::line::{Line, SLEW_MAX_PPB, part};
+use crate::line::{Line, SLEW_MAX_PPB, scale_by_ppb};
 use crate::peer::PeerTime;
 use crate::peer_offset::{Consistency, Exchange, Sampling, half_width};
 
 impl Clock {
     /// Builds the next request to a peer.
-    pub fn ask(&mut self, now: Reading, server: ServerId) -> DelayRequest {
+    pub fn build_request(&mut self, now: Reading, server: ServerId) -> DelayRequest {
         // Count no loss while untrusted, when requests go out faster than busy servers reply, or if the peer is silent.
         let counts_loss = self.is_trusted() && self.is_live(now, server.index());
         if let Some(peer) = self.peers.get_mut(server.index()) {
@@ -25,15 +25,15 @@ impl Clock {
     }
 
     /// Records the kernel's tx timestamp of a request.
-    pub fn left(&mut self, server: ServerId, request: DelayRequest, left: Reading) {
+    pub fn on_transmitted(&mut self, server: ServerId, request: DelayRequest, left: Reading) {
         if let Some(peer) = self.peers.get_mut(server.index()) {
-            peer.requests.left(request.sent, left);
+            peer.requests.on_transmitted(request.sent, left);
         }
     }
 
     /// Builds the reply to a request that arrived at `received`; `None` if no reply is due.
     /// Records the reply's time, which limits how soon that peer gets the next.
-    pub fn answer(
+    pub fn build_reply(
         &mut self,
         now: Reading,
         from: ServerId,
@@ -77,10 +77,10 @@ impl Clock {
 
     /// Handles a reply that arrived at `received`. Its timestamps measure the peer's oscillator, and its report says
     /// how the peer maps that to cluster time. The measurement counts even if the report is refused.
-    pub fn take(&mut self, now: Reading, from: ServerId, inc: Incarnation, sync: &Sync, received: Reading) {
+    pub fn on_reply(&mut self, now: Reading, from: ServerId, inc: Incarnation, sync: &Sync, received: Reading) {
         let own_inc = self.inc;
         let Some(peer) = self.peers.get_mut(from.index()) else { return };
-        let request_sent = if sync.asker == own_inc { peer.requests.answered(sync.asked) } else { None };
+        let request_sent = if sync.asker == own_inc { peer.requests.on_reply(sync.asked) } else { None };
         let Some(request_sent) = request_sent else {
             self.counters.refused += 1;
             return;
@@ -92,7 +92,7 @@ impl Clock {
         let eps_before = self.eps(now);
         let is_report_impossible = self.is_report_impossible(from.index(), sync);
         let peer = &mut self.peers[from.index()];
-        let outcome = peer.offset.take(&exchange, Sampling::New);
+        let outcome = peer.offset.add_exchange(&exchange, Sampling::New);
         self.count_outcome(outcome);
         if outcome == Consistency::Impossible {
             return;
@@ -147,7 +147,7 @@ impl Clock {
         }
         let Some(report) = self.peers[index].report.filter(|report| report.eps.is_some()) else { return false };
         let elapsed = sync.sent.less(report.at);
-        if elapsed.unsigned_abs() >= self.fresh_for().get() {
+        if elapsed.unsigned_abs() >= self.report_ttl().get() {
             // The peer may have lost and regained trust meanwhile, which allows a step.
             return false;
         }
@@ -156,7 +156,7 @@ impl Clock {
     }
 
     /// Refines the last exchange with the tx timestamp that the peer's kernel took for the reply.
-    pub fn follow_up(&mut self, now: Reading, from: ServerId, inc: Incarnation, got: &FollowUp) {
+    pub fn on_follow_up(&mut self, now: Reading, from: ServerId, inc: Incarnation, got: &FollowUp) {
         let own_inc = self.inc;
         let Some(peer) = self.peers.get_mut(from.index()).filter(|peer| peer.inc == inc) else { return };
         let Some((exchange, _)) = peer.taken.filter(|(_, asked)| *asked == got.asked && got.asker == own_inc) else {
@@ -169,7 +169,7 @@ impl Clock {
             self.counters.refused += 1;
             return;
         }
-        let outcome = peer.offset.take(&exact, Sampling::Refined);
+        let outcome = peer.offset.add_exchange(&exact, Sampling::Refined);
         self.count_outcome(outcome);
         self.apply_reading(now, from.index(), outcome);
     }
@@ -222,7 +222,7 @@ impl Clock {
         let theirs = report.cluster_after(now.less(report.at).saturating_sub(offset));
         // The peer's rate refers to its own oscillator, and ours runs faster by the drift. So we need
         // (1 + its rate) * (1 - drift) - 1, which is multiplied out here.
-        let rate = report.rate_ppb.saturating_sub(drift_ppb).saturating_sub(part(report.rate_ppb, drift_ppb));
+        let rate = report.rate_ppb.saturating_sub(drift_ppb).saturating_sub(scale_by_ppb(report.rate_ppb, drift_ppb));
         let rate = rate.clamp(-self.rate_max(), self.rate_max());
         if self.distrust.is_none()
             && let Some(line) = &mut self.line
@@ -238,7 +238,7 @@ impl Clock {
     fn step_to_peer(&mut self, now: Reading, index: usize, theirs: Timestamp, rate: i64) {
         // The clock always steps, but regains trust only once its former followers must know that it had lost trust.
         // Otherwise they would see a trusted clock that has stepped.
-        let is_loss_known = self.lost_at.is_none_or(|at| now.since(at) >= self.known_after());
+        let is_loss_known = self.lost_at.is_none_or(|at| now.since(at) >= self.report_expiry_at_peers());
         let may_trust = self.peers[index].offset.is_usable() && is_loss_known;
         // The first setting of the time is no step. While `Gathering`, each reading only refines the last setting.
         let counts_as_step = self.line.is_some() && self.distrust != Some(Reason::Gathering);

@@ -1,9 +1,9 @@
 //! One server's clock: picks the peer to follow, steers cluster time, bounds its error, and decides whether it is
 //! trusted.
 //!
-//! The caller sends requests when [`Clock::turn`] says so, replies to peers with [`Clock::answer`], and passes in their
-//! replies with the most exact readings it has. It may read cluster time at any moment. A send reading that is too
-//! early, or a receive reading that is too late, only widens the bound.
+//! The caller sends requests when [`Clock::turn`] says so, replies to peers with [`Clock::build_reply`], and passes in
+//! their replies with the most exact readings it has. It may read cluster time at any moment. A send reading that is
+//! too early, or a receive reading that is too late, only widens the bound.
 //! **Invariants**: cluster time never steps while trusted; on the reference, it has the rate of the oscillator plus a
 //! correction that changes slowly.
 //! **Files**: the state and its turn are here; `exchange` takes readings, `reference` decides whom to follow, `bound`
@@ -21,7 +21,7 @@ use super::correction::{ADJUST_EVERY, Correction};
 use super::line::Line;
 use super::peer::Peer;
 use super::peer_offset::Drift;
-pub use super::types::{Counters, Now, Reason, Role, Settings, Standing};
+pub use super::types::{ClockStatus, Counters, Now, Reason, Role, Settings};
 
 /// The interval between requests while the clock is not trusted.
 const UNTRUSTED_INTERVAL: Span = Span::millis(10);
@@ -145,7 +145,7 @@ impl Clock {
 
     /// Records a timestamp that the order has reached. After a restart of all servers their wall clocks may be behind
     /// it, even at 1970, and the order's time would run at half speed until they had caught up.
-    pub fn not_before(&mut self, reached: Timestamp) {
+    pub fn set_not_before(&mut self, reached: Timestamp) {
         self.not_before = self.not_before.max(reached);
     }
 
@@ -157,7 +157,7 @@ impl Clock {
 
     /// Records that a peer is alive. `sent` is its datagram's tx timestamp in cluster time, if the peer trusts its
     /// clock.
-    pub fn heard(&mut self, now: Reading, from: ServerId, inc: Incarnation, sent: Option<Timestamp>) {
+    pub fn on_datagram(&mut self, now: Reading, from: ServerId, inc: Incarnation, sent: Option<Timestamp>) {
         let Some(peer) = self.peers.get_mut(from.index()) else { return };
         // The peer has restarted since its last clock report. The new process must not keep that report in use.
         if peer.report.is_some() && peer.inc != inc {
@@ -172,7 +172,7 @@ impl Clock {
 
     /// Records the tx timestamp of a peer that does not trust its clock. All guesses follow the one that is furthest
     /// ahead.
-    pub fn heard_guess(&mut self, now: Reading, sent: Timestamp) {
+    pub fn on_untrusted_datagram(&mut self, now: Reading, sent: Timestamp) {
         if self.line.is_none() && sent > self.guessed(now).unwrap_or(NO_TIME) {
             self.guess = Some((sent, now));
         }
@@ -180,7 +180,7 @@ impl Clock {
 
     /// Whether cluster time, or a guess at it, is known here.
     fn has_time(&self) -> bool {
-        self.line.is_some() || self.rough().is_some()
+        self.line.is_some() || self.estimate().is_some()
     }
 
     fn guessed(&self, now: Reading) -> Option<Timestamp> {
@@ -189,7 +189,7 @@ impl Clock {
 
     /// What an untrusted clock stamps with: the [floor](Self::floor), or else the guess.
     #[must_use]
-    pub fn rough(&self) -> Option<(Timestamp, Reading)> {
+    pub fn estimate(&self) -> Option<(Timestamp, Reading)> {
         self.floor.or(self.guess)
     }
 
@@ -208,12 +208,13 @@ impl Clock {
         self.settings.limit.max(Span::new(2 * round_trip.get()))
     }
 
-    fn live_for(&self) -> Span {
+    fn silence_timeout(&self) -> Span {
         self.settings.silence
     }
 
     fn is_live(&self, now: Reading, index: usize) -> bool {
-        index == self.settings.me.index() || self.peers[index].heard.is_some_and(|at| now.since(at) < self.live_for())
+        index == self.settings.me.index()
+            || self.peers[index].heard.is_some_and(|at| now.since(at) < self.silence_timeout())
     }
 
     fn others(&self) -> impl Iterator<Item = usize> + use<> {
@@ -249,7 +250,7 @@ impl Clock {
     /// Cluster time at a reading, as the line says; none before it is known. Trust it only if [`Clock::is_trusted`].
     #[inline]
     #[must_use]
-    pub fn cluster(&self, here: Reading) -> Option<Timestamp> {
+    pub fn cluster_time(&self, here: Reading) -> Option<Timestamp> {
         self.line.map(|line| line.at(here))
     }
 
@@ -257,7 +258,7 @@ impl Clock {
     /// is the last time heard from a trusted server plus the time since, or `None` if there was none.
     #[inline]
     #[must_use]
-    pub fn safe(&self, here: Reading) -> Option<Timestamp> {
+    pub fn lower_bound(&self, here: Reading) -> Option<Timestamp> {
         match (self.line, self.floor) {
             (Some(line), _) if self.is_trusted() => Some(line.at(here)),
             (_, Some((sent, at))) => Some(sent.plus(here.since(at))),
@@ -277,7 +278,7 @@ impl Clock {
         self.drift.pair_ppb
     }
 
-    /// What was last heard from a server that trusts its cluster time, and when: the base of [`Clock::safe`].
+    /// What was last heard from a server that trusts its cluster time, and when: the base of [`Clock::lower_bound`].
     #[must_use]
     pub fn floor(&self) -> Option<(Timestamp, Reading)> {
         self.floor
@@ -285,7 +286,7 @@ impl Clock {
 
     /// Bounds on this server's oscillator minus a peer's.
     #[must_use]
-    pub fn apart(&self, now: Reading, server: ServerId) -> Option<(i64, i64)> {
+    pub fn offset_bounds(&self, now: Reading, server: ServerId) -> Option<(i64, i64)> {
         self.peers.get(server.index())?.offset.bounds(now)
     }
 
@@ -304,8 +305,8 @@ impl Clock {
 
     /// The clock's status at a reading.
     #[must_use]
-    pub fn standing(&self, now: Reading) -> Standing {
-        Standing {
+    pub fn status(&self, now: Reading) -> ClockStatus {
+        ClockStatus {
             role: self.role,
             distrust: self.distrust,
             eps: self.eps(now),
@@ -352,7 +353,7 @@ impl Clock {
         }
         // When the followed peer comes to count as down, another must be chosen.
         let down_at = match self.role {
-            Role::Follows(server) => self.peers[server.index()].heard.map(|at| at.plus(self.live_for())),
+            Role::Follows(server) => self.peers[server.index()].heard.map(|at| at.plus(self.silence_timeout())),
             _ => None,
         };
         // A single server asks nobody, but still corrects its rate.

@@ -17,7 +17,7 @@ use crate::peer_offset::half_width;
 
 /// After an inconsistent reading, a peer is not followed for this long, if there are alternatives.
 const SUSPECT_FOR: Span = Span::secs(2);
-/// A server delays its guess at the time by so many periods of `fresh_for` for each live member with a lower id.
+/// A server delays its guess at the time by so many periods of `report_ttl` for each live member with a lower id.
 const HEAD_START_PERIODS: u64 = 4;
 
 impl Clock {
@@ -27,7 +27,7 @@ impl Clock {
         let Some(report) = peer.report else { return false };
         // Do not start following a peer because of a report from before it fell silent.
         let is_followed = self.role == ServerId::from_index(index).map_or(Role::Free, Role::Follows);
-        let age_max = if is_followed { self.fresh_for() } else { self.settings.interval.max(self.live_for()) };
+        let age_max = if is_followed { self.report_ttl() } else { self.settings.interval.max(self.silence_timeout()) };
         if !self.is_live(now, index) || self.age(now, index, &report) >= age_max {
             return false;
         }
@@ -122,16 +122,16 @@ impl Clock {
     }
 
     fn fresh_report(&self, now: Reading, index: usize) -> Option<PeerTime> {
-        self.peers[index].report.filter(|report| self.age(now, index, report) < self.fresh_for())
+        self.peers[index].report.filter(|report| self.age(now, index, report) < self.report_ttl())
     }
 
     /// After this time no peer relies on an earlier report of this server, even if it measures a longer round trip.
-    pub(super) fn known_after(&self) -> Span {
-        Span::new(self.fresh_for().get() + 2 * self.longest_round_trip().get())
+    pub(super) fn report_expiry_at_peers(&self) -> Span {
+        Span::new(self.report_ttl().get() + 2 * self.longest_round_trip().get())
     }
 
     /// How long a peer's report stays valid after its arrival.
-    pub(super) fn fresh_for(&self) -> Span {
+    pub(super) fn report_ttl(&self) -> Span {
         Span::new((3 * self.settings.interval.get()).max(2 * self.settings.silence.get()))
     }
 
@@ -164,7 +164,7 @@ impl Clock {
             // follower's change of rate.
             // A former reference that has followed nobody since still has its correction, and so keeps its rate. That
             // matters because its peers may have taken it for the reference all along.
-            self.line = self.cluster(here).map(|at| Line::through(here, at, self.correction.rate_ppb()));
+            self.line = self.cluster_time(here).map(|at| Line::through(here, at, self.correction.rate_ppb()));
         }
         self.role = Role::Reference;
     }
@@ -220,7 +220,7 @@ impl Clock {
         }
         // Continue a time that may have been used already: the last trusted time plus the time since, or else this
         // clock's own untrusted time, or else the servers' shared guess. Without any, ask the wall clocks.
-        let in_use = self.safe(here).or(self.cluster(here)).or(self.guessed(here));
+        let in_use = self.lower_bound(here).or(self.cluster_time(here)).or(self.guessed(here));
         let Some(at) = in_use.or_else(|| self.starting_time(now)) else { return };
         self.correction = Correction::default();
         self.counters.steps += u64::from(self.line.is_some());
@@ -245,12 +245,12 @@ impl Clock {
         // In both cases, an untrusted peer may still become trusted through an earlier report of a trusted server. So
         // the peers' reports count only from the time at which all such reports have expired.
         let must_wait = was_time_known || may_lower_server_have_started;
-        let settled_at = if must_wait { since.plus(self.known_after()) } else { since };
+        let settled_at = if must_wait { since.plus(self.report_expiry_at_peers()) } else { since };
 
         // This server is untrusted too.
         let mut untrusted_count = 1;
         for (index, report) in reports() {
-            let is_current = report.since >= settled_at && self.age(here, index, &report) < self.fresh_for();
+            let is_current = report.since >= settled_at && self.age(here, index, &report) < self.report_ttl();
             let is_peer_trusted = report.eps.is_some();
             if is_peer_trusted || !is_current {
                 return false;
@@ -273,7 +273,7 @@ impl Clock {
         let is_learner = |index| self.fresh_report(here, index).is_some_and(|report| !report.is_member);
         let lower = (0..self.settings.me.index()).filter(|index| self.is_live(here, *index) && !is_learner(*index));
         // A lower member that is heard may itself hear nobody, and so never guess. Each gets only a head start.
-        let wait = Span::new(self.fresh_for().get() * (1 + HEAD_START_PERIODS * lower.count() as u64));
+        let wait = Span::new(self.report_ttl().get() * (1 + HEAD_START_PERIODS * lower.count() as u64));
         if waited >= wait && !self.has_time() {
             self.guess = self.starting_time(now).map(|time| (time, here));
         }

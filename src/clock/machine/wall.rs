@@ -12,7 +12,7 @@ use super::{Clock, Now, Role, UNTRUSTED_INTERVAL};
 use crate::line::{Line, SLEW_MAX_PPB};
 use crate::mutations::OmittedTerm;
 use crate::peer::PeerWall;
-use crate::start::{self, Patience, Start};
+use crate::start::{self, Start, SyncWait};
 use crate::wall_clocks::{Missing, WallClocks};
 
 /// How often a server that knows cluster time tells its wall clock.
@@ -65,7 +65,7 @@ impl Clock {
 
     /// This host's wall clock and the peers to send it to, if that is due. Call it after each turn.
     #[doc(hidden)]
-    pub fn tell_wall(&mut self, now: Now) -> Option<(Wall, ServerSet)> {
+    pub fn poll_wall_clock(&mut self, now: Now) -> Option<(Wall, ServerSet)> {
         let interval = if self.has_time() { TELL_EVERY } else { UNTRUSTED_INTERVAL };
         if self.wall_told_at.is_some_and(|at| now.here.since(at) < interval) {
             return None;
@@ -81,7 +81,7 @@ impl Clock {
 
     /// Records a peer's wall clock, which arrived at `received`. `trust` is `None` if the peer's release tells none.
     #[doc(hidden)]
-    pub fn take_wall(&mut self, from: ServerId, wall: Wall, trust: Option<WallTrust>, received: Reading) {
+    pub fn on_wall_clock(&mut self, from: ServerId, wall: Wall, trust: Option<WallTrust>, received: Reading) {
         if let Some(peer) = self.peers.get_mut(from.index()) {
             peer.wall = Some(PeerWall { told: wall, trust, received });
         }
@@ -92,7 +92,7 @@ impl Clock {
     #[doc(hidden)]
     #[must_use]
     pub fn majority_offset(&self, now: Now) -> i64 {
-        let time = self.safe(now.here).or(self.guessed(now.here));
+        let time = self.lower_bound(now.here).or(self.guessed(now.here));
         time.map_or(0, |time| self.wall_clocks(now).offset_from(time))
     }
 
@@ -133,7 +133,7 @@ impl Clock {
         let missing = self.missing_wall_clocks(here, waited);
         let clocks = self.wall_clocks(now);
         let majority_time = clocks.start(missing)?;
-        let patience = if waited < self.sync_wait { Patience::Left } else { Patience::Over };
+        let patience = if waited < self.sync_wait { SyncWait::Left } else { SyncWait::Over };
         match start::judge(&clocks, majority_time, self.not_before, patience, self.settings.mutation()) {
             // `judge` may choose a time before the order's last timestamp, `not_before`. Every server must then run its
             // timestamps at half speed until cluster time has caught up (R-PACE), which an older release cannot do.

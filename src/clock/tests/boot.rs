@@ -13,7 +13,7 @@ fn restarted(servers: usize, order_ahead_ns: i64, mutation: Mutation) -> World {
     let reached = Timestamp::new((EPOCH + world.now).saturating_add_signed(order_ahead_ns));
     for server in &mut world.servers {
         server.clock.set_sync_wait(Span::millis(WAIT_MS));
-        server.clock.not_before(reached);
+        server.clock.set_not_before(reached);
     }
     world
 }

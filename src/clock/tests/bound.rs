@@ -85,7 +85,7 @@ fn cluster_time_keeps_an_oscillators_rate_through_takeovers() {
     let clock = &world.servers[world.reference().unwrap()].clock;
     let start = world.here(0, world.now);
     let second = Span::secs(1);
-    assert_eq!(clock.cluster(start.plus(second)), Some(clock.cluster(start).unwrap().plus(second)));
+    assert_eq!(clock.cluster_time(start.plus(second)), Some(clock.cluster_time(start).unwrap().plus(second)));
 }
 
 #[test]
@@ -129,19 +129,19 @@ fn without_any_reading_the_lowest_server_guesses_the_time() {
     let mut world = World::new(1, 3, Fault::None, Mutation::NONE);
     world.is_blocked = true;
     world.run(500 * MS);
-    let guesses: Vec<_> = world.servers.iter().map(|server| server.clock.rough()).collect();
+    let guesses: Vec<_> = world.servers.iter().map(|server| server.clock.estimate()).collect();
     let [Some((time, at)), None, None] = guesses[..] else { panic!("{guesses:?}") };
     let here = world.here(1, world.now);
     let other = &mut world.servers[1].clock;
-    other.heard_guess(here, Timestamp::new(7));
-    assert_eq!(other.rough(), None, "a count is no time");
-    [time, Timestamp::new(time.get() - MS)].into_iter().for_each(|sent| other.heard_guess(here, sent));
-    assert_eq!(other.rough(), Some((time, here)));
+    other.on_untrusted_datagram(here, Timestamp::new(7));
+    assert_eq!(other.estimate(), None, "a count is no time");
+    [time, Timestamp::new(time.get() - MS)].into_iter().for_each(|sent| other.on_untrusted_datagram(here, sent));
+    assert_eq!(other.estimate(), Some((time, here)));
     world.is_blocked = false;
     world.run(1_000 * MS);
     assert!(world.servers.iter().all(|server| server.clock.is_trusted()));
     let here = world.here(0, world.now);
-    let moved = world.servers[0].clock.cluster(here).unwrap().get().abs_diff(time.plus(here.since(at)).get());
+    let moved = world.servers[0].clock.cluster_time(here).unwrap().get().abs_diff(time.plus(here.since(at)).get());
     assert!(moved <= Correction::deviation_within(Span::secs(1)), "{moved} ns");
 }
 
@@ -150,7 +150,7 @@ fn the_next_server_guesses_the_time_if_no_guess_comes_from_the_lowest() {
     let mut world = World::new(1, 3, Fault::None, Mutation::NONE);
     world.is_blocked = true;
     world.run(1_100 * MS);
-    assert!(world.servers[1].clock.rough().is_some() && world.servers[2].clock.rough().is_none());
+    assert!(world.servers[1].clock.estimate().is_some() && world.servers[2].clock.estimate().is_none());
 }
 
 /// All hosts boot with unset wall clocks that are behind the recovered order, with readings and without any.
@@ -162,12 +162,13 @@ fn neither_cluster_time_nor_a_guess_starts_below_a_recovered_order() {
         world.is_blocked = is_blocked;
         for server in &mut world.servers {
             server.wall_trust = WallTrust::Doubted;
-            server.clock.not_before(reached);
+            server.clock.set_not_before(reached);
         }
         world.run(500 * MS);
         let clock = &world.servers[0].clock;
         assert_eq!(clock.is_trusted(), !is_blocked);
-        let time = clock.cluster(world.here(0, world.now)).or(clock.rough().map(|(time, _)| time)).expect("a time");
+        let time =
+            clock.cluster_time(world.here(0, world.now)).or(clock.estimate().map(|(time, _)| time)).expect("a time");
         assert!(reached <= time && time < reached.plus(Span::secs(1)), "{time}");
     }
 }
@@ -179,7 +180,7 @@ fn the_lowest_member_guesses_the_time_while_a_lower_server_catches_up() {
     let learner = &mut world.servers[0];
     learner.clock.set_member(Incarnation::new(learner.inc), false);
     world.run(600 * MS);
-    let guesses: Vec<_> = world.servers.iter().map(|server| server.clock.rough().is_some()).collect();
+    let guesses: Vec<_> = world.servers.iter().map(|server| server.clock.estimate().is_some()).collect();
     assert_eq!(guesses, [false, true, false]);
 }
 
@@ -199,7 +200,10 @@ fn one_server_alone_is_its_own_reference_at_once() {
     let wall = Timestamp::new(77);
     assert!(!clock.turn(Now { here, wall }) && clock.is_trusted());
     let later = here.plus(Span::secs(1_000));
-    assert_eq!((clock.cluster(later), clock.eps(later)), (Some(wall.plus(Span::secs(1_000))), Some(Span::default())));
+    assert_eq!(
+        (clock.cluster_time(later), clock.eps(later)),
+        (Some(wall.plus(Span::secs(1_000))), Some(Span::default()))
+    );
     assert_eq!(clock.due(), here.plus(ADJUST_EVERY));
 }
 
@@ -214,7 +218,7 @@ fn a_wall_clock_that_is_a_day_off_changes_nothing() {
     for n in 1..10_u64 {
         here = here.plus(Span::millis(10));
         clock.turn(Now { here, wall: Timestamp::new(sent + 86_400_000_000_000) });
-        let request = clock.ask(here, lead);
+        let request = clock.build_request(here, lead);
         let sync = Sync {
             asker: Incarnation::new(5),
             asked: request.sent,
@@ -227,12 +231,12 @@ fn a_wall_clock_that_is_a_day_off_changes_nothing() {
             is_member: true,
         };
         here = here.plus(Span::new(11 * US));
-        clock.take(here, lead, Incarnation::new(9), &sync, here);
+        clock.on_reply(here, lead, Incarnation::new(9), &sync, here);
         here = Reading::new(here.get() - 11 * US);
     }
     clock.turn(Now { here, wall: Timestamp::new(sent) });
-    assert!(clock.is_trusted(), "{:?}", clock.standing(here));
-    let shown = clock.cluster(here).expect("known");
+    assert!(clock.is_trusted(), "{:?}", clock.status(here));
+    let shown = clock.cluster_time(here).expect("known");
     assert!(shown.get().abs_diff(sent + 90 * MS) < 20 * US, "{shown}");
     assert_eq!(clock.counters().steps, 0);
 }

@@ -21,7 +21,7 @@ use ordain_wire::clock::{DelayRequest, FollowUp, Sync, Wall, WallTrust};
 
 use super::correction::{ADJUST_EVERY, Correction};
 use super::fault_injection::Hook;
-use super::line::part;
+use super::line::scale_by_ppb;
 use super::machine::{Clock, Now, Role, Settings};
 use super::mutations::{Mutation, OmittedTerm};
 
@@ -257,7 +257,7 @@ impl World {
 
     fn read_clocks(&self, index: usize) -> Now {
         let error = self.servers[index].wall;
-        let ahead_ns = error.ahead_ns + part(self.now.cast_signed(), error.drift_ppb);
+        let ahead_ns = error.ahead_ns + scale_by_ppb(self.now.cast_signed(), error.drift_ppb);
         Now {
             here: self.here(index, self.now),
             wall: Timestamp::new((EPOCH + self.now).saturating_add_signed(ahead_ns)),
@@ -322,7 +322,7 @@ impl World {
         }
         let here = self.here(index, self.now);
         let clock = &self.servers[index].clock;
-        let sent = clock.cluster(here).filter(|_| clock.is_trusted());
+        let sent = clock.cluster_time(here).filter(|_| clock.is_trusted());
         for to in 0..self.servers.len() {
             if to != index {
                 self.send(index, to, Datagram::Heartbeat(sent));
@@ -339,17 +339,17 @@ impl World {
         let trust = self.servers[index].wall_trust;
         self.servers[index].clock.set_wall_trust(trust);
         let asks = self.servers[index].clock.turn(now);
-        if let Some((wall, listeners)) = self.servers[index].clock.tell_wall(now) {
+        if let Some((wall, listeners)) = self.servers[index].clock.poll_wall_clock(now) {
             for to in listeners {
                 self.send(index, to.index(), Datagram::Wall(wall, trust));
             }
         }
         for to in (0..self.servers.len()).filter(|to| asks && *to != index) {
             let server = ServerId::from_index(to).expect("a server index");
-            let request = self.servers[index].clock.ask(here, server);
+            let request = self.servers[index].clock.build_request(here, server);
             if let Some(leaves) = self.send(index, to, Datagram::Request(request)) {
                 let left = self.here(index, leaves);
-                self.servers[index].clock.left(server, request, left);
+                self.servers[index].clock.on_transmitted(server, request, left);
             }
         }
         let server = &mut self.servers[index];
@@ -383,10 +383,10 @@ impl World {
         let clock = &mut self.servers[to].clock;
         clock.set_shares_wall(peer, shares_wall);
         match datagram {
-            Datagram::Wall(wall, trust) => clock.take_wall(peer, wall, Some(trust), received),
-            Datagram::Heartbeat(sent) => clock.heard(here, peer, inc, sent),
+            Datagram::Wall(wall, trust) => clock.on_wall_clock(peer, wall, Some(trust), received),
+            Datagram::Heartbeat(sent) => clock.on_datagram(here, peer, inc, sent),
             Datagram::Request(request) => {
-                let Some(mut sync) = clock.answer(here, peer, inc, request, received) else { return };
+                let Some(mut sync) = clock.build_reply(here, peer, inc, request, received) else { return };
                 if self.liar == Some(to) && self.rng.u32(0..4) == 0 {
                     // The lie is large, because one within a reading's uncertainty would be believed.
                     let off = self.rng.i64(6_000_000..50_000_000) * [1, -1][self.rng.usize(0..2)];
@@ -408,17 +408,17 @@ impl World {
                 }
             }
             Datagram::Sync(sync) => {
-                clock.take(here, peer, inc, &sync, received);
+                clock.on_reply(here, peer, inc, &sync, received);
                 self.servers[to].turn_at = self.now;
                 self.turn(to);
             }
-            Datagram::FollowUp(follow) => clock.follow_up(here, peer, inc, &follow),
+            Datagram::FollowUp(follow) => clock.on_follow_up(here, peer, inc, &follow),
         }
     }
 
     fn reference(&self) -> Option<usize> {
         let leads =
-            |server: &Server| server.asleep.is_none() && server.clock.standing(Reading::new(0)).role == Role::Reference;
+            |server: &Server| server.asleep.is_none() && server.clock.status(Reading::new(0)).role == Role::Reference;
         self.servers.iter().position(leads)
     }
 
@@ -495,7 +495,7 @@ impl World {
         let server = &self.servers[index];
         let here = self.here(index, self.now);
         let bad = server.asleep.is_some() || server.deceived || self.liar == Some(index) || !server.clock.is_trusted();
-        let cluster = server.clock.cluster(here)?;
+        let cluster = server.clock.cluster_time(here)?;
         let eps = server.clock.eps(here)?;
         (!bad).then_some((cluster.get(), eps.get()))
     }
@@ -527,11 +527,11 @@ impl World {
 
     fn against_reference(&mut self, index: usize, cluster: u64, eps: u64) {
         let here = self.here(index, self.now);
-        let Role::Follows(followed) = self.servers[index].clock.standing(here).role else { return };
+        let Role::Follows(followed) = self.servers[index].clock.status(here).role else { return };
         let reference = &self.servers[followed.index()];
         let there = self.here(followed.index(), self.now);
-        let leads = reference.clock.standing(there).role == Role::Reference && reference.clock.is_trusted();
-        let Some(truth) = reference.clock.cluster(there).filter(|_| leads && !reference.deceived) else { return };
+        let leads = reference.clock.status(there).role == Role::Reference && reference.clock.is_trusted();
+        let Some(truth) = reference.clock.cluster_time(there).filter(|_| leads && !reference.deceived) else { return };
         if self.liar != Some(followed.index()) {
             let error = cluster.abs_diff(truth.get());
             self.found.errors.push(error);
@@ -558,7 +558,7 @@ impl World {
         if error > eps {
             self.found.violations += 1;
             if self.found.first.is_none() {
-                let standing = |index: usize| self.servers[index].clock.standing(self.here(index, self.now));
+                let standing = |index: usize| self.servers[index].clock.status(self.here(index, self.now));
                 let text = format!(
                     "at {} us: {index} and {other:?} are {error} ns apart, stated {eps}: {:?}, {:?}",
                     self.now / US,

@@ -20,7 +20,7 @@ pub(super) fn ahead_ms(world: &World) -> Option<i64> {
     assert_eq!((world.found.violations, world.found.steps), (0, 0), "{:?}", world.found.first);
     let clock = &world.servers[0].clock;
     let here = world.here(0, world.now);
-    let time = clock.cluster(here).or(clock.rough().map(|(time, at)| time.plus(here.since(at))))?;
+    let time = clock.cluster_time(here).or(clock.estimate().map(|(time, at)| time.plus(here.since(at))))?;
     Some(time.get().wrapping_sub(EPOCH + world.now).cast_signed() / 1_000_000)
 }
 
@@ -53,7 +53,7 @@ fn the_delay_of_equal_wall_clocks_is_no_offset() {
     let clock = &mut world.servers[0].clock;
     for (index, then) in read {
         let wall = Wall { time: then.wall, correction_max_ppb: 100_000, at: then.here };
-        clock.take_wall(ServerId::from_index(index).unwrap(), wall, None, now.here);
+        clock.on_wall_clock(ServerId::from_index(index).unwrap(), wall, None, now.here);
     }
     // An oscillator that is off by 100 ppm explains this much.
     assert!(clock.majority_offset(now).abs() <= 105_000, "{} ns", clock.majority_offset(now));
@@ -97,7 +97,8 @@ fn an_older_release_is_never_told_that_the_reference_has_no_error() {
     let here = world.here(0, world.now + 3 * MS);
     let stated = [1, 2].map(|index| {
         let from = ServerId::from_index(index).unwrap();
-        let sync = world.servers[0].clock.answer(here, from, Incarnation::new(1), DelayRequest { sent: here }, here);
+        let sync =
+            world.servers[0].clock.build_reply(here, from, Incarnation::new(1), DelayRequest { sent: here }, here);
         sync.unwrap().eps_ns
     });
     assert_eq!(stated, [Some(0), Some(1)]);

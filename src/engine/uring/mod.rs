@@ -505,7 +505,7 @@ mod tests {
     #[test]
     fn the_probe_finds_rx_timestamps() {
         // This kernel is known to provide them: the engine's tests check each datagram's.
-        assert_eq!(super::probe::stamps_come(), Some(true));
+        assert_eq!(super::probe::has_rx_timestamps(), Some(true));
     }
 
     #[test]

@@ -21,13 +21,13 @@ const PAUSE: Span = Span::millis(5);
 /// Whether datagrams carry rx timestamps. `None` if the probe could not run; code that needs the same resource reports
 /// why.
 #[must_use]
-pub fn stamps_come() -> Option<bool> {
-    stamps_come_on(Path::Auto)
+pub fn has_rx_timestamps() -> Option<bool> {
+    has_rx_timestamps_on(Path::Auto)
 }
 
 /// Whether datagrams that are received by `path` carry timestamps; `None` if the probe fails.
 #[must_use]
-pub fn stamps_come_on(path: Path) -> Option<bool> {
+pub fn has_rx_timestamps_on(path: Path) -> Option<bool> {
     let socket = Socket::bind(([127, 0, 0, 1], 0).into(), SocketOptions::default()).ok()?;
     let is_enabled = socket.stamps();
     let local = socket.local();

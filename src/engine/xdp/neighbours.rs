@@ -174,7 +174,7 @@ impl Watch {
             self.wait_for_work(sleeper);
             // The thread ends once all caches are gone.
             let Some(shared) = shared.upgrade() else { return };
-            if self.policies.follow() {
+            if self.policies.read_changes() {
                 // Relaxed: see `Shared::changes`.
                 shared.changes.fetch_add(1, Ordering::Relaxed);
                 if let Err(cause) = self.policies.apply(&shared.redirects) {
@@ -193,7 +193,7 @@ impl Watch {
 
     /// Sleeps until a question or a change of policies or rules, at most for [`REFRESH`]. Then waits up to [`SETTLE`].
     fn wait_for_work(&self, sleeper: &Sleeper) {
-        let [ipsec, rules] = self.policies.news();
+        let [ipsec, rules] = self.policies.change_fds();
         let mut watched = [sleeper.event(), ipsec, rules].map(watching);
         let may_sleep = sleeper.fall_asleep();
         if may_sleep {

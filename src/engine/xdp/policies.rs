@@ -54,12 +54,12 @@ impl Policies {
     }
 
     /// One of these is readable when there is something to follow.
-    pub(super) fn news(&self) -> [RawFd; 2] {
+    pub(super) fn change_fds(&self) -> [RawFd; 2] {
         [self.ipsec.news(), self.rule_news.fd()]
     }
 
     /// Reads the news, and returns whether there is a change to apply.
-    pub(super) fn follow(&mut self) -> bool {
+    pub(super) fn read_changes(&mut self) -> bool {
         let mut is_changed = self.ipsec.follow();
         let read = self.rule_news.read_all(|_, _| is_changed = true);
         // A notification that was lost may have been a change.

@@ -107,7 +107,7 @@ impl Pool {
     ///
     /// An entry names the lap in which it was written. So a thread can see that another has written the next entry but
     /// not yet published it, and does that for it instead of waiting.
-    fn give(&self, address: u64) {
+    fn refill(&self, address: u64) {
         loop {
             let next = self.fill.producer().load(Acquire);
             let entry = self.fill.word(next, 0);
@@ -198,7 +198,7 @@ impl Receiver {
             let len = index(len & u64::from(u32::MAX)).min(FRAME - index(address & OFFSET_MASK));
             // SAFETY: the bytes lie in one frame of the pool, which the kernel does not touch until it is given back.
             take(unsafe { std::slice::from_raw_parts(self.pool.frames.at(index(address)), len) });
-            self.pool.give(address);
+            self.pool.refill(address);
         }
         if count > 0 {
             self.ring.consumer().store(first.wrapping_add(count), Release);
@@ -347,7 +347,7 @@ impl Pool {
             busy: (0..send_frames).map(|_| AtomicBool::new(false)).collect(),
         };
         for frame in send_frames..all {
-            pool.give((frame * FRAME) as u64);
+            pool.refill((frame * FRAME) as u64);
         }
         Ok(pool)
     }
@@ -415,7 +415,7 @@ mod tests {
                         while pool.busy[frame].swap(true, AcqRel) {
                             std::thread::yield_now();
                         }
-                        pool.give((frame * FRAME + 256) as u64);
+                        pool.refill((frame * FRAME + 256) as u64);
                     }
                 });
             }

@@ -9,7 +9,7 @@
 //! cursor, so the servers give the sign of life for them. In force from the entry that requires
 //! `Features::RELEASE_0_1_4`.
 //!
-//! A server requires R-DROP-VOTER once a backlog of votes with a `drop_after` is half full. With archives, it waits
+//! A server requires that feature once a backlog of votes with a `drop_after` is half full. With archives, it waits
 //! until the backlog is full, or the archives are.
 
 use ordain_types::{Cause, DATA_MAX, NodeId, Participants, Span, Timestamp, mutate};
@@ -133,7 +133,7 @@ impl DataState {
             // The cursors of the whole order are no participant's replicas, so none of them has to remain (R-DROP).
             return Room::Now;
         }
-        // A backlog of votes is judged by whole replicas, but only once R-DROP-VOTER is in force (`drops_voters`).
+        // A backlog of votes is judged by whole replicas, but only once all servers agree on that (R-DROP-VOTER).
         let has_voters = self.drops_voters && cursors.iter().any(|cursor| votes::is_vote_cursor(cursor.id));
         // Unless one replica keeps up, dropping another helps nobody, and the participant could lose transactions. A
         // replica that needs more than half the quota does not count, since it may soon be in the way itself.

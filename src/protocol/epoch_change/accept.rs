@@ -16,7 +16,7 @@ use ordain_types::{SERVERS_MAX, ServerId, mutate};
 use ordain_wire::config::{CONFIG_LEN_MAX, ConfigBody};
 use ordain_wire::peer::{Accept, Accepted, Value, ValueRequest};
 
-use super::choose::{Wishes, choose, is_idle, without_new_streams};
+use super::choose::{RequestedChanges, choose, is_idle, without_new_streams};
 use super::paxos::{Proposal, base_in};
 use super::prepare::own_report;
 use crate::configuration::Configuration;
@@ -65,7 +65,7 @@ impl<W: Copy> Replica<W> {
 
     /// The value to propose if no reporter has accepted one; `None` while it is better to wait for more reports.
     ///
-    /// *Wishes* are the requests to open or close streams, and to promote learners. An *heir* is a restarted process
+    /// The *requested changes* open or close streams, and promote learners. An *heir* is a restarted process
     /// that votes in its predecessor's name, from that one's journal.
     fn new_value(&self, now: Now) -> Option<Configuration> {
         let installed = self.configuration()?;
@@ -82,13 +82,13 @@ impl<W: Copy> Replica<W> {
         if !heirs.is_empty() && !self.quorum.is_majority(members) {
             // The order needs these heirs as members, so the wish to promote them must stand. If room is short, only
             // the new streams wait for a later change.
-            let value = value_for(self.wishes_with_heirs(now))?;
+            let value = value_for(self.changes_with_heirs(now))?;
             return if fits(&value) { Some(value) } else { without_new_streams(&value) };
         }
         // Here all wishes can wait if room is short. Without wishes a value opens no stream, so it needs no room.
-        let value = match value_for(self.wishes(now)) {
+        let value = match value_for(self.requested_changes(now)) {
             Some(value) if fits(&value) => value,
-            _ => value_for(Wishes::default())?,
+            _ => value_for(RequestedChanges::default())?,
         };
         // If the value would change nothing, further reports may still show that a majority suspects a server.
         let unsuspected = self.quorum.all() - self.state.failure_detector.suspects();
@@ -140,7 +140,7 @@ impl<W: Copy> Replica<W> {
         let is_synced = self.fence() == 0 || self.are_votes_synced();
         let Some((voters, digest)) = self.state.change.majority_vote(self.voter(), is_synced) else { return };
         let Some(holder) = voters.into_iter().next() else { return };
-        // R-ONE-MORE: a bare majority with heirs first waits for another server.
+        // R-ONE-MORE: a bare majority with heirs waits for another server, in case a journal was set back.
         if !self.poll_one_more(now, voters, out) {
             return;
         }

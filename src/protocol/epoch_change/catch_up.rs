@@ -1,6 +1,6 @@
 //! A server that has missed changes fetches their configurations from its peers, one at a time (CONFIG_REQ, CONFIG).
 //!
-//! **Why that is safe.** A configuration that any server has installed is decided (R-LEARN).
+//! **Why that is safe.** A configuration that any server has installed was decided by a majority (R-LEARN).
 use ordain_types::{Epoch, LocalTime, ServerId};
 use ordain_wire::config::ConfigBody;
 use ordain_wire::peer::ConfigRequest;

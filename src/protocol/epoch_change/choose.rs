@@ -21,7 +21,7 @@ use crate::mutations::{Mutation, RemovedRule};
 
 /// What members ask for.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Wishes {
+pub struct RequestedChanges {
     /// The servers that want a stream; bit k is the server with index k.
     pub open: u8,
     /// The servers whose streams are to be closed.
@@ -30,7 +30,7 @@ pub struct Wishes {
     pub admit: [Incarnation; SERVERS_MAX],
 }
 
-impl Wishes {
+impl RequestedChanges {
     /// Whether a learner is to be promoted to this server's member. The incarnation zero stands for none.
     fn has_learner_for(&self, server: ServerId) -> bool {
         self.admit[server.index()].get() != 0
@@ -99,7 +99,7 @@ impl Reports<'_> {
 pub fn choose(
     current: &Configuration,
     reports: &[Option<Reported>],
-    wishes: &Wishes,
+    wishes: &RequestedChanges,
     proposer: usize,
     mutation: Mutation,
 ) -> Option<Configuration> {
@@ -189,13 +189,14 @@ mod tests {
     #[test]
     fn s6_s7_cut_and_bases_are_the_largest_lengths_reported() {
         let reports = [None, report([4, 9, 2], 50, 1), report([6, 8, 3], 70, 1)];
-        let value = choose(&first(), &reports, &Wishes::default(), 1, Mutation::NONE).unwrap();
+        let value = choose(&first(), &reports, &RequestedChanges::default(), 1, Mutation::NONE).unwrap();
         let rows: Vec<_> =
             value.rows().iter().map(|row| (row.stream.server.index(), row.open, row.base.get())).collect();
         assert_eq!(rows, [(1, true, 9), (2, true, 3), (0, false, 6)]);
         assert!(value.follows(&first()) && !is_idle(&first(), &value));
         let mutated =
-            choose(&first(), &reports, &Wishes::default(), 1, Mutation::new(RemovedRule::CutAtOwnLength)).unwrap();
+            choose(&first(), &reports, &RequestedChanges::default(), 1, Mutation::new(RemovedRule::CutAtOwnLength))
+                .unwrap();
         assert_eq!(mutated.rows()[2].base, FrameNo::new(4), "with the rule removed: what the proposer holds");
     }
 
@@ -203,10 +204,10 @@ mod tests {
     #[test]
     fn a_stream_whose_owner_reported_stays_open() {
         let reports = [report([1, 1, 1], 9, 0), report([1, 1, 1], 9, 1), report([1, 1, 1], 9, 1)];
-        let value = choose(&first(), &reports, &Wishes::default(), 1, Mutation::NONE).unwrap();
+        let value = choose(&first(), &reports, &RequestedChanges::default(), 1, Mutation::NONE).unwrap();
         assert!(is_idle(&first(), &value));
         let one = [None, report([1, 1, 1], 9, 1), report([1, 1, 1], 9, 0)];
-        assert!(is_idle(&first(), &choose(&first(), &one, &Wishes::default(), 1, Mutation::NONE).unwrap()));
+        assert!(is_idle(&first(), &choose(&first(), &one, &RequestedChanges::default(), 1, Mutation::NONE).unwrap()));
     }
 
     /// S5: a stream opened anew begins above every timestamp that any reporter accepted.
@@ -215,12 +216,12 @@ mod tests {
         let closed = choose(
             &first(),
             &[None, report([0, 0, 0], 3, 1), report([0, 0, 0], 3, 1)],
-            &Wishes::default(),
+            &RequestedChanges::default(),
             1,
             Mutation::NONE,
         )
         .unwrap();
-        let wishes = Wishes { open: 1, ..Wishes::default() };
+        let wishes = RequestedChanges { open: 1, ..RequestedChanges::default() };
         let reports = [report([0, 1, 1], 90, 0), report([0, 1, 1], 80, 0), None];
         let value = choose(&closed, &reports, &wishes, 0, Mutation::NONE).unwrap();
         let row = value.rows()[value.open_row(ServerId::from_index(0).unwrap()).unwrap()];

@@ -100,7 +100,7 @@ impl Drain {
     }
 
     /// Why this server must keep running, given that the order goes on.
-    pub(crate) fn stays(&self, roster: &Roster, peers: &[Peer], is_behind: bool, mutation: Mutation) -> Stays {
+    pub(crate) fn why_must_stay(&self, roster: &Roster, peers: &[Peer], is_behind: bool, mutation: Mutation) -> Stays {
         let me = roster.quorum.me();
         // A peer counts only if it has echoed a header that was sent in this epoch, and after the request to stop.
         let alive = roster.healthy().filter(|peer| peers[peer.index()].echoed > self.since);

@@ -215,7 +215,7 @@ impl<W: Copy> Replica<W> {
         self.state.retransmit.on_install(new);
         self.update_timeout(now);
         // Requests have waited for the change, which is no sign of overload.
-        self.flow.excuse(now.local);
+        self.flow.ignore_earlier_lag(now.local);
     }
 
     /// Whoever else asked to run as a replaced server has probably died, and must not displace the live one (S65).

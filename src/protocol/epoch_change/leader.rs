@@ -54,7 +54,7 @@ impl Turn {
 
 /// What a server knows of the others.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Outlook {
+pub(crate) struct LeaderView {
     pub(crate) voter: Voter,
     pub(crate) promised: Promised,
     /// The highest ballot that it has seen.
@@ -78,7 +78,7 @@ pub(crate) struct Outlook {
     pub(crate) suspects: [ServerSet; SERVERS_MAX],
 }
 
-impl Outlook {
+impl LeaderView {
     /// What this server does about the next ballot.
     pub(crate) fn turn(&self) -> Turn {
         let Some(need) = self.need() else { return Turn::Wait };
@@ -135,7 +135,7 @@ impl Outlook {
     /// R-WAIT: those of the `syncing` servers whose votes a ballot of this server would have to wait for again. While
     /// they write their votes to disk, taking over gains nothing, so the caller does not.
     ///
-    /// R-ONE-MORE matters here. An heir is a restarted process that votes from a journal, which may have been set back.
+    /// An heir is a restarted process that votes from a journal, which may have been set back (R-ONE-MORE).
     /// So a bare majority with heirs, once it has voted, waits for one more voter. `has_given_up_extra_voter` says that
     /// this wait has ended without one, so that any majority suffices.
     pub(crate) fn needed_disks(&self, syncing: ServerSet, has_given_up_extra_voter: bool) -> ServerSet {

@@ -82,7 +82,7 @@ impl<W: Copy> Replica<W> {
         self.poll_config_request(now, out);
         // Track how far the peers have come, to notice if this server fails to catch up with them.
         self.renew_goal(now);
-        if self.votes() {
+        if self.is_paxos_voter() {
             if self.is_heir() {
                 // This process has restarted, and votes in its predecessor's name, from that one's journal.
                 self.poll_heir(now);
@@ -131,9 +131,9 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Returns whether a Paxos message of `epoch` counts: that is the installed one, and both its sender and this
-    /// process vote in it. Records a sender that votes as an heir, for R-ONE-MORE.
+    /// process vote in it. Records a sender that votes as an heir: a bare majority with heirs must wait (R-ONE-MORE).
     pub(super) fn admit_voter(&mut self, now: Now, from: Sender, epoch: Epoch) -> bool {
-        if epoch != self.epoch() || !self.votes() {
+        if epoch != self.epoch() || !self.is_paxos_voter() {
             return false;
         }
         let is_heir = self.is_voting_heir(now, from);
@@ -144,7 +144,7 @@ impl<W: Copy> Replica<W> {
         is_heir || self.is_named(from)
     }
 
-    /// Sends or retransmits the message of the current phase. A vote waits for the journal (R-SYNC).
+    /// Sends or retransmits the current phase's message. A vote waits for the journal, to survive a crash (R-SYNC).
     fn send_current_phase(&mut self, now: Now, out: &mut impl Outbox<W>) {
         let mut interval = self.retry_interval();
         if self.state.change.takeover.waits_for_slow_disks() {
@@ -206,8 +206,8 @@ impl<W: Copy> Replica<W> {
         self.configuration().and_then(|installed| installed.incarnation(from.server)) == Some(from.incarnation)
     }
 
-    /// Whether this process has a vote in a change. A learner has none (S17).
-    pub(crate) fn votes(&self) -> bool {
+    /// Whether this process has a vote in a change. A learner has none: it may have forgotten earlier votes (S17).
+    pub(crate) fn is_paxos_voter(&self) -> bool {
         if self.settings.mutation().is(RemovedRule::LearnerVotes) {
             let has_state = self.state.configuration.is_some() && !self.awaits_first_snapshot();
             return has_state || self.is_member_or_heir();
@@ -264,7 +264,7 @@ impl<W: Copy> Replica<W> {
     /// The length of a stream that the installed configuration, or a value for the next, requires.
     pub(super) fn required_len(&self, row: usize) -> FrameNo {
         let base = self.configuration().and_then(|installed| installed.rows().get(row)).map(|row| row.base);
-        self.wanted_base(row).max(self.streams[row].fin().or(base).unwrap_or_default())
+        self.wanted_base(row).max(self.streams[row].final_cut().or(base).unwrap_or_default())
     }
 
     /// Schedules an immediate pull of all [required](Self::required_len) frames. They exist, and would have arrived by

@@ -122,7 +122,7 @@ struct Pending {
 
 /// What an acceptor must not forget.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Votes<'a> {
+pub(crate) struct AcceptorState<'a> {
     pub(crate) fence: u32,
     pub(crate) accepted: Option<(u32, &'a Configuration)>,
 }
@@ -144,7 +144,7 @@ struct Vote {
     digest: u64,
 }
 
-impl Votes<'_> {
+impl AcceptorState<'_> {
     #[inline]
     pub(crate) fn ballots(self) -> Ballots {
         Ballots { fence: self.fence, accepted: self.accepted.map_or(0, |(ballot, _)| ballot) }
@@ -204,7 +204,7 @@ impl Change {
         self.promised
     }
 
-    /// R-ACK: whether this server acknowledges nothing more in this epoch.
+    /// R-ACK: whether this server has promised a ballot, and so acknowledges nothing more in this epoch.
     #[inline]
     pub(super) fn is_fenced(&self, mutation: Mutation) -> bool {
         mutate!(AcknowledgeFenced in mutation => return false);
@@ -222,8 +222,8 @@ impl Change {
     }
 
     #[inline]
-    pub(crate) fn votes(&self) -> Votes<'_> {
-        Votes { fence: self.promised, accepted: self.accepted.as_ref().map(|it| (it.ballot, &it.value)) }
+    pub(crate) fn acceptor_state(&self) -> AcceptorState<'_> {
+        AcceptorState { fence: self.promised, accepted: self.accepted.as_ref().map(|it| (it.ballot, &it.value)) }
     }
 
     /// Takes over the votes in a journal. The ballot is not led here, even if this server owns it.
@@ -257,7 +257,7 @@ impl Change {
     pub(crate) fn note_restart(&mut self, voter: Voter, server: ServerId) {
         mutate!(AwaitRestartedOwner in voter.mutation => return);
         // Once a value is accepted, the votes go to all and decide it without the owner.
-        let needs_owner = self.votes().ballots().accepted < self.promised;
+        let needs_owner = self.acceptor_state().ballots().accepted < self.promised;
         let is_owner = self.promised_here(voter.quorum) == Promised::To(server);
         if needs_owner && is_owner {
             self.orphan = self.promised;
@@ -402,7 +402,7 @@ impl Change {
         }
     }
 
-    /// The message to send now. A vote waits until it `is_synced` (R-SYNC).
+    /// The message to send now. A vote waits until it `is_synced`, so that it survives a crash (R-SYNC).
     pub(super) fn phase(&self, voter: Voter, is_synced: bool) -> Option<Phase> {
         let may_accept = is_synced;
         mutate!(AcceptUnsynced in voter.mutation => let may_accept = true);
@@ -588,7 +588,7 @@ impl Change {
     /// Records the next configuration, and a server that holds its bases.
     ///
     /// # Panics
-    /// If a different one was decided (I1).
+    /// If a different one was decided, since an epoch has only one configuration (I1).
     pub(super) fn decide(&mut self, value: Configuration, holder: ServerId) {
         assert!(self.decided.is_none_or(|decided| decided == value), "two configurations of epoch {}", value.epoch);
         self.decided = Some(value);
@@ -619,7 +619,7 @@ impl Change {
     }
 }
 
-/// Heirs (R-HEIR, R-ONE-MORE).
+/// Heirs: their votes come from journals (R-HEIR), so a bare majority with them waits for one more (R-ONE-MORE).
 impl Change {
     /// Records that a server's reports and votes in this change may come from a journal.
     pub(crate) fn note_heir(&mut self, server: ServerId, heir: Incarnation) {

@@ -2,7 +2,7 @@
 //!
 //! **Why.** A member that promises a ballot stops acknowledging in this epoch (the *fence*), and only then reports what
 //! it holds. So the reports of a majority cover everything decided in the epoch.
-//! **Invariants**: a report is built after the fence, never from cached values (S4, S28).
+//! **Invariants**: a report is built after the fence, since cached values could miss an acknowledged frame (S4, S28).
 //! **Limits**: at most [`FRAMES_MAX`] frames per stream accompany a report; the rest is pulled.
 use ordain_types::{FrameNo, ROWS_MAX, ServerId};
 use ordain_wire::Few;

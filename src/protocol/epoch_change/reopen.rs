@@ -9,7 +9,7 @@
 //! **Limits**: the back-off doubles from 10 ms to 10 s, and halves with every quiet minute.
 use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, Span, mutate};
 
-use super::choose::Wishes;
+use super::choose::RequestedChanges;
 use super::roster::Roster;
 use crate::configuration::Configuration;
 use crate::membership::promotion::{Candidate, Candidates};
@@ -117,7 +117,13 @@ impl Reopen {
     }
 
     /// The openings, closings and promotions that a change proposed now should include.
-    pub(crate) fn wishes(&self, now: LocalTime, roster: &Roster, learners: &Candidates, mutation: Mutation) -> Wishes {
+    pub(crate) fn requested_changes(
+        &self,
+        now: LocalTime,
+        roster: &Roster,
+        learners: &Candidates,
+        mutation: Mutation,
+    ) -> RequestedChanges {
         let may_open = |server| self.opens_at(server, roster, mutation).is_some_and(|at| at <= now);
         let mut admit = [Incarnation::default(); SERVERS_MAX];
         for server in roster.quorum.all() {
@@ -127,7 +133,7 @@ impl Reopen {
                 admit[server.index()] = candidate.learner;
             }
         }
-        Wishes { open: roster.quorum.all().filter(may_open).bits(), drain: roster.closable().bits(), admit }
+        RequestedChanges { open: roster.quorum.all().filter(may_open).bits(), drain: roster.closable().bits(), admit }
     }
 
     /// When the first request may be granted.

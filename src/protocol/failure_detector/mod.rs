@@ -351,7 +351,7 @@ impl FailureDetector {
         new_suspects
     }
 
-    /// R-SUSPECT for the writer of an open stream. A deadline has passed only once all input up to it has been read.
+    /// R-SUSPECT: whether a writer is overdue. A deadline has passed only once all input up to it has been read.
     fn judge_writer(&self, now: Now, stream: &Stream, view: &View<'_>) -> Finding {
         let server = stream.id.server;
         let Some(timeouts) = self.timeouts_for(server, view) else {

@@ -196,7 +196,7 @@ impl DelaySampler {
         let waited_at_sender = stamps.sent.since(frame.last_ts());
         let in_transit = || stamps.received.since(stamps.sent);
         // The cause counts only if the frame turns out to be late. A relay or a closed stream points to a crash.
-        let cause = if from != stream.id.server || stream.fin().is_some() {
+        let cause = if from != stream.id.server || stream.final_cut().is_some() {
             Cause::Crash
         } else if stream.is_complete() && waited_at_sender > in_transit() {
             Cause::Sender
@@ -209,7 +209,7 @@ impl DelaySampler {
     }
 
     /// Samples the delay of the datagram with a member's newest header, after [`check_clock`](Self::check_clock).
-    /// Returns whether the header has a [hint](Self::take_hint).
+    /// Returns whether the header has a [hint](Self::take_refresh_request).
     pub(crate) fn on_header(&mut self, now: Now, from: ServerId, stamps: Stamps, header: &Header) -> bool {
         let is_hint = self.states_useful_delay(from, header);
         self.has_hint |= is_hint;
@@ -286,7 +286,7 @@ impl DelaySampler {
     /// Whether a peer has stated a new delay while this server knows none of its own. D should be recomputed at once:
     /// until it is known it is the ceiling, and with three servers a crash would pause the order for that long.
     #[inline]
-    pub(crate) fn take_hint(&mut self) -> bool {
+    pub(crate) fn take_refresh_request(&mut self) -> bool {
         core::mem::take(&mut self.has_hint)
     }
 

@@ -19,7 +19,7 @@ use super::record::{HEAD_LEN, Kind, Record};
 use super::stagger::{Claims, Turn};
 use super::sync_marks::SyncMarks;
 use crate::configuration::Configuration;
-use crate::epoch_change::paxos::{Ballots, Votes};
+use crate::epoch_change::paxos::{AcceptorState, Ballots};
 use crate::interface::io::Outbox;
 use crate::ledger::Ledger;
 use crate::log::Streams;
@@ -80,7 +80,7 @@ pub struct Status {
     pub checkpoints: u64,
     /// It is writing one.
     pub is_checkpointing: bool,
-    /// R-STAGGER: the other servers have let it.
+    /// R-STAGGER: the other servers have granted it the turn for a checkpoint.
     pub has_turn: bool,
     /// The server has read its state from disk, and is not a member again yet.
     pub is_heir: bool,
@@ -99,7 +99,7 @@ pub struct Source<'a> {
     pub(crate) configuration: &'a Configuration,
     pub(crate) streams: &'a mut Streams,
     pub(crate) ledger: &'a mut Ledger,
-    pub(crate) votes: Votes<'a>,
+    pub(crate) votes: AcceptorState<'a>,
     pub(crate) profiles: &'a Profiles,
     pub(crate) hlc: Timestamp,
     pub(crate) incarnation: Incarnation,
@@ -205,7 +205,7 @@ impl Journal {
     }
 }
 
-/// What may leave (R-SYNC).
+/// Which votes may be sent: only those that recovery would reach after a crash (R-SYNC).
 impl Journal {
     #[inline]
     pub(crate) fn on_synced(&mut self, now: LocalTime, bytes: u64) {
@@ -213,7 +213,7 @@ impl Journal {
         self.marks.on_synced(now, self.synced);
     }
 
-    /// R-DISK. After a failed sync the kernel may call pages clean that it never wrote, so no retry can be trusted.
+    /// After a failed sync the kernel may call pages clean that it never wrote, so no retry can be trusted (R-DISK).
     pub(crate) fn on_failed(&mut self) {
         if self.is_on() {
             self.health = Health::Failed;
@@ -238,7 +238,7 @@ impl Journal {
     /// With the journal off, only an heir waits, which is a process that has started from the state saved at a clean
     /// stop. That state must be durably deleted first. Otherwise a later process could recover it, and would not know
     /// of the vote.
-    pub(crate) fn has_synced(&self, votes: Votes<'_>, is_heir: bool) -> bool {
+    pub(crate) fn has_synced(&self, votes: AcceptorState<'_>, is_heir: bool) -> bool {
         if self.is_on() {
             return self.is_whole() && self.ballots == votes.ballots() && self.ballots_end <= self.synced;
         }
@@ -250,7 +250,13 @@ impl Journal {
 /// Appending.
 impl Journal {
     /// Continues a journal from which `streams` and `votes` were just recovered.
-    pub(crate) fn resume(&mut self, incarnation: Incarnation, streams: &mut Streams, votes: Votes<'_>, bytes: u64) {
+    pub(crate) fn resume(
+        &mut self,
+        incarnation: Incarnation,
+        streams: &mut Streams,
+        votes: AcceptorState<'_>,
+        bytes: u64,
+    ) {
         assert_eq!(self.appended, 0, "recovery appends nothing");
         for stream in streams.live_mut() {
             stream.journaled = stream.len();
@@ -572,7 +578,8 @@ impl Journal {
         self.since_checkpoint >= distance - for_turns && self.checkpoint.is_none()
     }
 
-    /// R-STAGGER. Without `claims`, this server has no use for a turn now.
+    /// R-STAGGER: claims the turn for a checkpoint, so that no majority writes one at once. Without `claims`, this
+    /// server has no use for a turn now.
     pub(crate) fn poll_turn(&mut self, claims: Option<Claims<'_>>) {
         let claims = claims.filter(|_| self.health == Health::Synced);
         self.turn = claims.map(|claims| self.turn.next(claims)).unwrap_or_default();
@@ -581,7 +588,7 @@ impl Journal {
         }
     }
 
-    /// Whether this server's envelopes carry the claim (R-STAGGER).
+    /// Whether this server's envelopes claim a checkpoint's turn (R-STAGGER).
     /// A journal with a gap will not wait for its turn, so it warns the others from the start.
     #[inline]
     pub(crate) fn claims_turn(&self) -> bool {

@@ -45,7 +45,7 @@ impl FrameMeta {
 
     /// When and how the frame arrived.
     #[must_use]
-    pub const fn came(&self) -> FrameArrival {
+    pub const fn arrival(&self) -> FrameArrival {
         FrameArrival { at: self.accepted, unread_ns: self.unread_ns, cause: self.cause }
     }
 }
@@ -360,7 +360,7 @@ impl FrameRing {
         while let Some(held) = self.held(larger.last.next())
             && let Some(frame) = self.bytes_at(held.range())
         {
-            let has_room = larger.push(frame, held.last_ts, held.came());
+            let has_room = larger.push(frame, held.last_ts, held.arrival());
             assert!(has_room, "the frames fit a larger ring");
         }
         if !self.draft.is_empty() {

@@ -275,7 +275,7 @@ impl Streams {
     }
 
     pub(super) fn reset_speculation(&mut self) {
-        self.all.iter_mut().for_each(Stream::forget_foreseen);
+        self.all.iter_mut().for_each(Stream::clear_predictions);
     }
 }
 
@@ -349,7 +349,7 @@ impl Streams {
     fn reserve_frame(&mut self, row: usize, entry: &EntryView<'_>, data: &[u8]) -> bool {
         let own = &mut self.all[row];
         let len = self.building.capacity().max(FRAME_HEAD_LEN + entry.len() + Since::LEN + data_len(data.len()));
-        // R-ROOM: undelivered frames must stay within `undelivered_max`. A single frame may exceed it.
+        // R-ROOM: an epoch change needs room beyond `undelivered_max`, so only a single frame may exceed that.
         let leaves_reserve =
             own.store.used_from(own.head_frame()).is_none_or(|used| used + len <= self.undelivered_max);
         if !leaves_reserve && !may_use_reserve(entry, self.mutation) {
@@ -490,7 +490,7 @@ impl Streams {
             stream.map_or(row.base == FrameNo::default(), |stream| stream.store.len() >= row.base)
         };
         value.rows().iter().all(holds_base)
-            && self.live().iter().all(|held| held.fin().is_none_or(|fin| held.len() == fin))
+            && self.live().iter().all(|held| held.final_cut().is_none_or(|fin| held.len() == fin))
     }
 
     /// Whether `value` cuts off nothing that is delivered here.
@@ -515,7 +515,7 @@ impl Streams {
     /// Closes and opens streams as `configuration` says. The caller has checked [`Self::has_room_for`].
     pub(super) fn install(&mut self, configuration: &Configuration, is_named: bool) {
         for row in configuration.rows().iter().filter(|row| !row.open) {
-            if let Some(slot) = self.slot_of(row.stream).filter(|slot| self.all[*slot].fin().is_none()) {
+            if let Some(slot) = self.slot_of(row.stream).filter(|slot| self.all[*slot].final_cut().is_none()) {
                 let cut = self.cut(slot, row);
                 let is_own = self.writes(row.stream);
                 self.all[slot].close(cut, is_own);
@@ -653,7 +653,7 @@ impl Streams {
                 continue;
             };
             if let Some(fin) = position.fin
-                && held.fin().is_none()
+                && held.final_cut().is_none()
             {
                 held.end_at(fin, is_own);
             }

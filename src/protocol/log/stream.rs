@@ -153,7 +153,7 @@ impl Stream {
         self.next = FrameNo::new(1);
         self.offset = 0;
         self.head = None;
-        self.forget_foreseen();
+        self.clear_predictions();
     }
 
     /// Starts a stream in unused memory, at the position given by a snapshot. Returns `None` if that position is
@@ -250,7 +250,7 @@ impl Stream {
     /// Where it ends, once closed.
     #[must_use]
     #[inline]
-    pub fn fin(&self) -> Option<FrameNo> {
+    pub fn final_cut(&self) -> Option<FrameNo> {
         self.fin
     }
 
@@ -269,7 +269,7 @@ impl Stream {
     /// Whether the stream is closed and its next frame, which may hold the smallest entry of all, is missing.
     #[must_use]
     #[inline]
-    pub fn is_lacking(&self) -> bool {
+    pub fn is_missing_next_frame(&self) -> bool {
         self.head.is_none() && self.fin.is_some_and(|fin| self.next <= fin)
     }
 
@@ -293,7 +293,7 @@ impl Stream {
         self.store.bytes(frame).is_some_and(|bytes| EntryView::is_continuation_at(bytes, offset))
     }
 
-    /// R-ROOM: the frames before this one give way to a new one.
+    /// R-ROOM: the frames before this one are delivered, so they give way to a new one.
     fn first_needed(&self) -> FrameNo {
         mutate!(KeepDelivered in self.mutation => return self.store.first());
         self.next
@@ -361,34 +361,34 @@ impl Stream {
     #[must_use]
     #[inline]
     pub fn head_accepted(&self) -> Option<LocalTime> {
-        self.head_came().map(|arrival| arrival.at)
+        self.head_arrival().map(|arrival| arrival.at)
     }
 
     /// When and how the frame of the first undelivered entry arrived.
     #[must_use]
-    pub fn head_came(&self) -> Option<FrameArrival> {
+    pub fn head_arrival(&self) -> Option<FrameArrival> {
         self.head?;
-        self.store.held(self.next).map(FrameMeta::came)
+        self.store.held(self.next).map(FrameMeta::arrival)
     }
 
     /// The frame of the first undelivered entry, and where that entry begins in it.
     #[must_use]
     #[inline]
-    pub fn head_place(&self) -> Option<(FrameMeta, usize)> {
+    pub fn head_position(&self) -> Option<(FrameMeta, usize)> {
         self.head?;
         Some((*self.store.held(self.next)?, self.offset))
     }
 
     /// The position of the first entry that is neither delivered nor predicted.
     #[must_use]
-    pub fn unforeseen(&self) -> Position {
+    pub fn first_unpredicted(&self) -> Position {
         self.speculated.max((self.next, self.offset.max(FRAME_HEAD_LEN)))
     }
 
     /// The stream's first entry that is neither delivered nor executed speculatively for a provisional answer.
     #[must_use]
-    pub fn next_unforeseen(&self) -> Next {
-        let (number, offset) = self.unforeseen();
+    pub fn next_unpredicted(&self) -> Next {
+        let (number, offset) = self.first_unpredicted();
         if self.fin.is_some_and(|fin| number > fin) {
             return Next::Nothing;
         }
@@ -401,19 +401,19 @@ impl Stream {
         }
     }
 
-    /// The entry at the `unforeseen` position, and the position after it.
+    /// The entry at the `first_unpredicted` position, and the position after it.
     #[must_use]
-    pub fn unforeseen_entry(&self) -> Option<(EntryView<'_>, Position)> {
-        self.entry_at(self.unforeseen())
+    pub fn unpredicted_entry(&self) -> Option<(EntryView<'_>, Position)> {
+        self.entry_at(self.first_unpredicted())
     }
 
     /// Marks the entries before `to` as predicted.
-    pub fn foresee(&mut self, to: Position) {
+    pub fn mark_predicted(&mut self, to: Position) {
         self.speculated = to;
     }
 
     /// Marks all undelivered entries as not predicted.
-    pub fn forget_foreseen(&mut self) {
+    pub fn clear_predictions(&mut self) {
         self.speculated = (FrameNo::default(), 0);
     }
 
@@ -489,7 +489,7 @@ impl Stream {
             return Acceptance::NotRising;
         }
         let mut is_stored = self.store.push(frame.bytes(), frame.last_ts(), arrival);
-        // R-ROOM: delivered frames give way to this one.
+        // R-ROOM: delivered frames give way to this one, which an epoch change may need.
         if !is_stored && self.store.make_room(frame.bytes().len(), self.first_needed()) {
             is_stored = self.store.push(frame.bytes(), frame.last_ts(), arrival);
         }
@@ -570,8 +570,8 @@ impl Stream {
 
     /// R-TAKE: takes the writer's promise that no frame after `last` has a timestamp at or below `promise`.
     ///
-    /// The promise counts only once all frames up to `last` are held (S16). Until then the newest such promise is kept,
-    /// and the missing frames are pulled after `pull_delay`.
+    /// The promise counts only once all frames up to `last` are held, since a missing one may have an earlier entry
+    /// (S16). Until then the newest such promise is kept, and the missing frames are pulled after `pull_delay`.
     pub fn take_promise(&mut self, last: FrameNo, promise: Timestamp, now: LocalTime, pull_delay: Span) {
         let holds_prefix = self.len() >= last;
         mutate!(PromiseWithoutPrefix in self.mutation => let holds_prefix = true);
@@ -701,7 +701,7 @@ impl Stream {
     }
 
     /// Postpones pulling by `wait`, because there is nothing to pull or no room for it.
-    pub fn put_off(&mut self, now: LocalTime, wait: Span) {
+    pub fn postpone_pull(&mut self, now: LocalTime, wait: Span) {
         self.repair.restart(self.len(), now.plus(wait));
     }
 

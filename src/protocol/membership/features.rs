@@ -208,8 +208,8 @@ impl Negotiation<'_> {
         self.quorum.peers().filter(|peer| self.features.of(peer).is_missing())
     }
 
-    /// A member that has just died must not keep R-ONCE from beginning. So its successor's features count for it, and
-    /// if it was never heard here, a peer that has the rule in force vouches for it.
+    /// A member that has just died must not delay the check of retry tokens (R-ONCE). So its successor's features count
+    /// for it, and if it was never heard here, a peer that has the rule in force vouches for it.
     pub(crate) fn all_support_idempotency(&self, now: Now) -> bool {
         let is_vouched = || self.features.any_has(StateFlags::ONCE_IN_FORCE);
         self.members_support(Features::ONCE, now, |_, heard| {

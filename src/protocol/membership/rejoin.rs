@@ -74,7 +74,7 @@ impl<W: Copy> Replica<W> {
 
     /// The running instance that does not name this process yet, if a member has reported one.
     #[must_use]
-    pub fn not_named(&self) -> Option<Instance> {
+    pub fn instance_to_join(&self) -> Option<Instance> {
         if self.is_member() { None } else { self.state.not_named }
     }
 
@@ -213,7 +213,7 @@ impl<W: Copy> Replica<W> {
             self.state.change.send_at(now.local);
             self.state.change.note_restart(self.voter(), from.server);
         }
-        // R-SUSPECT: an heir shortens the timeout of its predecessor.
+        // R-SUSPECT: an heir shows that its predecessor has ended, which shortens that one's timeout.
         self.state.failure_detector.reset_timer();
     }
 

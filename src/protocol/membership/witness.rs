@@ -67,7 +67,7 @@ impl Witness {
     }
 
     /// Whether an heir has yet to show that its journal holds all that was seen here. An older build cannot show it.
-    pub(crate) fn doubts(&self, heir: Sender, configuration: &Configuration, acks: &Acks) -> bool {
+    pub(crate) fn is_unverified_heir(&self, heir: Sender, configuration: &Configuration, acks: &Acks) -> bool {
         let Some(seen) = self.seen(heir.server, configuration, acks) else { return false };
         match &self.statements[heir.server.index()] {
             Some(statement) if statement.heir == heir.incarnation => is_set_back(&statement.position, &seen),

@@ -295,7 +295,7 @@ fn send_limits(view: &View<'_>, row: usize) -> (FrameNo, LocalTime) {
     if Some(row) == view.streams.own_row() {
         (view.broadcast_through, view.installed_at)
     } else {
-        // R-QUIET delays no acknowledgement to a frame's writer, so only a relay allows for that.
+        // A frame's writer is acknowledged at once, so only a relay allows for delayed acknowledgements (R-QUIET).
         (view.streams[row].len(), view.installed_at.max(view.waits_from))
     }
 }

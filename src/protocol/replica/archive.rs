@@ -1,5 +1,5 @@
-//! What a server's archive needs of its replica: the commands of R-ARCHIVED and R-LATE, and the ticks and
-//! signs of life of R-DROP.
+//! What a server's archive needs of its replica: commands that free backlogs (R-ARCHIVED) or place late retries
+//! (R-LATE), and the ticks and signs of life by which cursors time out (R-DROP).
 //!
 //! **Not here**: what the archives decide (`archive::rules`), and when each of these is due (`server::order::archive`).
 
@@ -21,7 +21,7 @@ use crate::requests::submission::Submission;
 const TICK_AFTER: Span = Span::millis(200);
 const TICK_STAGGER: Span = Span::millis(50);
 
-/// The feature that puts R-DROP-VOTER in force.
+/// The feature from which a vote cursor is dropped only together with its replica (R-DROP-VOTER).
 const DROP_VOTER_RULE: Features = Features::RELEASE_0_1_4;
 
 /// How many entries may try to record a place in a request's session. If all fail, the ledger has no room for it.
@@ -50,14 +50,14 @@ impl<W: Copy> Replica<W> {
 
     /// Whether the last process that was heard from a server reads the archive's messages.
     #[must_use]
-    pub fn speaks_of_archives(&self, server: ServerId) -> bool {
+    pub fn reads_archive_messages(&self, server: ServerId) -> bool {
         self.settings.supports(Features::RELEASE_0_1_2)
             && self.state.features.of(server).features.has(Features::RELEASE_0_1_2)
     }
 
     /// Whether it also reads HOLDING.
     #[must_use]
-    pub fn speaks_of_holdings(&self, server: ServerId) -> bool {
+    pub fn reads_holding_messages(&self, server: ServerId) -> bool {
         self.settings.supports(Features::RELEASE_0_1_3)
             && self.state.features.of(server).features.has(Features::RELEASE_0_1_3)
     }
@@ -65,7 +65,7 @@ impl<W: Copy> Replica<W> {
     /// Whether a process of that server was heard, and the last was of a release without archives.
     #[must_use]
     pub fn is_before_archives(&self, server: ServerId) -> bool {
-        !self.state.features.of(server).is_missing() && !self.speaks_of_archives(server)
+        !self.state.features.of(server).is_missing() && !self.reads_archive_messages(server)
     }
 
     /// R-GONE: tells the peers, with each datagram, whether this server has an archive or the report of one.
@@ -78,7 +78,7 @@ impl<W: Copy> Replica<W> {
     #[must_use]
     pub fn knows_archive(&self, peer: ServerId) -> Option<bool> {
         // The flag came with the same release as the message HOLDING.
-        let sends_archive_flag = self.speaks_of_holdings(peer);
+        let sends_archive_flag = self.reads_holding_messages(peer);
         if sends_archive_flag {
             Some(self.state.features.of(peer).flags.has(StateFlags::ARCHIVE))
         } else if self.is_before_archives(peer) {
@@ -90,7 +90,7 @@ impl<W: Copy> Replica<W> {
 
     /// R-HELD: whether all entries are delivered by which this server, or a former member, has freed backlogs.
     pub fn has_delivered_freeing(&mut self) -> bool {
-        let mut closed = self.streams.live().iter().filter(|stream| stream.fin().is_some());
+        let mut closed = self.streams.live().iter().filter(|stream| stream.final_cut().is_some());
         closed.all(Stream::is_delivered) && !self.is_freeing()
     }
 
@@ -169,7 +169,7 @@ impl<W: Copy> Replica<W> {
 
     /// R-DROP-VOTER: gives a sign of life for a service whose votes are full, if a replica of it `listens` here.
     #[doc(hidden)]
-    pub fn vouch_for_voters(&mut self, now: Now, listens: impl Fn(NodeId) -> bool) {
+    pub fn report_live_services(&mut self, now: Now, listens: impl Fn(NodeId) -> bool) {
         if !self.ledger.are_votes_filling_up() {
             return;
         }

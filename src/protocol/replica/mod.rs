@@ -15,7 +15,7 @@
 //!
 //! **Invariants**: the entries stamped in a turn are in a closed frame before that turn sends a header or delivers, so a
 //! promise never overtakes the entries it covers. Nothing is allocated after [`Replica::new`], unless peers are
-//! configured for more memory than this server, or it needs a snapshot (R-SPARE).
+//! configured for more memory than this server, or it needs a second ledger for a snapshot (R-SPARE).
 //! **Limits**: [`Settings::inflight`] own requests in flight, [`Settings::frames`] bytes of frames. Beyond that,
 //! requests are refused as `overloaded` and counted.
 use alloc::boxed::Box;
@@ -64,7 +64,7 @@ pub use super::interface::io::{Now, Outbox, Refused, Request, Sender, Stamps, To
 pub use super::interface::ledger_plan::LedgerPlan;
 pub use super::interface::settings::{Differs, InForce, Insurance, Redundancy, Settings};
 pub use super::membership::features::Consent;
-pub use super::requests::answer::{Answer, Standing};
+pub use super::requests::answer::{Answer, Finality};
 pub use super::requests::submission::Submission;
 
 /// One server's protocol state machine. `W` is the caller's type for the destination of an answer.
@@ -377,7 +377,7 @@ impl<W: Copy> Replica<W> {
 
     /// Requests stamped here and not delivered yet.
     #[must_use]
-    pub fn under_way(&self) -> usize {
+    pub fn requests_in_flight(&self) -> usize {
         self.in_flight.len()
     }
 

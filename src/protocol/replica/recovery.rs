@@ -202,7 +202,7 @@ impl<W: Copy, O: Outbox<W>> Recovery<'_, W, O> {
 
         let replica = self.replica;
         replica.hlc.raise(replica.streams.max_ts());
-        replica.journal.resume(replica.incarnation, &mut replica.streams, replica.state.change.votes(), bytes);
+        replica.journal.resume(replica.incarnation, &mut replica.streams, replica.state.change.acceptor_state(), bytes);
         // What was replayed is the predecessor's work, and says nothing about this process or its load.
         replica.counters = Counters::default();
         replica.flow.clear();
@@ -302,7 +302,7 @@ impl<W: Copy, O: Outbox<W>> Recovery<'_, W, O> {
         }
         // A writer that this or the next configuration names carries the vote, so it must never be forgotten.
         let me = self.replica.quorum.me();
-        let accepted = self.replica.state.change.votes().accepted.map(|(_, value)| value);
+        let accepted = self.replica.state.change.acceptor_state().accepted.map(|(_, value)| value);
         let names = [self.replica.state.configuration.as_ref(), accepted].map(|value| value?.incarnation(me));
         self.replica
             .state

@@ -12,7 +12,8 @@ use crate::interface::events::{Event, SnapshotReason};
 use crate::interface::io::Outbox;
 
 impl<W: Copy> Replica<W> {
-    /// R-RESTORED. `seed` must be new: the restored generator would draw incarnations and sessions a second time.
+    /// R-RESTORED: discards the state of a restored virtual machine, which may have forgotten its votes. `seed` must be
+    /// new: the restored generator would draw incarnations and sessions a second time.
     pub fn restored(&mut self, witness: Option<ServerId>, seed: u64, out: &mut impl Outbox<W>) {
         self.rng = fastrand::Rng::with_seed(seed);
         self.reset(SnapshotReason::Restored { witness }, out);

@@ -88,10 +88,10 @@ impl<W: Copy> Replica<W> {
         if self.settings.mutation().is(RemovedRule::RefuseCarried) && row >= self.streams.listed().len() {
             return None;
         }
-        let is_past_cut = stream.fin().is_some_and(|cut| frame.number() > cut);
+        let is_past_cut = stream.final_cut().is_some_and(|cut| frame.number() > cut);
         mutate!(TakeFramesPastCut in self.settings.mutation() => let is_past_cut = false);
         if is_past_cut {
-            // R-ACCEPT: a stream accepts no frames past its cut (S13).
+            // R-ACCEPT: the cut ends the stream for ever, so no server may deliver a later frame (S13).
             self.counters.frames_past_cut += 1;
             return None;
         }

@@ -25,7 +25,7 @@ pub enum Blocked {
 }
 
 impl Blocked {
-    /// Whether there is an undelivered entry, and it meets both conditions of R-DELIVER.
+    /// Whether there is an undelivered entry, and it is decided, and every open stream has promised it (R-DELIVER).
     #[inline]
     pub(crate) fn is_deliverable(self) -> bool {
         matches!(self, Self::Head { unpromised: 0, undecided: false, .. })

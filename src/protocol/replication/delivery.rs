@@ -27,7 +27,7 @@ use crate::ledger::{DetailedOutcome, Format, Ledger, Why};
 use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 use crate::requests::admission::count_refusal;
-use crate::requests::answer::{Answer, Standing};
+use crate::requests::answer::{Answer, Finality};
 use crate::requests::control;
 use crate::requests::deadline_mode::Prediction;
 use crate::requests::in_flight::AnswerState;
@@ -96,8 +96,8 @@ impl<W: Copy> Replica<W> {
         self.streams.smallest().map_or(Blocked::Nothing, |(row, ts)| self.merge().blocked_at(row, ts))
     }
 
-    /// Applies R-DELIVER until an entry is blocked or the caller ends the turn. Peers wait for this server's headers,
-    /// so a backlog must not prolong the turn.
+    /// Delivers entries (R-DELIVER) until one is blocked or the caller ends the turn. Peers wait for this server's
+    /// headers, so a backlog must not prolong the turn.
     pub(crate) fn deliver(&mut self, now: Now, out: &mut impl Outbox<W>) -> Delivery {
         assert!(self.streams.is_frame_closed(), "stamped entries must be in the stream before the merge looks at it");
         if self.merge().row_missing_frames().is_some() || self.awaits_first_snapshot() {
@@ -118,7 +118,7 @@ impl<W: Copy> Replica<W> {
             if self.deliver_frame(now, row, through_ts, &mut entries_in_turn, out) == FrameDelivery::Interrupted {
                 return self.on_delivery_interrupted(now, out);
             }
-            // The next frame of this closed stream may be missing (S39).
+            // The next frame of this closed stream is missing, and may hold the smallest entry of all (S39).
             if !self.streams.is_open(row) && self.merge().row_missing_frames() == Some(row) {
                 return Delivery::Waiting;
             }
@@ -145,7 +145,7 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// Delivers the head of `row`, which must satisfy R-DELIVER, and the following entries of its frame up to
+    /// Delivers the head of `row`, which must be deliverable, and the following entries of its frame up to
     /// `through_ts`. Answers this server's requests among them, and adds the count of all to `entries_in_turn`. Stops
     /// early if the turn's time is up or memory is short; the stream then goes on with the first entry that is left.
     #[inline(never)]
@@ -158,7 +158,7 @@ impl<W: Copy> Replica<W> {
         out: &mut impl Outbox<W>,
     ) -> FrameDelivery {
         let stream = &self.streams[row];
-        let Some((held, first_offset)) = stream.head_place() else {
+        let Some((held, first_offset)) = stream.head_position() else {
             panic!("stream {} lost its undelivered frame {}", stream.id, stream.head_frame());
         };
         let id = stream.id;
@@ -171,7 +171,7 @@ impl<W: Copy> Replica<W> {
             self.prefetch_for_frame(row, frame, &ring_bytes);
         }
         let format = Format::of(frame);
-        let timing = self.timing(now, held.came(), id.server == self.settings.me);
+        let timing = self.timing(now, held.arrival(), id.server == self.settings.me);
         // Not every entry of this server has a waiting client: it may be from before a restart or a snapshot.
         let must_answer = self.streams.is_awaited(id, first_ts);
         if must_answer {
@@ -199,7 +199,7 @@ impl<W: Copy> Replica<W> {
         }
         if !must_answer {
             // Flow control has counted the requests in flight here since their admission. It learns of others only now.
-            self.flow.merged(entry_count, len_without_runs(next_offset - first_offset, entries_in_tails));
+            self.flow.on_peer_entries(entry_count, len_without_runs(next_offset - first_offset, entries_in_tails));
         }
         self.count_completions(now, first_ts, entry_count, &timing);
         self.streams[row].advance(next_offset);
@@ -304,7 +304,7 @@ impl<W: Copy> Replica<W> {
             tail.limit(usize::try_from(end.since(head.ts).get()).unwrap_or(usize::MAX));
         }
         if self.deadline_mode.has_predictions() {
-            // R-CONFIRM compares each entry with its prediction.
+            // Each entry is compared with its provisional answer (R-CONFIRM), so the run is split.
             tail.limit(0);
         }
         if must_answer {
@@ -474,7 +474,7 @@ impl<W: Copy> Replica<W> {
             panic!("own entry of request {request} is missing from the in-flight table");
         };
         assert_eq!(key.request.get(), request, "own entries and requests in flight are out of step");
-        self.flow.all_leave(waiting.share, count);
+        self.flow.complete_many(waiting.share, count);
         // A control entry has no client and no verdict.
         let (Some(waiter), Some(verdict)) = (waiting.waiter, verdict) else { return count };
         let was_provisional = waiting.told == AnswerState::Provisionally;
@@ -486,15 +486,15 @@ impl<W: Copy> Replica<W> {
                 out.confirm(waiter, &key);
                 return count;
             }
-            // R-CONFIRM: the answer or the refusal below is the correction.
+            // R-CONFIRM: the provisional answer was wrong, and the answer or the refusal below corrects it.
             self.counters.corrected += 1;
             mutate!(WithholdCorrections in self.settings.mutation() => return count);
         }
         match verdict {
             DetailedOutcome::Numbered(order) | DetailedOutcome::Repeated(order) => {
-                let standing = if was_provisional { Standing::Corrected } else { Standing::Certain };
+                let standing = if was_provisional { Finality::Corrected } else { Finality::Certain };
                 let ledger = &self.ledger;
-                let grant = self.flow.grant(share);
+                let grant = self.flow.credit(share);
                 let first = Answer { key, order, depth, instance, standing, grant, ledger, overlay: None };
                 out.answer_run(waiter, &first, count);
                 if !was_provisional {
@@ -508,7 +508,7 @@ impl<W: Copy> Replica<W> {
                 }
                 count_refusal(&mut self.counters, why);
                 let retry_after = retry_after(&self.ledger, &self.settings, why, key.session);
-                let refused = Refused::new(key, why, retry_after, self.flow.grant(share));
+                let refused = Refused::new(key, why, retry_after, self.flow.credit(share));
                 out.refuse(waiter, &self.pointing_to_archive(refused, why));
             }
         }

@@ -78,7 +78,7 @@ impl<W: Copy> Replica<W> {
 
         let sent_at = local_send_time(now, stamps, one_way_ns);
         let clock = header.flags.clock_ok.then_some(stamps.sent);
-        self.peer_clocks.heard(from.server, clock, sent_at, self.settings.servers);
+        self.peer_clocks.on_datagram(from.server, clock, sent_at, self.settings.servers);
         if !writers.contains(from.server) {
             // It owes no promise, so being heard is enough to end a suspicion.
             self.state.failure_detector.on_heard(from.server);

@@ -319,7 +319,7 @@ impl<W: Copy> Replica<W> {
                 clock_ok: self.delays.trusts_clock(now),
             },
             suspects: self.suspects(),
-            load: self.flow.stated(),
+            load: self.flow.advertised_lag(),
             d_ns: self.own_delay(),
             eta_ns: u32::try_from(self.eta().get()).unwrap_or(u32::MAX),
             echo,

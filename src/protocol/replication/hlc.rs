@@ -134,7 +134,7 @@ pub struct PeerClocks {
 impl PeerClocks {
     /// Records a datagram that was sent at `sent` by the peer's clock. `received` is its arrival, less half the round
     /// trip. `sent` is `None` if the peer does not trust its clock.
-    pub fn heard(&mut self, from: ServerId, sent: Option<Timestamp>, received: LocalTime, servers: usize) {
+    pub fn on_datagram(&mut self, from: ServerId, sent: Option<Timestamp>, received: LocalTime, servers: usize) {
         let estimate = &mut self.estimates[from.index()];
         *estimate = sent.map(|sent| {
             let sample = sent.get().wrapping_sub(received.get()).cast_signed();
@@ -189,20 +189,20 @@ mod tests {
         let max = Span::new(100);
         let at = LocalTime::new;
         assert_eq!(clocks.hold(ns(9_000_000), at(0), max), ns(9_000_000), "nobody was heard");
-        clocks.heard(server(1), Some(ns(80_000)), at(1_000), 5);
+        clocks.on_datagram(server(1), Some(ns(80_000)), at(1_000), 5);
         assert_eq!(clocks.hold(ns(9_000_000), at(1_000), max), ns(9_000_000), "one may be wrong");
-        clocks.heard(server(2), Some(ns(50_000)), at(1_000), 5);
-        clocks.heard(server(3), Some(ns(51_000)), at(1_000), 5);
+        clocks.on_datagram(server(2), Some(ns(50_000)), at(1_000), 5);
+        clocks.on_datagram(server(3), Some(ns(51_000)), at(1_000), 5);
         assert_eq!(clocks.hold(ns(9_000_000), at(1_500), max), ns(51_600));
         assert_eq!(clocks.hold(ns(51_550), at(1_500), max), ns(51_550), "a clock that is not ahead is not capped");
-        clocks.heard(server(3), Some(ns(51_600)), at(1_600 + 640), 5);
+        clocks.on_datagram(server(3), Some(ns(51_600)), at(1_600 + 640), 5);
         assert_eq!(clocks.hold(ns(9_000_000), at(3_000), max), ns(53_090), "10 of 640 ns");
         let later = 2 * VALID_FOR.get();
-        clocks.heard(server(3), Some(ns(later + 50_000)), at(later), 5);
+        clocks.on_datagram(server(3), Some(ns(later + 50_000)), at(later), 5);
         assert_eq!(clocks.hold(ns(2 * later), at(later), max), ns(2 * later));
-        clocks.heard(server(2), Some(ns(later + 40_000)), at(later), 5);
+        clocks.on_datagram(server(2), Some(ns(later + 40_000)), at(later), 5);
         assert_eq!(clocks.hold(ns(2 * later), at(later), max), ns(later + 40_100));
-        clocks.heard(server(2), None, at(later), 5);
+        clocks.on_datagram(server(2), None, at(later), 5);
         assert_eq!(
             clocks.hold(ns(2 * later), at(later), max),
             ns(2 * later),

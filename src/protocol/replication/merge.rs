@@ -1,4 +1,4 @@
-//! R-DELIVER's conditions: which entries may be delivered now. `delivery` acts on the answer.
+//! Decides which entries may be delivered now (R-DELIVER). `delivery` acts on the answer.
 use ordain_types::{FrameNo, Timestamp, mutate};
 
 use super::acks::Acks;
@@ -23,7 +23,7 @@ impl Merge<'_> {
     #[inline]
     pub(super) fn row_missing_frames(&self) -> Option<usize> {
         mutate!(DeliverPastLacking in self.settings.mutation() => return None);
-        self.streams.closed_rows().find(|row| self.streams[*row].is_lacking())
+        self.streams.closed_rows().find(|row| self.streams[*row].is_missing_next_frame())
     }
 
     /// What each open stream has promised, by row.
@@ -42,7 +42,7 @@ impl Merge<'_> {
         before_heads.fold(limit, Timestamp::min)
     }
 
-    /// R-DELIVER's two conditions for the entry `ts` at the head of `row`.
+    /// What the entry `ts` at the head of `row` still needs: a majority for its frame, and all promises (R-DELIVER).
     #[inline]
     pub(super) fn blocked_at(&self, row: usize, ts: Timestamp) -> Blocked {
         let mutation = self.settings.mutation();

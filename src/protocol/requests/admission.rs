@@ -18,7 +18,7 @@ use ordain_wire::command::Declined;
 use ordain_wire::frame::Tail;
 use ordain_wire::history::{Fit, Landmark};
 
-use super::answer::{Answer, Standing};
+use super::answer::{Answer, Finality};
 use super::digests::Digests;
 use super::in_flight::{AnswerState, RequestKey, Waiting};
 use super::submission::Submission;
@@ -82,7 +82,7 @@ impl<W: Copy> Replica<W> {
     /// Whether it refuses every request as `not_member`, without a look at its earlier copies.
     #[inline(always)]
     #[must_use]
-    pub fn turns_requests_away(&self) -> bool {
+    pub fn refuses_all_requests(&self) -> bool {
         !self.is_staying() || self.is_catching_up() || self.steps_aside()
     }
 
@@ -117,8 +117,8 @@ impl<W: Copy> Replica<W> {
     fn submit_one(&mut self, now: Now, new: &Submission<'_>, waiter: W, out: &mut impl Outbox<W>) {
         let request = &new.request;
         let key = new.request.key();
-        if self.turns_requests_away() {
-            self.turn_away(key, waiter, out);
+        if self.refuses_all_requests() {
+            self.refuse_as_non_member(key, waiter, out);
             return;
         }
         if request.instance != Instance::NONE && request.instance != self.instance() {
@@ -207,12 +207,13 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// R-RESUME: the detail shows that this server has understood the question. Older ones take it for a restore's cut.
+    /// R-RESUME: tells a sender that its request is too old. The detail shows that this server has understood the
+    /// question, which older ones take for a restore's cut.
     #[cold]
     fn refuse_as_expired(&mut self, key: RequestKey, waiter: W, out: &mut impl Outbox<W>) {
         let why = Why::from(Refusal::WindowExceeded);
         count_refusal(&mut self.counters, why);
-        let refused = Refused::new(key, why, Some(NO_DELAY), self.flow.grant_of(key.principal));
+        let refused = Refused::new(key, why, Some(NO_DELAY), self.flow.credit_of(key.principal));
         out.refuse(waiter, &Refused { detail: ordain_wire::client::Refused::EXPIRED, ..refused });
     }
 
@@ -337,8 +338,8 @@ impl<W: Copy> Replica<W> {
                     order,
                     depth: new.request.depth,
                     instance: self.instance(),
-                    standing: Standing::Certain,
-                    grant: self.flow.grant_of(key.principal),
+                    standing: Finality::Certain,
+                    grant: self.flow.credit_of(key.principal),
                     ledger: &self.ledger,
                     overlay: None,
                 };
@@ -435,7 +436,7 @@ impl<W: Copy> Replica<W> {
             self.stamp(now, request, since, data)
         };
         if !is_stamped {
-            self.flow.leave(waiting.share);
+            self.flow.complete(waiting.share);
             return false;
         }
         let pushed = self.in_flight.push_since(waiting, since);
@@ -487,7 +488,7 @@ impl<W: Copy> Replica<W> {
             instance: Instance::NONE,
             is_retry: false,
         };
-        let share = self.flow.enter_always(now.local, principal);
+        let share = self.flow.force_admit(now.local, principal);
         // Every own entry needs its place in the in-flight table. No client waits for this one, so there is no digest
         // to compare with a retry (`body`), no history to send (`depth`), and no provisional answer to give (`told`).
         let waiting = Waiting { key, tx, body: 0, depth: 0, told: AnswerState::Certainty, waiter: None, share };
@@ -496,7 +497,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Refuses a request with `not_member`.
-    pub fn turn_away(&mut self, key: RequestKey, waiter: W, out: &mut impl Outbox<W>) {
+    pub fn refuse_as_non_member(&mut self, key: RequestKey, waiter: W, out: &mut impl Outbox<W>) {
         self.refuse(key, waiter, Refusal::NotMember, Some(UNAVAILABLE), out);
     }
 
@@ -509,7 +510,7 @@ impl<W: Copy> Replica<W> {
             return;
         }
         let refused =
-            Refused::new(key, Refusal::NotMember.into(), Some(UNAVAILABLE), self.flow.grant_of(key.principal));
+            Refused::new(key, Refusal::NotMember.into(), Some(UNAVAILABLE), self.flow.credit_of(key.principal));
         out.refuse(waiter, &Refused { detail: ordain_wire::client::Refused::ARCHIVE_GAP, ..refused });
     }
 
@@ -521,7 +522,7 @@ impl<W: Copy> Replica<W> {
         }
         let why = Why::from(Refusal::NoQuorum);
         count_refusal(&mut self.counters, why);
-        out.refuse(waiter, &Refused::new(key, why, Some(UNAVAILABLE), self.flow.grant_of(key.principal)));
+        out.refuse(waiter, &Refused::new(key, why, Some(UNAVAILABLE), self.flow.credit_of(key.principal)));
     }
 
     /// Without `retry_after`, the refusal is final.
@@ -539,7 +540,7 @@ impl<W: Copy> Replica<W> {
         }
         let why = why.into();
         count_refusal(&mut self.counters, why);
-        let refused = Refused::new(key, why, retry_after, self.flow.grant_of(key.principal));
+        let refused = Refused::new(key, why, retry_after, self.flow.credit_of(key.principal));
         out.refuse(waiter, &self.pointing_to_archive(refused, why));
     }
 

@@ -10,7 +10,7 @@ use crate::ledger::{History, Ledger, Part, Record, Speculation};
 
 /// How sure an answer is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum Finality {
     /// Final.
     Certain,
     /// Given at the deadline, before it was certain. It will be confirmed or corrected.
@@ -31,7 +31,7 @@ pub struct Answer<'a> {
     /// The instance that the numbers belong to.
     pub instance: Instance,
     /// How sure it is.
-    pub standing: Standing,
+    pub standing: Finality,
     /// How many requests the client may have in flight at this server; 0 if unspecified.
     pub grant: u16,
     /// The certain order.

@@ -49,7 +49,7 @@ impl Idempotency {
     }
 
     /// Whether a process must wait for its snapshot, because without the rule it could not follow the order.
-    pub(crate) fn bars(&self, now: LocalTime, from: Sender, ledger: &Ledger) -> bool {
+    pub(crate) fn must_wait_for_snapshot(&self, now: LocalTime, from: Sender, ledger: &Ledger) -> bool {
         !from.supports(Features::ONCE) && (ledger.checks_retries() || now < self.barred_until)
     }
 

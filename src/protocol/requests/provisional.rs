@@ -6,8 +6,9 @@
 //! that it was wrong. These answers come from a [`Speculation`], which numbers the entries known here in merge order, as
 //! if no smaller entry could still arrive. The rest of the protocol is unaffected.
 //! **Why errors are always noticed.** Only decided entries are answered, so this same server delivers each of them by
-//! R-DELIVER and compares the result. If it matches the prediction, the client gets CONFIRMED, otherwise the correct
-//! answer. If this server dies or installs a snapshot first, the client asks another, which answers once the place is certain.
+//! the normal rule (R-DELIVER) and compares the result. If it matches the prediction, the client gets CONFIRMED,
+//! otherwise the correct answer. If this server dies or installs a snapshot first, the client asks another, which
+//! answers once the place is certain.
 //! **A retry gets only a certain answer**, and so does a duplicate of a request. So no two servers or incarnations
 //! ever answer one request provisionally, and confirmations cannot be confused.
 //! **Invariants**, asserted in release: a provisionally answered entry is never cut off or skipped.
@@ -18,7 +19,7 @@
 use ordain_types::{LocalTime, OrderNo, ServerId, Span, Timestamp};
 use ordain_wire::frame::{EntryView, Since};
 
-use super::answer::{Answer, Standing};
+use super::answer::{Answer, Finality};
 use super::in_flight::{AnswerState, RequestKey};
 use crate::interface::io::{Now, Outbox};
 use crate::interface::settings::{InForce, Insurance};
@@ -55,7 +56,7 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// Applies R-PROVISIONAL to as many entries as possible. Returns the next deadline.
+    /// Answers the entries whose deadline has passed (R-PROVISIONAL). Returns the next deadline.
     pub(crate) fn poll_provisional(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         if self.deadline_mode.overlay.is_none() || !self.is_member() || self.in_force(now) != InForce::Deadline {
             return LocalTime::NEVER;
@@ -77,8 +78,8 @@ impl<W: Copy> Replica<W> {
         while let Some((row, ts)) = next_to_predict(&self.streams) {
             let server = self.streams[row].id.server;
             if overlay.last().is_some_and(|last| (ts, server) < last.place) {
-                // A smaller entry arrived late, so earlier answers are wrong. Give no more until R-CONFIRM has
-                // corrected them.
+                // A smaller entry arrived late, so earlier answers are wrong. Give no more until delivery corrects
+                // them.
                 return LocalTime::NEVER;
             }
             let due = ts.plus(wait);
@@ -110,12 +111,12 @@ impl<W: Copy> Replica<W> {
         server: ServerId,
     ) -> Option<(RequestKey, Outcome)> {
         // The stream's first entry that is neither delivered nor predicted is called "unforeseen".
-        let (frame, offset) = self.streams[row].unforeseen();
+        let (frame, offset) = self.streams[row].first_unpredicted();
         // An undecided entry could still be cut off, and its answer would then never be confirmed or corrected.
         if !self.merge().is_decided(row, frame) {
             return None;
         }
-        let (entry, next) = self.streams[row].unforeseen_entry()?;
+        let (entry, next) = self.streams[row].unpredicted_entry()?;
         let id_share = self.streams.id_share(row, frame);
         let bytes = self.streams[row].store.bytes(frame).unwrap_or_default();
         // Data can push records out of retention. The overlay models neither that nor a sender's order.
@@ -123,15 +124,15 @@ impl<W: Copy> Replica<W> {
         if has_data || entry.request.is_in_order() {
             return None;
         }
-        // R-ONCE may refuse this entry, and only its delivery will show that.
+        // This entry's retry token may be too old (R-ONCE), and only its delivery will show that.
         if Since::at(bytes, offset).is_some_and(|since| !overlay.will_retain_since(&self.ledger, since)) {
             return None;
         }
         // The overlay makes the prediction, and keeps it on top of the ledger.
-        let outcome = overlay.foresee(&self.ledger, &entry, id_share, server)?;
+        let outcome = overlay.predict(&self.ledger, &entry, id_share, server)?;
         let key = RequestKey { principal: entry.principal, session: entry.session, request: entry.request };
         // The stream only marks the entry as predicted.
-        self.streams[row].foresee(next);
+        self.streams[row].mark_predicted(next);
         Some((key, outcome))
     }
 
@@ -155,9 +156,9 @@ impl<W: Copy> Replica<W> {
         }
         waiting.told = AnswerState::Provisionally;
         let depth = waiting.depth;
-        let grant = self.flow.grant(waiting.share);
-        overlay.tell_last();
-        let standing = Standing::Provisional;
+        let grant = self.flow.credit(waiting.share);
+        overlay.mark_last_answered();
+        let standing = Finality::Provisional;
         let ledger = &self.ledger;
         out.answer(waiter, &Answer { key, order, depth, instance, standing, grant, ledger, overlay: Some(overlay) });
         self.counters.answered += 1;
@@ -165,12 +166,12 @@ impl<W: Copy> Replica<W> {
     }
 }
 
-/// The row and the timestamp of the smallest entry that is neither delivered nor predicted. As in R-DELIVER, there is
-/// none while a closed stream lacks a frame.
+/// The row and the timestamp of the smallest entry that is neither delivered nor predicted. There is none while a
+/// closed stream lacks a frame, which may hold a smaller one (R-DELIVER).
 fn next_to_predict(streams: &Streams) -> Option<(usize, Timestamp)> {
     let mut smallest: Option<(Timestamp, ServerId, usize)> = None;
     for (row, stream) in streams.live().iter().enumerate() {
-        match stream.next_unforeseen() {
+        match stream.next_unpredicted() {
             Next::Entry(ts) => {
                 let candidate = (ts, stream.id.server, row);
                 smallest = Some(smallest.map_or(candidate, |smallest| smallest.min(candidate)));

@@ -127,8 +127,8 @@ impl RecoveredState {
         let report = Report {
             voter: replica.is_heir().then_some(server),
             installed,
-            accepted: replica.state.change.votes().accepted.map(|(ballot, value)| (ballot, *value)),
-            streams: replica.streams().iter().map(|stream| (stream.id, stream.fin())).collect(),
+            accepted: replica.state.change.acceptor_state().accepted.map(|(ballot, value)| (ballot, *value)),
+            streams: replica.streams().iter().map(|stream| (stream.id, stream.final_cut())).collect(),
             max_ts,
         };
         let frames = undelivered_frames(&replica);

@@ -242,7 +242,8 @@ impl SlowServers {
     }
 
     /// Combines the peers' verdicts into `joint_verdict`. While that is set, this server counts as slow and gives up
-    /// its stream. `is_possible`: it is a member of a cluster that closes streams, and in which all support R-ASIDE.
+    /// its stream. `is_possible`: it is a member of a cluster that closes streams, and in which all let a slow server
+    /// step aside.
     #[inline]
     pub(crate) fn tally(&mut self, is_possible: bool, mutation: Mutation) {
         self.is_enabled = is_possible && self.detector.policy.margin.is_some();

@@ -9,7 +9,7 @@
 //! then takes two things, each only if it is ahead: the ledger with the delivery position of every stream, and the
 //! configuration. So a server may jump to the epoch of a source that has delivered less (S23).
 //! **Invariants**: no frame is dropped unless the new ledger covers it or it lies past a cut (S25); after a jump the
-//! server does not vote until it holds the bases (I3).
+//! server does not vote until it holds the bases, or its report could omit a decided frame (I3).
 use ordain_types::ServerId;
 use ordain_wire::snapshot::rows;
 
@@ -140,7 +140,7 @@ impl<W: Copy> Replica<W> {
         }
         self.streams.close_frame(now.local);
         self.release_clients();
-        // R-CHECKPOINT: the journal's records do not lead to the new state.
+        // R-CHECKPOINT: the journal's records do not lead to the new state, so it needs a checkpoint.
         self.journal.on_gap();
         self.streams.merge_snapshot(now.local, own_epoch, configuration.epoch, &moment, streams.as_slice(), is_further);
         // Later timestamps must be above all that the source has seen. Only a mutation test skips this.
@@ -154,7 +154,7 @@ impl<W: Copy> Replica<W> {
             self.state.change = Default::default();
         }
         // The entries that follow the snapshot are old. Flow control must not take their age for a sign of overload.
-        self.flow.excuse(now.local);
+        self.flow.ignore_earlier_lag(now.local);
         Ok(())
     }
 

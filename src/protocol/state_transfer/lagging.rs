@@ -34,7 +34,7 @@ impl Lag {
             SnapshotReason::Gone { stream, frame } => {
                 // The frame may have come from another peer meanwhile, or a change may have cut it off.
                 let Some(row) = streams.row_of(stream) else { return false };
-                streams[row].len() < frame && streams[row].fin().is_none_or(|cut| frame <= cut)
+                streams[row].len() < frame && streams[row].final_cut().is_none_or(|cut| frame <= cut)
             }
             SnapshotReason::NoRoom { .. } => self.position == position,
             SnapshotReason::NoMemory { .. } => lacks_memory,

@@ -199,7 +199,7 @@ impl Transport {
         let is_due = self.round_trips.is_ping_due(from.server, now);
         let ping = if is_due { self.round_trips.ping(from.server, now, is_supported()) } else { None };
         if is_new {
-            self.paths[from.server.index()].met(now);
+            self.paths[from.server.index()].on_new_incarnation(now);
             self.update_cache();
         }
         ping
@@ -213,7 +213,7 @@ impl Transport {
         }
         let path = self.paths.get_mut(from.index())?;
         let before = path.carries();
-        let is_result = path.came(probed.nonce, bytes, now);
+        let is_result = path.on_probe_reply(probed.nonce, bytes, now);
         let after = path.carries();
         self.update_cache();
         Some(Measured::Mtu { before, after, is_result })

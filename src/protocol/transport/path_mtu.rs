@@ -147,7 +147,7 @@ impl PathMtu {
     }
 
     /// Schedules a probe because the peer has a new incarnation, whose route may differ.
-    pub fn met(&mut self, now: LocalTime) {
+    pub fn on_new_incarnation(&mut self, now: LocalTime) {
         if self.phase == Phase::Idle {
             self.backoff_until = now;
             self.timeout = TIMEOUT;
@@ -228,7 +228,7 @@ impl PathMtu {
     }
 
     /// Handles the reply to a probe of size `bytes`. Returns true if the path's size is now known and has changed.
-    pub fn came(&mut self, nonce: u64, bytes: usize, now: LocalTime) -> bool {
+    pub fn on_probe_reply(&mut self, nonce: u64, bytes: usize, now: LocalTime) -> bool {
         let offset = nonce.wrapping_sub(self.first_nonce);
         let sent = self.next_nonce.wrapping_sub(self.first_nonce);
         // Only replies to the current check or search count. An earlier nonce wraps around to a huge offset.
@@ -406,7 +406,7 @@ mod tests {
                     for (at, size) in (0..).zip(sizes.as_slice()) {
                         let size = usize::from(*size);
                         if size <= self.carries && self.arrives() && self.arrives() {
-                            let news = self.path.came(first.wrapping_add(at), size, back);
+                            let news = self.path.on_probe_reply(first.wrapping_add(at), size, back);
                             self.reported.extend(news.then_some(self.path.carries()));
                         }
                     }
@@ -483,7 +483,7 @@ mod tests {
         link.run_idle(Span::secs(100));
         assert_eq!(link.probes, before);
         link.carries = 900;
-        link.path.met(link.now);
+        link.path.on_new_incarnation(link.now);
         link.run_idle(Span::millis(100));
         assert_eq!(link.reported, [900]);
     }
@@ -492,16 +492,16 @@ mod tests {
     fn reply_to_an_earlier_check_is_ignored() {
         let mut path = PathMtu::new(CONFIGURED, 7);
         let now = LocalTime::new(1);
-        path.met(now);
+        path.on_new_incarnation(now);
         let round = path.round(now).unwrap();
         assert_eq!(round.sizes.as_slice(), [1_472, 508]);
-        assert!(!path.came(round.first, CONFIGURED, now));
-        path.met(now);
+        assert!(!path.on_probe_reply(round.first, CONFIGURED, now));
+        path.on_new_incarnation(now);
         let second = path.round(now).unwrap();
-        path.came(round.first, CONFIGURED, now);
-        path.came(second.first + 2, CONFIGURED, now);
+        path.on_probe_reply(round.first, CONFIGURED, now);
+        path.on_probe_reply(second.first + 2, CONFIGURED, now);
         assert_ne!(path.due(), LocalTime::NEVER, "neither was of this check");
-        path.came(second.first, CONFIGURED, now);
+        path.on_probe_reply(second.first, CONFIGURED, now);
         assert_eq!(path.due(), LocalTime::NEVER);
     }
 }

@@ -82,7 +82,7 @@ impl<A: Copy + Eq> Addresses<A> {
 
     /// Records the source of a datagram. Returns the server's new address, if it has moved. `is_newest`: the datagram
     /// is newer than all that its member sent before.
-    pub fn came(
+    pub fn on_datagram(
         &mut self,
         from: A,
         (server, process, sent): (ServerId, Incarnation, Timestamp),

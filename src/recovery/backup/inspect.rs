@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use ordain_archive::Name;
 use ordain_archive::chain::Fork;
 use ordain_archive::holdings::Numbers;
-use ordain_archive::offline::{Branch, Standing, numbers_in};
+use ordain_archive::offline::{Branch, BranchStatus, numbers_in};
 use ordain_types::{Instance, NodeId};
 use ordain_wire::transaction::TransactionView;
 
@@ -61,7 +61,7 @@ pub(crate) fn flaws_of(archives: &Archives, branches: &[Branch]) -> Vec<Flaw> {
     let mut flaws: Vec<Flaw> = damaged.map(|file| Flaw::Damaged(file.name)).collect();
     for branch in branches {
         let instance = branch.instance;
-        if let Standing::Forked(fork) = branch.standing {
+        if let BranchStatus::Forked(fork) = branch.status {
             flaws.push(Flaw::Forked { instance, fork, files: branch.pieces.iter().map(|piece| piece.name).collect() });
         }
         if !branch.missing.is_empty() {

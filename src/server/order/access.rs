@@ -71,7 +71,7 @@ pub(super) fn judge(
     let is_granted_by = |rights: &Rights| objection(rights).is_none();
     // The two counts show the guard whether a request from before the last change of rights is still in flight.
     let admitted = admitted_count(replica);
-    let in_flight = wide(replica.under_way());
+    let in_flight = wide(replica.requests_in_flight());
     let is_refusal_safe = out.guard.may_forbid(now, principal, is_granted_by, admitted, in_flight);
     if !is_refusal_safe {
         // The request is dropped without an answer, and its client retries.

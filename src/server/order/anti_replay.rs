@@ -12,7 +12,7 @@ use std::path::Path;
 use ordain_engine::backend::{Io, SocketId};
 use ordain_engine::vm_generation::Generation;
 use ordain_os::clock;
-use ordain_protocol::transport::anti_replay::{Arrival, Marker, REPLY_MAX, Reply, Verdict};
+use ordain_protocol::transport::anti_replay::{Arrival, Marker, REPLY_MAX, ReplayCheck, Reply};
 use ordain_types::{LocalTime, ServerId};
 use ordain_wire::{ENVELOPE_LEN, OVERHEAD};
 
@@ -80,7 +80,7 @@ impl Order {
 
     /// Returns whether a datagram may reach the replica or the clock, and challenges or answers its sender (R-FRESH).
     #[inline]
-    pub(super) fn check_fresh(&mut self, now: LocalTime, arrival: &Arrival<'_, SocketAddr>, socket: SocketId) -> bool {
+    pub(super) fn check_replay(&mut self, now: LocalTime, arrival: &Arrival<'_, SocketAddr>, socket: SocketId) -> bool {
         // Only a simulated server has a tap, through which the simulator may skip the check or change its verdict.
         if self.out.tap.as_ref().is_some_and(|tap| !tap.checks_replays()) {
             return true;
@@ -93,12 +93,12 @@ impl Order {
         // `Checked` and `Met` mean that the datagram was itself a challenge or a response, so it goes no further. `Met`
         // is a first contact, before which one server has dropped the other's datagrams, greetings included.
         match verdict {
-            Verdict::Fresh | Verdict::Checked => {}
-            Verdict::Stale => self.out.metrics.peer_stale.add(1),
-            Verdict::Met => self.replica.greet_again(),
-            Verdict::Restored => self.on_vm_restored(Some(arrival.from.server), arrival.postmark.mark.sent.get()),
+            ReplayCheck::Fresh | ReplayCheck::Checked => {}
+            ReplayCheck::Stale => self.out.metrics.peer_stale.add(1),
+            ReplayCheck::Met => self.replica.resend_hello(),
+            ReplayCheck::Restored => self.on_vm_restored(Some(arrival.from.server), arrival.postmark.mark.sent.get()),
         }
-        verdict == Verdict::Fresh
+        verdict == ReplayCheck::Fresh
     }
 
     /// Returns whether the sender of a fresh datagram has proved that it is reachable at the source address. If not, it

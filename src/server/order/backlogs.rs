@@ -297,7 +297,7 @@ impl Order {
         }
         match pending.message.action {
             Action::List | Action::Show => Ok(()),
-            Action::EnableVotes => self.replica.require_votes(now),
+            Action::EnableVotes => self.replica.require_vote_sequences(now),
             // From an address that is not validated, it may be the replay of an old change.
             Action::Change(_) if client.trust != Trust::Proved => Err(Declined::Forbidden),
             Action::Change(change) => self.begin_change(now, pending, change),

@@ -22,7 +22,7 @@ const TIMEOUT: Span = Span::millis(100);
 
 /// The deliveries of one turn.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Slice {
+pub(crate) struct DeliveryBudget {
     /// How long a turn may deliver.
     most: Span,
     /// Entries delivered in it.
@@ -34,7 +34,7 @@ pub(crate) struct Slice {
     full_since: Option<LocalTime>,
 }
 
-impl Slice {
+impl DeliveryBudget {
     pub(crate) const fn new(most: Span) -> Self {
         Self { most, delivered: 0, allowed: 0, began: LocalTime::new(0), full_since: None }
     }
@@ -123,7 +123,7 @@ mod tests {
         for used in (0..1_024).step_by(31) {
             let (ring, _reader) = ordain_engine::link::local_link(1_024);
             let mut rings = [ring];
-            let mut slice = Slice::new(Span::secs(3_600));
+            let mut slice = DeliveryBudget::new(Span::secs(3_600));
             let mut delivered = 0;
             for _ in 0..used {
                 rings[0].push_with(|_| ()).unwrap();
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn a_full_ring_is_waited_for_and_not_for_ever() {
-        let mut slice = Slice::new(SLICE);
+        let mut slice = DeliveryBudget::new(SLICE);
         let at = |ms| LocalTime::new(1).plus(Span::millis(ms));
         slice.begin(at(0));
         assert!(!slice.is_stuck(at(0)) && !slice.is_stuck(at(99)) && slice.is_stuck(at(100)));

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 
-use ordain_engine::affinity::{Placement, place, shorten_slice};
+use ordain_engine::affinity::{Placement, pin_and_prioritize, shorten_slice};
 use ordain_engine::ring::{Consumer, Full, Producer, ring};
 use ordain_engine::worker::{Waiting, WorkerConfig};
 use ordain_os::clock;
@@ -87,7 +87,7 @@ impl Egress {
         let (tell, placed) = std::sync::mpsc::sync_channel(1);
         let thread = thread::Builder::new().name(config.name).spawn(move || {
             shorten_slice();
-            let placement = place(config.cpu, config.fifo);
+            let placement = pin_and_prioritize(config.cpu, config.fifo);
             // Nobody listens if the start has failed meanwhile.
             let _ = tell.send(placement);
             sender.run(batches, config.waiting);

@@ -44,11 +44,11 @@ use ordain_wire::archive::ArchiveMessage;
 use ordain_wire::encryption::Encryption;
 use ordain_wire::{Features, PAYLOAD_MAX, PeerEnvelope};
 
-use self::delivery_budget::Slice;
+use self::delivery_budget::DeliveryBudget;
 use self::journal::LastState;
 use self::outbox::Out;
 use self::peer_resolver::{At, PeerAddresses};
-use self::queries::{ReadRules, ReaderLink, Readers, Source, Standing};
+use self::queries::{ReadRules, ReaderLink, Readers, ServingState, Source};
 pub(super) use self::source_addresses::PeerSocket;
 use self::source_addresses::Sources;
 use self::timing::Timings;
@@ -296,13 +296,13 @@ impl Order {
             forbidden_packet: 0,
             last_heard: 0,
             now: LocalTime::default(),
-            clock_view: clock.dial(),
+            clock_view: clock.clock_view(),
             is_second_process: false,
             narrow: ServerSet::EMPTY,
             to_unknown: None,
             slow,
             delivering: None,
-            slice: Slice::new(slice),
+            slice: DeliveryBudget::new(slice),
             waits: Waits::default(),
             timings: Timings::new(me, servers),
             relays: relay::Relays::new(),
@@ -350,8 +350,8 @@ impl Order {
     fn set_address(&mut self, moved: Option<At>, now: LocalTime) {
         let Some((index, address)) = moved else { return };
         self.out.peers[index] = Some(address);
-        self.out.sources.aim(index, address.ip(), now);
-        self.clock.place(index, address);
+        self.out.sources.choose_source(index, address.ip(), now);
+        self.clock.set_address(index, address);
     }
 
     /// Takes what other threads have changed since the last turn: keys, rights and addresses. Also looks at the clock.
@@ -359,7 +359,7 @@ impl Order {
     fn take_changes(&mut self, now: EngineNow, io: &mut dyn Io) {
         self.take_keys();
         self.take_rights(now.local);
-        self.clock.look(now);
+        self.clock.sample_clocks(now);
         let moved = self.addresses.looked_up(now.local);
         self.set_address(moved, now.local);
         self.out.sources.apply(io, &mut self.clock);
@@ -456,7 +456,7 @@ impl Order {
     #[inline(never)]
     fn serve_readers(&mut self, now: Now, demand: Demand) -> Step {
         let replica = &self.replica;
-        let standing = Standing {
+        let serving = ServingState {
             instance: replica.instance(),
             is_member: replica.is_member(),
             is_stalled: !replica.has_quorum(now) || replica.is_catching_up() || replica.steps_aside(),
@@ -469,7 +469,7 @@ impl Order {
             // makes the demand of the next turn `Prompt`.
             Demand::None | Demand::Relaxed => Some(next_turn),
         };
-        let (work, wake) = self.readers.turn(Source { ledger: replica.ledger(), standing, stale_until }, now.local);
+        let (work, wake) = self.readers.turn(Source { ledger: replica.ledger(), serving, stale_until }, now.local);
         if self.readers.has_backups() {
             self.readers.serve_backups(&mut self.replica, now.local);
         }
@@ -486,7 +486,7 @@ impl Order {
         }
         let is_accepted = self.clock.datagram(from, own, self.out.anti_replay.marker(), body, stamps);
         if is_accepted {
-            self.out.clock_view = self.clock.dial();
+            self.out.clock_view = self.clock.clock_view();
         } else {
             self.out.metrics.clock_refused.add(1);
         }
@@ -495,7 +495,7 @@ impl Order {
     /// Runs the timekeeper's turn, after all other work, and copies its view of cluster time. Returns when its next
     /// turn is due.
     fn poll_clock(&mut self, now: EngineNow) -> LocalTime {
-        if let Some(again) = self.clock.rests_until(now) {
+        if let Some(again) = self.clock.next_turn_at(now) {
             return again;
         }
         if !self.clock.is_known() {
@@ -509,8 +509,8 @@ impl Order {
         self.clock.not_before(self.replica.hlc().max(self.replica.ledger().time()));
         let again =
             self.clock.turn(now, self.replica.sender(), self.out.anti_replay.marker(), self.replica.is_member());
-        self.out.clock_view = self.clock.dial();
-        let has_cluster_time = self.out.clock_view.shows();
+        self.out.clock_view = self.clock.clock_view();
+        let has_cluster_time = self.out.clock_view.is_known();
         if has_cluster_time {
             let clock = self.out.clock_view.at(now.oscillator);
             self.replica.pace_timestamps(Now { clock, local: now.local, heard: now.local });
@@ -521,7 +521,7 @@ impl Order {
         self.replica.set_clock(self.out.clock_view.is_trusted(), max_skew);
         // The timekeeper sends its requests at once. But this host's wall clock is only queued for the peers, and needs
         // another turn to leave.
-        let recipients = self.clock.tell_wall(now, self.replica.sender(), &mut self.out);
+        let recipients = self.clock.send_wall_clock(now, self.replica.sender(), &mut self.out);
         if recipients.is_empty() { again } else { AT_ONCE }
     }
 
@@ -548,7 +548,7 @@ impl Order {
             self.out.metrics.needed.set(0);
             return true;
         }
-        let is_needed = self.replica.stays(now) != Stays::No;
+        let is_needed = self.replica.why_must_stay(now) != Stays::No;
         self.out.metrics.needed.set(u64::from(is_needed));
         if is_needed {
             // The wait begins anew once the order can do without this server.
@@ -611,10 +611,10 @@ impl Order {
         let postmark = Postmark::of(got.data, &envelope);
         let received_at = LocalTime::new(now.local.get().saturating_sub(age.get()));
         let arrival = Arrival { from, postmark, source: got.from, came: received_at, body };
-        if !self.check_fresh(now.local, &arrival, got.socket) {
+        if !self.check_replay(now.local, &arrival, got.socket) {
             return;
         }
-        if Timekeeper::is_its(body) {
+        if Timekeeper::is_clock_message(body) {
             self.clock_datagram(from, body, host_stamps);
         } else if ArchiveMessage::is_in(body) {
             self.archive_datagram(from, body, received_at);
@@ -640,7 +640,7 @@ impl Order {
         self.out.sealer.note(peer, from.features());
         self.out.sources.on_datagram(peer, datagram.socket, datagram.from, from.features(), engine.local);
 
-        let clock_view = self.clock.dial();
+        let clock_view = self.clock.clock_view();
         let now = Now { clock: clock_view.at(engine.oscillator), local: engine.local, heard: engine.local };
         let cluster_arrival = if age == Span::default() { now.clock } else { clock_view.ago(engine.oscillator, age) };
         let stamps = Stamps { sent: envelope.sent, received: cluster_arrival };
@@ -659,12 +659,13 @@ impl Order {
         // address of a peer.
         let is_news = proves_alive && self.replica.configuration().is_some();
         if self.check_source(now.local, arrival, datagram.socket) {
-            let moved = self.addresses.came(datagram.from, (peer, envelope.inc, envelope.sent), is_news, now.local);
+            let moved =
+                self.addresses.on_datagram(datagram.from, (peer, envelope.inc, envelope.sent), is_news, now.local);
             self.set_address(moved, now.local);
         }
         if proves_alive {
             self.clock.note_release(from);
-            self.clock.heard(engine, peer, envelope.inc, envelope.sent, envelope.eps_ns);
+            self.clock.on_peer_datagram(engine, peer, envelope.inc, envelope.sent, envelope.eps_ns);
             self.note_member(peer, now.local);
             // A one-way delay is the difference of two clocks, so both must be good.
             if clock_view.is_trusted() && envelope.eps_ns != UNTRUSTED {
@@ -735,7 +736,7 @@ impl Role for Order {
 
     fn turn(&mut self, began: EngineNow, more_input: bool, io: &mut dyn Io) -> Turn {
         self.take_changes(began, io);
-        let clock = self.clock.dial().at(began.oscillator);
+        let clock = self.clock.clock_view().at(began.oscillator);
         let now = Now { clock, local: began.local, heard: self.read_until(began, more_input) };
         self.drain_if_asked_to_stop();
         self.out.now = now.local;
@@ -750,8 +751,8 @@ impl Role for Order {
         let requests_taken = self.take_requests(now);
         // `more_input` is what the engine reports. Requests may also still wait in the rings.
         let has_more_input = more_input || self.has_requests();
-        if self.replica.under_way() > 0 {
-            self.out.waits.look(now.clock, &self.replica);
+        if self.replica.requests_in_flight() > 0 {
+            self.out.waits.record_progress(now.clock, &self.replica);
         }
         let demand = self.readers_demand(now.local);
         if demand == Demand::Prompt {

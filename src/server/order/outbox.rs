@@ -13,7 +13,7 @@ use ordain_journal::thread::Link;
 use ordain_keys::aes_mac::MacChoice;
 use ordain_os::clock;
 use ordain_protocol::ledger::Ledger;
-use ordain_protocol::replica::{Answer, Event, LedgerPlan, Outbox, Refused, Sender, Standing, To};
+use ordain_protocol::replica::{Answer, Event, Finality, LedgerPlan, Outbox, Refused, Sender, To};
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_protocol::transport::anti_replay::AntiReplay;
 use ordain_stats::file::Owner;
@@ -27,7 +27,7 @@ use ordain_wire::path::PathMessage;
 use ordain_wire::peer::SettingsMismatch;
 use ordain_wire::{BodyWriter, ENVELOPE_LEN, OVERHEAD, aegis};
 
-use super::delivery_budget::{CHECK_EVERY, Slice};
+use super::delivery_budget::{CHECK_EVERY, DeliveryBudget};
 use super::simulated::Tap;
 use super::source_addresses::Sources;
 use super::timing::Timings;
@@ -98,7 +98,7 @@ pub(super) struct Out {
     pub(super) slow: Span,
     /// The turn's cluster time. It is set while the replica delivers, when answers are for entries just ordered.
     pub(super) delivering: Option<Timestamp>,
-    pub(super) slice: Slice,
+    pub(super) slice: DeliveryBudget,
     pub(super) waits: Waits,
     pub(super) timings: Timings,
     pub(super) relays: Box<relay::Relays>,
@@ -128,7 +128,7 @@ const fn restrict_to_packet(forbidden: &mut RefusedMessage, packet: u32) {
 impl Outbox<Waiter> for Out {
     fn datagram(&mut self, to: To, sender: Sender, body: &[u8]) {
         let Some(space) = self.body_space(body.len()) else {
-            self.show(|tap| tap.datagram(to, sender, body));
+            self.tap_output(|tap| tap.datagram(to, sender, body));
             self.metrics.peer_out_full.add(1);
             return;
         };
@@ -202,7 +202,7 @@ impl Outbox<Waiter> for Out {
     /// ring are dropped and counted.
     #[inline(always)]
     fn answer_run(&mut self, mut waiter: Waiter, answer: &Answer<'_>, count: u32) {
-        self.show(|tap| tap.answer_run(waiter.into(), &{ *answer }, count));
+        self.tap_output(|tap| tap.answer_run(waiter.into(), &{ *answer }, count));
         if self.delivering.is_some() {
             // The request has just been ordered, so it was no replay, and its address may be sent the whole answer.
             waiter.reply.trust = waiter.reply.trust.max(Trust::Ordered);
@@ -213,19 +213,19 @@ impl Outbox<Waiter> for Out {
             return;
         };
         match (self.delivering, answer.standing) {
-            (Some(clock), Standing::Certain) => self.waits.answered(record.ts(), count, clock, &self.metrics),
-            (Some(clock), Standing::Provisional) => self.metrics.order_ns.record(clock.since(record.ts()).get()),
+            (Some(clock), Finality::Certain) => self.waits.answered(record.ts(), count, clock, &self.metrics),
+            (Some(clock), Finality::Provisional) => self.metrics.order_ns.record(clock.since(record.ts()).get()),
             _ => {}
         }
         let answer_slots = slots(usize::from(record.total()), usize::from(answer.depth));
         if waiter.is_timed {
-            self.tell_timing(waiter, answer.key, answer_slots);
+            self.queue_timing(waiter, answer.key, answer_slots);
         }
         self.queue_answers(waiter, answer, count, answer_slots);
     }
 
     fn confirm(&mut self, waiter: Waiter, key: &RequestKey) {
-        self.show(|tap| tap.confirm(waiter.into(), key));
+        self.tap_output(|tap| tap.confirm(waiter.into(), key));
         let message = Confirmed { request: key.request };
         self.reply(waiter, self.instance, 0, |body| {
             let fits = message.put(body);
@@ -235,7 +235,7 @@ impl Outbox<Waiter> for Out {
 
     /// Queues a REFUSED for the client, and forgets the request as a late retry.
     fn refuse(&mut self, waiter: Waiter, refused: &Refused) {
-        self.show(|tap| tap.refuse(waiter.into(), refused));
+        self.tap_output(|tap| tap.refuse(waiter.into(), refused));
         self.forget_late_retry(&refused.key);
         // If this server is no member because the state of its instance is lost, an operator must decide. The client
         // learns of that from the detail `LOST`, and from the envelope which instance is meant.
@@ -341,7 +341,7 @@ impl Outbox<Waiter> for Out {
     }
 
     fn event(&mut self, event: Event) {
-        self.show(|tap| tap.event(event));
+        self.tap_output(|tap| tap.event(event));
         if let Event::PeerNotNamed { is_second: true, .. } = event {
             self.is_second_process = true;
         }
@@ -361,9 +361,9 @@ struct RunPosition {
 /// Fills a slot with the answers to a run of `count` requests, from `next` on. Returns where the next slot goes on.
 #[inline(always)]
 fn put_answers(slot: &mut Outgoing, first: &Answer<'_>, mut next: RunPosition, count: u32) -> RunPosition {
-    let kind = if first.standing == Standing::Corrected { AnswerKind::Corrected } else { AnswerKind::Answer };
+    let kind = if first.standing == Finality::Corrected { AnswerKind::Corrected } else { AnswerKind::Answer };
     let instance = first.instance;
-    let provisional = first.standing == Standing::Provisional;
+    let provisional = first.standing == Finality::Provisional;
     slot.len = 0;
     slot.count = 0;
     while next.answer < count
@@ -436,7 +436,7 @@ impl Out {
     /// Queues the TIMING that goes before the answer to a timed request.
     #[cold]
     #[inline(never)]
-    fn tell_timing(&mut self, waiter: Waiter, key: RequestKey, answer_slots: usize) {
+    fn queue_timing(&mut self, waiter: Waiter, key: RequestKey, answer_slots: usize) {
         let Some(timing) = self.timings.finish(key, self.now) else { return };
         let ring = self.replies.get_mut(usize::from(waiter.ingress));
         if !ring.is_some_and(|ring| ring.has_room(answer_slots + 1)) {
@@ -452,7 +452,7 @@ impl Out {
 
     /// Shows output to the simulator, if that runs this server.
     #[inline(always)]
-    fn show(&mut self, output: impl FnOnce(&mut dyn Tap)) {
+    fn tap_output(&mut self, output: impl FnOnce(&mut dyn Tap)) {
         if let Some(tap) = &mut self.tap {
             std::hint::cold_path();
             output(tap.as_mut());
@@ -514,7 +514,7 @@ impl Out {
         let mut has_room = replies.has_room(answer_slots);
         // Answers share a message only if each takes one slot. Such an answer fits any datagram, so ingress can split
         // the message between any two.
-        let is_run = count > 1 && answer.standing == Standing::Certain && answer_slots == 1;
+        let is_run = count > 1 && answer.standing == Finality::Certain && answer_slots == 1;
         let shares_message = is_run && waiter.reply.extras.reads_answer_runs();
         let mut next = RunPosition { answer: 0, part: 0 };
         while has_room && next.answer < count {

@@ -39,14 +39,14 @@ pub struct PeerAddresses {
 impl PeerAddresses {
     /// Handles an authentic datagram from a server. Returns the server's new address if it has moved. `lives` means
     /// that the datagram is newer than all that this member sent before.
-    pub fn came(
+    pub fn on_datagram(
         &mut self,
         from: SocketAddr,
         (server, process, sent): (ServerId, Incarnation, Timestamp),
         lives: bool,
         now: LocalTime,
     ) -> Option<At> {
-        let address = self.known.came(from, (server, process, sent), lives, now)?;
+        let address = self.known.on_datagram(from, (server, process, sent), lives, now)?;
         // If the ring is full, the move is not logged.
         let _ = self.moved.push(Some((server.index(), address)));
         Some((server.index(), address))
@@ -107,7 +107,7 @@ impl PeerResolver {
     }
 
     /// Logs servers that have moved, and starts lookups for silent servers.
-    pub fn look(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
+    pub fn poll(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
         self.log_moves();
         while let Some((index, result)) = self.names.next(Duration::ZERO) {
             match result {
@@ -212,28 +212,32 @@ mod tests {
     #[test]
     fn server_that_lives_is_moved_by_its_own_news_and_by_no_replay() {
         let (mut order, _resolver) = two();
-        assert_eq!(order.came(address(1), of(7, 100), true, at(0)), None);
-        assert_eq!(order.came(address(2), of(7, 90), false, at(1)), None, "an old datagram of it");
-        assert_eq!(order.came(address(2), of(6, 900), false, at(1)), None, "one of an earlier incarnation");
-        assert_eq!(order.came(address(2), of(7, 101), true, at(2)), Some((1, address(2))));
-        assert_eq!(order.came(address(2), of(7, 102), true, at(3)), None);
+        assert_eq!(order.on_datagram(address(1), of(7, 100), true, at(0)), None);
+        assert_eq!(order.on_datagram(address(2), of(7, 90), false, at(1)), None, "an old datagram of it");
+        assert_eq!(order.on_datagram(address(2), of(6, 900), false, at(1)), None, "one of an earlier incarnation");
+        assert_eq!(order.on_datagram(address(2), of(7, 101), true, at(2)), Some((1, address(2))));
+        assert_eq!(order.on_datagram(address(2), of(7, 102), true, at(3)), None);
     }
 
     #[test]
     fn silent_server_is_answered_where_its_next_incarnation_sends_from() {
         let (mut order, _resolver) = two();
-        order.came(address(1), of(7, 100), true, at(0));
-        assert_eq!(order.came(address(2), of(8, 5), false, at(999)), None);
-        assert_eq!(order.came(address(2), of(8, 6), false, at(1_000)), Some((1, address(2))));
-        assert_eq!(order.came(address(3), of(8, 6), false, at(1_001)), None, "the same datagram, from elsewhere");
+        order.on_datagram(address(1), of(7, 100), true, at(0));
+        assert_eq!(order.on_datagram(address(2), of(8, 5), false, at(999)), None);
+        assert_eq!(order.on_datagram(address(2), of(8, 6), false, at(1_000)), Some((1, address(2))));
+        assert_eq!(
+            order.on_datagram(address(3), of(8, 6), false, at(1_001)),
+            None,
+            "the same datagram, from elsewhere"
+        );
         // The previous incarnation turns out to be still running.
-        assert_eq!(order.came(address(1), of(7, 101), true, at(1_002)), Some((1, address(1))));
+        assert_eq!(order.on_datagram(address(1), of(7, 101), true, at(1_002)), Some((1, address(1))));
     }
 
     #[test]
     fn name_counts_only_while_its_server_is_silent_and_takes_turns_with_where_it_was_heard() {
         let (mut order, mut resolver) = two();
-        order.came(address(1), of(7, 100), true, at(0));
+        order.on_datagram(address(1), of(7, 100), true, at(0));
         resolver.found.push(Some((1, address(5)))).unwrap();
         assert_eq!(order.looked_up(at(500)), None);
         for expected in [address(5), address(1), address(5)] {
@@ -241,7 +245,7 @@ mod tests {
             assert_eq!(order.looked_up(at(5_000)), Some((1, expected)));
         }
         // The next incarnation sends a datagram before it knows the time.
-        assert_eq!(order.came(address(6), of(8, 0), false, at(5_001)), Some((1, address(6))));
+        assert_eq!(order.on_datagram(address(6), of(8, 0), false, at(5_001)), Some((1, address(6))));
         resolver.found.push(Some((1, address(5)))).unwrap();
         assert_eq!(order.looked_up(at(5_002)), None);
     }
@@ -250,6 +254,6 @@ mod tests {
     fn indexes_without_a_server_stay_empty() {
         let (mut order, _resolver) = two();
         let stranger = (ServerId::from_index(4).unwrap(), Incarnation::new(1), Timestamp::new(1));
-        assert_eq!(order.came(address(9), stranger, false, at(5_000)), None);
+        assert_eq!(order.on_datagram(address(9), stranger, false, at(5_000)), None);
     }
 }

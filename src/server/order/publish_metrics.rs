@@ -57,7 +57,7 @@ impl Order {
         } else if !self.may_number() {
             Some(Outage::Unready)
         } else if !replica.has_quorum(now) {
-            Some(Outage::NoVotes(replica.no_vote()))
+            Some(Outage::NoVotes(replica.blocked_by_disk()))
         } else {
             replica.overdue_change(now.local).map(Outage::Changing)
         }
@@ -101,24 +101,24 @@ impl Order {
     fn publish(&mut self, now: EngineNow) {
         self.publish_flow(now.local);
         self.publish_journal(now.local);
-        self.publish_standing();
+        self.publish_membership();
         self.publish_timing(now);
         self.publish_readers();
         self.publish_peers();
     }
 
     /// Publishes this server's role in the cluster, and whether it may be stopped.
-    fn publish_standing(&mut self) {
+    fn publish_membership(&mut self) {
         let replica = &self.replica;
         let metrics = &self.out.metrics;
         metrics.state.set(state(replica, self.stop.is_requested()).number());
         metrics.ordered.set(replica.ledger().last_order().get());
         metrics.instance.set(replica.instance().get());
         metrics.epoch.set(replica.configuration().map_or(0, |held| u64::from(held.epoch.get())));
-        metrics.under_way.set(wide(replica.under_way()));
+        metrics.under_way.set(wide(replica.requests_in_flight()));
         metrics.catching_up.set(u64::from(replica.is_catching_up()));
         metrics.member.set(u64::from(replica.is_member()));
-        metrics.not_named.set(replica.not_named().map_or(0, Instance::get));
+        metrics.not_named.set(replica.instance_to_join().map_or(0, Instance::get));
         metrics.remembered.set(replica.remembered().get());
         self.published.is_safe = replica.is_safe_to_stop() && self.may_number();
         metrics.unready.set(u64::from(!self.may_number()));
@@ -162,7 +162,7 @@ impl Order {
         let replica = &self.replica;
         let metrics = &self.out.metrics;
         let mut known_until = None;
-        for stream in replica.streams().iter().filter(|stream| stream.fin().is_none()) {
+        for stream in replica.streams().iter().filter(|stream| stream.final_cut().is_none()) {
             let index = stream.id.server.index();
             let promise = stream.promise();
             metrics.stream_frames[index].set(stream.len().get());
@@ -286,7 +286,7 @@ impl Order {
         }
         self.published.shares = now;
         let mut askers = [Asker::default(); SHARES];
-        flow.largest(&mut askers);
+        flow.busiest(&mut askers);
         for (index, asker) in askers.iter().enumerate() {
             metrics.share_under_way[index].set(u64::from(asker.under_way));
             metrics.share_part[index].set(u64::from(asker.part));
@@ -301,7 +301,7 @@ impl Order {
 fn state(replica: &Replica<Waiter>, is_stopping: bool) -> State {
     if replica.is_lost() {
         State::Lost
-    } else if replica.not_named().is_some() || replica.is_heir() {
+    } else if replica.instance_to_join().is_some() || replica.is_heir() {
         State::Learner
     } else if !replica.is_member() {
         // A process that is named and yet no member still lacks the bases of its configuration.

@@ -200,10 +200,10 @@ impl Out {
             // All other verbs are those of a responder.
             _ if !self.guard.rights.may_respond(from.reply.principal, id) => {
                 self.deny(from, Right::Act, id);
-                self.tell(from, Verb::MayNotAct, message);
+                self.send_own_reply(from, Verb::MayNotAct, message);
             }
             Verb::Listen => match self.relays.responders.note(now.local, Some(id), from, message.asker) {
-                Ok(()) => self.tell(from, Verb::Listen, message),
+                Ok(()) => self.send_own_reply(from, Verb::Listen, message),
                 Err(Full) => self.metrics.outcomes_refused.add(1),
             },
             Verb::Outcome | Verb::Piece | Verb::Forbidden | Verb::Watched if fits_history => self.pass_answer(message),
@@ -212,7 +212,7 @@ impl Out {
     }
 
     /// Gives the sender of a message this server's own reply.
-    fn tell(&mut self, sender: Waiter, verb: Verb, message: Relay<'_>) {
+    fn send_own_reply(&mut self, sender: Waiter, verb: Verb, message: Relay<'_>) {
         self.relay(sender, Relay { verb, bytes: &[], ..message });
     }
 
@@ -224,12 +224,12 @@ impl Out {
         let readable = Participants::new(question.bytes).iter().find(|id| rights.to(Right::Read).names(principal, *id));
         if readable.is_none() && !rights.to(Right::Write).names(principal, id) {
             self.deny(from, Right::Read, id);
-            self.tell(from, Verb::Forbidden, question);
+            self.send_own_reply(from, Verb::Forbidden, question);
             return;
         }
         if fit == Fit::Lost {
             self.metrics.outcomes_refused.add(1);
-            self.tell(from, Verb::Lost, question);
+            self.send_own_reply(from, Verb::Lost, question);
             return;
         }
         if self.relays.askers.note(self.now, None, from, question.asker).is_err() {
@@ -243,7 +243,7 @@ impl Out {
         self.metrics.outcomes_asked.add(1);
         if !is_passed {
             self.metrics.outcomes_unattended.add(1);
-            self.tell(from, Verb::Unattended, question);
+            self.send_own_reply(from, Verb::Unattended, question);
         }
     }
 

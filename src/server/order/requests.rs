@@ -73,7 +73,7 @@ impl Order {
             }
         }
         arrivals.end(|arrived_at, count| record_wait(replica, now.local.since(arrived_at), count, out));
-        out.metrics.under_way_high.raise(wide(replica.under_way()));
+        out.metrics.under_way_high.raise(wide(replica.requests_in_flight()));
         taken
     }
 }
@@ -101,7 +101,7 @@ fn record_depth(ingress: usize, depth: usize, out: &Out) {
 /// Records how long `count` requests have waited in their ring.
 fn record_wait(replica: &mut Replica<Waiter>, wait: Span, count: u32, out: &Out) {
     out.metrics.ring_wait_ns.record_n(wait.get(), count.into());
-    replica.flow().all_waited(wait, count);
+    replica.flow().record_waits(wait, count);
 }
 
 /// Handles one client request, or a run of them.
@@ -127,7 +127,7 @@ fn take(
             runs::submit(replica, now, slot, waiter, out);
             if waiter.is_timed {
                 // Only a request that was stamped adds to those in flight.
-                let is_stamped = replica.under_way() > in_flight_before;
+                let is_stamped = replica.requests_in_flight() > in_flight_before;
                 out.timings.on_submitted(is_stamped.then(|| replica.hlc()));
             }
         }
@@ -143,7 +143,7 @@ fn begin_timing(replica: &Replica<Waiter>, slot: &RequestSlot, out: &mut Out) ->
     if begun.is_err() {
         out.metrics.timings_dropped.add(1);
     }
-    replica.under_way()
+    replica.requests_in_flight()
 }
 
 /// Refuses requests because this server is not a member yet, or no longer.
@@ -152,7 +152,7 @@ fn refuse(replica: &mut Replica<Waiter>, slot: &RequestSlot, waiter: Waiter, out
     let request = if slot.want == Want::Open { RequestNo::default() } else { slot.request() };
     for steps in 0..slot.count() {
         let request = RequestNo::new(request.get() + u64::from(steps));
-        replica.turn_away(RequestKey { principal, session, request }, waiter, out);
+        replica.refuse_as_non_member(RequestKey { principal, session, request }, waiter, out);
     }
 }
 
@@ -184,8 +184,8 @@ fn open(
         server: sender.server.id(),
         servers,
     };
-    replica.flow().name(now.local, slot.reply.principal, slot.payload());
-    let grant = replica.flow().grant_of(slot.reply.principal);
+    replica.flow().record_name(now.local, slot.reply.principal, slot.payload());
+    let grant = replica.flow().credit_of(slot.reply.principal);
     if slot.reply.extras.reads_since() {
         // The message names the session, so that field of the envelope is free to carry the latest order number.
         waiter.reply.session = since::as_session(replica.last_given());

@@ -206,7 +206,7 @@ fn check_late_retry(
 /// R-LATE: if only an archive can tell whether a request has survived a restore, the number after which to look.
 #[cold]
 fn search_before_cut(replica: &mut Replica<Waiter>, head: &Submission<'_>, cut: OrderNo, out: &Out) -> Option<OrderNo> {
-    if out.late.is_none() || replica.turns_requests_away() {
+    if out.late.is_none() || replica.refuses_all_requests() {
         return None;
     }
     late_retry_after(replica, head).filter(|token| *token < cut)

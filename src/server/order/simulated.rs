@@ -17,7 +17,7 @@ use ordain_keys::keyring::Keyring;
 use ordain_os::resolver::Resolver;
 use ordain_os::simulated::{self, Host};
 use ordain_protocol::replica::{Now, Outbox, Replica, Settings};
-use ordain_protocol::transport::anti_replay::{Arrival, Verdict};
+use ordain_protocol::transport::anti_replay::{Arrival, ReplayCheck};
 use ordain_stats::file::Owner;
 use ordain_types::{LocalTime, SERVERS_MAX, Span, Timestamp};
 use ordain_wire::encryption::Encryption;
@@ -42,11 +42,11 @@ const CLIENTS: SocketId = SocketId::new(1);
 /// Sees the replica's output, with each client's port as its waiter. It also decides how much a turn delivers and whether
 /// there is memory, and takes the journal's records.
 pub trait Tap: Outbox<u32> + Any + Send + Sync {
-    /// Whether R-FRESH runs. If not, every datagram reaches the replica, as in an older build.
+    /// Whether replay protection (R-FRESH) runs. If not, every datagram reaches the replica, as in an older build.
     fn checks_replays(&self) -> bool;
 
-    /// Sees a verdict of R-FRESH, and returns the one to act on.
-    fn verdict(&mut self, got: &Arrival<'_, SocketAddr>, verdict: Verdict) -> Verdict;
+    /// Sees the result of a replay check, and returns the one to act on.
+    fn verdict(&mut self, got: &Arrival<'_, SocketAddr>, verdict: ReplayCheck) -> ReplayCheck;
 }
 
 /// A server's process. It dereferences to its replica.
@@ -198,15 +198,15 @@ impl Roles {
 
     /// Ends clock synchronization, and makes the server trust this time, however wrong it is.
     pub fn impose_time(&mut self, host: &Host, time: Timestamp) {
-        self.order.clock.impose(host.oscillator, time);
-        self.order.out.clock_view = self.order.clock.dial();
+        self.order.clock.set_simulated_time(host.oscillator, time);
+        self.order.out.clock_view = self.order.clock.clock_view();
         self.order.replica.set_clock(true, Span::default());
     }
 
     /// The time that the replica would be given.
     #[must_use]
     pub fn now(&self, host: &Host) -> Now {
-        Now { clock: self.order.clock.dial().at(host.oscillator), local: host.monotonic, heard: host.monotonic }
+        Now { clock: self.order.clock.clock_view().at(host.oscillator), local: host.monotonic, heard: host.monotonic }
     }
 
     /// The server's role in keeping cluster time, if it trusts its clock, and how often that role or the trust has ended.

@@ -60,7 +60,7 @@ impl Sources {
         self.sockets = sockets;
         for (index, peer) in peers.iter().enumerate() {
             if let Some(peer) = peer {
-                self.aim(index, peer.ip(), LocalTime::default());
+                self.choose_source(index, peer.ip(), LocalTime::default());
             }
         }
     }
@@ -71,7 +71,7 @@ impl Sources {
     }
 
     /// Chooses the source for a peer's new address. A source of the right family stays while the peer sends to it.
-    pub(super) fn aim(&mut self, index: usize, peer: IpAddr, now: LocalTime) {
+    pub(super) fn choose_source(&mut self, index: usize, peer: IpAddr, now: LocalTime) {
         let source = &mut self.by_peer[index];
         if source.is_ipv4 == peer.is_ipv4() && source.is_in_use(now) {
             return;

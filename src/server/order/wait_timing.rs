@@ -92,9 +92,9 @@ struct Fronts {
 
 impl Waits {
     /// Records the peers' progress at cluster time `now`. Called once per turn, before delivery.
-    pub(crate) fn look<W: Copy>(&mut self, now: Timestamp, replica: &Replica<W>) {
+    pub(crate) fn record_progress<W: Copy>(&mut self, now: Timestamp, replica: &Replica<W>) {
         let me = replica.sender().server;
-        let open = || replica.streams().iter().enumerate().filter(|(_, stream)| stream.fin().is_none());
+        let open = || replica.streams().iter().enumerate().filter(|(_, stream)| stream.final_cut().is_none());
         let Some((row, own)) = open().find(|(_, stream)| stream.id.server == me) else { return };
         let (Some(head), Some(acks)) = (own.head(), replica.acks()) else { return };
         // Own entries wait for two things: that a majority holds their frame, and for all other streams' promises.

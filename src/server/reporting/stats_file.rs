@@ -140,7 +140,7 @@ pub(crate) struct PanicRecorder {
 
 impl PanicRecorder {
     /// Copies the current metrics to the file, and records why the process ends.
-    pub(crate) fn say(&self, text: &str) {
+    pub(crate) fn record_exit_reason(&self, text: &str) {
         // If two threads panic at once, the first one's reason is kept. A concurrent copy by the stats writer is
         // harmless, because it copies the same values.
         if let Ok(slot) = self.slot.try_lock() {
@@ -409,7 +409,7 @@ pub(crate) fn views(order: &Owner<metrics::Order>, ingresses: &[Owner<metrics::I
 pub(crate) fn worker_labels(workers: &[Running]) -> Vec<Value> {
     let label = |worker: &Running| {
         let waiting = worker.waiting().to_string();
-        let placed = worker.placed().to_string();
+        let placed = worker.placement().to_string();
         json!({ "name": worker.name(), "engine": worker.engine(), "waiting": waiting, "placed": placed })
     };
     workers.iter().map(label).collect()
@@ -454,7 +454,7 @@ mod tests {
         blocks.order.ordered.set(501);
         let last = blocks.file.take_panic_recorder().unwrap();
         assert!(blocks.file.take_panic_recorder().is_none());
-        last.say("order number 7 after 9");
+        last.record_exit_reason("order number 7 after 9");
         let read = Snapshot::read(&path).unwrap();
         assert_eq!(read.block("order").unwrap().value("ordered"), Some(501));
         assert_eq!(read.last_words.unwrap().text, "order number 7 after 9");

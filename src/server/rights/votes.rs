@@ -4,7 +4,7 @@
 //! but the one that grants outcomes.
 //! **Why by data and cursors.** A cluster may use a reserved id as an ordinary participant, and that must go on.
 //!
-//! Adding or removing a cursor `votes.NAME` counts as a reload for R-RIGHTS.
+//! Adding or removing a cursor `votes.NAME` changes who may vote, so it counts as a reload of the rights (R-RIGHTS).
 use ordain_protocol::ledger::Ledger;
 use ordain_types::{NodeId, Participants, Principal};
 use ordain_wire::command::Change;

@@ -19,7 +19,7 @@ pub(super) fn start(plan: &Plan<'_>, sleepers: &[Sleeper]) -> Result<Option<(Lin
     let order = sleepers[plan.order_worker()].waker();
     let log = move |note: &str| warn!("archive in {}: {note}", dir.display());
     let pinned: Vec<usize> = plan.map.threads().filter_map(|worker| worker.cpu).collect();
-    let link = affinity::away_from(&pinned, || link.spawn(worker, move || order.wake(), log));
+    let link = affinity::spawn_avoiding(&pinned, || link.spawn(worker, move || order.wake(), log));
     let link = link.map_err(|cause| StartError::System { what: "the archive's thread", cause })?;
     Ok(Some((link, buffers)))
 }

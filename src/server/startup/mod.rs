@@ -298,7 +298,7 @@ impl Assembly {
 
     /// Log lines about requested processors or priorities that the system did not grant.
     pub fn refusals(&self) -> impl Iterator<Item = String> + '_ {
-        let cores = self.cores.iter().map(|thread| (thread.name(), thread.placed()));
+        let cores = self.cores.iter().map(|thread| (thread.name(), thread.placement()));
         cores
             .chain(self.table.egress.iter().map(|egress| (egress.thread.name.as_str(), &egress.placed)))
             .chain([("house", &self.house)])
@@ -323,9 +323,9 @@ impl fmt::Display for Assembly {
         for row in &self.table.rows {
             let Some(thread) = self.cores.get(row.thread) else { continue };
             let waiting = thread.waiting().to_string();
-            write_row(row.role.name(), thread.name(), thread.placed(), &waiting, &row.rings, &row.socket)?;
+            write_row(row.role.name(), thread.name(), thread.placement(), &waiting, &row.rings, &row.socket)?;
             if row.role == Part::Order {
-                write_row("clock", thread.name(), thread.placed(), &waiting, "", "that of order")?;
+                write_row("clock", thread.name(), thread.placement(), &waiting, "", "that of order")?;
             }
         }
         if let Some(EgressRow { thread, placed }) = &self.table.egress {

@@ -87,11 +87,11 @@ pub(super) fn start(
     if let Some(job) = journal_job {
         // It wakes several times for each sync, and must not wait each time until a busy thread's slice has ended.
         let spawn = || thread::spawn(job, plan.journal_ring(), affinity::shorten_slice, move || order_waker.wake());
-        let link = affinity::away_from(&pinned, spawn);
+        let link = affinity::spawn_avoiding(&pinned, spawn);
         started.link = Some(link.map_err(|cause| StartError::System { what: "the journal's thread", cause })?);
     }
     if settings.servers > 1 {
-        let builder = affinity::away_from(&pinned, LedgerBuilder::spawn);
+        let builder = affinity::spawn_avoiding(&pinned, LedgerBuilder::spawn);
         started.builder = Some(builder.map_err(|cause| StartError::System { what: "the thread for memory", cause })?);
     }
     Ok(started)

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ordain_clock::fault_injection::Hook;
-use ordain_engine::affinity::{cpus, is_set_apart};
+use ordain_engine::affinity::{cpus, is_isolated};
 use ordain_engine::device::{DeviceClock, clock_of};
 use ordain_engine::path::Path;
 use ordain_engine::tx_timestamps::TxTimestampSocket;
@@ -146,7 +146,7 @@ impl<'a> Plan<'a> {
 
     /// Whether datagrams carry the kernel's receive timestamps.
     pub(super) fn has_stamps(&self) -> bool {
-        probe::stamps_come_on(self.path()) != Some(false)
+        probe::has_rx_timestamps_on(self.path()) != Some(false)
     }
 
     /// How the worker on `cpu` waits.
@@ -157,7 +157,7 @@ impl<'a> Plan<'a> {
             schema::Waiting::Spin => Waiting::Spin,
             schema::Waiting::Hybrid => Waiting::Hybrid { spin: HYBRID },
             schema::Waiting::Park => Waiting::Park,
-            schema::Waiting::Auto if is_alone && cpu.is_some_and(is_set_apart) => Waiting::Hybrid { spin: HYBRID },
+            schema::Waiting::Auto if is_alone && cpu.is_some_and(is_isolated) => Waiting::Hybrid { spin: HYBRID },
             schema::Waiting::Auto => Waiting::Auto.resolve(self.local_servers() * self.map.cores().count()),
         }
     }

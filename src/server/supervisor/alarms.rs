@@ -124,7 +124,7 @@ impl Alarms {
         }
         self.polled = now;
         let is_alone = self.check_quorum(metrics, stats, now);
-        self.check_votes(metrics, stats, now);
+        self.check_paxos_votes(metrics, stats, now);
         self.check_clock(metrics, stats, now, is_alone);
         self.check_sync_wait(metrics, stats, now);
         self.check_retention(metrics, stats, now, is_alone == Some(false));
@@ -150,7 +150,7 @@ impl Alarms {
     }
 
     /// Logs an outage among servers that are in touch. The other causes have lines of their own.
-    fn check_votes(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
+    fn check_paxos_votes(&mut self, metrics: &RoleMetrics, stats: &mut StatsFile, now: LocalTime) {
         let outage = self.outage(metrics);
         // `None` resets the alarm without logging that the server orders again, which would be false in those cases.
         let lacks_votes = match outage {

@@ -22,7 +22,7 @@ mod restore_files;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use ordain_engine::affinity::place;
+use ordain_engine::affinity::pin_and_prioritize;
 use ordain_engine::worker::{Running, WorkerReport};
 use ordain_os::{clock, sandbox};
 use ordain_stats::metrics::{Ended, State};
@@ -71,7 +71,7 @@ pub enum End {
 /// Monitors a running server until it ends. `signals` counts the stop signals received.
 #[must_use]
 pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
-    server.house = place(server.house_cpu, None);
+    server.house = pin_and_prioritize(server.house_cpu, None);
     log_layout(&server);
     let probes = Arc::new(Probes::new(&server.counts, server.id, server.servers));
     serve_metrics(&mut server, Arc::clone(&probes));
@@ -98,7 +98,7 @@ pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         let mut engine = server.report();
         server.figures.read_socket_drops(&mut engine);
         server.figures.poll(&server.counts, &engine, now);
-        server.lookout.look(&server.counts, &mut server.figures, now);
+        server.lookout.poll(&server.counts, &mut server.figures, now);
         progress.poll(&mut server, &systemd, now);
         report.poll(&mut server, &engine, progress.is_ready, now);
         for line in std::iter::from_fn(sandbox::next_line) {
@@ -256,7 +256,7 @@ fn record_panics(stats: &mut StatsFile) {
     let Some(last) = stats.take_panic_recorder() else { return };
     let before = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        last.say(&panic.to_string());
+        last.record_exit_reason(&panic.to_string());
         before(panic);
     }));
 }

@@ -132,7 +132,7 @@ impl ClockView {
 
     /// Whether cluster time is known at all.
     #[must_use]
-    pub fn shows(&self) -> bool {
+    pub fn is_known(&self) -> bool {
         self.line.is_some() || self.floor.is_some()
     }
 
@@ -216,7 +216,7 @@ impl Timekeeper {
 
     /// A copy of the clock's state, for reading cluster time.
     #[must_use]
-    pub fn dial(&self) -> ClockView {
+    pub fn clock_view(&self) -> ClockView {
         self.view
     }
 
@@ -263,11 +263,11 @@ impl Timekeeper {
 
     /// Records a timestamp that the order has reached, for the start of cluster time.
     pub(super) fn not_before(&mut self, reached: Timestamp) {
-        self.clock.not_before(reached);
+        self.clock.set_not_before(reached);
     }
 
     /// Shows this time from the reading `host` on, as exact, and synchronizes no more.
-    pub(super) fn impose(&mut self, host: Reading, time: Timestamp) {
+    pub(super) fn set_simulated_time(&mut self, host: Reading, time: Timestamp) {
         let line = Some(Line::through(self.faults.reading(host), time, 0));
         self.view = ClockView { line, ..ClockView::default() };
         self.known = true;
@@ -287,7 +287,7 @@ impl Timekeeper {
     }
 
     /// Updates a peer's address.
-    pub fn place(&mut self, at: usize, address: SocketAddr) {
+    pub fn set_address(&mut self, at: usize, address: SocketAddr) {
         self.peers[at] = Some(address);
     }
 
@@ -298,8 +298,8 @@ impl Timekeeper {
     }
 
     /// Samples the other clocks. Called at the start of a turn.
-    pub fn look(&mut self, now: EngineNow) {
-        self.stamps.look(now.oscillator);
+    pub fn sample_clocks(&mut self, now: EngineNow) {
+        self.stamps.sample_clocks(now.oscillator);
     }
 
     /// How long ago a datagram arrived according to the kernel; zero if it has no stamp.
@@ -309,18 +309,18 @@ impl Timekeeper {
     }
 
     /// Records a peer's datagram that is known not to be a replay.
-    pub fn heard(&mut self, now: EngineNow, from: ServerId, inc: Incarnation, sent: Timestamp, eps_ns: u32) {
+    pub fn on_peer_datagram(&mut self, now: EngineNow, from: ServerId, inc: Incarnation, sent: Timestamp, eps_ns: u32) {
         if let Some(bound) = self.peer_error_bounds.get_mut(from.index()) {
             *bound = (eps_ns, now.local);
         }
         let trusted = eps_ns != UNTRUSTED;
         let here = self.faults.reading(now.oscillator);
-        self.clock.heard(here, from, inc, trusted.then_some(sent));
+        self.clock.on_datagram(here, from, inc, trusted.then_some(sent));
         if !trusted {
-            self.clock.heard_guess(here, sent);
+            self.clock.on_untrusted_datagram(here, sent);
         }
         // This datagram may give the first idea of cluster time, so the clock does not wait for its timer.
-        let has_cluster_time = self.view.shows();
+        let has_cluster_time = self.view.is_known();
         if !has_cluster_time {
             self.update_view(now.oscillator);
             self.next_turn_at = AT_ONCE;
@@ -355,11 +355,11 @@ impl Timekeeper {
     }
 
     /// Queues this host's wall clock for the peers, if that is due. Returns the peers that get it.
-    pub(super) fn tell_wall<W>(&mut self, now: EngineNow, mine: Sender, out: &mut impl Outbox<W>) -> ServerSet {
+    pub(super) fn send_wall_clock<W>(&mut self, now: EngineNow, mine: Sender, out: &mut impl Outbox<W>) -> ServerSet {
         if mine.instance == Instance::NONE || self.is_set_by_simulator {
             return ServerSet::EMPTY;
         }
-        let Some((wall, listeners)) = self.clock.tell_wall(self.read_clocks(now.oscillator)) else {
+        let Some((wall, listeners)) = self.clock.poll_wall_clock(self.read_clocks(now.oscillator)) else {
             return ServerSet::EMPTY;
         };
         for server in listeners {
@@ -377,7 +377,7 @@ impl Timekeeper {
 
     /// Whether a body is a clock message.
     #[must_use]
-    pub fn is_its(body: &[u8]) -> bool {
+    pub fn is_clock_message(body: &[u8]) -> bool {
         body.first().is_some_and(|kind| ClockMessage::is(*kind) || *kind == Wall::KIND)
     }
 
@@ -393,23 +393,23 @@ impl Timekeeper {
         self.note_release(from);
         if let Some((wall, trust)) = Wall::of(body) {
             let tells_trust = from.supports(Features::RELEASE_0_1_4) && mine.supports(Features::RELEASE_0_1_4);
-            let (_, received) = self.stamps.came(stamps);
-            self.clock.take_wall(from.server, wall, tells_trust.then_some(trust), self.faults.reading(received));
+            let (_, received) = self.stamps.arrival_time(stamps);
+            self.clock.on_wall_clock(from.server, wall, tells_trust.then_some(trust), self.faults.reading(received));
             // The start of cluster time may have waited for this.
             self.next_turn_at = AT_ONCE;
             return true;
         }
         let Some(Ok(PeerMessage::Clock(message))) = messages(body).next() else { return false };
         self.has_rx_timestamps |= stamps.kernel.is_some();
-        // `came` reads the host's oscillator again, since the reading from the start of the turn may precede the
-        // datagram's arrival. The clock gets both readings with the faults of `clock.test` added, if there are any.
-        let (now, received) = self.stamps.came(stamps);
+        // `arrival_time` reads the host's oscillator again, since the reading from the start of the turn may precede
+        // the datagram's arrival. The clock gets both readings with the faults of `clock.test` added, if there are any.
+        let (now, received) = self.stamps.arrival_time(stamps);
         let here = self.faults.reading(now);
         let received = self.faults.reading(received);
         match message {
             ClockMessage::Request(request) => self.answer(from, mine, marker, request, received),
-            ClockMessage::Sync(sync) => self.clock.take(here, from.server, from.incarnation, &sync, received),
-            ClockMessage::FollowUp(got) => self.clock.follow_up(here, from.server, from.incarnation, &got),
+            ClockMessage::Sync(sync) => self.clock.on_reply(here, from.server, from.incarnation, &sync, received),
+            ClockMessage::FollowUp(got) => self.clock.on_follow_up(here, from.server, from.incarnation, &got),
         }
         self.update_view(now);
         self.next_turn_at = AT_ONCE;
@@ -420,7 +420,7 @@ impl Timekeeper {
     /// exact time.
     fn answer(&mut self, from: Sender, mine: Sender, marker: &mut Marker, request: DelayRequest, received: Reading) {
         let here = self.faults.reading(clock::oscillator());
-        let Some(sync) = self.clock.answer(here, from.server, from.incarnation, request, received) else { return };
+        let Some(sync) = self.clock.build_reply(here, from.server, from.incarnation, request, received) else { return };
         if let Some(left) = self.send(mine, marker, from.server, ClockMessage::Sync(sync)) {
             let follow = FollowUp { asker: sync.asker, asked: sync.asked, sent: left.max(sync.sent) };
             self.send(mine, marker, from.server, ClockMessage::FollowUp(follow));
@@ -441,14 +441,14 @@ impl Timekeeper {
             return simulated::send(address, &datagram[..len]).map(|sent_at| self.faults.reading(sent_at));
         };
         let stamp = send_stamped(socket, self.sources[to.index()], address, &datagram[..len])?;
-        let sent_at = self.stamps.left(stamp)?;
+        let sent_at = self.stamps.departure_time(stamp)?;
         self.has_tx_timestamps = true;
         Some(self.faults.reading(sent_at))
     }
 
     /// When the clock's next turn is due, unless it needs one now.
     #[must_use]
-    pub fn rests_until(&self, now: EngineNow) -> Option<LocalTime> {
+    pub fn next_turn_at(&self, now: EngineNow) -> Option<LocalTime> {
         (now.local < self.next_turn_at && now.oscillator < self.view_valid_until).then_some(self.next_turn_at)
     }
 
@@ -477,9 +477,9 @@ impl Timekeeper {
     /// Asks every peer for its time, and tells the clock when each request was sent, if the kernel says so.
     fn send_delay_requests(&mut self, mine: Sender, marker: &mut Marker) {
         for server in ServerSet::all(SERVERS_MAX).filter(|server| self.has_peer(server)) {
-            let request = self.clock.ask(self.faults.reading(clock::oscillator()), server);
+            let request = self.clock.build_request(self.faults.reading(clock::oscillator()), server);
             if let Some(sent_at) = self.send(mine, marker, server, ClockMessage::Request(request)) {
-                self.clock.left(server, request, sent_at);
+                self.clock.on_transmitted(server, request, sent_at);
             }
         }
     }
@@ -499,10 +499,10 @@ impl Timekeeper {
         let growth = growth_ppb(eps.unwrap_or_default(), eps_at_expiry.unwrap_or_default());
         self.view.aging_ppb = growth.max(self.clock.aging_ppb());
         self.view_valid_until = now.plus(VIEW_VALID_FOR);
-        self.known |= trusted || self.clock.rough().is_some();
+        self.known |= trusted || self.clock.estimate().is_some();
         self.view.line = self.clock.line().filter(|_| trusted);
         // Without a trusted line, the view counts on from a time that is certainly past, or else from a guess.
-        self.view.floor = self.clock.rough();
+        self.view.floor = self.clock.estimate();
         self.view.eps_ns = eps.map_or(UNTRUSTED, |eps| u32::try_from(eps.get()).unwrap_or(UNTRUSTED - 1));
         self.publish_probe(now, here);
     }
@@ -511,7 +511,7 @@ impl Timekeeper {
     /// after.
     fn publish_probe(&self, now: Reading, here: Reading) {
         let Some(to) = &self.shown else { return };
-        let standing = self.clock.standing(here);
+        let standing = self.clock.status(here);
         let version = to.version.get();
         to.version.set(version.wrapping_add(1));
         // Release: none of what follows is seen before the odd version; its partner is the reader's fence.
@@ -520,7 +520,7 @@ impl Timekeeper {
         // This is the injected drift in 1e-9: what the faulty oscillator gains in one second of the host's.
         let drift = self.faults.reading(now.plus(Span::secs(1))).less(here) - 1_000_000_000;
         let line = self.clock.line();
-        let cluster_time = self.clock.cluster(here);
+        let cluster_time = self.clock.cluster_time(here);
         to.cluster_ns.set(cluster_time.map_or(0, Timestamp::get));
         to.rate_ppb.set(line.map_or(0, |line| line.rate_ppb().saturating_add(drift)).cast_unsigned());
         let (slew, slew_remaining) = line.map_or((0, Span::default()), |line| line.slew(here));
@@ -570,13 +570,13 @@ impl Timekeeper {
     /// Publishes the clock's state as metrics.
     pub fn publish(&self, now: EngineNow, metrics: &metrics::Order) {
         let here = self.faults.reading(now.oscillator);
-        let standing = self.clock.standing(here);
+        let standing = self.clock.status(here);
         metrics.clock_reference.set(self.reference(standing.role));
         metrics.clock_distrust.set(standing.distrust.map_or(0, |why| why as u64));
         metrics.clock_error_ns.set(standing.eps.map_or(u64::MAX, Span::get));
         metrics.clock_drift_ppb.set(standing.drift_ppb.cast_unsigned());
         let wall = self.stamps.wall_at(now.oscillator).get();
-        let cluster_ns = self.clock.cluster(here).map_or(0, Timestamp::get);
+        let cluster_ns = self.clock.cluster_time(here).map_or(0, Timestamp::get);
         metrics.clock_offset_ns.set(if cluster_ns == 0 { 0 } else { wall.wrapping_sub(cluster_ns) });
         let majority_offset = self.clock.majority_offset(self.read_clocks(now.oscillator));
         metrics.clock_majority_offset_ns.set(majority_offset.cast_unsigned());
@@ -599,7 +599,7 @@ impl Timekeeper {
         metrics.clock_steps_made.set(counted.steps);
         metrics.clock_losses.set(counted.losses);
         metrics.clock_handovers.set(counted.handovers);
-        metrics.clock_wall_set.set(self.stamps.wall_set());
+        metrics.clock_wall_set.set(self.stamps.wall_steps());
     }
 }
 
@@ -618,7 +618,7 @@ fn send_stamped(
     };
     // Skip the unused stamps of earlier follow-ups, which are queued before this one.
     let mut sent_at = None;
-    while let Some((stamped_id, stamp)) = socket.left() {
+    while let Some((stamped_id, stamp)) = socket.next_timestamp() {
         if stamped_id == id {
             sent_at = Some(stamp);
         }

@@ -102,8 +102,8 @@ impl Stamps {
     }
 
     /// Samples the other clocks if that is due. Called at the start of a turn.
-    pub fn look(&mut self, now: Reading) {
-        if self.wall.looked().is_none_or(|at| now.since(at) >= SAMPLE_EVERY) {
+    pub fn sample_clocks(&mut self, now: Reading) {
+        if self.wall.last_sampled().is_none_or(|at| now.since(at) >= SAMPLE_EVERY) {
             self.sample_wall();
             // The device's clock is worth reading only once the device has stamped a datagram.
             if self.last_device_stamp.get() > 0 {
@@ -114,12 +114,12 @@ impl Stamps {
 
     pub(super) fn sample_wall(&mut self) {
         let look = clock::wall();
-        self.wall.look(&Look { shown: self.faulty(look.shown, look.after), ..look });
+        self.wall.add_sample(&Look { shown: self.faulty(look.shown, look.after), ..look });
     }
 
     fn sample_device(&mut self) {
-        if let Some(look) = self.device.as_ref().and_then(DeviceClock::look) {
-            self.device_clock.look(&look);
+        if let Some(look) = self.device.as_ref().and_then(DeviceClock::sample) {
+            self.device_clock.add_sample(&look);
         }
     }
 
@@ -132,7 +132,7 @@ impl Stamps {
     /// What the wall clock shows at a reading.
     #[must_use]
     pub fn wall_at(&self, now: Reading) -> Timestamp {
-        self.wall.shows(now)
+        self.wall.time_at(now)
     }
 
     /// When the injected fault of the wall clock ends, if it does.
@@ -142,8 +142,8 @@ impl Stamps {
 
     /// How often the wall clock was set.
     #[must_use]
-    pub fn wall_set(&self) -> u64 {
-        self.wall.set()
+    pub fn wall_steps(&self) -> u64 {
+        self.wall.steps()
     }
 
     /// The status of the device's stamps, and how many of them were rejected.
@@ -157,16 +157,16 @@ impl Stamps {
     pub fn age(&mut self, stamps: ReceiveStamps, now: Reading) -> Span {
         self.found_new_by_age = stamps.device.filter(|stamp| *stamp > self.last_device_stamp);
         self.last_device_stamp = self.last_device_stamp.max(stamps.device.unwrap_or_default());
-        let dated = stamps.kernel.and_then(|stamp| self.wall.date(self.faulty(stamp, now)));
+        let dated = stamps.kernel.and_then(|stamp| self.wall.reading_bounds(self.faulty(stamp, now)));
         dated.map_or(Span::default(), |(_, late)| now.since(late))
     }
 
     /// Returns the current time and the arrival time of a datagram just read. The arrival time is never too early.
-    pub fn came(&mut self, stamps: ReceiveStamps) -> (Reading, Reading) {
+    pub fn arrival_time(&mut self, stamps: ReceiveStamps) -> (Reading, Reading) {
         self.sample_wall();
         let now = clock::oscillator();
         // A stamp stands for an earliest and a latest reading. One that lies wholly in the future is not believed.
-        let kernel = stamps.kernel.and_then(|stamp| self.wall.date(self.faulty(stamp, now)));
+        let kernel = stamps.kernel.and_then(|stamp| self.wall.reading_bounds(self.faulty(stamp, now)));
         let kernel = kernel.filter(|(early, _)| *early <= now);
         let device = self.dated_by_device(stamps.device, kernel);
         let late = device.or(kernel.map(|(_, late)| late)).unwrap_or(now);
@@ -180,7 +180,7 @@ impl Stamps {
         let kernel = kernel?;
         self.device.as_ref()?;
         let is_new = self.note_device_stamp(stamp);
-        let has_earlier_sample = self.device_clock.looked().is_some();
+        let has_earlier_sample = self.device_clock.last_sampled().is_some();
         self.sample_device();
         // Converting a stamp takes samples of the device's clock from before and after it. The lack of an earlier one
         // does not count as a refusal.
@@ -188,7 +188,7 @@ impl Stamps {
             return None;
         }
         // A stamp that is not new may be left over from an earlier datagram, and would date this one too early.
-        let late = self.device_clock.date(stamp).filter(|_| is_new).and_then(|device| agreed(kernel, device));
+        let late = self.device_clock.reading_bounds(stamp).filter(|_| is_new).and_then(|device| agreed(kernel, device));
         self.status = if late.is_some() { Device::Used } else { Device::Refused };
         self.refused += u64::from(late.is_none());
         late
@@ -208,10 +208,10 @@ impl Stamps {
     }
 
     /// When a datagram just sent left, according to the kernel. The result is never too late.
-    pub fn left(&mut self, stamp: Timestamp) -> Option<Reading> {
+    pub fn departure_time(&mut self, stamp: Timestamp) -> Option<Reading> {
         self.sample_wall();
         let now = clock::oscillator();
-        self.wall.date(self.faulty(stamp, now)).map(|(early, _)| early).filter(|early| *early <= now)
+        self.wall.reading_bounds(self.faulty(stamp, now)).map(|(early, _)| early).filter(|early| *early <= now)
     }
 }
 
@@ -257,29 +257,29 @@ mod tests {
         while clock::oscillator() < set.plus(Span::millis(250)) {
             let before = clock::oscillator();
             let kernel = Some(wall_now());
-            let (now, came) = stamps.came(ReceiveStamps { kernel, device: None });
+            let (now, came) = stamps.arrival_time(ReceiveStamps { kernel, device: None });
             assert!(before <= came && came <= now, "{before:?} {came:?} {now:?}");
             closely += u64::from(came < now);
             let before = clock::oscillator();
             let stamp = wall_now();
             let after = clock::oscillator();
-            assert!(stamps.left(stamp).is_none_or(|left| left <= after), "{before:?}");
+            assert!(stamps.departure_time(stamp).is_none_or(|left| left <= after), "{before:?}");
         }
-        stamps.look(clock::oscillator());
+        stamps.sample_clocks(clock::oscillator());
         let shown = stamps.wall_at(clock::oscillator());
         assert!(shown.get().abs_diff(wall_now().get()) < 1_000_000_000);
-        (stamps.wall_set(), closely)
+        (stamps.wall_steps(), closely)
     }
 
     /// Another system clock stands in for the device, and stamps datagrams slightly before the kernel does.
     #[test]
     fn a_device_is_believed_beside_the_kernel_and_not_against_it() {
-        let device = DeviceClock::played_by(libc::CLOCK_MONOTONIC);
+        let device = DeviceClock::from_system_clock(libc::CLOCK_MONOTONIC);
         let mut stamps = Stamps::new((0, None), Ok(device));
         let by_device = || Some(Timestamp::new(clock::monotonic().get()));
         let off = |stamp: Option<Timestamp>, ns: i64| stamp.map(|at| Timestamp::new(at.get().wrapping_add_signed(ns)));
         assert_eq!(stamps.device(), (Device::Silent, 0));
-        stamps.came(ReceiveStamps { kernel: Some(wall_now()), device: by_device() });
+        stamps.arrival_time(ReceiveStamps { kernel: Some(wall_now()), device: by_device() });
         let mut used = 0;
         let mut narrower = 0;
         for _ in 0..200 {
@@ -287,7 +287,7 @@ mod tests {
             let device = by_device();
             wait(Span::micros(30));
             let kernel = Some(wall_now());
-            let (_, came) = stamps.came(ReceiveStamps { kernel, device });
+            let (_, came) = stamps.arrival_time(ReceiveStamps { kernel, device });
             assert!(came >= before, "{before:?} {came:?}");
             used += u64::from(stamps.device().0 == Device::Used);
             narrower += u64::from(came.since(before) < Span::micros(30));
@@ -296,7 +296,7 @@ mod tests {
         let refused = stamps.device().1;
         let mut is_refused = |kernel, device| {
             let before = clock::oscillator();
-            let (_, came) = stamps.came(ReceiveStamps { kernel, device });
+            let (_, came) = stamps.arrival_time(ReceiveStamps { kernel, device });
             came >= before.plus(Span::default()) || stamps.device().0 == Device::Refused
         };
         let old = by_device();
@@ -304,17 +304,17 @@ mod tests {
         assert!(is_refused(Some(wall_now()), off(by_device(), 10_000_000)), "after it");
         assert!(is_refused(Some(wall_now()), old), "that of another datagram");
         assert!(stamps.device().1 >= refused + 3, "{:?}", stamps.device());
-        let (now, came) = stamps.came(ReceiveStamps { kernel: None, device: by_device() });
+        let (now, came) = stamps.arrival_time(ReceiveStamps { kernel: None, device: by_device() });
         assert_eq!(now, came, "nothing to hold it against");
     }
 
     /// The two calls are in the order in which a server makes them.
     #[test]
     fn a_stamp_of_the_device_is_used_after_its_age_was_asked_but_only_once() {
-        let mut stamps = Stamps::new((0, None), Ok(DeviceClock::played_by(libc::CLOCK_MONOTONIC)));
+        let mut stamps = Stamps::new((0, None), Ok(DeviceClock::from_system_clock(libc::CLOCK_MONOTONIC)));
         let mut is_used = |received| {
             let _age = stamps.age(received, clock::oscillator());
-            stamps.came(received);
+            stamps.arrival_time(received);
             stamps.device().0 == Device::Used
         };
         let mut used = 0;

@@ -13,7 +13,7 @@ use ordain_types::{
 
 use super::credits::answer_bytes;
 use super::provisional::Provisional;
-use super::types::{Ask, Verdict};
+use super::types::{Ask, RefusalDetails};
 use crate::retry_token::RetryToken;
 
 pub(super) const NONE: u32 = u32::MAX;
@@ -226,7 +226,7 @@ pub(super) struct InFlight {
     pub(super) refused: ServerSet,
     /// An attempt that these sets do not show may have a place, so only the ledger's refusal proves that it has none.
     pub(super) is_unsure: bool,
-    pub(super) last_refusal: Option<Verdict>,
+    pub(super) last_refusal: Option<RefusalDetails>,
     /// How often it was moved to another session.
     pub(super) moves: u8,
     /// It has got a new number so that the archive is searched for it, which is done once.

@@ -63,6 +63,6 @@ pub use self::machine::Machine;
 #[doc(hidden)]
 pub use self::types::RefusedSession;
 pub use self::types::{
-    Ask, Choice, Completion, Config, Counters, Early, End, Event, Handle, Loss, Measured, Proof, ServerView,
-    SubmitError, Verdict,
+    Ask, Choice, Completion, Config, Counters, Early, End, Event, Handle, Loss, Measured, Proof, RefusalDetails,
+    ServerView, SubmitError,
 };

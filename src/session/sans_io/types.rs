@@ -191,7 +191,7 @@ pub enum End<'a> {
     /// servers can no longer tell: then [`Completion::said`] is [`Refusal::WindowExceeded`].
     Unanswered,
     /// It has no place, and no attempt at it can get one any more.
-    Refused(Verdict),
+    Refused(RefusalDetails),
     /// The cluster lost its state and the numbering restarts. Any place in the old order is void.
     InstanceChanged(Instance),
 }
@@ -217,7 +217,7 @@ impl End<'_> {
 
 /// A refusal, with what the server advised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Verdict {
+pub struct RefusalDetails {
     /// The reason.
     pub refusal: Refusal,
     /// How long to wait before a retry; zero if the server gave no advice.
@@ -227,7 +227,7 @@ pub struct Verdict {
     pub detail: u8,
 }
 
-impl Verdict {
+impl RefusalDetails {
     /// Whether the refusal is about the server and not the request, so that another server may accept it.
     pub(super) const fn is_of_unavailable_server(self) -> bool {
         matches!(self.refusal, Refusal::NoQuorum | Refusal::NotMember)

@@ -92,7 +92,7 @@ impl Checks {
             let view = &mut self.views[server];
             let before = view.lens[row_index];
             let len = stream.len().get();
-            let closed = stream.fin().is_some();
+            let closed = stream.final_cut().is_some();
             hold!(
                 len >= before || closed,
                 "I2",
@@ -120,7 +120,7 @@ impl Checks {
                 stream.id,
                 stream.head_frame()
             );
-            if let (Some(fin), Some(cut)) = (stream.fin(), row.cut) {
+            if let (Some(fin), Some(cut)) = (stream.final_cut(), row.cut) {
                 hold!(fin.get() == cut, "I1", "server {} ends {} at {fin}, not {cut}", server + 1, stream.id);
             }
         }
@@ -147,7 +147,7 @@ impl Checks {
 
     /// R-TAKE: the promise that a server holds for a stream is below the first frame it lacks.
     pub(super) fn promises_held(&self, server: usize, replica: &Replica<Waiter>) -> Result<(), Broken> {
-        for stream in replica.streams().iter().filter(|stream| stream.fin().is_none()) {
+        for stream in replica.streams().iter().filter(|stream| stream.final_cut().is_none()) {
             let row = self.rows.iter().rfind(|row| row.id == stream.id);
             // Frames are numbered from 1, so the count of those held is the index of the first that is missing.
             let next = usize::try_from(stream.len().get()).ok();

@@ -4,7 +4,7 @@
 //! delivers the entry. In that step, the server must confirm or correct it.
 //! **Invariants**: a request gets at most one provisional answer, across all servers and incarnations.
 //! **Not here**: certain answers (`replies`), what a client makes of them (`told`).
-use ordain_protocol::replica::Standing;
+use ordain_protocol::replica::Finality;
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::Incarnation;
 
@@ -53,7 +53,7 @@ impl Checks {
         output: &StepOutput,
         workload: &Workload,
     ) -> Result<(), Broken> {
-        for answer in output.answers.iter().filter(|answer| answer.standing == Standing::Provisional) {
+        for answer in output.answers.iter().filter(|answer| answer.standing == Finality::Provisional) {
             let before =
                 self.given.iter().find(|given| (given.answer.key, given.answer.waiter) == (answer.key, answer.waiter));
             hold!(before.is_none(), "R-PROVISIONAL", "server {} gives {answer:?} after {before:?}", server + 1);
@@ -63,9 +63,9 @@ impl Checks {
             let was_right = self.resolve(server, inc, key, workload);
             hold!(was_right == Some(true), STANDS, "server {} confirms {key:?}: {was_right:?}", server + 1);
         }
-        for answer in output.answers.iter().filter(|answer| answer.standing != Standing::Provisional) {
+        for answer in output.answers.iter().filter(|answer| answer.standing != Finality::Provisional) {
             let ended = self.resolve(server, inc, &answer.key, workload);
-            let corrects = answer.standing == Standing::Corrected;
+            let corrects = answer.standing == Finality::Corrected;
             hold!(!corrects || ended.is_some(), "R-CONFIRM", "server {} corrects {answer:?}, never given", server + 1);
         }
         for (_, refused) in &output.refusals {

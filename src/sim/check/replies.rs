@@ -3,7 +3,7 @@
 //! **Why.** Servers that agree with each other may still answer wrongly: an answer of another request, a history one
 //! record short, a final refusal of what is then numbered.
 //! **Not here**: real-time order, which is asserted where numbers are given (`check`).
-use ordain_protocol::replica::{Refused, Standing};
+use ordain_protocol::replica::{Finality, Refused};
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::{Cause, Refusal};
 
@@ -35,7 +35,7 @@ impl Checks {
         from: u64,
         workload: &Workload,
     ) -> Result<(), Broken> {
-        for answer in output.answers.iter().filter(|answer| answer.standing != Standing::Provisional) {
+        for answer in output.answers.iter().filter(|answer| answer.standing != Finality::Provisional) {
             self.judge(answer, workload)
                 .map_err(|broken| Broken { what: format!("server {}: {}", server + 1, broken.what), ..broken })?;
             self.answered = self.answered.max(answer.order);

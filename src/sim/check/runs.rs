@@ -12,7 +12,7 @@ impl Checks {
     pub(super) fn count_wait_in_run(&mut self, replica: &Replica<Waiter>) {
         if let Blocked::Head { row, unpromised: 1.., .. } = replica.blocked()
             && let stream = &replica.streams()[row]
-            && let Some((frame, (_, offset))) = stream.store.bytes(stream.head_frame()).zip(stream.head_place())
+            && let Some((frame, (_, offset))) = stream.store.bytes(stream.head_frame()).zip(stream.head_position())
         {
             let (_, index_in_run) = head_of(frame, offset);
             self.model.tally.runs_split_by_promises += u64::from(index_in_run > 0);

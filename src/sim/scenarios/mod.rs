@@ -410,7 +410,7 @@ fn s37_an_instance_with_a_living_member_is_the_only_one() {
     }
     assert_eq!((sim.replicas[B].instance(), sim.replicas[C].instance()), (first, first));
     assert!(!sim.replicas[A].is_member());
-    assert_eq!(sim.replicas[A].not_named(), Some(first));
+    assert_eq!(sim.replicas[A].instance_to_join(), Some(first));
 }
 
 /// One server abandons its vote for another process of A. The instance still forms, and that server never joins it.
@@ -432,7 +432,7 @@ fn s37_a_server_that_abandoned_its_vote_never_joins() {
     sim.turn(C);
     sim.pass_all();
     assert!(sim.replicas[A].is_member() && sim.replicas[B].is_member() && !sim.replicas[C].is_member());
-    assert_eq!(sim.replicas[C].not_named(), Some(sim.replicas[A].instance()));
+    assert_eq!(sim.replicas[C].instance_to_join(), Some(sim.replicas[A].instance()));
 }
 
 /// The number of instances that have live members.

@@ -300,7 +300,7 @@ fn s47_an_open_stream_with_nothing_undelivered_stays_open_at_a_snapshots_receive
     let of_a = |sim: &Sim| {
         let streams = sim.replicas[C].streams().iter();
         streams
-            .filter(|stream| stream.id.server.index() == A && stream.fin().is_none())
+            .filter(|stream| stream.id.server.index() == A && stream.final_cut().is_none())
             .map(|stream| stream.len())
             .max()
     };

@@ -99,7 +99,7 @@ fn waiting_on_purpose_is_no_lag() {
     let [with, without] = with_and_without(3, &[A], |timed| {
         let lags = (0..200).map(|turn| {
             timed.load(&[turn % 2], MS, (1 + turn as u64 / 100) * MS);
-            timed.sim.replicas.iter_mut().map(|replica| replica.flow().stated()).max()
+            timed.sim.replicas.iter_mut().map(|replica| replica.flow().advertised_lag()).max()
         });
         lags.max().flatten()
     });

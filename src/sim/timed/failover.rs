@@ -208,7 +208,7 @@ fn the_last_holder_keeps_frames_for_a_lagging_member_though_memory_is_full() {
             timed.delay[C][B] = Some(WAY);
         }
         let frames = |timed: &Timed| {
-            let of_b = timed.sim.replicas[B].streams().iter().filter(|stream| stream.fin().is_none());
+            let of_b = timed.sim.replicas[B].streams().iter().filter(|stream| stream.final_cut().is_none());
             of_b.map(|stream| stream.store.len().get() + 1 - stream.store.first().get()).max().unwrap()
         };
         timed.load_until(&[A, B], |timed| frames(timed) >= held);
@@ -412,7 +412,7 @@ fn s44_a_server_that_hears_a_later_epoch_before_its_votes_waits_for_no_heartbeat
 fn of_two_that_leave_at_once_the_second_stays_until_the_first_is_back() {
     use ordain_protocol::epoch_change::Stays;
     let mut timed = Timed::settled(3, None);
-    let stays = |timed: &Timed, server: usize| timed.sim.replicas[server].stays(timed.sim.at(server));
+    let stays = |timed: &Timed, server: usize| timed.sim.replicas[server].why_must_stay(timed.sim.at(server));
     for server in [B, C] {
         timed.sim.replicas[server].drain();
     }
@@ -441,7 +441,7 @@ fn of_two_that_leave_at_once_the_second_stays_until_the_first_is_back() {
 fn one_that_leaves_just_after_another_died_stays_until_that_one_is_back() {
     use ordain_protocol::epoch_change::Stays;
     let mut timed = Timed::settled(3, None);
-    let stays = |timed: &Timed| timed.sim.replicas[A].stays(timed.sim.at(A));
+    let stays = |timed: &Timed| timed.sim.replicas[A].why_must_stay(timed.sim.at(A));
     timed.lose(C);
     timed.sim.replicas[A].drain();
     for _ in 0..1_000 {

@@ -336,7 +336,7 @@ fn s81(removed: Option<RemovedRule>) -> bool {
     let mut timed = Timed::with_c_aside(removed);
     timed.stop(B);
     timed.run(timed.now + SECOND);
-    timed.sim.replicas[B].stays(timed.sim.at(B)) == Stays::No && timed.writers(A) == 0b101
+    timed.sim.replicas[B].why_must_stay(timed.sim.at(B)) == Stays::No && timed.writers(A) == 0b101
 }
 
 #[test]
@@ -371,7 +371,7 @@ fn a_server_that_cannot_keep_up_costs_speed_or_its_stream_as_the_setting_says() 
                 timed.sim.replicas[server].note_work(Span::new(cost), 1);
             }
             let now = timed.sim.at(C).local;
-            timed.sim.replicas[C].flow().delivered(now, Span::new(timed.now / 100), 1);
+            timed.sim.replicas[C].flow().on_delivered(now, Span::new(timed.now / 100), 1);
         }
         let replica = &timed.sim.replicas[A];
         let seen = (replica.given_up_for(id(C)), replica.why_set_aside(id(C)));

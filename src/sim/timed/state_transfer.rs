@@ -128,7 +128,7 @@ fn clients_are_slowed_down_only_while_the_transfer_needs_it() {
         timed.load(&[A], 100 * US, MS);
         let is_copying = timed.sim.replicas[C].awaits_first_snapshot() || timed.sim.replicas[C].is_catching_up();
         if is_copying {
-            braked.push([A, B].iter().any(|server| timed.sim.replicas[*server].flow().brakes()));
+            braked.push([A, B].iter().any(|server| timed.sim.replicas[*server].flow().is_braking()));
         }
     }
     let releases = braked.windows(2).filter(|pair| pair[0] && !pair[1]).count();

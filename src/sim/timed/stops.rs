@@ -14,7 +14,7 @@ impl Timed {
     /// After how long a stopping server may end, if that is within `length`.
     fn ends_within(&mut self, server: usize, length: u64) -> Option<u64> {
         let began = self.now;
-        while self.sim.replicas[server].stays(self.sim.at(server)) != Stays::No {
+        while self.sim.replicas[server].why_must_stay(self.sim.at(server)) != Stays::No {
             if self.now - began >= length {
                 return None;
             }
@@ -93,7 +93,7 @@ fn s63_an_echo_of_a_predecessor_is_no_sign_of_life() {
     timed.lose(A);
     timed.flying.clear();
     timed.stop(C);
-    assert_eq!(timed.sim.replicas[C].stays(timed.sim.at(C)), Stays::UntilReplaced);
+    assert_eq!(timed.sim.replicas[C].why_must_stay(timed.sim.at(C)), Stays::UntilReplaced);
 }
 
 /// B is heard, and hears nobody. Nobody suspects it, since no entry waits.

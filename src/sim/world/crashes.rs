@@ -81,7 +81,7 @@ impl World {
     /// `has_ended` says that its loop has ended by itself. R-LEAVE: a majority of members must remain.
     pub(super) fn leave_if_free(&mut self, server: usize, now: Now, has_ended: bool) -> Result<(), Broken> {
         let replica = &self.servers[server].replica;
-        if !has_ended && (!replica.is_draining() || replica.stays(now) != Stays::No) {
+        if !has_ended && (!replica.is_draining() || replica.why_must_stay(now) != Stays::No) {
             return Ok(());
         }
         let one_in = if replica.is_drained() { 2 } else { 32 };

@@ -10,7 +10,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use ordain_protocol::transport::anti_replay::Verdict;
+use ordain_protocol::transport::anti_replay::ReplayCheck;
 use ordain_types::{Incarnation, SERVERS_MAX};
 use ordain_wire::Features;
 use ordain_wire::anti_replay::Mark;
@@ -138,9 +138,9 @@ impl World {
         let node = &self.servers[server];
         let id = server + 1;
         let recorder = Endpoint::Recorder.address();
-        hold!(verdict != Verdict::Restored, "I10", "server {id} believes that it was restored, after {datagram:?}");
+        hold!(verdict != ReplayCheck::Restored, "I10", "server {id} believes that it was restored, after {datagram:?}");
         let Some(replays) = &mut self.replays else { return Ok(()) };
-        if verdict == Verdict::Fresh {
+        if verdict == ReplayCheck::Fresh {
             let is_for_it =
                 datagram.written >= Some(node.started_at) && postmark.to.is_none_or(|to| to.index() == server);
             let is_new = is_for_it && replays.taken[server].insert((from.incarnation, postmark.mark));
@@ -148,7 +148,7 @@ impl World {
         }
         if datagram.source == recorder {
             replays.victim = from.server.index();
-            if verdict == Verdict::Fresh {
+            if verdict == ReplayCheck::Fresh {
                 replays.fooled_in = self.tally.steps;
             }
             let is_fooled = node.replica.peer_addresses().contains(&Some(recorder));

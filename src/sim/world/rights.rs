@@ -46,7 +46,7 @@ impl World {
         let restarts = random.bool();
         let next = self.now + random.u64(1..12_000_000);
         // Mostly wait for a moment at which it matters.
-        if self.servers[server].replica.under_way() < 2 && random.u32(0..32) > 0 {
+        if self.servers[server].replica.requests_in_flight() < 2 && random.u32(0..32) > 0 {
             return self.enqueue(self.now + 300_000, Event::Rights);
         }
         if self.checks.ordered() > 0 {

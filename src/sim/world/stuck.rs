@@ -70,7 +70,7 @@ impl World {
         format!(
             "{state}, {} delivered, {} in flight, waits for {:?}{}; {}",
             replica.ledger().delivered(),
-            replica.under_way(),
+            replica.requests_in_flight(),
             replica.blocked(),
             replica.streams().iter().filter_map(missing_frames).chain(data).collect::<String>(),
             replica.changing(),

@@ -5,7 +5,7 @@
 //! Sources: Documentation/core-api/irq/irq-affinity.rst and managed_irq.rst, kernel/irq/proc.c, irqbalance(1).
 use std::collections::BTreeSet;
 
-use super::{Checker, Values, Verdict};
+use super::{CheckOutcome, Checker, Values};
 use crate::profile::{parse_list, show_list};
 use crate::record::Record;
 
@@ -65,7 +65,7 @@ impl Checker<'_> {
         for path in ["/etc/default/irqbalance", "/etc/sysconfig/irqbalance"] {
             let Some(banned) = banned_in(&self.host.text(path)) else { continue };
             let want = show_list(&(&banned | reserved));
-            let verdict = if banned.is_superset(reserved) { Verdict::Good } else { Verdict::ByHand };
+            let verdict = if banned.is_superset(reserved) { CheckOutcome::Good } else { CheckOutcome::ByHand };
             let fix = format!("ban them there by {BANNED}={want} alone, then: systemctl restart irqbalance");
             let values = Values { is: format!("bans '{}'", show_list(&banned)), want: format!("bans '{want}'") };
             return self.add_finding(STAGE, path, values, verdict, effect, fix);

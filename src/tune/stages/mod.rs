@@ -37,7 +37,7 @@ pub const STAGES: [&str; 14] = [
 
 /// The outcome of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum CheckOutcome {
     /// As wanted.
     Good,
     /// Not as wanted: `apply` sets this knob to this value.
@@ -60,7 +60,7 @@ pub struct Finding {
     /// The desired value.
     pub want: String,
     /// The outcome.
-    pub verdict: Verdict,
+    pub verdict: CheckOutcome,
     /// What the shortfall costs, measured or documented.
     pub effect: String,
     /// The command that fixes it by hand.
@@ -119,9 +119,9 @@ impl Checker<'_> {
     ) -> bool {
         let Some(value) = self.host.read(path) else { return false };
         let verdict = if is_good(&value) {
-            Verdict::Good
+            CheckOutcome::Good
         } else {
-            Verdict::Short(Knob::Kernel(path.to_owned()), want.to_owned())
+            CheckOutcome::Short(Knob::Kernel(path.to_owned()), want.to_owned())
         };
         let values = Values { is: value, want: want.to_owned() };
         self.add_finding(stage, path, values, verdict, effect, format!("echo {want} > {path}"));
@@ -134,7 +134,7 @@ impl Checker<'_> {
         stage: &'static str,
         subject: &str,
         Values { is, want }: Values,
-        verdict: Verdict,
+        verdict: CheckOutcome,
         effect: &str,
         fix: String,
     ) {
@@ -145,7 +145,7 @@ impl Checker<'_> {
 
     fn note_impossible(&mut self, stage: &'static str, subject: &str, why: &str) {
         let values = Values { is: "not there".to_owned(), want: "there".to_owned() };
-        self.add_finding(stage, subject, values, Verdict::Impossible(why.to_owned()), "", String::new());
+        self.add_finding(stage, subject, values, CheckOutcome::Impossible(why.to_owned()), "", String::new());
     }
 
     fn check_buffers(&mut self) {
@@ -352,7 +352,7 @@ impl Checker<'_> {
             }
         };
         let show = |[a, b]: [u32; 2]| format!("{a} {b}");
-        let verdict = if value == want { Verdict::Good } else { Verdict::Short(knob, show(want)) };
+        let verdict = if value == want { CheckOutcome::Good } else { CheckOutcome::Short(knob, show(want)) };
         let values = Values { is: show(value), want: show(want) };
         self.add_finding(stage, name, values, verdict, effect, fix(want));
     }
@@ -370,11 +370,14 @@ impl Checker<'_> {
     fn check_file(&mut self, stage: &'static str, path: &str, text: &str, want: &str, effect: &str, fix: &str) {
         let knob = Knob::File(path.to_owned());
         let value = self.host.get(&knob).ok().flatten();
-        let verdict =
-            if value.as_deref() == Some(text) { Verdict::Good } else { Verdict::Short(knob, text.to_owned()) };
+        let verdict = if value.as_deref() == Some(text) {
+            CheckOutcome::Good
+        } else {
+            CheckOutcome::Short(knob, text.to_owned())
+        };
         let value = match (value, &verdict) {
             (None, _) => "not there",
-            (_, Verdict::Good) => "there",
+            (_, CheckOutcome::Good) => "there",
             _ => "something else",
         };
         let values = Values { is: value.to_owned(), want: want.to_owned() };
@@ -424,7 +427,8 @@ impl Checker<'_> {
             if has_grub { "update-grub, then reboot" } else { "add it to the kernel's command line, then reboot" };
         for (parameter, effect) in &wanted {
             let is_given = command_line.split_whitespace().any(|word| word == parameter);
-            let (value, verdict) = if is_given { ("there", Verdict::Good) } else { ("not there", Verdict::ByHand) };
+            let (value, verdict) =
+                if is_given { ("there", CheckOutcome::Good) } else { ("not there", CheckOutcome::ByHand) };
             let values = Values { is: value.to_owned(), want: "there".to_owned() };
             self.add_finding("boot", parameter, values, verdict, effect, fix.to_owned());
         }
@@ -526,7 +530,7 @@ mod tests {
     fn apply(host: &Host, profile: &Profile) -> Record {
         let mut record = Record::load(host).unwrap().unwrap_or_else(|| Record::new(&profile.name));
         for finding in look(host, profile).unwrap() {
-            if let Verdict::Short(knob, value) = &finding.verdict {
+            if let CheckOutcome::Short(knob, value) = &finding.verdict {
                 record.change(host, finding.stage, knob, value).unwrap().unwrap();
             }
         }
@@ -541,14 +545,14 @@ mod tests {
         let profile = Profile::find("dedicated").unwrap();
         apply(&host, &profile);
         let found = look(&host, &profile).unwrap();
-        assert!(!found.iter().any(|finding| matches!(finding.verdict, Verdict::Short(..))), "{found:?}");
+        assert!(!found.iter().any(|finding| matches!(finding.verdict, CheckOutcome::Short(..))), "{found:?}");
         let changed = all(dir.path());
         let of = |name: &str| changed[&dir.path().join(name).display().to_string()].as_str();
         assert_eq!(of("sys/devices/system/cpu/cpu3/cpufreq/scaling_governor"), "performance");
         assert_eq!((of("proc/irq/24/smp_affinity_list"), of("proc/irq/25/smp_affinity_list")), ("0-1", "0-3"));
         assert!(of("etc/systemd/system/ordain@.service.d/50-tune.conf").contains("engine.map=order@2|ingress@3"));
         assert!(of("etc/default/grub.d/50-ordain-tune.cfg").contains("isolcpus=managed_irq,domain,2-3"));
-        let by_hand: Vec<_> = found.iter().filter(|finding| finding.verdict == Verdict::ByHand).collect();
+        let by_hand: Vec<_> = found.iter().filter(|finding| finding.verdict == CheckOutcome::ByHand).collect();
         assert!(
             by_hand.iter().all(|finding| finding.reboot && !finding.subject.starts_with("nohz_full")),
             "{by_hand:?}"
@@ -613,7 +617,7 @@ mod tests {
         let found = look(&host, &Profile::find("dedicated").unwrap()).unwrap();
         let reason = |stage: &str| {
             let found = found.iter().find(|finding| finding.stage == stage).map(|finding| finding.verdict.clone());
-            if let Some(Verdict::Impossible(why)) = found { why } else { String::new() }
+            if let Some(CheckOutcome::Impossible(why)) = found { why } else { String::new() }
         };
         assert!(reason("governor").contains("hypervisor") && reason("boot").contains("2 processors"), "{found:?}");
         assert!(!found.iter().any(|finding| finding.stage == "realtime"), "from Linux 6.12 on there is no such limit");

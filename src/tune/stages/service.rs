@@ -4,7 +4,7 @@
 //! comes after `ORDAIN_TUNING` on the command line, so it can override one setting without erasing the others.
 use std::collections::BTreeMap;
 
-use super::{Checker, Values, Verdict};
+use super::{CheckOutcome, Checker, Values};
 use crate::device;
 
 const STAGE: &str = "service";
@@ -76,7 +76,7 @@ impl Checker<'_> {
             let values = Values { is: "ExecStart= without $ORDAIN_TUNING".to_owned(), want: "with it".to_owned() };
             let effect = "documented: servers get neither their processors nor their priority";
             let fix = "add $ORDAIN_TUNING after `--id %i`, then: systemctl daemon-reload".to_owned();
-            self.add_finding(STAGE, &path, values, Verdict::ByHand, effect, fix);
+            self.add_finding(STAGE, &path, values, CheckOutcome::ByHand, effect, fix);
         }
     }
 

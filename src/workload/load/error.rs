@@ -3,7 +3,7 @@
 use std::io;
 
 use ordain_client::cluster::SessionRefusals;
-use ordain_client::sans_io::Verdict;
+use ordain_client::sans_io::RefusalDetails;
 use ordain_engine::path::XdpError;
 use ordain_engine::uring::UringError;
 use ordain_os::net::SocketError;
@@ -55,7 +55,7 @@ pub enum LoadError {
     #[error("sessions are refused: {open} of {wanted} are open; {said}{}", advice(verdict.refusal))]
     Refused {
         /// The latest refusal.
-        verdict: Verdict,
+        verdict: RefusalDetails,
         /// What each server said.
         said: SessionRefusals,
         /// Number of open sessions.

@@ -285,6 +285,6 @@ fn the_socket_of_the_clock_goes_on_with_its_timestamps() {
             assert!(socket.send(dead(host, Addressing::Ipv4), &[0; 100]).is_some());
         }
         let number = socket.send(to, &[0; 100]).unwrap();
-        assert_eq!(socket.left().map(|(stamped, _)| stamped), Some(number));
+        assert_eq!(socket.next_timestamp().map(|(stamped, _)| stamped), Some(number));
     });
 }

@@ -38,7 +38,7 @@ const NOT_KNOWN: &str = "not known whether it orders";
 
 /// The health of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verdict {
+pub struct ClusterHealth {
     /// Done: it orders, and may lose any one server. No: it orders, but something is wrong. Unreachable: it does not
     /// order, or too few servers answer to tell. Permission: this user may not read what would tell.
     pub status: Status,
@@ -46,7 +46,7 @@ pub struct Verdict {
     pub line: String,
 }
 
-impl Verdict {
+impl ClusterHealth {
     /// Judges the reports of all servers of a cluster, given in the order of their ids.
     #[must_use]
     pub fn of(servers: &[Report]) -> Self {

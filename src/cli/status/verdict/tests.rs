@@ -46,7 +46,7 @@ fn stale(id: u8, why: &'static str) -> Report {
 }
 
 fn said(servers: &[Report]) -> (Status, String) {
-    let Verdict { status, line } = Verdict::of(servers);
+    let ClusterHealth { status, line } = ClusterHealth::of(servers);
     (status, line)
 }
 
@@ -239,19 +239,19 @@ fn nothing_is_to_be_stopped_or_given_up_without_evidence() {
 fn a_majority_that_is_not_seen_may_well_order() {
     for why in ["no_answer", "no_key"] {
         for others in [stale as fn(u8, _) -> Report, |id, why| Report::unavailable(id, 3, why)] {
-            let verdict = Verdict::of(&[up(1, "no_quorum"), others(2, why), others(3, why)]);
+            let verdict = ClusterHealth::of(&[up(1, "no_quorum"), others(2, why), others(3, why)]);
             assert_eq!((verdict.status, verdict.orders()), (Status::Unreachable, None), "{}", verdict.line);
         }
     }
     let paused = |id| Report { paused: true, ..stale(id, "no_answer") };
-    assert_eq!(Verdict::of(&[up(1, "no_quorum"), paused(2), paused(3)]).orders(), Some(false));
+    assert_eq!(ClusterHealth::of(&[up(1, "no_quorum"), paused(2), paused(3)]).orders(), Some(false));
 }
 
 #[test]
 fn a_missing_permission_is_named_and_has_its_own_status() {
     let barred = |id| Report { denied: Some("k.key".to_owned()), ..Report::unavailable(id, 3, "no_key") };
     for (first, orders) in [(barred(1), None), (up(1, "member"), Some(true))] {
-        let verdict = Verdict::of(&[first, barred(2), barred(3)]);
+        let verdict = ClusterHealth::of(&[first, barred(2), barred(3)]);
         assert_eq!((verdict.status, verdict.orders()), (Status::Permission, orders));
         assert_eq!(verdict.line.matches("may not read k.key;").count(), 1, "{}", verdict.line);
     }

@@ -333,7 +333,7 @@ impl Turn<'_> {
         if self.expects_mismatch() {
             return Ok(Next::AwaitVotes);
         }
-        // R-ID-ONCE: an earlier call may have had the same id.
+        // R-ID-ONCE: an earlier call may have had the same id, which must not take effect twice.
         let original = self.original();
         if let Some(original) = original {
             match self.judge_repeat(original)? {
@@ -447,7 +447,7 @@ impl Turn<'_> {
         self.batch.note_partners(partners);
         // R-KEEP-VOTES: store which vote has decided the call, so that a later start notices if a restore has lost it.
         if let Some(deciding_vote) = voter.tally.basis(number) {
-            self.batch.rest_on(deciding_vote, together_at);
+            self.batch.depend_on(deciding_vote, together_at);
         }
         if let Some((_, vote)) = voter.tally.own_vote(number) {
             self.batch.note_round(number, vote, !partners.is_empty());

@@ -13,7 +13,7 @@ use crate::service::batch::with_verdict;
 use crate::service::call::Received;
 use crate::service::error::ServeError;
 use crate::service::tally::{Decision, Source, Tally, Vote};
-use crate::service::together::{ADVICE, Together, listed, manner, mismatch};
+use crate::service::together::{ADVICE, Together, describe_commit_mode, listed, mismatch};
 use crate::service::vote::{Body, Rejection};
 
 /// After this long without a shard's vote, the replica asks whether that shard has committed alone.
@@ -278,7 +278,8 @@ impl Turn<'_> {
             && first_vote.source == Source::Replica
             && !shards.iter().all(|shard| first_vote.shards.contains(shard))
         {
-            let evidence = format!("another replica of its service commits it {}", manner(&first_vote.shards));
+            let evidence =
+                format!("another replica of its service commits it {}", describe_commit_mode(&first_vote.shards));
             return Err(self.may_be_split(&evidence));
         }
         Ok(())
@@ -291,7 +292,7 @@ impl Turn<'_> {
             "this replica commits transaction {} {}, but {evidence}, so it may have taken effect at only some shards; \
              check that, and {ADVICE}",
             self.attempt.number.order,
-            manner(&self.attempt.shards)
+            describe_commit_mode(&self.attempt.shards)
         ))
     }
 }

@@ -2,7 +2,7 @@
 use crate::subscription::batch::{Batch, Transaction};
 use crate::subscription::bookmark::Bookmark;
 
-/// Which call of a [`Hand`] is next.
+/// Which call of a [`PendingCalls`] is next.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Place {
     index: usize,
@@ -10,12 +10,12 @@ pub(super) struct Place {
 }
 
 #[derive(Debug)]
-pub(super) struct Hand {
+pub(super) struct PendingCalls {
     calls: Batch,
     next: Place,
 }
 
-impl Hand {
+impl PendingCalls {
     pub(super) fn new(calls: Batch) -> Self {
         Self { calls, next: Place::default() }
     }

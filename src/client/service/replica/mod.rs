@@ -16,7 +16,7 @@ use std::os::fd::AsFd as _;
 use ordain_os::{clock, poll};
 use ordain_types::{Fix, Instance, LocalTime, OrderNo, ParticipantSeq, Span, mutate};
 
-use self::hand::Hand;
+use self::hand::PendingCalls;
 use self::split_warnings::SplitWarnings;
 use super::answers::{Answers, Through};
 use super::attempt::run::Program;
@@ -65,7 +65,7 @@ pub(super) struct Replica {
     audit: Audit,
     recheck: Recheck,
     batch: OpenBatch,
-    hand: Option<Hand>,
+    hand: Option<PendingCalls>,
     attempt: Option<Attempt>,
     /// `None` unless it has started, and speculates.
     speculation: Option<Speculation>,
@@ -410,13 +410,13 @@ impl Replica {
         self.batch_max < BATCH_MAX
     }
 
-    /// Sends the vote on the calls that this replica has finished before any vote on them, as R-AT-ONCE allows.
+    /// Sends the vote on the calls that this replica has finished before any vote on them (R-AT-ONCE).
     ///
     /// One vote covers many calls, so it is delayed until `YES_AFTER` has passed, or `YES_AFTER_CALLS` have gathered.
     /// It goes sooner if the backlog is filling up, or if the replica cannot go on without it.
     fn vote_on_finished(&mut self) -> Result<(), ServeError> {
-        // The vote on an unfinished call must follow this one (R-FIRST-VOTE). And during the ramp-up after a start,
-        // `may_apply` begins no batch before the last one has its vote.
+        // A replica votes on its calls in order, so an unfinished call waits for this vote (R-FIRST-VOTE). And during
+        // the ramp-up after a start, `may_apply` begins no batch before the last one has its vote.
         let blocks_progress = self.attempt.is_some() || self.is_ramping_up();
         let Some(voter) = self.voter.as_mut().filter(|voter| self.audit.owes_vote(&voter.tally)) else {
             self.yes_at = LocalTime::NEVER;
@@ -446,7 +446,7 @@ impl Replica {
         if self.voter.as_ref().is_some_and(|voter| self.audit.settled().seq >= voter.peers.last_call) {
             self.batch_max = BATCH_MAX;
         }
-        let in_hand = self.hand.as_ref().map_or(0, Hand::len);
+        let in_hand = self.hand.as_ref().map_or(0, PendingCalls::len);
         if !self.has_room_for_more(in_hand) {
             // A replica that waits must still hear that its cursor or its order is gone.
             return Ok(self.calls.check()?);
@@ -464,7 +464,7 @@ impl Replica {
                 originals.carry_over(&self.batch.originals, hand.iter());
                 hand.extend(&calls);
             }
-            None => self.hand = Some(Hand::new(calls)),
+            None => self.hand = Some(PendingCalls::new(calls)),
         }
         self.batch.originals = originals;
         Ok(())
@@ -583,7 +583,7 @@ impl Replica {
     /// That is also `Next::Finished` if the batch is full, or its time is up, while `hand` has calls left.
     fn apply_calls(
         &mut self,
-        hand: &mut Hand,
+        hand: &mut PendingCalls,
         program: &mut dyn Program,
         begun_at: LocalTime,
     ) -> Result<Next, ServeError> {

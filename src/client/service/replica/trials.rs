@@ -6,7 +6,7 @@
 use ordain_os::clock;
 use ordain_types::{LocalTime, NodeId, Span, mutate};
 
-use super::hand::Hand;
+use super::hand::PendingCalls;
 use super::{BATCH_TIME, HOLD_MAX, Replica};
 use crate::service::attempt::Next;
 use crate::service::attempt::run::Program;
@@ -68,7 +68,7 @@ impl Replica {
 
     /// Tries the next call in hand together with those after it. Unless that ends in a confirmed trial, the call takes
     /// the ordinary path, which also follows whatever the round has decided.
-    pub(super) fn speculate(&mut self, hand: &mut Hand, program: &mut dyn Program) -> Result<Next, ServeError> {
+    pub(super) fn speculate(&mut self, hand: &mut PendingCalls, program: &mut dyn Program) -> Result<Next, ServeError> {
         let attempt = self.attempt.as_ref().expect("a step has asked for a trial");
         let first = attempt.number();
         let shards = attempt.shards().to_vec();
@@ -107,7 +107,7 @@ impl Replica {
     /// Runs the planned calls, and waits for their round. Returns the trial if the votes confirm it.
     fn run_round(
         &mut self,
-        hand: &Hand,
+        hand: &PendingCalls,
         first: CallNo,
         shards: &[NodeId],
         plan: Plan,
@@ -168,7 +168,7 @@ impl Replica {
     }
 
     /// Adds the calls of a confirmed trial to the batch.
-    fn accept(&mut self, trial: Trial, hand: &mut Hand, program: &mut dyn Program) -> Result<(), ServeError> {
+    fn accept(&mut self, trial: Trial, hand: &mut PendingCalls, program: &mut dyn Program) -> Result<(), ServeError> {
         let now = clock::monotonic();
         for record in trial.into_records() {
             let (call, after) = hand.peek().expect("the trial's calls are in hand");

@@ -117,7 +117,7 @@ impl Voter {
         let connector = settings.connector_to(instance);
         let mut options = Options { in_flight_max: 16, ..Options::default() };
         let mut subscription = connector.subscribe_at(cursor.cursor, Position::new(instance, start.read).into())?;
-        if let Some(server) = settings.together.meeting_place(connector.cluster.servers.len()) {
+        if let Some(server) = settings.together.preferred_server(connector.cluster.servers.len()) {
             options.choice = Choice::Server(server);
             subscription.begin_at(server);
         }
@@ -283,7 +283,7 @@ impl Voter {
             return Ok(());
         }
         if has_own_name {
-            return self.on_namesake(settings, &message);
+            return self.on_duplicate_name(settings, &message);
         }
         if let Body::Hello { since } = message.body
             && !message.shards.is_empty()
@@ -294,7 +294,7 @@ impl Voter {
     }
 
     /// R-NAMESAKE: of two processes under one name, the later stops.
-    fn on_namesake(&mut self, settings: &Settings, message: &Message) -> Result<(), ServeError> {
+    fn on_duplicate_name(&mut self, settings: &Settings, message: &Message) -> Result<(), ServeError> {
         mutate!(FindNamesake => return Ok(()));
         let unknown = ParticipantSeq::default();
         let own_first = self.author.first_message;

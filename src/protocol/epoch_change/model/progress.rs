@@ -7,7 +7,7 @@ use std::collections::HashSet;
 use ordain_types::{SERVERS_MAX, ServerId, ServerSet};
 
 use super::server::{Bounds, Id, Input, Quick, Restart, Role, Table};
-use crate::epoch_change::leader::{Outlook, Turn};
+use crate::epoch_change::leader::{LeaderView, Turn};
 
 /// Enough for several ballots in a row.
 const ROUNDS_MAX: usize = 40;
@@ -236,7 +236,7 @@ impl Scenario {
         for accuser in (heard.with(me) & members) - self.behind {
             suspects[accuser.index()] = bounds.all().without(accuser) - (self.hears[accuser.index()] & members);
         }
-        let outlook = Outlook {
+        let outlook = LeaderView {
             voter,
             promised: server.change.promised_here(voter.quorum),
             highest: server.change.highest_ballot(),

@@ -9,7 +9,7 @@ use ordain_types::{FrameNo, Incarnation, Instance, LocalTime, ROWS_MAX, ServerId
 use ordain_wire::peer::Reason;
 
 use crate::configuration::Configuration;
-use crate::epoch_change::choose::{Wishes, choose};
+use crate::epoch_change::choose::{RequestedChanges, choose};
 use crate::epoch_change::paxos::{Change, Objection, Phase, Proposal, Reported, Voter, ballot_above, owner_of};
 use crate::mutations::Mutation;
 use crate::quorum::Quorum;
@@ -158,7 +158,7 @@ impl Server {
     }
 
     fn is_synced(&self, bounds: Bounds) -> bool {
-        let ballots = self.change.votes().ballots();
+        let ballots = self.change.acceptor_state().ballots();
         let accepted = |disk: &Disk| disk.accepted.map_or(0, |(ballot, _)| ballot);
         self.awaited_disk(bounds).is_none_or(|disk| (disk.fence, accepted(disk)) == (ballots.fence, ballots.accepted))
     }
@@ -223,7 +223,7 @@ impl Server {
         {
             // A new value makes a member of each heir that has reported. `HEIR` is the incarnation of a restarted
             // process.
-            let mut wishes = Wishes::default();
+            let mut wishes = RequestedChanges::default();
             for heir in reporters & change.heirs() {
                 wishes.admit[heir.index()] = HEIR;
             }
@@ -310,7 +310,7 @@ impl Server {
             // The restart will find a backup from the start of the epoch, whatever has been synced since.
             return;
         }
-        let votes = self.change.votes();
+        let votes = self.change.acceptor_state();
         let has_frame = self.has_frame;
         let accepted = votes.accepted.map(|(ballot, value)| (ballot, *value));
         if let Some(disk) = &mut self.disk {

@@ -20,7 +20,7 @@ impl<W: Copy> Replica<W> {
         self.instance_loss.may_bootstrap() && self.quorum.me() == coordinator(self.founders())
     }
 
-    /// R-BEGIN: this process may join an instance, but helps to form none.
+    /// R-BEGIN: this process may join an instance, but helps to form none, since its disk may be missing.
     pub fn forbid_bootstrap(&mut self) {
         self.instance_loss.forbid_bootstrap();
     }
@@ -30,8 +30,8 @@ impl<W: Copy> Replica<W> {
         self.state.bootstrap.awaited(self.quorum.me(), self.founders()).into_iter()
     }
 
-    /// A peer has just begun to listen (R-FRESH). A process without a configuration sends HELLO again at once.
-    pub fn greet_again(&mut self) {
+    /// Repeats HELLO at once, since a peer's replay protection has dropped the earlier ones (R-FRESH).
+    pub fn resend_hello(&mut self) {
         self.state.bootstrap.send_hello_at(LocalTime::default());
     }
 

@@ -9,8 +9,8 @@ use crate::replication::blocked::Blocked;
 use crate::replication::delayed_acks::waiting_since;
 
 impl<W: Copy> Replica<W> {
-    /// Withdraws consent to R-QUIET, because a client reads the order here and needs it up to date. Call it before
-    /// [`turn`](Self::turn).
+    /// Withdraws consent to delayed acknowledgements (R-QUIET), because a client reads the order here and needs it up
+    /// to date. Call it before [`turn`](Self::turn).
     pub fn note_reader(&mut self, now: LocalTime) {
         self.delayed_acks.note_reader(now);
     }

@@ -64,14 +64,14 @@ impl<W: Copy> Replica<W> {
 
     /// Why this server, which was asked to leave, must keep running for now.
     #[must_use]
-    pub fn stays(&self, now: Now) -> Stays {
+    pub fn why_must_stay(&self, now: Now) -> Stays {
         // No majority counts on a learner. Without failure handling, no server is ever replaced.
         let counts = self.is_member() || self.state.was_member;
         if !counts || self.bound().is_none() || self.is_lost() || self.all_stop() {
             return Stays::No;
         }
         let roster = Roster { lagging: self.lagging_at(now.local), ..self.roster() };
-        self.drain.stays(&roster, &self.state.peers, self.is_behind(), self.settings.mutation())
+        self.drain.why_must_stay(&roster, &self.state.peers, self.is_behind(), self.settings.mutation())
     }
 
     /// Whether ordering stops when this server leaves, because all servers stop. It goes on once their heirs meet.

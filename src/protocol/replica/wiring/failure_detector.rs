@@ -22,7 +22,7 @@ impl<W: Copy> Replica<W> {
         if !self.reaches_majority(now) {
             return false;
         }
-        let no_vote = self.no_vote();
+        let no_vote = self.blocked_by_disk();
         no_vote.is_empty()
             || self.quorum.is_majority(self.quorum.all() - no_vote - self.state.failure_detector.silent())
     }

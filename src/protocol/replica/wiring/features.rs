@@ -1,7 +1,7 @@
 //! Connects feature negotiation to the replica.
 //!
-//! R-REQUIRE and R-DATA wait only a second for a member that is down and whose features are unknown. For R-DATA, that
-//! wait does not begin again when other members change.
+//! Requiring a feature (R-REQUIRE) or enabling data (R-DATA) waits only a second for a member that is down and whose
+//! features are unknown. For data, that wait does not begin again when other members change.
 use ordain_types::TxId;
 use ordain_wire::Features;
 use ordain_wire::command::{Declined, requiring};
@@ -49,7 +49,7 @@ impl<W: Copy> Replica<W> {
 
     /// Puts the rules for vote sequences in force (R-COMPANIONS).
     #[doc(hidden)]
-    pub fn require_votes(&mut self, now: Now) -> Result<(), Declined> {
+    pub fn require_vote_sequences(&mut self, now: Now) -> Result<(), Declined> {
         self.require(now, Features::RELEASE_0_1_3)
     }
 

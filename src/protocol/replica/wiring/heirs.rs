@@ -4,7 +4,7 @@ use ordain_types::{LocalTime, ServerId, ServerSet, mutate};
 use ordain_wire::Features;
 use ordain_wire::peer::{Recovered, SetBack};
 
-use crate::epoch_change::choose::Wishes;
+use crate::epoch_change::choose::RequestedChanges;
 use crate::interface::events::Event;
 use crate::interface::io::{Now, Outbox, Sender, To};
 use crate::mutations::RemovedRule;
@@ -37,7 +37,7 @@ impl<W: Copy> Replica<W> {
         self.state.heirs.contains(from)
             && self.settings.supports(Features::JOURNAL)
             && !self.is_copy(now, from)
-            && !self.doubts(from)
+            && !self.is_unverified_heir(from)
     }
 
     /// Whether the sender is a second process of a server whose member is still heard.
@@ -46,14 +46,14 @@ impl<W: Copy> Replica<W> {
     }
 
     /// R-WITNESS: whether an heir has yet to show that its journal holds all that its member acknowledged here.
-    fn doubts(&self, heir: Sender) -> bool {
+    fn is_unverified_heir(&self, heir: Sender) -> bool {
         mutate!(NoWitness in self.settings.mutation() => return false);
         if !self.settings.supports(Features::WITNESS) {
             return false;
         }
         let Some(configuration) = self.configuration() else { return false };
         let Some(acks) = self.acks() else { return false };
-        self.state.witness.doubts(heir, configuration, acks)
+        self.state.witness.is_unverified_heir(heir, configuration, acks)
     }
 
     /// What this process states to `peer` with each JOIN, if it is an heir and that one understands it.
@@ -63,12 +63,13 @@ impl<W: Copy> Replica<W> {
         if self.state.heirs.is_heir() && is_understood { self.state.witness.statement_for(member) } else { None }
     }
 
-    /// Handles RECOVERED (R-WITNESS). The journal of a member that has been replaced is old, but not set back.
+    /// R-WITNESS: compares what an heir has recovered with what its member acknowledged here. The journal of a member
+    /// that has been replaced is old, but not set back.
     pub(crate) fn on_recovered(&mut self, now: Now, from: Sender, stated: &Recovered, out: &mut impl Outbox<W>) {
         self.state.witness.on_recovered(from, stated);
         let is_of_member = self.is_named(Sender { incarnation: stated.member, ..from });
         // A copy's journal is behind merely because its member goes on running.
-        if is_of_member && self.doubts(from) && !self.is_copy(now, from) {
+        if is_of_member && self.is_unverified_heir(from) && !self.is_copy(now, from) {
             self.send_message(To::One(from.server), out, |body| SetBack { heir: from.incarnation }.put(body));
         }
     }
@@ -103,9 +104,9 @@ impl<W: Copy> Replica<W> {
 
     /// What to propose if the members that have reported are no majority: the heirs that have reported take over from
     /// their predecessors, and nobody waits for a server that is not heard.
-    pub(crate) fn wishes_with_heirs(&self, now: Now) -> Wishes {
+    pub(crate) fn changes_with_heirs(&self, now: Now) -> RequestedChanges {
         let change = &self.state.change;
-        let mut wishes = self.wishes(now);
+        let mut wishes = self.requested_changes(now);
         let absent = self.quorum.all() - change.reporters() - self.members_heard(now);
         // No other learner is promoted. One that ran without its disk may have been restarted with it since, and naming
         // that dead process would cost its server's heir the vote (S163).
@@ -115,7 +116,7 @@ impl<W: Copy> Replica<W> {
         for heir in change.reporters() & change.heirs() {
             wishes.admit[heir.index()] = change.heir_of(heir);
         }
-        Wishes { open: wishes.open & !absent.bits(), drain: absent.bits(), ..wishes }
+        RequestedChanges { open: wishes.open & !absent.bits(), drain: absent.bits(), ..wishes }
     }
 
     /// R-ONE-MORE: returns whether the reports or votes of the majority `voters` suffice.

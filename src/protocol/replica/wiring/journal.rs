@@ -37,7 +37,7 @@ impl<W: Copy> Replica<W> {
     /// The promised and the accepted ballot, or 0.
     #[must_use]
     pub fn ballots(&self) -> Ballots {
-        self.state.change.votes().ballots()
+        self.state.change.acceptor_state().ballots()
     }
 
     /// The first `bytes` that this process has appended are synced.
@@ -63,7 +63,7 @@ impl<W: Copy> Replica<W> {
         self.journal.request_delivered();
     }
 
-    /// R-DISK: a write or a sync has failed.
+    /// R-DISK: a write or a sync has failed, so this process casts no new vote.
     pub fn on_journal_failed(&mut self) {
         if self.settings.mutation().is(RemovedRule::VoteAfterDiskFailure) {
             self.set_journal(Options { is_on: false, ..self.journal.options() });
@@ -72,9 +72,9 @@ impl<W: Copy> Replica<W> {
         self.journal.on_failed();
     }
 
-    /// R-SYNC: whether this server's fence and accepted value may be told, and count here.
+    /// R-SYNC: whether this server's fence and accepted value are on disk, and so may be sent and counted.
     pub(crate) fn are_votes_synced(&self) -> bool {
-        self.journal.has_synced(self.state.change.votes(), self.state.heirs.is_heir())
+        self.journal.has_synced(self.state.change.acceptor_state(), self.state.heirs.is_heir())
     }
 
     /// R-WAIT: whether this server's vote in a change waits for a disk that has not failed.
@@ -86,7 +86,7 @@ impl<W: Copy> Replica<W> {
     /// The servers whose disks cost them their vote now.
     #[inline]
     #[must_use]
-    pub fn no_vote(&self) -> ServerSet {
+    pub fn blocked_by_disk(&self) -> ServerSet {
         if self.journal.withholds_votes() {
             self.state.peers.no_vote.with(self.quorum.me())
         } else {
@@ -132,7 +132,7 @@ impl<W: Copy> Replica<W> {
             configuration,
             streams: &mut self.streams,
             ledger: &mut self.ledger,
-            votes: self.state.change.votes(),
+            votes: self.state.change.acceptor_state(),
             profiles: &self.state.profiles,
             hlc: self.hlc.last(),
             incarnation: self.incarnation,
@@ -171,7 +171,7 @@ impl<W: Copy> Replica<W> {
         self.journal.checkpoints() > 0
     }
 
-    /// R-ACK with the journal on: acknowledges what is synced.
+    /// With the journal on, acknowledges only what is synced, and so survives a crash (R-ACK).
     #[inline(never)]
     pub(crate) fn acknowledge_synced(&mut self) {
         let me = self.quorum.me();
@@ -215,7 +215,7 @@ impl<W: Copy> Replica<W> {
             waits_for_one_more: self.state.change.waits_for_one_more().map(|since| now.since(since)),
             durable,
             survives_power_cut: self.quorum.is_majority(durable),
-            no_vote: self.no_vote(),
+            no_vote: self.blocked_by_disk(),
         }
     }
 }

@@ -3,7 +3,7 @@ use ordain_types::{LocalTime, ServerId, ServerSet, Span, mutate};
 use ordain_wire::peer::Reason;
 use ordain_wire::{Features, StateFlags};
 
-use crate::epoch_change::leader::{Need, Outlook, Turn};
+use crate::epoch_change::leader::{LeaderView, Need, Turn};
 use crate::epoch_change::paxos::{ballot_above, owner_of};
 use crate::interface::io::Now;
 use crate::replica::Replica;
@@ -29,7 +29,7 @@ impl<W: Copy> Replica<W> {
         if now.local < request_at {
             self.take_turn(now, None).min(request_at)
         } else {
-            let requested_changes = self.wishes(now);
+            let requested_changes = self.requested_changes(now);
             self.take_turn(now, requested_changes.reason())
         }
     }
@@ -55,7 +55,7 @@ impl<W: Copy> Replica<W> {
     /// when this server's wait in line, or else its takeover timer, ends.
     #[inline(never)]
     fn take_turn(&mut self, now: Now, request: Option<Reason>) -> LocalTime {
-        let outlook = Outlook { is_requested: request.is_some(), ..self.outlook(now) };
+        let outlook = LeaderView { is_requested: request.is_some(), ..self.leader_view(now) };
         let turn = outlook.turn();
         let has_promised = self.state.change.has_promised_here();
         let in_line_since = self.note_place_in_line(now.local, turn);
@@ -104,7 +104,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// R-WAIT: whether to take over from a stalled owner now. Its own delays may have made the timeout seconds long.
-    fn may_skip_timeout(&self, outlook: &Outlook) -> bool {
+    fn may_skip_timeout(&self, outlook: &LeaderView) -> bool {
         // Each server does so once. If every owner stalls in turn, only the growing timeouts end the change.
         outlook.is_next_after_stalled_owner() && !self.waits_for_disks() && !self.state.change.has_led()
     }
@@ -129,7 +129,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// How long this server stands in line before it begins a change.
-    fn wait_before_leading(&self, need: Need, servers_ahead: usize, outlook: &Outlook) -> Span {
+    fn wait_before_leading(&self, need: Need, servers_ahead: usize, outlook: &LeaderView) -> Span {
         let mut wait = 2 * servers_ahead as u64 * self.reply_timeout().get();
         if need == Need::Heirs && !self.quorum.is_majority(outlook.all_heirs()) {
             // A process that has just started, or installed its epoch, may not have heard all members yet.
@@ -138,8 +138,8 @@ impl<W: Copy> Replica<W> {
         Span::new(wait)
     }
 
-    /// Gathers what R-LEAD needs to know of the servers. `is_requested` is left false, for the caller to set.
-    fn outlook(&self, now: Now) -> Outlook {
+    /// Gathers the facts that choose a leader (R-LEAD). `is_requested` is left false, for the caller to set.
+    fn leader_view(&self, now: Now) -> LeaderView {
         let me = self.quorum.me();
         let peers = self.quorum.peers();
         let recent = self.timeouts().recent();
@@ -152,7 +152,7 @@ impl<W: Copy> Replica<W> {
         // By server: whom that server suspects.
         let mut suspects = self.state.peers.by_server.each_ref().map(|peer| peer.status.suspects);
         suspects[me.index()] = self.state.failure_detector.suspects();
-        Outlook {
+        LeaderView {
             voter: self.voter(),
             promised: self.state.change.promised_here(self.quorum),
             highest: self.state.change.highest_ballot(),
@@ -161,7 +161,7 @@ impl<W: Copy> Replica<W> {
             heard_by: peers.filter(hears_me),
             heirs,
             behind: (peers - heirs).filter(is_behind),
-            no_vote: self.flagged(StateFlags::NO_VOTE),
+            no_vote: self.servers_with_flag(StateFlags::NO_VOTE),
             writers: self.writers(),
             aside: self.aside() | self.state.peers.left,
             suspects,
@@ -169,13 +169,13 @@ impl<W: Copy> Replica<W> {
     }
 
     /// The servers, this one included, whose latest envelope has this flag.
-    fn flagged(&self, flag: StateFlags) -> ServerSet {
+    fn servers_with_flag(&self, flag: StateFlags) -> ServerSet {
         let peers = self.quorum.peers().filter(|peer| self.state.features.of(peer).flags.has(flag));
         if self.sender().flags().has(flag) { peers.with(self.quorum.me()) } else { peers }
     }
 
     /// R-WAIT: runs the timers of the promised ballot. Returns whether it has had its time, and waits for no disk.
-    fn poll_takeover(&mut self, now: Now, outlook: &Outlook) -> bool {
+    fn poll_takeover(&mut self, now: Now, outlook: &LeaderView) -> bool {
         self.start_takeover(now.local);
         self.reset_overlong_takeover(now.local);
         let has_disks = self.has_disks();
@@ -203,7 +203,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// Notes whether a majority is in touch while there are heirs.
-    fn note_majority_with_heirs(&mut self, now: LocalTime, outlook: &Outlook) {
+    fn note_majority_with_heirs(&mut self, now: LocalTime, outlook: &LeaderView) {
         // A bare majority's wait for one more server counts from when it was first in touch, whoever leads (S251).
         let has_majority_with_heirs = self.quorum.is_majority(outlook.in_touch()) && !outlook.all_heirs().is_empty();
         mutate!(PatiencePerLeader in self.settings.mutation() => let has_majority_with_heirs = false);
@@ -217,10 +217,10 @@ impl<W: Copy> Replica<W> {
 
     /// R-WAIT: records the servers whose disks the promised ballot waits for. This server does not take over while
     /// there are any, because a higher ballot would make them sync their votes all over again.
-    fn watch_disks(&mut self, now: Now, outlook: &Outlook) {
+    fn watch_disks(&mut self, now: Now, outlook: &LeaderView) {
         let owner = owner_of(self.fence(), self.quorum);
         let in_touch = outlook.in_touch();
-        let syncing = in_touch & self.flagged(StateFlags::SYNCING);
+        let syncing = in_touch & self.servers_with_flag(StateFlags::SYNCING);
         // First, the disks that a ballot of this server would need too. How many votes it needs depends on whether
         // recovered journals are trusted by now (R-ONE-MORE).
         let mut awaited = outlook.needed_disks(syncing, self.state.change.trusts_journals());
@@ -255,7 +255,7 @@ impl<W: Copy> Replica<W> {
     /// Sets when this server takes over the epoch change: after two reply timeouts, plus one for each server before it
     /// in line. Random jitter keeps two servers from staying in lockstep.
     pub(crate) fn set_takeover(&mut self, now: LocalTime) {
-        let servers_ahead = self.outlook(Now { local: now, heard: now, ..Now::default() }).servers_ahead();
+        let servers_ahead = self.leader_view(Now { local: now, heard: now, ..Now::default() }).servers_ahead();
         let timeout = self.reply_timeout().get();
         let jitter = self.rng.u64(0..=timeout);
         let wait = Span::new((2 + servers_ahead as u64) * timeout);

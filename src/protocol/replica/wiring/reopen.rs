@@ -2,7 +2,7 @@
 use ordain_types::{LocalTime, ServerSet};
 
 use crate::configuration::Configuration;
-use crate::epoch_change::choose::Wishes;
+use crate::epoch_change::choose::RequestedChanges;
 use crate::epoch_change::roster::Roster;
 use crate::interface::io::Now;
 use crate::mutations::RemovedRule;
@@ -32,7 +32,7 @@ impl<W: Copy> Replica<W> {
             quorum: self.quorum,
             writers: self.writers(),
             installed: self.acks().map_or(ServerSet::EMPTY, Acks::voters),
-            no_vote: self.no_vote(),
+            no_vote: self.blocked_by_disk(),
             suspects,
             lagging: self.state.failure_detector.lagging(),
             aside: self.aside(),
@@ -41,8 +41,8 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    pub(crate) fn wishes(&self, now: Now) -> Wishes {
-        self.state.reopen.wishes(now.local, &self.roster(), &self.promotable(now), self.settings.mutation())
+    pub(crate) fn requested_changes(&self, now: Now) -> RequestedChanges {
+        self.state.reopen.requested_changes(now.local, &self.roster(), &self.promotable(now), self.settings.mutation())
     }
 
     /// When an epoch change is due that some server has asked for: to get a new stream, to have its stream closed, or

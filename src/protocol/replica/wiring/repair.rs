@@ -96,7 +96,7 @@ impl<W: Copy> Replica<W> {
         let frame = match self.streams[row].missing() {
             Some((first_missing, _)) if has_room => first_missing,
             _ => {
-                self.streams[row].put_off(now.local, self.settings.beat);
+                self.streams[row].postpone_pull(now.local, self.settings.beat);
                 return;
             }
         };
@@ -263,7 +263,7 @@ impl<W: Copy> Replica<W> {
         // The reply has a header, whose promise must cover what this turn has stamped so far.
         self.streams.close_frame(now.local);
         let Some(row) = self.streams.row_of(pull.stream) else {
-            // R-FINISHED: a stream of a past epoch that is no longer held is finished.
+            // R-FINISHED: a past epoch's stream is forgotten only once it is delivered, so its frames are gone here.
             if self.is_member_or_heir() && pull.stream.opened <= self.epoch() {
                 self.send_message(To::One(from), out, |body| gone.put(body));
             }

@@ -16,7 +16,7 @@ use crate::requests::in_flight::RequestKey;
 
 impl<W: Copy> Replica<W> {
     /// Encodes a request's retry token, an order number from before its first attempt, for this server's next entry.
-    /// `None` while R-ONCE, the rule that checks such tokens, is not in force.
+    /// `None` while the check of such tokens (R-ONCE) is not in force.
     #[inline]
     pub(crate) fn since_field(&self, now: Now, since: OrderNo) -> Option<Since> {
         // The rule begins once all members support it, and a member that is down does not end it.
@@ -41,7 +41,7 @@ impl<W: Copy> Replica<W> {
         }
     }
 
-    /// Suspends R-ONCE, the check of retry tokens, if a process that could otherwise join has a build without it.
+    /// Suspends the check of retry tokens (R-ONCE), if a process that could otherwise join has a build without it.
     /// Returns whether that process must wait for its snapshot, because entries with tokens may still follow.
     pub(crate) fn suspend_idempotency_for(&mut self, now: Now, from: Sender) -> bool {
         if from.supports(Features::ONCE) || !self.is_member() {
@@ -53,7 +53,7 @@ impl<W: Copy> Replica<W> {
             // entries. So append a no-op: the end of a session that does not exist.
             self.append_session_end(now, Principal::default(), SessionId::default());
         }
-        self.idempotency.bars(now.local, from, &self.ledger)
+        self.idempotency.must_wait_for_snapshot(now.local, from, &self.ledger)
     }
 
     /// What goes with OPENED to a client of `instance` that has named a landmark.

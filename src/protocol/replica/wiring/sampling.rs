@@ -116,7 +116,7 @@ impl<W: Copy> Replica<W> {
             return LocalTime::NEVER;
         }
         self.check_clock(now);
-        if self.delays.take_hint() {
+        if self.delays.take_refresh_request() {
             self.update_timeout(now);
         }
         if now.local >= self.delays.refresh_at() {
@@ -191,7 +191,7 @@ impl<W: Copy> Replica<W> {
             // R-QUIET: it has waited on purpose, which says nothing about load or D.
             took = took.min(self.delayed_acks.waited(now.local));
         } else {
-            self.flow.delivered(now.local, took, count);
+            self.flow.on_delivered(now.local, took, count);
             self.slow_servers.on_delivered(took);
         }
         let count = u64::from(count);

@@ -151,7 +151,7 @@ impl<W: Copy> Replica<W> {
         if self.is_member() && !from.supports(Features::SETTINGS) && !self.ledger.is_plain() {
             return true;
         }
-        // A build without R-ONCE may have to wait until that rule is suspended.
+        // A build that cannot check retry tokens (R-ONCE) may have to wait until that check is suspended.
         self.suspend_idempotency_for(now, from)
     }
 

@@ -17,7 +17,7 @@ impl<W: Copy> Replica<W> {
     /// Records that delivering `count` entries in one turn kept the processor busy for `busy`.
     #[inline]
     pub fn note_work(&mut self, busy: Span, count: u32) {
-        self.flow.took(busy, count);
+        self.flow.record_cost(busy, count);
         self.slow_servers.on_work(busy, count, self.counters.answered);
     }
 

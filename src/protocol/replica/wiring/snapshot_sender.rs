@@ -19,7 +19,7 @@ impl<W: Copy> Replica<W> {
         // read retry tokens is barred for as long as entries may carry them (R-ONCE).
         if !self.is_member_or_heir()
             || why_kept_out(from, &self.ledger, &self.settings).is_some()
-            || self.idempotency.bars(now.local, from, &self.ledger)
+            || self.idempotency.must_wait_for_snapshot(now.local, from, &self.ledger)
         {
             return;
         }

@@ -80,7 +80,7 @@ pub struct Arrival<'a, A> {
 
 /// What to do with a datagram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ReplayCheck {
     /// Hand it to the replica or the clock.
     Fresh,
     /// Drop it: it may be a replay.
@@ -199,9 +199,9 @@ impl Peer {
 
     /// The sender has answered a recent challenge, so its later datagrams are accepted from now on. Returns `Met`, for
     /// first contact, or `Stale` if a datagram at least as new as the answer was accepted before.
-    fn accept_challenge_answer<A>(&mut self, now: LocalTime, arrival: &Arrival<'_, A>) -> Verdict {
+    fn accept_challenge_answer<A>(&mut self, now: LocalTime, arrival: &Arrival<'_, A>) -> ReplayCheck {
         match self.known(arrival.from.incarnation) {
-            Some(known) if arrival.postmark.mark <= known.window.newest() => return Verdict::Stale,
+            Some(known) if arrival.postmark.mark <= known.window.newest() => return ReplayCheck::Stale,
             Some(_) => {}
             None => self.add(now, arrival.from),
         }
@@ -209,7 +209,7 @@ impl Peer {
             known.window.begin_at(arrival.postmark.mark);
             known.heard = arrival.came;
         }
-        Verdict::Met
+        ReplayCheck::Met
     }
 
     /// The CHECK for incarnation `inc`, which echoes what was received from it.
@@ -300,7 +300,7 @@ impl<A: Copy + Eq> AntiReplay<A> {
 
     /// Checks a datagram. Send the reply to its source address, because the sender may have moved.
     #[inline]
-    pub fn judge(&mut self, now: LocalTime, me: Sender, arrival: &Arrival<'_, A>) -> (Verdict, Option<Reply>) {
+    pub fn judge(&mut self, now: LocalTime, me: Sender, arrival: &Arrival<'_, A>) -> (ReplayCheck, Option<Reply>) {
         self.judge_at(now, me.server, || me, arrival)
     }
 
@@ -313,13 +313,13 @@ impl<A: Copy + Eq> AntiReplay<A> {
         server: ServerId,
         me: impl FnOnce() -> Sender,
         arrival: &Arrival<'_, A>,
-    ) -> (Verdict, Option<Reply>) {
+    ) -> (ReplayCheck, Option<Reply>) {
         if !arrival.from.supports(Features::FRESH) {
             return self.judge_older_build(now, me(), arrival);
         }
         if arrival.from.server == server || arrival.postmark.to.is_some_and(|to| to != server) {
             // It is this server's own datagram, or one for another server, and has been sent here again.
-            return (Verdict::Stale, None);
+            return (ReplayCheck::Stale, None);
         }
         if let Some(check) = Check::of(arrival.body) {
             return self.judge_check(now, me(), arrival, &check);
@@ -327,12 +327,12 @@ impl<A: Copy + Eq> AntiReplay<A> {
         // Only older builds are challenged by DELAY_REQ. An attacker who replays an older build receives such
         // challenges, and could resend them to exhaust the clock's reply limit.
         if matches!(clock_message(arrival.body), Some(ClockMessage::Request(ask)) if ask.sent.get() >= CHALLENGE_BIT) {
-            return (Verdict::Stale, None);
+            return (ReplayCheck::Stale, None);
         }
         match self.peers[arrival.from.server.index()].accept(arrival) {
-            Seen::Never => (Verdict::Fresh, None),
-            Seen::Before => (Verdict::Stale, None),
-            Seen::Unknown => (Verdict::Stale, self.challenge_sender(now, me(), arrival)),
+            Seen::Never => (ReplayCheck::Fresh, None),
+            Seen::Before => (ReplayCheck::Stale, None),
+            Seen::Unknown => (ReplayCheck::Stale, self.challenge_sender(now, me(), arrival)),
         }
     }
 
@@ -343,28 +343,28 @@ impl<A: Copy + Eq> AntiReplay<A> {
         me: Sender,
         arrival: &Arrival<'_, A>,
         check: &Check,
-    ) -> (Verdict, Option<Reply>) {
+    ) -> (ReplayCheck, Option<Reply>) {
         if check.inc != me.incarnation {
-            return (Verdict::Stale, None);
+            return (ReplayCheck::Stale, None);
         }
         let echoed_mark = Mark { era: check.heard_era, sent: check.heard_sent };
         if self.was_restored(arrival.from.server, echoed_mark, check.heard_proofs) {
-            return (Verdict::Restored, None);
+            return (ReplayCheck::Restored, None);
         }
         let peer = &mut self.peers[arrival.from.server.index()];
         let is_answer = peer.is_timely(check.answer, arrival.came);
         let verdict = match peer.accept(arrival) {
             // The packet number is a duplicate.
-            Seen::Before => return (Verdict::Stale, None),
+            Seen::Before => return (ReplayCheck::Stale, None),
             // The packet number is new, and the peer echoes none of this process: for the peer, this is first contact.
-            Seen::Never if echoed_mark == Mark::default() => Verdict::Met,
+            Seen::Never if echoed_mark == Mark::default() => ReplayCheck::Met,
             // The packet number is new, and the two were in contact already.
-            Seen::Never => Verdict::Checked,
+            Seen::Never => ReplayCheck::Checked,
             // The packet number cannot be judged, so only an answer to a recent challenge shows that this is no replay.
             Seen::Unknown if is_answer => peer.accept_challenge_answer(now, arrival),
-            Seen::Unknown => Verdict::Stale,
+            Seen::Unknown => ReplayCheck::Stale,
         };
-        if verdict != Verdict::Stale {
+        if verdict != ReplayCheck::Stale {
             self.record_check(arrival.from, check, is_answer);
         }
         (verdict, self.reply_to_check(now, me, arrival.from, check, verdict))
@@ -399,13 +399,20 @@ impl<A: Copy + Eq> AntiReplay<A> {
 
     /// The answer to the challenge in a peer's CHECK, if there is one. `verdict` is how that CHECK was judged.
     #[inline(always)]
-    fn reply_to_check(&self, now: LocalTime, me: Sender, to: Sender, check: &Check, verdict: Verdict) -> Option<Reply> {
+    fn reply_to_check(
+        &self,
+        now: LocalTime,
+        me: Sender,
+        to: Sender,
+        check: &Check,
+        verdict: ReplayCheck,
+    ) -> Option<Reply> {
         if check.question == NO_CHALLENGE {
             return None;
         }
         // The reply challenges an unproven peer in turn, unless that peer has just given an answer which did not count:
         // two servers would then challenge each other for ever.
-        let challenges_back = verdict == Verdict::Stale && check.answer == NO_ANSWER;
+        let challenges_back = verdict == ReplayCheck::Stale && check.answer == NO_ANSWER;
         let own_challenge = if challenges_back { challenge(now) } else { NO_CHALLENGE };
         let reply = self.peers[to.server.index()].check(to.incarnation, own_challenge, check.question);
         Some(Reply::new(to.server, me, |body| reply.put(body)))
@@ -415,7 +422,12 @@ impl<A: Copy + Eq> AntiReplay<A> {
     ///
     /// Such a build knows no CHECK. So the challenge is disguised as the time in a clock request, with `CHALLENGE_BIT`
     /// set, and the clock's reply echoes it. The first timely echo makes first contact (`Met`).
-    fn judge_older_build(&mut self, now: LocalTime, me: Sender, arrival: &Arrival<'_, A>) -> (Verdict, Option<Reply>) {
+    fn judge_older_build(
+        &mut self,
+        now: LocalTime,
+        me: Sender,
+        arrival: &Arrival<'_, A>,
+    ) -> (ReplayCheck, Option<Reply>) {
         let peer = &mut self.peers[arrival.from.server.index()];
         // `CHALLENGE_BIT` is the top bit, so the subtraction clears it, and fails for a real clock reading.
         if let Some(ClockMessage::Sync(sync)) = clock_message(arrival.body)
@@ -423,24 +435,24 @@ impl<A: Copy + Eq> AntiReplay<A> {
         {
             let is_answer = sync.asker == me.incarnation && peer.is_timely(answer, arrival.came);
             if !is_answer || peer.known(arrival.from.incarnation).is_some() {
-                return (Verdict::Stale, None);
+                return (ReplayCheck::Stale, None);
             }
             peer.add(now, arrival.from);
-            return (Verdict::Met, None);
+            return (ReplayCheck::Met, None);
         }
         if let Some(known) = peer.known(arrival.from.incarnation) {
             known.heard = arrival.came;
-            return (Verdict::Fresh, None);
+            return (ReplayCheck::Fresh, None);
         }
         // An older build answers clock requests once it knows of an instance, so from then on it is challenged.
         if arrival.from.instance != Instance::NONE {
-            return (Verdict::Stale, self.challenge_sender(now, me, arrival));
+            return (ReplayCheck::Stale, self.challenge_sender(now, me, arrival));
         }
         // Before there is an instance, an operator may still put an older build in place of one that has stopped.
         let is_settled =
             me.instance != Instance::NONE || peer.incarnations.iter().any(|known| known.is_proven(arrival.came));
         // Once an upgrade is settled, a datagram of an unknown older build counts as a replay.
-        let verdict = if peer.is_upgraded && is_settled { Verdict::Stale } else { Verdict::Fresh };
+        let verdict = if peer.is_upgraded && is_settled { ReplayCheck::Stale } else { ReplayCheck::Fresh };
         (verdict, None)
     }
 

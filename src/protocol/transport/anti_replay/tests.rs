@@ -3,7 +3,7 @@
 use ordain_types::Timestamp;
 use ordain_wire::clock::Sync;
 
-use super::Verdict::{Checked, Fresh, Met, Restored, Stale};
+use super::ReplayCheck::{Checked, Fresh, Met, Restored, Stale};
 use super::*;
 
 #[derive(Clone)]
@@ -36,7 +36,7 @@ impl Process {
         self.write(None, &[])
     }
 
-    fn read(&mut self, (from, postmark, body): &Datagram) -> (Verdict, Option<Datagram>) {
+    fn read(&mut self, (from, postmark, body): &Datagram) -> (ReplayCheck, Option<Datagram>) {
         self.wait(1);
         let got = Arrival { from: *from, postmark: *postmark, source: 0, came: self.now, body };
         let (verdict, reply) = self.anti_replay.judge(self.now, self.me, &got);
@@ -44,12 +44,12 @@ impl Process {
     }
 
     /// Sends a datagram, and all replies back and forth. Returns the verdicts.
-    fn send(&mut self, to: &mut Self, datagram: &Datagram) -> Vec<Verdict> {
+    fn send(&mut self, to: &mut Self, datagram: &Datagram) -> Vec<ReplayCheck> {
         let (verdict, reply) = to.read(datagram);
         [vec![verdict], reply.map(|reply| to.send(self, &reply)).unwrap_or_default()].concat()
     }
 
-    fn exchange(&mut self, to: &mut Self) -> Vec<Verdict> {
+    fn exchange(&mut self, to: &mut Self) -> Vec<ReplayCheck> {
         let datagram = self.broadcast();
         self.send(to, &datagram)
     }

@@ -44,7 +44,7 @@ impl Order {
         // The ledger's timeouts advance only with entries, so an idle order gets an empty entry from time to time.
         self.replica.tick(now);
         // A service whose votes have filled their backlog is reported alive if one of its replicas listens here.
-        self.replica.vouch_for_voters(now, |service| self.out.relays.has_steady_responder(service, now.local));
+        self.replica.report_live_services(now, |service| self.out.relays.has_steady_responder(service, now.local));
         self.note_full_archives(now);
     }
 

@@ -400,7 +400,7 @@ impl Order {
     /// Tells readers and late retries where archived transactions can be read.
     #[inline(never)]
     fn update_access(&mut self, now: LocalTime) {
-        let advertised_by_peers = self.word_of_peers();
+        let advertised_by_peers = self.peers_advertisement();
         let peers = &mut self.archive.peers;
         if !peers.has_joined() && self.replica.is_member() {
             peers.note_joined(now);

@@ -103,13 +103,13 @@ impl Order {
 
     /// Whether any peer has an archive, as far as the peers' ordinary datagrams show. That is known before their
     /// archives report. The answer that speaks most for an archive wins: `Archive`, `Awaited`, `Unsaid`, `NoArchive`.
-    pub(super) fn word_of_peers(&self) -> Word {
-        self.out.others.into_iter().map(|peer| self.word_of(peer)).max().unwrap_or(Word::NoArchive)
+    pub(super) fn peers_advertisement(&self) -> Word {
+        self.out.others.into_iter().map(|peer| self.advertisement_of(peer)).max().unwrap_or(Word::NoArchive)
     }
 
     /// Whether `peer` advertises an archive. If it has said neither yes nor no, the result says what to wait for.
     #[inline(always)]
-    fn word_of(&self, peer: ServerId) -> Word {
+    fn advertisement_of(&self, peer: ServerId) -> Word {
         let replica = &self.replica;
         match replica.knows_archive(peer) {
             Some(true) => Word::Archive,
@@ -118,7 +118,7 @@ impl Order {
             // the peer's answer is not worth waiting for.
             None if replica.is_founded_with_archive_format() => Word::NoArchive,
             // The peer's release supports archives, but does not advertise them. Only a report can tell.
-            None if replica.speaks_of_archives(peer) => Word::Unsaid,
+            None if replica.reads_archive_messages(peer) => Word::Unsaid,
             // The peer was not heard yet, but takes part in the order, so it should be heard soon.
             None if replica.configuration().is_some_and(|held| held.writers().contains(peer)) => Word::Awaited,
             // The peer is taken to be down. The others advertise its archive, if they have a report of it.
@@ -184,7 +184,7 @@ impl Order {
         let report_for_older = ArchiveMessage::Report(without_holding(own.report, archive.status.may_hold_through));
         for peer in self.out.others.filter(|peer| self.is_reported_to(peer, now)) {
             match own.holding {
-                Some(holding) if self.replica.speaks_of_holdings(peer) => {
+                Some(holding) if self.replica.reads_holding_messages(peer) => {
                     self.send_to_archive(peer, &[report, ArchiveMessage::Holding(holding)]);
                 }
                 _ => self.send_to_archive(peer, &[report_for_older]),
@@ -198,7 +198,7 @@ impl Order {
     fn is_reported_to(&self, peer: ServerId, now: LocalTime) -> bool {
         let is_in_touch = now.since(self.replica.last_heard_by(peer)) < OUT_OF_TOUCH;
         mutate!(ReportOnlyInTouch => let is_in_touch = true);
-        self.replica.speaks_of_archives(peer) && is_in_touch
+        self.replica.reads_archive_messages(peer) && is_in_touch
     }
 
     /// Handles a peer's datagram for the archive.

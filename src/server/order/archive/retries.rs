@@ -248,7 +248,7 @@ impl Out {
         }
         if self.feed.is_none() {
             // Only other servers have an archive. This refusal makes the client try one of them.
-            let cause = if replica.turns_requests_away() { Unsettled::CannotServe } else { Unsettled::Gap };
+            let cause = if replica.refuses_all_requests() { Unsettled::CannotServe } else { Unsettled::Gap };
             cause.tell(replica, key, waiter, self);
             return;
         }
@@ -354,12 +354,12 @@ impl Order {
         self.out.late = Some(late);
     }
 
-    /// Searches the archive for the next use of a late retry's id. The rules of R-LATE then say whether to answer,
-    /// submit or refuse the retry, or to search on.
+    /// Searches the archive for the next use of a late retry's id. The rules for late retries (R-LATE) then say whether
+    /// to answer, submit or refuse the retry, or to search on.
     fn settle(&mut self, now: Now, retry: &mut Waiting, found_places: &mut FoundPlaces) -> Progress {
         let may_number = self.may_number();
         let Self { replica, out, readers, .. } = self;
-        let can_serve = may_number && !replica.turns_requests_away() && retry.slot.instance == replica.instance();
+        let can_serve = may_number && !replica.refuses_all_requests() && retry.slot.instance == replica.instance();
         let tx = retry.slot.tx;
         let in_ledger = InLedger::of(replica.ledger(), retry.key(), tx, replica.mutation());
         let search = match search_once(readers.cache(), found_places, retry.slot.reply.address, retry.query()) {
@@ -497,9 +497,9 @@ enum Unsettled {
 
 impl Unsettled {
     fn tell(self, replica: &mut Replica<Waiter>, key: RequestKey, waiter: Waiter, out: &mut Out) {
-        mutate!(NameGapInArchives => return replica.turn_away(key, waiter, out));
+        mutate!(NameGapInArchives => return replica.refuse_as_non_member(key, waiter, out));
         match self {
-            Self::CannotServe => replica.turn_away(key, waiter, out),
+            Self::CannotServe => replica.refuse_as_non_member(key, waiter, out),
             Self::Gap => replica.refuse_at_gap(key, waiter, out),
         }
     }

@@ -27,7 +27,7 @@ fn participant_of(reading: Reading, lookup: Option<Lookup>) -> Option<NodeId> {
 
 /// How far a reader of another instance shares this one's order, if that reader can follow a successor.
 pub(super) fn cut_for(source: Source<'_>, slot: &QuerySlot, lookup: Option<Lookup>) -> Option<Cut> {
-    let seen = slot.seen.filter(|_| ![Instance::NONE, source.standing.instance].contains(&slot.instance))?;
+    let seen = slot.seen.filter(|_| ![Instance::NONE, source.serving.instance].contains(&slot.instance))?;
     source.ledger.cut_for_reader(slot.instance, participant_of(slot.reading?, lookup), seen)
 }
 

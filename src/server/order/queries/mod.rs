@@ -87,7 +87,7 @@ const fn refused(reason: Refusal, retry_after_us: Option<u32>) -> Refused {
 
 /// How fit this server is to serve readers. Subscribers are told when it changes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub(crate) struct ServingState {
     pub(crate) instance: Instance,
     /// Whether this server is a member. If not, its ledger may be empty or stale, and readers are refused.
     pub(crate) is_member: bool,
@@ -96,7 +96,7 @@ pub(crate) struct Standing {
     pub(crate) is_draining: bool,
 }
 
-impl Standing {
+impl ServingState {
     /// The refusal to send, if this server must not serve a reader that expects `instance`.
     fn refusal(self, instance: Instance) -> Option<Refused> {
         if !self.is_member {
@@ -110,7 +110,7 @@ impl Standing {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Source<'a> {
     pub(crate) ledger: &'a Ledger,
-    pub(crate) standing: Standing,
+    pub(crate) serving: ServingState,
     /// Until when queries wait, if delayed acknowledgements may keep the ledger from being up to date.
     pub(crate) stale_until: Option<LocalTime>,
 }
@@ -206,7 +206,7 @@ pub(crate) struct Readers {
     held: Option<(usize, QuerySlot)>,
     parked: Parked,
     /// What the subscribers were last told.
-    standing: Standing,
+    serving: ServingState,
     /// Until when readers count as active: some have queried, or were sent something.
     active_until: LocalTime,
     /// The subscribers that wait for a chunk ask for one before the requests do.
@@ -228,7 +228,7 @@ impl Readers {
             link: 0,
             held: None,
             parked: Parked::new(),
-            standing: Standing::default(),
+            serving: ServingState::default(),
             active_until: LocalTime::default(),
             subscribers_ask_first: false,
             load: Load::default(),
@@ -281,8 +281,8 @@ impl Readers {
     /// Serves a few readers. Returns the number of requests and pages handled, and when more work is due.
     pub(crate) fn turn(&mut self, source: Source<'_>, now: LocalTime) -> (usize, LocalTime) {
         self.load.note(source.ledger.last_order().get(), now);
-        if self.standing != source.standing {
-            self.standing = source.standing;
+        if self.serving != source.serving {
+            self.serving = source.serving;
             self.table.update_all(Subscriber::notify);
         }
         self.pager.cache.now = now;
@@ -366,11 +366,11 @@ impl Readers {
     ) -> Result<(), Refused> {
         // The reader of an ancestor is not refused for its instance: it will be told where that was cut.
         let expected = match history::cut_for(source, slot, lookup) {
-            Some(_) => source.standing.instance,
+            Some(_) => source.serving.instance,
             None => slot.instance,
         };
         // The last survivor of a lost instance is no member, but must still give a backup.
-        if let Some(refused) = source.standing.refusal(expected)
+        if let Some(refused) = source.serving.refusal(expected)
             && !matches!(slot.reading, Some(Reading::Backup(_)))
         {
             return Err(refused);
@@ -516,7 +516,7 @@ impl Readers {
             self.table.remove(row);
             return;
         }
-        if let Some(refused) = source.standing.refusal(subscriber.instance) {
+        if let Some(refused) = source.serving.refusal(subscriber.instance) {
             self.counters.refused += 1;
             self.pager.refuse(source, subscriber.link, subscriber.reply, &refused);
             self.table.remove(row);

@@ -91,7 +91,7 @@ impl Pager {
         let page_max = self.page_max(&to);
         let pushed = self.links[link].sheets.push_with(|slot| {
             slot.reply = to;
-            slot.instance = source.standing.instance;
+            slot.instance = source.serving.instance;
             slot.len = write(&mut slot.bytes[..page_max], &self.bytes);
         });
         debug_assert!(pushed.is_ok(), "the caller checked for space");
@@ -236,13 +236,13 @@ impl Pager {
                 fill(cache, source.ledger, to.address, read, &mut message[HEAD_LEN + Transactions::HEAD_LEN..])?;
             let credit_cost = if transactions_len == 0 { 0 } else { transactions_len as u64 + PAGE_CHARGE };
             head.spent = spent_before.map_or(0, |before| before.saturating_add(credit_cost));
-            let head = with_standing(head, source, &to, past_the_end);
+            let head = with_serving_state(head, source, &to, past_the_end);
             let mut body = BodyWriter::new(message);
             let fits = head.put_in_place(&mut body, transactions_len);
             debug_assert!(fits.is_ok(), "it was built to fit");
             slot.len = body.len();
             slot.reply = to;
-            slot.instance = source.standing.instance;
+            slot.instance = source.serving.instance;
             Ok(head)
         });
         debug_assert!(pushed.is_ok(), "the caller checked for space");
@@ -252,7 +252,7 @@ impl Pager {
 
     /// Sends a page without transactions, which only gives a position.
     pub(super) fn send_empty_page(&mut self, source: Source<'_>, link: usize, to: Reply, head: Transactions<'_>) {
-        let head = with_standing(head, source, &to, &mut self.past_the_end);
+        let head = with_serving_state(head, source, &to, &mut self.past_the_end);
         self.send(source, link, to, |slot, _| {
             let mut body = BodyWriter::new(slot);
             let fits = head.put(&mut body);
@@ -309,7 +309,7 @@ fn fill(
 }
 
 /// Adds what a page says about this server.
-fn with_standing<'a>(
+fn with_serving_state<'a>(
     head: Transactions<'a>,
     source: Source<'_>,
     to: &Reply,
@@ -319,7 +319,7 @@ fn with_standing<'a>(
     // out.
     let is_past_the_end = head.from.number > head.end.max(1);
     let may_lag = is_past_the_end && !past_the_end.is_certain(to, head.from.number);
-    let stalled = source.standing.is_stalled || may_lag || head.stalled;
-    let draining = source.standing.is_draining;
+    let stalled = source.serving.is_stalled || may_lag || head.stalled;
+    let draining = source.serving.is_draining;
     updated!(head, stalled, draining)
 }

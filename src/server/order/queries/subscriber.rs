@@ -91,7 +91,7 @@ impl Subscriber {
         Self {
             link,
             reply,
-            instance: source.standing.instance,
+            instance: source.serving.instance,
             id,
             lookup,
             end: end_of(source.ledger, lookup),
@@ -174,7 +174,7 @@ impl Subscriber {
         self.reply.trust == Trust::Proved
     }
 
-    /// The server's standing has changed, which the next message says.
+    /// The server's state has changed, which the next message says.
     pub(super) fn notify(&mut self) {
         self.awaits_reply |= self.has_slot();
     }

@@ -17,7 +17,7 @@ use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, majority_of};
 use ordain_wire::timing::Timing;
 
-use self::split::{Course, Obstacle, Progress};
+use self::split::{Obstacle, Progress, Timeline};
 
 mod split;
 
@@ -36,7 +36,7 @@ enum Milestone {
 
 /// A timed request.
 #[derive(Clone, Copy, Debug)]
-struct Followed {
+struct TimedRequest {
     key: RequestKey,
     echo: u64,
     /// When its datagram reached this host.
@@ -78,7 +78,7 @@ impl Link {
 
 /// The timed requests that are not answered yet, in the order of their timestamps.
 pub(super) struct Timings {
-    followed: VecDeque<Followed>,
+    followed: VecDeque<TimedRequest>,
     me: ServerId,
     servers: usize,
     links: [Link; SERVERS_MAX],
@@ -110,7 +110,7 @@ impl Timings {
         }
         let reached = [[LocalTime::NEVER; SERVERS_MAX]; 3];
         let sent = LocalTime::NEVER;
-        self.followed.push_back(Followed { key, echo, arrived, ts: None, sent, reached });
+        self.followed.push_back(TimedRequest { key, echo, arrived, ts: None, sent, reached });
         Ok(())
     }
 
@@ -120,7 +120,7 @@ impl Timings {
         if let Some(request) = self.followed.pop_back_if(|request| request.ts.is_none())
             && ts.is_some()
         {
-            self.followed.push_back(Followed { ts, ..request });
+            self.followed.push_back(TimedRequest { ts, ..request });
         }
     }
 
@@ -136,8 +136,9 @@ impl Timings {
     #[cold]
     pub(super) fn end_turn<W: Copy>(&mut self, now: Now, replica: &Replica<W>, round_trip: impl Fn(ServerId) -> Span) {
         // A request that the ledger refuses gets no answer, and neither do those of a server that discards its state.
-        let is_over =
-            |request: &mut Followed| replica.under_way() == 0 || now.local.since(request.arrived) > FOLLOWED_FOR;
+        let is_over = |request: &mut TimedRequest| {
+            replica.requests_in_flight() == 0 || now.local.since(request.arrived) > FOLLOWED_FOR
+        };
         while self.followed.pop_front_if(is_over).is_some() {}
         for server in ServerSet::all(self.servers) {
             self.note_progress(server, now.local, replica);
@@ -169,7 +170,7 @@ impl Timings {
             promised: since_sent(promised[index]),
             round_trip: self.links[index].pure_round_trip(now),
         });
-        let waits = split::split(&Course {
+        let waits = split::split(&Timeline {
             me: self.me,
             servers: &progress[..self.servers],
             answered: now.since(sent),
@@ -194,7 +195,7 @@ impl Timings {
     pub(super) fn note_progress<W: Copy>(&mut self, server: ServerId, at: LocalTime, replica: &Replica<W>) {
         let open_stream = |writer: ServerId| {
             let mut streams = replica.streams().iter().enumerate();
-            streams.find(|(_, stream)| stream.id.server == writer && stream.fin().is_none())
+            streams.find(|(_, stream)| stream.id.server == writer && stream.final_cut().is_none())
         };
         // Nobody waits for the promise of a server without an open stream, or for the own one.
         let awaited = open_stream(server).filter(|_| server != self.me);
@@ -215,7 +216,7 @@ impl Timings {
     /// Notes that a server has reached a milestone with all entries up to the timestamp `upto`.
     fn advance(&mut self, milestone: Milestone, server: ServerId, upto: Timestamp, at: LocalTime) {
         let waiting = self.first_without(milestone, server)..;
-        let is_covered = |request: &&mut Followed| request.ts.is_some_and(|ts| ts <= upto);
+        let is_covered = |request: &&mut TimedRequest| request.ts.is_some_and(|ts| ts <= upto);
         for request in self.followed.range_mut(waiting).take_while(is_covered) {
             request.reached[milestone as usize][server.index()] = at;
         }

@@ -6,7 +6,7 @@
 //! until its acknowledgement, it was syncing.
 //! **Limits**: one entry cannot tell a peer that has stalled from a datagram that was lost and sent again. Both count
 //! as the peer's delay.
-//! **Invariant**: the waits add up to no more than [`Course::answered`]. The rest was spent in this server.
+//! **Invariant**: the waits add up to no more than [`Timeline::answered`]. The rest was spent in this server.
 use ordain_types::{ServerId, ServerSet, Span, majority_of};
 
 /// A server is slow if it took at least one part in so many of a wait. Under group commit, equal disks differ by a
@@ -30,7 +30,7 @@ pub(super) enum Obstacle {
 }
 
 /// The course of one entry of this server. No time in it is later than `answered`.
-pub(super) struct Course<'a> {
+pub(super) struct Timeline<'a> {
     pub(super) me: ServerId,
     pub(super) servers: &'a [Progress],
     pub(super) answered: Span,
@@ -61,7 +61,7 @@ fn less(whole: Span, part: Span) -> Span {
     Span::new(whole.get().saturating_sub(part.get()))
 }
 
-impl Course<'_> {
+impl Timeline<'_> {
     fn all(&self) -> ServerSet {
         ServerSet::all(self.servers.len())
     }
@@ -102,7 +102,7 @@ impl Course<'_> {
 
 /// Divides an entry's wait for the server that it needed last. That server's first reply counts as network up to a
 /// round trip, and as the peer's delay beyond. From then until it was done, it was syncing.
-pub(super) fn split(course: &Course<'_>) -> Waits {
+pub(super) fn split(course: &Timeline<'_>) -> Waits {
     let awaited = course.awaited();
     let network = awaited.replied.min(course.of(awaited.server).round_trip);
     let mut peer = less(awaited.replied, network);
@@ -149,7 +149,7 @@ mod tests {
             let [held, synced, promised, round_trip] = times.map(Span::millis);
             Progress { held, synced, promised, round_trip }
         };
-        split(&Course {
+        split(&Timeline {
             me: ServerId::from_index(0).unwrap(),
             servers: &servers.iter().map(progress).collect::<Vec<_>>(),
             answered: Span::millis(answered),

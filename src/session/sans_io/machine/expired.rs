@@ -18,7 +18,7 @@ use super::Machine;
 use crate::sans_io::in_flight::{Expiry, Queue};
 use crate::sans_io::sender_order::Questions;
 use crate::sans_io::sessions::ONLY_SESSION;
-use crate::sans_io::types::{End, Event, Verdict};
+use crate::sans_io::types::{End, Event, RefusalDetails};
 
 /// A round ends after a silence of the server's timeout at this backoff level.
 const PATIENCE_LEVEL: u8 = 2;
@@ -78,7 +78,8 @@ impl Machine {
         // release 0.1.2 says that without a search of its archive, which may have the place.
         if refused.reason == Refusal::WindowExceeded && refused.detail == Refused::EXPIRED {
             flight.expiry = Expiry::Expired;
-            flight.last_refusal = Some(Verdict { refusal: refused.reason, retry_after: Span::default(), detail: 0 });
+            flight.last_refusal =
+                Some(RefusalDetails { refusal: refused.reason, retry_after: Span::default(), detail: 0 });
         } else {
             flight.expiry = Expiry::NotExpired;
         }

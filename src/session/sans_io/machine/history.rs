@@ -13,7 +13,7 @@ use ordain_wire::history::{Ancestry, Fit, History, HistoryView, Landmark};
 use super::Machine;
 use crate::retry_token::RetryToken;
 use crate::sans_io::in_flight::{Expiry, Queue};
-use crate::sans_io::types::{Loss, Verdict};
+use crate::sans_io::types::{Loss, RefusalDetails};
 
 impl Machine {
     /// Lets new transactions be ordered again after a loss.
@@ -237,7 +237,7 @@ impl Machine {
         let refusal = Refusal::WindowExceeded;
         let detail = Refused::ROLLED_BACK;
         self.pool.set_token(slot, known);
-        self.pool.get_mut(slot).last_refusal = Some(Verdict { refusal, retry_after: Span::default(), detail });
+        self.pool.get_mut(slot).last_refusal = Some(RefusalDetails { refusal, retry_after: Span::default(), detail });
         true
     }
 

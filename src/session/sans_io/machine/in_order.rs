@@ -19,7 +19,7 @@ use crate::sans_io::credits::Credits;
 use crate::sans_io::in_flight::{Expiry, InFlight, Pool, Queue};
 use crate::sans_io::sender_order::SenderOrder;
 use crate::sans_io::sessions::ONLY_SESSION;
-use crate::sans_io::types::{Config, End, Event, SubmitError, Verdict};
+use crate::sans_io::types::{Config, End, Event, RefusalDetails, SubmitError};
 
 /// How long the head first waits if a server has yet to deliver its predecessor.
 const LAG: Span = Span::micros(500);
@@ -245,7 +245,7 @@ impl Machine {
 
     /// Holds a refused request that is not the oldest, and all behind it, to send them again. It fails only if it is
     /// still refused once it is the oldest, so the caller hears of the first failure first.
-    pub(super) fn on_follower_refused(&mut self, now: LocalTime, server: ServerId, slot: u32, verdict: Verdict) {
+    pub(super) fn on_follower_refused(&mut self, now: LocalTime, server: ServerId, slot: u32, verdict: RefusalDetails) {
         if self.waits_for(slot, server) {
             self.hold_from(slot);
             if verdict.refusal == Refusal::Overloaded {
@@ -313,7 +313,7 @@ impl Machine {
                 // This follower cannot get a place, and so none behind it can. Any other ends as its predecessor did.
                 let refusal = Cause::OutOfTurn.refusal();
                 let detail = Cause::OutOfTurn.detail();
-                end = End::Refused(Verdict { refusal, retry_after: Span::default(), detail });
+                end = End::Refused(RefusalDetails { refusal, retry_after: Span::default(), detail });
             }
             slot = next;
         }

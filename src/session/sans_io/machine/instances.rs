@@ -15,7 +15,7 @@ use ordain_wire::history::Ancestry;
 
 use super::{Machine, Messages, RETIRED_MAX};
 use crate::instance_quorum::InstanceVotes;
-use crate::sans_io::types::{End, Event, Verdict};
+use crate::sans_io::types::{End, Event, RefusalDetails};
 
 impl Machine {
     /// The instance that each server named last.
@@ -34,8 +34,8 @@ impl Machine {
     /// Why the responding servers have opened no session.
     #[doc(hidden)]
     #[must_use]
-    pub fn no_session(&self) -> Option<Verdict> {
-        let no_quorum = Verdict { refusal: Refusal::NoQuorum, retry_after: Span::default(), detail: 0 };
+    pub fn no_session(&self) -> Option<RefusalDetails> {
+        let no_quorum = RefusalDetails { refusal: Refusal::NoQuorum, retry_after: Span::default(), detail: 0 };
         let is_unsure = self.votes.other_instances(self.instance).next().is_some();
         self.open_refused.or(is_unsure.then_some(no_quorum))
     }

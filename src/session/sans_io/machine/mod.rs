@@ -50,8 +50,8 @@ use super::sender_order::SenderOrder;
 use super::server_health::ServerHealth;
 use super::sessions::Sessions;
 use super::types::{
-    Ask, Choice, Completion, Config, Counters, Early, End, Event, Handle, Measured, Proof, RefusedSession, ServerView,
-    SubmitError, Verdict,
+    Ask, Choice, Completion, Config, Counters, Early, End, Event, Handle, Measured, Proof, RefusalDetails,
+    RefusedSession, ServerView, SubmitError,
 };
 use crate::channel::is_unreadable;
 use crate::instance_quorum::InstanceVotes;
@@ -107,7 +107,7 @@ pub struct Machine {
     opening: VecDeque<(u32, LocalTime)>,
     /// Attempts to open a session since one was opened.
     open_attempts: u8,
-    open_refused: Option<Verdict>,
+    open_refused: Option<RefusalDetails>,
     /// See [`Machine::take_left_at_gap`].
     left_at_gap: Option<TxId>,
     /// The latest refusal of a session, by server.
@@ -524,7 +524,7 @@ impl Machine {
 
     /// The latest refusal of an attempt to open a session.
     #[must_use]
-    pub const fn open_refused(&self) -> Option<Verdict> {
+    pub const fn open_refused(&self) -> Option<RefusalDetails> {
         self.open_refused
     }
 

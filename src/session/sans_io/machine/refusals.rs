@@ -13,16 +13,16 @@ use crate::sans_io::backoff::CONFIRMING;
 use crate::sans_io::credits::Credits;
 use crate::sans_io::in_flight::{InFlight, Queue};
 use crate::sans_io::sessions::State;
-use crate::sans_io::types::{End, Event, Verdict};
+use crate::sans_io::types::{End, Event, RefusalDetails};
 
 /// Servers remember a session at least this long after its use: `ledger.session_ttl` is no shorter, and they add
 /// another second.
 const SESSION_TTL_MIN: Span = Span::secs(1);
 
 /// The refusal in the form in which the program is told of it.
-fn to_verdict(refused: &Refused) -> Verdict {
+fn to_verdict(refused: &Refused) -> RefusalDetails {
     let retry_after = Span::micros(u64::from(refused.retry_after_us));
-    Verdict { refusal: refused.reason, retry_after, detail: refused.detail }
+    RefusalDetails { refusal: refused.reason, retry_after, detail: refused.detail }
 }
 
 /// What becomes of a refused request that neither fails over nor moves to another session.
@@ -347,7 +347,7 @@ impl Machine {
     }
 
     /// A server that was not asked yet, if it might not refuse for the same reason as `from`.
-    fn failover_target(&self, flight: &InFlight, from: ServerId, verdict: Verdict) -> Option<ServerId> {
+    fn failover_target(&self, flight: &InFlight, from: ServerId, verdict: RefusalDetails) -> Option<ServerId> {
         // `from` may run an older release, and be excluded from a cluster that does have the feature. But if `from` has
         // announced support for data (`has_read_data`), its `DataUnsupported` speaks for the whole cluster.
         let cause = Cause::of(verdict.refusal, verdict.detail);

@@ -29,7 +29,7 @@ use crate::sans_io::credits::CREDIT_TTL;
 use crate::sans_io::in_flight::Queue;
 use crate::sans_io::retry_budget::{ELSEWHERE, HERE};
 use crate::sans_io::server_health::RETRIES_SPAN;
-use crate::sans_io::types::{Choice, SubmitError, Verdict};
+use crate::sans_io::types::{Choice, RefusalDetails, SubmitError};
 
 /// Number of attempts at a live server before the request moves to another.
 const ATTEMPTS_HERE: u8 = 3;
@@ -54,9 +54,9 @@ enum Retry {
 
 /// Whether a request's last refusal came from a server that could serve no request at all.
 #[inline(always)]
-fn was_server_unavailable(last_refusal: Option<Verdict>) -> bool {
+fn was_server_unavailable(last_refusal: Option<RefusalDetails>) -> bool {
     mutate!(AskAllThatRespond => return false);
-    last_refusal.is_some_and(Verdict::is_of_unavailable_server)
+    last_refusal.is_some_and(RefusalDetails::is_of_unavailable_server)
 }
 
 impl Machine {

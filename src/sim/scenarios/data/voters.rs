@@ -38,7 +38,7 @@ impl Service {
             let add = Change::AddCursor { quota: QUOTA_MIN as u64, seen: 0, after: None, drop_after: Some(DROP_AFTER) };
             _ = service.sim.replicas[A].change_cursor(now, replica("dead"), add, None);
             _ = service.sim.replicas[A].require_archive_format(now);
-            _ = service.sim.replicas[A].require_votes(now);
+            _ = service.sim.replicas[A].require_vote_sequences(now);
             service.sim.run(SOON, all);
         }
         for cursor in [replica("dead"), replica("live"), votes_of("dead"), votes_of("live")] {
@@ -87,7 +87,7 @@ impl Service {
             let now = self.sim.at(A);
             let listens = self.listens;
             self.sim.replicas[A].tick(now);
-            self.sim.replicas[A].vouch_for_voters(now, |_| listens);
+            self.sim.replicas[A].report_live_services(now, |_| listens);
             self.sim.run(Span::millis(100), all);
         }
     }

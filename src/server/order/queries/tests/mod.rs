@@ -28,7 +28,7 @@ struct Fixture {
     ask: Outlet<QuerySlot>,
     pages: Consumer<PageSlot>,
     now: LocalTime,
-    standing: Standing,
+    serving: ServingState,
     stale_until: Option<LocalTime>,
 }
 
@@ -64,8 +64,8 @@ impl Fixture {
         ledger
             .deliver_command(Timestamp::new(0), Some(Command::Offer { server, limits, vacant: ServerSet::default() }));
 
-        let standing = Standing { instance: HERE, is_member: true, ..Standing::default() };
-        Self { ledger, readers, ask, pages, now: LocalTime::new(1 << 40), standing, stale_until: None }
+        let serving = ServingState { instance: HERE, is_member: true, ..ServingState::default() };
+        Self { ledger, readers, ask, pages, now: LocalTime::new(1 << 40), serving, stale_until: None }
     }
 
     fn deliver(&mut self, count: u64) {
@@ -95,7 +95,7 @@ impl Fixture {
 
     /// One turn. Returns when the next is due.
     fn serve(&mut self) -> LocalTime {
-        let source = Source { ledger: &self.ledger, standing: self.standing, stale_until: self.stale_until };
+        let source = Source { ledger: &self.ledger, serving: self.serving, stale_until: self.stale_until };
         self.readers.turn(source, self.now).1
     }
 
@@ -321,11 +321,11 @@ fn subscribers_over_the_limit_are_refused_and_served_once_one_has_gone() {
 #[test]
 fn non_member_or_other_instance_refuses_readers() {
     let mut fixture = Fixture::new(100);
-    fixture.standing.is_member = false;
+    fixture.serving.is_member = false;
     fixture.query(1, Lookup::Tx(TxId::default()));
     let not_member = Got::Refused { port: 1, reason: Refusal::NotMember, is_final: false };
     assert_eq!(fixture.turn().0, [not_member]);
-    fixture.standing.is_member = true;
+    fixture.serving.is_member = true;
     let query = Query { id: 3, limit: 1, lookup: Lookup::Order(OrderNo::new(1)) };
     fixture.asks(1, Instance::new(8), Reading::Query(query));
     assert_eq!(fixture.turn().0, [Got::Refused { port: 1, reason: Refusal::WrongInstance, is_final: true }]);

@@ -257,11 +257,11 @@ fn subscribers_are_told_unasked_that_the_server_stalls_drains_or_is_no_member() 
     fixture.subscribe(1, subscription(1, 1));
     fixture.settle();
     for (is_stalled, is_draining) in [(true, false), (false, false), (false, true)] {
-        fixture.standing = Standing { is_stalled, is_draining, ..fixture.standing };
+        fixture.serving = ServingState { is_stalled, is_draining, ..fixture.serving };
         let [page] = fixture.step().0.try_into().unwrap();
         assert_eq!((page.head.stalled, page.head.draining), (is_stalled, is_draining));
     }
-    fixture.standing.is_member = false;
+    fixture.serving.is_member = false;
     assert_eq!((fixture.step().0[0].refusal, fixture.readers.subscribers()), (Some(Refusal::NotMember), 0));
 }
 
