@@ -18,8 +18,6 @@ use ordain_wire::auth::principal_id;
 use ordain_wire::data::votes;
 use ordain_wire::records::Lookup;
 
-use crate::value::{Field, Value};
-
 /// Most ids and ranges of all principals together.
 pub const RANGES_MAX: usize = 4_096;
 /// The value of a right that follows another.
@@ -293,23 +291,6 @@ fn why_no_range(text: &str) -> String {
         [Ok(a), Ok(b)] => format!("write the range `{text}` as `{}..{}`", a.min(b), a.max(b)),
         _ if text.contains('=') => "put a comma between principals".to_owned(),
         _ => format!("`{text}` is not `all`, an id up to {}, or a range like 7..9; join ids with +", u32::MAX),
-    }
-}
-
-impl Field for Allowed {
-    fn from_value(value: &Value) -> Option<Self> {
-        let Value::Word(text) = value else { return None };
-        Self::parse(text)
-    }
-}
-
-impl Field for Option<Allowed> {
-    fn from_value(value: &Value) -> Option<Self> {
-        match value {
-            Value::Word(word) if word == INHERIT => Some(None),
-            Value::Word(list) => Allowed::read_inheriting(list).ok().map(Some),
-            Value::Number(_) => None,
-        }
     }
 }
 

@@ -6,8 +6,6 @@
 use ordain_types::{Principal, typed};
 use ordain_wire::auth::principal_id;
 
-use crate::value::{Field, Value};
-
 /// Maximum number of named principals.
 pub const NAMES_MAX: usize = 256;
 /// Largest weight.
@@ -43,9 +41,8 @@ pub fn written(text: &str) -> Option<String> {
     Some(if entries.is_empty() { "none".to_owned() } else { entries.join(", ") })
 }
 
-impl Field for Weights {
-    fn from_value(value: &Value) -> Option<Self> {
-        let Value::Word(text) = value else { return None };
+impl Weights {
+    pub(crate) fn parse(text: &str) -> Option<Self> {
         let known = pairs(text)?.into_iter().filter_map(|(name, weight)| Some((principal_id(name).ok()?, weight)));
         Some(Self(known.collect()))
     }
@@ -59,7 +56,7 @@ mod tests {
     fn names_have_weights_and_nothing_else_is_taken() {
         assert_eq!(written("none").as_deref(), Some("none"));
         assert_eq!(written(" billing = 4,reports=2, ").as_deref(), Some("billing=4, reports=2"));
-        let weights = Weights::from_value(&Value::Word("billing=4, reports=2".to_owned())).unwrap();
+        let weights = Weights::parse("billing=4, reports=2").unwrap();
         assert_eq!(weights.0, [(principal_id("billing").unwrap(), 4), (principal_id("reports").unwrap(), 2)]);
         for wrong in ["", "billing", "billing=0", "billing=1001", "a=1,a=2", "a b=1", "a=1,,", "a=x", "=3"] {
             assert_eq!(written(wrong), None, "{wrong:?}");

@@ -14,8 +14,6 @@ use std::fmt;
 
 use ordain_types::enum_with_text;
 
-use crate::value::{Field, Value};
-
 /// Maximum number of ingress roles, each with its own socket.
 pub const INGRESS_MAX: usize = 8;
 /// Highest number of a processor.
@@ -165,16 +163,6 @@ impl fmt::Display for Map {
 }
 
 /// `None` is `auto`.
-impl Field for Option<Map> {
-    fn from_value(value: &Value) -> Option<Self> {
-        match value {
-            Value::Word(word) if word == "auto" => Some(None),
-            Value::Word(word) => Map::parse(word).map(Some),
-            Value::Number(_) => None,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::Map;

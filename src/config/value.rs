@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use ordain_types::{Span, typed};
 
 use crate::acl::{Allowed, INHERIT};
-use crate::flow_weights;
+use crate::flow_weights::{self, Weights};
 use crate::thread_map::Map;
 use crate::units::{self, Flaw, Measure};
 
@@ -490,6 +490,39 @@ impl Field for Option<Span> {
 impl Field for PathBuf {
     fn from_value(value: &Value) -> Option<Self> {
         if let Value::Word(word) = value { Some(Self::from(word)) } else { None }
+    }
+}
+
+impl Field for Allowed {
+    fn from_value(value: &Value) -> Option<Self> {
+        let Value::Word(text) = value else { return None };
+        Self::parse(text)
+    }
+}
+
+impl Field for Option<Allowed> {
+    fn from_value(value: &Value) -> Option<Self> {
+        match value {
+            Value::Word(word) if word == INHERIT => Some(None),
+            Value::Word(list) => Allowed::read_inheriting(list).ok().map(Some),
+            Value::Number(_) => None,
+        }
+    }
+}
+
+impl Field for Option<Map> {
+    fn from_value(value: &Value) -> Option<Self> {
+        match value {
+            Value::Word(word) if word == "auto" => Some(None),
+            Value::Word(word) => Map::parse(word).map(Some),
+            Value::Number(_) => None,
+        }
+    }
+}
+
+impl Field for Weights {
+    fn from_value(value: &Value) -> Option<Self> {
+        if let Value::Word(text) = value { Self::parse(text) } else { None }
     }
 }
 

@@ -101,7 +101,7 @@ pub(super) struct Side {
 impl Side {
     /// Starts all, with the journals under `journals`, and warms it up.
     pub(super) fn start(build: &Build, case: Case, journals: &Path) -> Result<Self, Failure> {
-        let site = Site::start(build, case, journals)?;
+        let site = Site::start(&build.ordain, build.is_today, case, journals)?;
         let mut side = Self { case, clients: None, offer: 0.0, site };
         match case.clients {
             Clients::Workload(mode) => side.start_clients(build, mode)?,

@@ -5,12 +5,11 @@ use std::path::{Path, PathBuf};
 use ordain::{Client, Connector, Identity, Options};
 use tempfile::TempDir;
 
-use super::side::Build;
 use super::{Case, SENDS};
 use crate::runs::bindings::output;
 use crate::runs::journal::scratch;
 use crate::support::cluster::{Cluster, WAIT_MAX};
-use crate::support::{Failure, process};
+use crate::support::{self, Failure, process};
 
 /// The name of the clients' key.
 pub(super) const PRINCIPAL: &str = "app";
@@ -23,18 +22,19 @@ pub(super) struct Site {
 impl Site {
     /// Today's servers in the production setting, with all their files under `disk`.
     pub(super) fn production(disk: &Path) -> Result<Self, Failure> {
-        Self::start(&Build::today()?, Case { is_on_disk: true, ..SENDS }, disk)
+        let is_today = true;
+        Self::start(support::ordain(), is_today, Case { is_on_disk: true, ..SENDS }, disk)
     }
 
     /// Starts the servers, with their journals under `journals`, and waits until they are ready.
-    pub(super) fn start(build: &Build, case: Case, journals: &Path) -> Result<Self, Failure> {
+    pub(super) fn start(ordain: &Path, is_today: bool, case: Case, journals: &Path) -> Result<Self, Failure> {
         let dir = if case.is_on_disk { scratch(journals)? } else { tempfile::tempdir()? };
         let journals = scratch(journals)?;
         let journal_dir = format!("journal.dir={}", journals.path().join("{id}").display());
         let settings = ["ledger.profile=standard", "wire.payload=1472", "engine.waiting=park", &journal_dir];
-        let map = case.map(build.is_today).map(|map| format!("engine.map={map}"));
+        let map = case.map(is_today).map(|map| format!("engine.map={map}"));
         let settings: Vec<&str> = settings.into_iter().chain(map.as_deref()).collect();
-        let program = build.ordain.clone();
+        let program = ordain.to_owned();
         let cluster = Cluster::empty(dir, 3, &settings).with_program(move || process::command(&program));
         fs::create_dir(cluster.dir())?;
         let mut site = Self { cluster, _journals: journals };
