@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use ordain_keys::Identity;
 use ordain_os::clock;
 use ordain_os::net::portable;
-use ordain_session::instance_quorum::InstanceVotes;
+use ordain_session::instance_quorum::InstanceReports;
 use ordain_session::sans_io::Machine;
 use ordain_types::{Instance, Refusal, ServerId};
 use ordain_wire::PAYLOAD_DEFAULT;
@@ -100,9 +100,14 @@ impl Cluster {
     /// Like [`Cluster::said`], with the servers that did not refuse but named an instance other than `own`.
     #[doc(hidden)]
     #[must_use]
-    pub fn heard(&self, refusals: &[Option<RefusedSession>], votes: &InstanceVotes, own: Instance) -> SessionRefusals {
+    pub fn heard(
+        &self,
+        refusals: &[Option<RefusedSession>],
+        reports: &InstanceReports,
+        own: Instance,
+    ) -> SessionRefusals {
         let mut all = self.said(refusals);
-        for (server, named) in votes.other_instances(own) {
+        for (server, named) in reports.other_instances(own) {
             if let Some((_, said @ Reply::Nothing)) = all.0.get_mut(server.index()) {
                 *said = Reply::Instance(named);
             }

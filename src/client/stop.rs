@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ordain_os::clock;
 use ordain_session::channel::Channel;
-use ordain_session::instance_quorum::InstanceVotes;
+use ordain_session::instance_quorum::InstanceReports;
 use ordain_types::{Instance, LocalTime, Principal, SERVERS_MAX, ServerId, SessionId, Span};
 use ordain_wire::auth::{NameError, principal_id};
 use ordain_wire::client::{ToClient, parse_to_client};
@@ -102,15 +102,15 @@ impl StopReplies {
 /// If no socket can be created, or the principal's name is invalid. If servers name an instance, but no majority does;
 /// nothing is stopped then.
 pub fn stop_all(cluster: &Cluster) -> io::Result<Vec<Outcome>> {
-    let mut votes = InstanceVotes::new(cluster.servers.len());
+    let mut reports = InstanceReports::new(cluster.servers.len());
     let mut reader = Reader::new(cluster.clone(), None, REPLY_TIMEOUT).map_err(io::Error::other)?;
-    reader.ask_all(&mut votes, REPLY_TIMEOUT, InstanceVotes::is_complete).map_err(io::Error::other)?;
+    reader.ask_all(&mut reports, REPLY_TIMEOUT, InstanceReports::is_complete).map_err(io::Error::other)?;
     drop(reader);
-    let own = votes.majority().unwrap_or(Instance::NONE);
-    if own == Instance::NONE && votes.other_instances(own).next().is_some() {
-        return Err(io::Error::other(cluster.heard(&[None; SERVERS_MAX], &votes, own).to_string()));
+    let own = reports.majority().unwrap_or(Instance::NONE);
+    if own == Instance::NONE && reports.other_instances(own).next().is_some() {
+        return Err(io::Error::other(cluster.heard(&[None; SERVERS_MAX], &reports, own).to_string()));
     }
-    stop_only(cluster, |server| votes.has_heard(server) && votes.of(server).is_none_or(|named| named == own))
+    stop_only(cluster, |server| reports.has_heard(server) && reports.of(server).is_none_or(|named| named == own))
 }
 
 /// Stops the servers that are known to be the cluster's own. The others are sent nothing, and count as silent.

@@ -25,13 +25,13 @@ impl std::fmt::Display for OtherOrder {
 /// The instance that each server named last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(hidden)]
-pub struct InstanceVotes {
+pub struct InstanceReports {
     /// `None`: not heard. [`Instance::NONE`]: it belongs to no instance.
     named: [Option<Instance>; SERVERS_MAX],
     servers: usize,
 }
 
-impl InstanceVotes {
+impl InstanceReports {
     #[doc(hidden)]
     #[must_use]
     pub const fn new(servers: usize) -> Self {
@@ -100,12 +100,12 @@ impl InstanceVotes {
 mod tests {
     use super::*;
 
-    fn votes(servers: usize, named: &[u64]) -> InstanceVotes {
-        let mut votes = InstanceVotes::new(servers);
+    fn reports(servers: usize, named: &[u64]) -> InstanceReports {
+        let mut reports = InstanceReports::new(servers);
         for (index, instance) in named.iter().enumerate() {
-            votes.record(ServerId::from_index(index).unwrap(), Instance::new(*instance));
+            reports.record(ServerId::from_index(index).unwrap(), Instance::new(*instance));
         }
-        votes
+        reports
     }
 
     #[test]
@@ -120,13 +120,13 @@ mod tests {
             (5, &[7, 8, 7, 8, 7], Some(7)),
         ];
         for (servers, named, wanted) in cases {
-            assert_eq!(votes(servers, named).majority(), wanted.map(Instance::new), "{named:?}");
+            assert_eq!(reports(servers, named).majority(), wanted.map(Instance::new), "{named:?}");
         }
     }
 
     #[test]
     fn server_without_an_instance_is_not_of_another_instance() {
-        let other_instances: Vec<_> = votes(3, &[7, 0, 8]).other_instances(Instance::new(7)).collect();
+        let other_instances: Vec<_> = reports(3, &[7, 0, 8]).other_instances(Instance::new(7)).collect();
         assert_eq!(other_instances, [(ServerId::from_index(2).unwrap(), Instance::new(8))]);
     }
 }

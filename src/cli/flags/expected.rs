@@ -2,7 +2,7 @@
 
 use ordain_client::cluster::Cluster;
 use ordain_client::connector::Connector;
-use ordain_client::instance_quorum::InstanceVotes;
+use ordain_client::instance_quorum::InstanceReports;
 use ordain_client::query::{QueryError, Reader};
 use ordain_server::config::Config;
 use ordain_types::{Instance, SERVERS_MAX, ServerId, Span};
@@ -38,18 +38,18 @@ fn restored(cluster: &Cluster, given: Instance, running: Instance) -> Option<Err
 }
 
 /// The known instance if any server names it, or else the majority's.
-fn choose(votes: &InstanceVotes, known: Option<Instance>) -> Option<Instance> {
-    let is_named = votes.heard().any(|(_, named)| Some(named) == known);
-    if is_named { known } else { votes.majority() }
+fn choose(reports: &InstanceReports, known: Option<Instance>) -> Option<Instance> {
+    let is_named = reports.heard().any(|(_, named)| Some(named) == known);
+    if is_named { known } else { reports.majority() }
 }
 
 /// The error for votes from which no instance can be chosen.
-fn why_no_instance(cluster: &Cluster, votes: &InstanceVotes) -> Error {
-    let said = cluster.heard(&[None; SERVERS_MAX], votes, Instance::NONE);
+fn why_no_instance(cluster: &Cluster, reports: &InstanceReports) -> Error {
+    let said = cluster.heard(&[None; SERVERS_MAX], reports, Instance::NONE);
     if said.lacks_majority() {
         return Error::unreachable(said.to_string());
     }
-    match votes.heard().next() {
+    match reports.heard().next() {
         // The servers that answer have no instance.
         Some((server, _)) => QueryError::NotMember(server).into(),
         None => QueryError::Unreachable.into(),
@@ -67,53 +67,54 @@ impl Expected {
     ) -> Result<Reader, Error> {
         let mut reader = Reader::open_with(connector, server, timeout)?;
         let cluster = connector.cluster();
-        let mut votes = InstanceVotes::new(cluster.servers.len());
+        let mut reports = InstanceReports::new(cluster.servers.len());
         let first_wait = MAJORITY_WAIT.min(timeout);
         let time_left = Span::new(timeout.get() - first_wait.get());
-        let own = self.find_instance(&mut reader, &mut votes, config, first_wait, time_left)?;
-        let Some(own) = own else { return Err(why_no_instance(cluster, &votes)) };
+        let own = self.find_instance(&mut reader, &mut reports, config, first_wait, time_left)?;
+        let Some(own) = own else { return Err(why_no_instance(cluster, &reports)) };
         if let Some(given) = self.instance.filter(|given| *given != own) {
             return Err(restored(cluster, given, own).unwrap_or_else(|| differs(given, own)));
         }
 
         // Hear the other servers too, to find those of another instance.
         let wait = if server.is_some() { first_wait } else { REST_WAIT };
-        let is_enough = |votes: &InstanceVotes| server.map_or(votes.is_complete(), |server| votes.has_heard(server));
-        reader.ask_all(&mut votes, wait, is_enough)?;
+        let is_enough =
+            |reports: &InstanceReports| server.map_or(reports.is_complete(), |server| reports.has_heard(server));
+        reader.ask_all(&mut reports, wait, is_enough)?;
         // A server of another instance is an error if `--server` names it, and otherwise only a warning.
-        if let Some((server, named)) = votes.other_instances(own).find(|(other, _)| Some(*other) == server) {
+        if let Some((server, named)) = reports.other_instances(own).find(|(other, _)| Some(*other) == server) {
             return Err(Error::unreachable(foreign(server, named)));
         }
-        warn(votes.other_instances(own));
+        warn(reports.other_instances(own));
         if self.instance.is_none() {
             compare(config, own);
         }
         Ok(reader.with_instance(own))
     }
 
-    /// Collects `votes` until they show the cluster's own instance. For `first_wait`, only the given instance will do,
+    /// Collects `reports` until they show the cluster's own instance. For `first_wait`, only the given instance will do,
     /// or a majority's if none is given.
     fn find_instance(
         self,
         reader: &mut Reader,
-        votes: &mut InstanceVotes,
+        reports: &mut InstanceReports,
         config: Option<&Config>,
         first_wait: Span,
         time_left: Span,
     ) -> Result<Option<Instance>, QueryError> {
-        let is_found = |votes: &InstanceVotes| match self.instance {
+        let is_found = |reports: &InstanceReports| match self.instance {
             // The given instance may have one server left, which answers after a majority of another.
-            Some(given) => choose(votes, Some(given)) == Some(given),
-            None => votes.majority().is_some(),
+            Some(given) => choose(reports, Some(given)) == Some(given),
+            None => reports.majority().is_some(),
         };
-        reader.ask_all(votes, first_wait, is_found)?;
+        reader.ask_all(reports, first_wait, is_found)?;
 
         // What this host remembers counts only if no majority has answered by now.
         let known = match self.instance {
-            None if votes.majority().is_none() => config.and_then(remembered),
+            None if reports.majority().is_none() => config.and_then(remembered),
             given => given,
         };
-        reader.ask_all(votes, time_left, |votes| choose(votes, known).is_some())?;
-        Ok(choose(votes, known))
+        reader.ask_all(reports, time_left, |reports| choose(reports, known).is_some())?;
+        Ok(choose(reports, known))
     }
 }

@@ -5,7 +5,7 @@
 //! **Not here**: what a missing server means for the targets (`assessment`).
 
 use ordain_client::Connector;
-use ordain_client::instance_quorum::InstanceVotes;
+use ordain_client::instance_quorum::InstanceReports;
 use ordain_types::{Instance, ServerId, Span};
 use ordain_workload::load::conditions::{Conditions, Participation};
 
@@ -20,15 +20,16 @@ pub(super) fn mark_missing(conditions: &mut Conditions, connector: &Connector, i
     if unused.is_empty() {
         return;
     }
-    let mut votes = InstanceVotes::new(conditions.servers.len());
-    let have_all_answered =
-        |votes: &InstanceVotes| votes.heard().filter(|(server, _)| unused.contains(server)).count() == unused.len();
+    let mut reports = InstanceReports::new(conditions.servers.len());
+    let have_all_answered = |reports: &InstanceReports| {
+        reports.heard().filter(|(server, _)| unused.contains(server)).count() == unused.len()
+    };
     if let Ok(mut reader) = connector.reader(PATIENCE) {
         // After an error, the servers that were not heard count as missing, since nothing shows that they are up.
-        drop(reader.ask_all(&mut votes, PATIENCE, have_all_answered));
+        drop(reader.ask_all(&mut reports, PATIENCE, have_all_answered));
     }
     for server in unused {
-        if !votes.heard().any(|vote| vote == (server, instance)) {
+        if !reports.heard().any(|report| report == (server, instance)) {
             conditions.servers[server.index()].state = Participation::Missing;
         }
     }

@@ -3,7 +3,7 @@
 //!
 //! **Invariants**: the report of a foreign server holds nothing but its instance, what that continues, and whether it
 //! has lost that. A lost one may be of this cluster, on a host that has missed `ordain new-instance`.
-use ordain_client::instance_quorum::InstanceVotes;
+use ordain_client::instance_quorum::InstanceReports;
 use ordain_types::{Instance, ServerId};
 use serde_json::json;
 
@@ -20,19 +20,19 @@ fn named(server: &Report) -> Option<Instance> {
 /// Blanks the reports of foreign servers. Returns the cluster's own instance: the majority's, or else the one that is
 /// `known`.
 pub(super) fn mark(servers: &mut [Report], known: Option<Instance>) -> Option<Instance> {
-    let mut votes = InstanceVotes::new(servers.len());
+    let mut reports = InstanceReports::new(servers.len());
     for (id, server) in (0..).map_while(ServerId::from_index).zip(&*servers) {
         if let Some(named) = named(server) {
-            votes.record(id, named);
+            reports.record(id, named);
         }
     }
-    let own = votes.majority().or(known);
-    for (id, named) in votes.other_instances(own.unwrap_or(Instance::NONE)) {
+    let own = reports.majority().or(known);
+    for (id, named) in reports.other_instances(own.unwrap_or(Instance::NONE)) {
         let server = &servers[id.index()];
         let is_lost = server.state == Some("lost");
         // If the cluster's instance is known, every other is foreign. If not, only a disputed server is blanked, unless
         // it is lost: a lost one may be of this cluster.
-        if own.is_some() || (is_disputed(server, named, &votes, servers.len()) && !is_lost) {
+        if own.is_some() || (is_disputed(server, named, &reports, servers.len()) && !is_lost) {
             let blank = blank_report(server, id, named, servers.len());
             servers[id.index()] = blank;
         }
@@ -41,13 +41,13 @@ pub(super) fn mark(servers: &mut [Report], known: Option<Instance>) -> Option<In
 }
 
 /// Whether the other servers' answers speak against `server`, which has named the instance `named`.
-fn is_disputed(server: &Report, named: Instance, votes: &InstanceVotes, server_count: usize) -> bool {
-    if votes.other_instances(named).next().is_some() {
+fn is_disputed(server: &Report, named: Instance, reports: &InstanceReports, server_count: usize) -> bool {
+    if reports.other_instances(named).next().is_some() {
         return true;
     }
     // A member is in touch with a majority of its cluster. If most servers here are outside its instance, that cluster
     // is another.
-    let outside = votes.heard().filter(|(_, other)| *other != named).count();
+    let outside = reports.heard().filter(|(_, other)| *other != named).count();
     2 * outside > server_count && is_member(server)
 }
 

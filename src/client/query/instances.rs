@@ -5,7 +5,7 @@
 use std::os::fd::AsFd as _;
 
 use ordain_os::{clock, poll};
-use ordain_session::instance_quorum::InstanceVotes;
+use ordain_session::instance_quorum::InstanceReports;
 use ordain_types::{Instance, LocalTime, OrderNo, Refusal, RequestNo, ServerId, Span};
 use ordain_wire::PAYLOAD_MAX;
 use ordain_wire::client::{Open, Refused, ToClient};
@@ -35,9 +35,9 @@ impl Reader {
     #[doc(hidden)]
     pub fn ask_all(
         &mut self,
-        votes: &mut InstanceVotes,
+        reports: &mut InstanceReports,
         timeout: Span,
-        is_enough: impl Fn(&InstanceVotes) -> bool,
+        is_enough: impl Fn(&InstanceReports) -> bool,
     ) -> Result<(), QueryError> {
         let mut waited = Span::default();
         let mut backoff = PAUSE_MIN;
@@ -46,11 +46,11 @@ impl Reader {
         let session = self.link.session;
         let open = Open { nonce: session.nonce, name: &name };
         let mut buffer = vec![0; PAYLOAD_MAX];
-        while !is_enough(votes) && waited < timeout {
+        while !is_enough(reports) && waited < timeout {
             let now = clock::monotonic();
             if now >= retry_at {
                 let servers = (0..self.link.cluster.servers.len()).filter_map(ServerId::from_index);
-                for server in servers.filter(|server| votes.of(*server).is_none()) {
+                for server in servers.filter(|server| reports.of(*server).is_none()) {
                     // A server that cannot be sent to is silent, and the others may be enough.
                     drop(self.send_to(server, |body| Landmark::NONE.put_for(body, session).and(open.put(body))));
                 }
@@ -63,7 +63,7 @@ impl Reader {
             // Time during which this process was stopped does not count as the servers' silence.
             waited = sum(waited, clock::monotonic().min(until).since(now));
             if let Some((Some(server), datagram)) = self.link.receive(&mut buffer)? {
-                self.on_vote(votes, server, datagram)?;
+                self.on_instance_report(reports, server, datagram)?;
             }
         }
         Ok(())
@@ -71,10 +71,15 @@ impl Reader {
 
     /// Records the instance that a server names. If that is not the reader's, also notes whether it continues the
     /// reader's without a loss.
-    fn on_vote(&mut self, votes: &mut InstanceVotes, server: ServerId, datagram: &[u8]) -> Result<(), QueryError> {
+    fn on_instance_report(
+        &mut self,
+        reports: &mut InstanceReports,
+        server: ServerId,
+        datagram: &[u8],
+    ) -> Result<(), QueryError> {
         match self.link.read(server, datagram, &mut self.plain) {
             Heard::Messages(instance, mut messages) => {
-                votes.record(server, instance);
+                reports.record(server, instance);
                 let is_lossless = messages.find_map(|(_, message)| match message {
                     ToClient::History(history) => {
                         let ancestry = history.ancestry();
@@ -97,20 +102,20 @@ impl Reader {
         Ok(())
     }
 
-    fn poll_votes(&mut self, timeout: Span) -> Result<InstanceVotes, QueryError> {
-        let mut votes = InstanceVotes::new(self.link.cluster.servers.len());
-        self.ask_all(&mut votes, timeout, |votes| votes.majority().is_some())?;
-        Ok(votes)
+    fn collect_reports(&mut self, timeout: Span) -> Result<InstanceReports, QueryError> {
+        let mut reports = InstanceReports::new(self.link.cluster.servers.len());
+        self.ask_all(&mut reports, timeout, |reports| reports.majority().is_some())?;
+        Ok(reports)
     }
 
     /// Waits for a majority to report the instance, unless the reader has one. A single server reports it with its
     /// first page.
     pub(super) fn find_instance(&mut self) -> Result<(), QueryError> {
         if self.instance == Instance::NONE && self.link.cluster.servers.len() > 1 {
-            let votes = self.poll_votes(self.timeout)?;
-            let outsider = votes.heard().find(|(_, named)| *named == Instance::NONE);
+            let reports = self.collect_reports(self.timeout)?;
+            let outsider = reports.heard().find(|(_, named)| *named == Instance::NONE);
             let error = outsider.map_or(QueryError::Unreachable, |(server, _)| QueryError::NotMember(server));
-            self.instance = votes.majority().ok_or(error)?;
+            self.instance = reports.majority().ok_or(error)?;
             self.answered = Some(clock::monotonic());
         }
         Ok(())
@@ -119,8 +124,8 @@ impl Reader {
     /// Handles a reply from another instance. Unless a majority reports that instance, the server counts as no member.
     /// The reader has no position, so it follows only a successor that has lost nothing.
     pub(super) fn on_other_instance(&mut self) -> Result<Received, QueryError> {
-        let majority = self.poll_votes(self.server_timeout())?.majority();
-        // During that poll, `on_vote` has stored in `self.other` what the servers say of the other instance.
+        let majority = self.collect_reports(self.server_timeout())?.majority();
+        // During that poll, `on_instance_report` has stored in `self.other` what the servers say of the other instance.
         let OtherInstance { instance, is_lossless } = self.other;
         if majority == Some(instance) && instance != self.instance {
             if !is_lossless {
@@ -141,7 +146,7 @@ impl Connector {
     #[doc(hidden)]
     pub fn probed(mut self) -> Self {
         let addresses_max = self.hosts.iter().map(|host| host.addresses.len()).max().unwrap_or(0).min(8);
-        let mut votes = InstanceVotes::new(self.hosts.len());
+        let mut reports = InstanceReports::new(self.hosts.len());
         let wait = Span::millis(300 * addresses_max as u64);
         if addresses_max <= 1 {
             return self;
@@ -149,14 +154,14 @@ impl Connector {
         // If the probe fails, the first addresses stay, and the command reports what is wrong.
         let without_lookups = Self { has_threads: false, ..self.clone() };
         let Ok(mut reader) = without_lookups.reader(wait) else { return self };
-        let Ok(()) = reader.ask_all(&mut votes, wait, InstanceVotes::is_complete) else { return self };
-        let Some((first, _)) = votes.heard().next() else { return self };
+        let Ok(()) = reader.ask_all(&mut reports, wait, InstanceReports::is_complete) else { return self };
+        let Some((first, _)) = reports.heard().next() else { return self };
 
         // The command has one socket, so all addresses must be of one family.
         let found = &reader.cluster().servers;
         let is_ipv4 = found[first.index()].is_ipv4();
         let mut servers = in_family(&self.hosts, is_ipv4).unwrap_or(self.cluster.servers);
-        for index in votes.heard().map(|(server, _)| server.index()) {
+        for index in reports.heard().map(|(server, _)| server.index()) {
             if found[index].is_ipv4() == servers[index].is_ipv4() {
                 servers[index] = found[index];
             }

@@ -13,7 +13,7 @@
 //! **Not here**: the messages and the server's side ([`ordain_wire::data::read`]).
 
 use ordain_session::channel::is_unreadable;
-use ordain_session::instance_quorum::InstanceVotes;
+use ordain_session::instance_quorum::InstanceReports;
 use ordain_session::sans_io::path_mtu::TO_SMALLEST;
 use ordain_types::{
     Cut, Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, ServerSet, SessionId, Span, mutate,
@@ -91,7 +91,7 @@ struct Loss {
 pub(super) struct Machine {
     instance: Instance,
     /// Who has named which instance: at first, and later in a HISTORY.
-    votes: InstanceVotes,
+    reports: InstanceReports,
     /// The ancestors of the instance, if the subscription has come from one, and the last number handed out before.
     ancestors: Ancestry,
     last_inherited: ParticipantSeq,
@@ -133,7 +133,7 @@ impl Machine {
         let window_max = WINDOW_MIN.max(buffer as u64);
         Self {
             instance: position.instance,
-            votes: InstanceVotes::new(servers.len()),
+            reports: InstanceReports::new(servers.len()),
             ancestors: Ancestry::default(),
             last_inherited: ParticipantSeq::default(),
             lost: None,
@@ -513,8 +513,8 @@ impl Machine {
 
     /// Counts a server's vote while the subscription has no instance, and adopts the one that a majority names.
     fn learn_instance(&mut self, server: ServerId, instance: Instance) {
-        self.votes.record(server, instance);
-        if let Some(agreed) = self.votes.majority() {
+        self.reports.record(server, instance);
+        if let Some(agreed) = self.reports.majority() {
             self.instance = agreed;
             self.current = Attachment::to(self.current.server, Health::Unknown);
             self.search.end();
@@ -551,8 +551,8 @@ impl Machine {
             self.current.health = Health::Down;
         }
         // A successor needs a majority, because one server may be a rehearsal of a restore, at a reused address.
-        self.votes.record(server, running);
-        if is_successor && self.votes.majority() != Some(running) {
+        self.reports.record(server, running);
+        if is_successor && self.reports.majority() != Some(running) {
             return;
         }
         match fit {

@@ -553,9 +553,9 @@ impl Client {
         let machine = &self.machine;
         match machine.no_session() {
             None => OrderError::Unreachable,
-            Some(RefusalDetails { refusal: Refusal::NotMember | Refusal::NoQuorum, .. }) => {
-                OrderError::NoSession(self.cluster.heard(machine.open_refusals(), machine.votes(), machine.instance()))
-            }
+            Some(RefusalDetails { refusal: Refusal::NotMember | Refusal::NoQuorum, .. }) => OrderError::NoSession(
+                self.cluster.heard(machine.open_refusals(), machine.instance_reports(), machine.instance()),
+            ),
             Some(verdict) => OrderError::from_verdict(verdict, ServerId::default()),
         }
     }

@@ -486,7 +486,7 @@ impl Generator {
             let servers: Vec<String> = self.plan.cluster.servers.iter().map(ToString::to_string).collect();
             return LoadError::Unreachable { servers: servers.join(", "), waited };
         };
-        let said = self.plan.cluster.heard(machine.open_refusals(), machine.votes(), machine.instance());
+        let said = self.plan.cluster.heard(machine.open_refusals(), machine.instance_reports(), machine.instance());
         LoadError::Refused { verdict, said, open: machine.sessions_open(), wanted: machine.sessions() }
     }
 

@@ -6,7 +6,7 @@
 //! majority has named.
 use std::os::fd::{AsFd, BorrowedFd};
 
-use ordain_session::instance_quorum::InstanceVotes;
+use ordain_session::instance_quorum::InstanceReports;
 use ordain_types::{
     Fix, Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, ServerSet, Span, majority_of, mutate,
 };
@@ -68,7 +68,7 @@ pub(super) struct Asker {
     id: u32,
     /// How long the last answer took.
     latency: Span,
-    instances: InstanceVotes,
+    instances: InstanceReports,
     /// The instance that the program has named, or its latest successor. [`Instance::NONE`] accepts any.
     expected: Instance,
     /// A reply has come from another instance than the majority's.
@@ -125,7 +125,7 @@ impl Asker {
             server: ServerId::from_index(index).unwrap_or_default(),
             id: 0,
             latency: Span::default(),
-            instances: InstanceVotes::new(servers.len()),
+            instances: InstanceReports::new(servers.len()),
             expected: connector.instance,
             doubts_instance: false,
         })

@@ -14,21 +14,21 @@ use ordain_wire::client::{Refused, ToClient, parse_to_client};
 use ordain_wire::history::Ancestry;
 
 use super::{Machine, Messages, RETIRED_MAX};
-use crate::instance_quorum::InstanceVotes;
+use crate::instance_quorum::InstanceReports;
 use crate::sans_io::types::{End, Event, RefusalDetails};
 
 impl Machine {
     /// The instance that each server named last.
     #[doc(hidden)]
     #[must_use]
-    pub const fn votes(&self) -> &InstanceVotes {
-        &self.votes
+    pub const fn instance_reports(&self) -> &InstanceReports {
+        &self.reports
     }
 
     /// The servers whose latest datagram came from another instance than the client's.
     #[doc(hidden)]
     pub fn other_instances(&self) -> impl Iterator<Item = (ServerId, Instance)> + '_ {
-        self.votes.other_instances(self.instance).filter(|_| self.instance != Instance::NONE)
+        self.reports.other_instances(self.instance).filter(|_| self.instance != Instance::NONE)
     }
 
     /// Why the responding servers have opened no session.
@@ -36,7 +36,7 @@ impl Machine {
     #[must_use]
     pub fn no_session(&self) -> Option<RefusalDetails> {
         let no_quorum = RefusalDetails { refusal: Refusal::NoQuorum, retry_after: Span::default(), detail: 0 };
-        let is_unsure = self.votes.other_instances(self.instance).next().is_some();
+        let is_unsure = self.reports.other_instances(self.instance).next().is_some();
         self.open_refused.or(is_unsure.then_some(no_quorum))
     }
 
@@ -71,8 +71,8 @@ impl Machine {
             return Messages::Drop;
         }
 
-        self.votes.record(server, envelope.instance);
-        if is_ours && self.votes.majority() == Some(envelope.instance) {
+        self.reports.record(server, envelope.instance);
+        if is_ours && self.reports.majority() == Some(envelope.instance) {
             let ancestry = messages().find_map(|(_, message)| match message {
                 ToClient::History(history) => Some(history.ancestry()),
                 _ => None,
@@ -92,7 +92,7 @@ impl Machine {
     pub(super) fn on_wrong_instance(&mut self, now: LocalTime, server: ServerId) {
         self.avoid_server(now, server);
         // The server's new instance is not known yet. Its reply to a probe will name it.
-        if self.votes.of(server).is_none_or(|named| named == self.instance) {
+        if self.reports.of(server).is_none_or(|named| named == self.instance) {
             self.start_probe(now);
         }
     }
@@ -117,13 +117,13 @@ impl Machine {
         }
         self.ancestry = *ancestry;
         let from = std::mem::replace(&mut self.instance, to);
-        self.votes.forget(from);
-        let votes = self.votes;
+        self.reports.forget(from);
+        let reports = self.reports;
         // Servers that were avoided for naming this instance are the right ones now, and the others are not.
-        for (server, _) in votes.heard() {
+        for (server, _) in reports.heard() {
             self.health[server.index()].on_datagram(now);
         }
-        for (server, _) in votes.other_instances(to) {
+        for (server, _) in reports.other_instances(to) {
             self.avoid_server(now, server);
         }
         if from == Instance::NONE {

@@ -54,7 +54,7 @@ use super::types::{
     RefusedSession, ServerView, SubmitError,
 };
 use crate::channel::is_unreadable;
-use crate::instance_quorum::InstanceVotes;
+use crate::instance_quorum::InstanceReports;
 use crate::retry_token::RetryToken;
 
 /// Number of former instances remembered in order to drop their late datagrams.
@@ -90,7 +90,7 @@ pub struct Machine {
     plain: Box<[u8]>,
     random: fastrand::Rng,
     instance: Instance,
-    votes: InstanceVotes,
+    reports: InstanceReports,
     retired: VecDeque<Instance>,
     ancestry: Ancestry,
     /// The last token from before a loss that the program has not accepted yet.
@@ -184,7 +184,7 @@ impl Machine {
             plain: vec![0; PAYLOAD_MAX].into(),
             random,
             instance: config.instance,
-            votes: InstanceVotes::new(config.servers),
+            reports: InstanceReports::new(config.servers),
             retired: VecDeque::with_capacity(RETIRED_MAX),
             ancestry: Ancestry::default(),
             before_loss: None,
@@ -328,7 +328,7 @@ impl Machine {
         }
         // That may have changed the client's instance.
         if envelope.instance == self.instance && self.instance != Instance::NONE {
-            self.votes.record(server, self.instance);
+            self.reports.record(server, self.instance);
         }
         self.on_envelope(now, server, datagram);
         // A HISTORY counts only together with the OPENED that follows it.
