@@ -51,6 +51,8 @@ compile_error!("servers need Linux; for the client alone, depend on ordain with 
 
 mod released;
 
+#[doc(hidden)]
+pub use ordain_client::error_codes::{Code as ErrorCode, Error as CodedError, Fact as ErrorFact};
 #[doc(inline)]
 pub use ordain_client::{
     Ask, AsyncClient, AsyncSubscription, Batch, Bookmark, BookmarkError, Choice, Client, Cluster, Connector,

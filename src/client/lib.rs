@@ -12,6 +12,7 @@
 // | `connector`, `names` | what all of these are opened from; has them follow host names |
 // | `warnings`, `refused_sends` | what no call can return; sends that this host refuses |
 // | `io_thread` | the thread behind the async types |
+// | `error_codes` | the codes that errors have in other languages, and over HTTP |
 // | `stop` | stops all servers of a cluster over the network |
 // | `duration`, `random`, `short_list` | durations as text; random bits; a list without an allocation |
 
@@ -19,6 +20,8 @@ pub mod cluster;
 #[doc(hidden)]
 pub mod connector;
 mod duration;
+#[doc(hidden)]
+pub mod error_codes;
 pub mod gate;
 mod io_thread;
 #[doc(hidden)]
