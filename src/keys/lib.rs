@@ -470,7 +470,8 @@ fn parse_hex(path: &Path, text: &str) -> Result<[u8; KEY_LEN], KeyError> {
 }
 
 /// Reads a file that only its owner may read, or root and a group; `missing` makes the error if it is not there.
-fn read_private(path: &Path, missing: impl Fn(PathBuf) -> KeyError) -> Result<String, KeyError> {
+#[doc(hidden)]
+pub fn read_private(path: &Path, missing: impl Fn(PathBuf) -> KeyError) -> Result<String, KeyError> {
     const GROUP_OR_OTHERS: u32 = 0o077;
     const GROUP_READS: u32 = 0o040;
     let fail = |error: io::Error| match error.kind() {

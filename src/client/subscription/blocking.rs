@@ -266,7 +266,8 @@ impl Subscription {
     }
 
     /// Ends the subscription without waiting for its acknowledgement, which a new one is going to repeat.
-    pub(crate) fn abandon(&mut self) {
+    #[doc(hidden)]
+    pub fn abandon(&mut self) {
         self.is_closed = true;
         for outgoing in self.machine.close() {
             self.transmit(&outgoing);
@@ -304,8 +305,23 @@ impl Subscription {
         self.machine.begin_at(server);
     }
 
+    /// Limits how many bytes it fetches ahead of the caller, for a program with many subscriptions.
+    #[doc(hidden)]
+    pub fn limit_window(&mut self, bytes: usize) {
+        self.machine.limit_window(bytes as u64);
+    }
+
+    /// Whether a server with a quorum has said that nothing follows the transactions that were returned.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_at_end(&self) -> bool {
+        self.machine.is_at_end()
+    }
+
     /// When it has something to send.
-    pub(crate) fn due(&self) -> LocalTime {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn due(&self) -> LocalTime {
         self.machine.due()
     }
 

@@ -170,6 +170,15 @@ impl Machine {
         self.current.server = server;
     }
 
+    pub(super) fn limit_window(&mut self, bytes: u64) {
+        self.window_max = bytes.clamp(WINDOW_MIN, self.window_max);
+        self.window = self.window.min(self.window_max);
+    }
+
+    pub(super) fn is_at_end(&self) -> bool {
+        self.current.health == Health::Good && self.current.end <= self.stream.next() && !self.is_ready()
+    }
+
     /// Names the transaction at the position that it was opened at.
     pub(super) fn set_landmark(&mut self, landmark: Landmark) {
         self.stream.reset(landmark);

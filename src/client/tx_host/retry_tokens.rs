@@ -31,7 +31,8 @@ impl Client {
     }
 
     /// A token; `None` if the caller must wait for one, which it may until `deadline`.
-    pub(super) fn token_by(&mut self, deadline: LocalTime) -> Result<Option<RetryToken>, OrderError> {
+    #[doc(hidden)]
+    pub fn token_by(&mut self, deadline: LocalTime) -> Result<Option<RetryToken>, OrderError> {
         if let Some(to) = self.results.changed {
             return Err(OrderError::InstanceChanged(to));
         }

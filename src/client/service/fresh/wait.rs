@@ -86,6 +86,24 @@ impl FreshWait {
         }
     }
 
+    /// Continues an earlier wait, which had this [target](Self::target).
+    #[must_use]
+    pub fn with_target(self, target: Option<Position>) -> Self {
+        Self { target, ..self }
+    }
+
+    /// How far the store must come, once the servers have said so.
+    #[must_use]
+    pub const fn target(&self) -> Option<Position> {
+        self.target
+    }
+
+    /// Whether [`Self::on_votes`] could read this text.
+    #[must_use]
+    pub fn can_read_votes(text: &str) -> bool {
+        VotePosition::read(text).is_ok()
+    }
+
     /// Goes as far as it can without the store, and without waiting.
     #[doc(hidden)]
     pub fn step(&mut self) -> Result<FreshStep, FreshError> {
@@ -234,7 +252,9 @@ impl FreshWait {
         Ok(())
     }
 
-    fn timed_out(&self) -> FreshError {
+    /// The error for a wait that is given up now.
+    #[must_use]
+    pub fn timed_out(&self) -> FreshError {
         let of_phase = match &self.phase {
             Phase::AwaitAnswer(_, question) => question.obstacle,
             Phase::AskServers(_) => Obstacle::NoSocket,
