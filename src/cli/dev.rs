@@ -1,14 +1,17 @@
 //! `ordain dev`: a cluster on the loopback for development and tests, until it is told to end.
 //!
-//! **Invariants**: its servers end with it, also when it is killed. Only then does its temporary directory stay.
+//! **Invariants**: its servers and its HTTP gateway end with it, also when it is killed. Only then does its temporary
+//! directory stay.
 //! **Not here**: the servers' processes (`demo::servers`).
 use std::io::{self, Read as _};
+use std::net::{Ipv4Addr, TcpListener};
 use std::os::fd::AsFd as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use ordain_client::cluster::Cluster;
-use ordain_client::tx_host::{Client, Options};
+use ordain_client::tx_host::{Client, Options, OrderError};
+use ordain_gateway::{Gateway, Secrets, Settings};
 use ordain_keys::{self as keys, Identity};
 use ordain_os::{clock, poll};
 use ordain_types::Span;
@@ -17,6 +20,7 @@ use serde::Serialize;
 use crate::demo::servers::{Servers, count};
 use crate::error::{Error, Status};
 use crate::flags::number;
+use crate::gateway::DEFAULT_ADDRESS;
 use crate::out;
 use crate::signals::Interrupt;
 
@@ -27,6 +31,8 @@ const EXAMPLES: &str = "Examples:
 
 It prints how to reach the cluster as soon as the cluster is ready, and runs until Ctrl-C or SIGTERM. Then it removes \
 its files: every run is a new order with a new key. A server that you kill stays down.
+
+It also runs an HTTP gateway, on port 7080 if that is free. With --json, the gateway takes any free port.
 
 The cluster has an archive of 256 MiB, and room for 300 services. For `ordain status`, give the --config that is \
 printed. For a test fixture, give --json --exit-with-stdin, read one line, and close standard input at the end.";
@@ -63,7 +69,7 @@ pub struct Args {
     /// Also end when standard input is closed, so that a test that dies leaves no cluster behind
     #[arg(long)]
     exit_with_stdin: bool,
-    /// Print one line of JSON: servers, key, config, instance and pids
+    /// Print one line of JSON: servers, key, config, instance, pids, gateway and secret_file
     #[arg(long)]
     json: bool,
 }
@@ -75,6 +81,9 @@ struct Ready {
     config: PathBuf,
     instance: String,
     pids: Vec<u32>,
+    /// The gateway's URL.
+    gateway: String,
+    secret_file: PathBuf,
 }
 
 /// Runs the cluster until it is told to end.
@@ -91,7 +100,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     }
     let mut servers = Servers::start("dev", args.servers, args.base_port, &SETTINGS, &set, &stop)?;
     servers.wait_for_archives(&stop)?;
-    let ready = ready(&servers)?;
+    let ready = ready(&servers, args)?;
     if args.json {
         out::line(serde_json::to_string(&ready).map_err(Error::no)?)?;
     } else {
@@ -139,22 +148,69 @@ fn watch_stdin() -> Stdin {
     }
 }
 
-/// Makes a client's key, and waits until that gets a session.
-fn ready(servers: &Servers) -> Result<Ready, Error> {
+/// Makes a client's key, waits until that gets a session, and starts a gateway with it.
+fn ready(servers: &Servers, args: &Args) -> Result<Ready, Error> {
     let identity = Identity::derive(&keys::read_cluster(&servers.files.dir().join("cluster.key"))?, "dev")?;
     let key = servers.files.dir().join("dev.key");
     identity.create(&key)?;
-    let addresses = servers.target().cluster()?.servers;
-    let client = Client::connect(Cluster::new(addresses.clone(), &identity), Options::default())?;
-    let addresses = addresses.iter().map(ToString::to_string).collect();
-    let instance = client.instance().to_string();
-    Ok(Ready { servers: addresses, key, config: servers.files.config(), instance, pids: servers.processes.pids() })
+    let cluster = Cluster::new(servers.target().cluster()?.servers, &identity);
+    let client = Client::connect(cluster.clone(), Options::default())?;
+
+    let listener = gateway_port(args).map_err(|cause| Error::io("a port for the gateway", &cause))?;
+    let address = listener.local_addr().map_err(|cause| Error::io("a port for the gateway", &cause))?;
+    let secret_file = servers.files.dir().join("dev.secret");
+    start_gateway(listener, cluster.clone(), &secret_file)?;
+    Ok(Ready {
+        servers: cluster.servers.iter().map(ToString::to_string).collect(),
+        key,
+        config: servers.files.config(),
+        instance: client.instance().to_string(),
+        pids: servers.processes.pids(),
+        gateway: format!("http://{address}"),
+        secret_file,
+    })
+}
+
+/// The usual port if it is free, and otherwise any. A test's fixture leaves the usual one to the developer.
+fn gateway_port(args: &Args) -> io::Result<TcpListener> {
+    let any = || ordain_gateway::listen((Ipv4Addr::LOCALHOST, 0).into());
+    if args.json { any() } else { ordain_gateway::listen(DEFAULT_ADDRESS).or_else(|_| any()) }
+}
+
+/// Writes a new secret, and runs a gateway with it in a thread, until the process ends.
+fn start_gateway(listener: TcpListener, cluster: Cluster, secret_file: &Path) -> Result<(), Error> {
+    Secrets::create(secret_file).map_err(|cause| Error::io(secret_file.display(), &cause))?;
+    let mut settings = Settings::new(cluster.into(), Secrets::read(secret_file).map_err(Error::no)?);
+    // A test may count the sessions, or allow only those that it needs.
+    settings.is_lazy = true;
+    let gateway = Gateway::open(listener, settings).map_err(OrderError::Open)?;
+    let serve = move || {
+        if let Err(cause) = gateway.run(|| false) {
+            out::note(format_args!("ordain: the gateway has failed: {cause}"));
+        }
+    };
+    let thread = std::thread::Builder::new().name("gateway".to_owned()).spawn(serve);
+    thread.map(drop).map_err(|cause| Error::io("the gateway's thread", &cause))
 }
 
 /// Scripts that cut a path out of these lines expect quotes even around a plain one.
-fn in_quotes(path: &std::path::Path) -> String {
+fn in_quotes(path: &Path) -> String {
     let word = out::quoted(path);
     if word.contains('\'') { word } else { format!("'{word}'") }
+}
+
+/// Commands that order a transaction, and read it back.
+fn curl_commands(ready: &Ready) -> String {
+    let url = &ready.gateway;
+    let secret_file = in_quotes(&ready.secret_file);
+    format!(
+        r#"auth="Authorization: Bearer $(cat {secret_file})"
+token=$(curl -sS -H "$auth" {url}/v1/retry-token)
+curl -sS -H "$auth" '{url}/v1/send?participants=7' --data-binary hello \
+  -H 'Idempotency-Key: hello-1' -H "Ordain-Retry-Token: $token"
+curl -sS -H "$auth" {url}/v1/read --data '{{"participant": 7}}'
+"#
+    )
 }
 
 fn text(ready: &Ready) -> String {
@@ -162,8 +218,10 @@ fn text(ready: &Ready) -> String {
     let servers = ready.servers.join(",");
     let key = in_quotes(&ready.key);
     let config = in_quotes(&ready.config);
+    let curl = curl_commands(ready);
     format!(
-        "{snippets}--- The cluster orders, until Ctrl-C. In another shell:\n\
+        "{snippets}--- HTTP, from any language: order a transaction, and read it back\n{curl}\n\
+         --- The cluster orders, until Ctrl-C. In another shell:\n\
          export ORDAIN_SERVERS={servers} ORDAIN_KEY={key}\n\
          ordain order --config {config} --participants 12 --data hello\n\
          ordain status --config {config}\n"

@@ -32,6 +32,7 @@ pub mod dev;
 pub mod error;
 mod export;
 pub mod flags;
+mod gateway;
 pub mod hist;
 pub mod init;
 mod journal;
@@ -105,6 +106,8 @@ commands! {
         Config(config),
         /// Run one server
         Serve(serve),
+        /// Let programs in any language send, call and read over HTTP
+        Gateway(gateway),
         /// Show whether the cluster is ordering transactions, and the state of each server
         Status(status),
         /// Show the status, and keep it up to date

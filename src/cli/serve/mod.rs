@@ -76,7 +76,7 @@ impl From<StartError> for Error {
 }
 
 /// Sets up logging to stderr, with timestamps unless the journal adds them. Lines that cannot be written are dropped.
-fn log() -> io::Result<Lines> {
+pub(crate) fn log() -> io::Result<Lines> {
     let under_manager = journald::is_stderr();
     let to = Lines::start(Stderr::new(), under_manager)?;
     if under_manager {
