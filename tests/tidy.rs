@@ -585,37 +585,23 @@ fn asks_for_mutation(code: &str) -> bool {
     [".is_undone()", "mutation.is(", "mutation().is("].iter().any(|call| code.contains(call))
 }
 
-/// Whether a line is an `if` or a match arm that only a mutation enters, or that only a mutation skips.
-fn is_only_for_mutation(code: &str) -> bool {
-    let Some((before, condition)) = code.trim().split_once("if ") else { return false };
-    let is_arm = condition.contains(" => ");
-    let is_statement = (before.is_empty() || before == "} else ") && !condition.contains(" else ");
-    let begins_with_mutation = |case: &str| asks_for_mutation(case.split(" && ").next().unwrap());
-    let is_negated_among_others =
-        condition.starts_with('!') && (is_arm || !condition.ends_with(") {") || condition.contains(" && "));
-    (is_arm || is_statement) && condition.split(" || ").all(begins_with_mutation) && !is_negated_among_others
-}
-
 #[test]
-fn no_rule_has_a_mutation_in_its_condition() {
-    assert!(!is_only_for_mutation("if is_late && !Fix::Wait.is_undone() {"));
-    assert!(!is_only_for_mutation("if Fix::Wait.is_undone() || is_late {"));
+fn a_mutation_is_one_line_with_the_macro() {
     let mut wrong = Vec::new();
+    let mut found = 0;
     for (path, text) in sources() {
-        // The second only passes mutations on to the ledger.
-        if top_folder(&path).is_none_or(|name| name == "sim" || name == "types")
-            || path.ends_with("interface/ledger_plan.rs")
-        {
+        if top_folder(&path).is_none_or(|name| name == "sim") || path.ends_with("types/mutation.rs") {
             continue;
         }
-        for (number, code) in (1..).zip(text.lines().map(code_of)).filter(|(_, code)| asks_for_mutation(code)) {
-            if !is_only_for_mutation(&code) {
-                wrong.push(format!(
-                    "{}:{number}: state the rule, and give the mutation an `if` of its own",
-                    path.display()
-                ));
+        for (number, code) in (1..).zip(text.lines().map(code_of)) {
+            let is_mutation = code.contains("mutate!(") || asks_for_mutation(&code);
+            let is_one_line = code.trim().starts_with("mutate!(") && code.trim().ends_with(");");
+            found += usize::from(is_mutation);
+            if is_mutation && !is_one_line {
+                wrong.push(format!("{}:{number}: state the rule, and add one line with `mutate!`", path.display()));
             }
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    assert!(found > 300, "only {found} mutations found");
 }

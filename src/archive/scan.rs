@@ -6,7 +6,7 @@ use std::io;
 use std::ops::ControlFlow;
 
 use ordain_disk::is_media_error;
-use ordain_types::Fix;
+use ordain_types::mutate;
 use ordain_wire::transaction::TransactionView;
 
 use crate::chain::origin::Origin;
@@ -88,9 +88,10 @@ impl Scan {
         // What a read leaves unfilled must be zeros, and not bytes of the window before.
         self.window.clear();
         self.window.resize(len, 0);
-        match files.read(&self.name, self.offset.into(), &mut self.window) {
+        let read = files.read(&self.name, self.offset.into(), &mut self.window);
+        mutate!(DoubtFailedRead => return Ok(()));
+        match read {
             Ok(_) => {}
-            Err(_) if Fix::DoubtFailedRead.is_undone() => {}
             Err(cause) if self.on_error == OnError::Stop || !is_media_error(&cause) => return Err(cause),
             Err(_) => self.fill_by_pages(files),
         }

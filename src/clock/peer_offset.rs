@@ -143,13 +143,13 @@ impl Exchange {
         Sample { at, offset: middle, half }
     }
 
-    /// The bounds that this exchange gives. The mutation assumes symmetric delays.
+    /// The bounds that this exchange gives.
     fn interval(&self, mutation: Mutation) -> Interval {
-        if mutation.is(OmittedTerm::Symmetric) {
-            let middle = self.sample().offset;
-            return Interval { low: middle - 500, low_at: self.t1, high: middle + 500, high_at: self.t4 };
-        }
-        Interval { low: self.low(), low_at: self.t1, high: self.high(), high_at: self.t4 }
+        let low = self.low();
+        let high = self.high();
+        mutate!(OmittedTerm::Symmetric in mutation => let low = self.sample().offset - 500);
+        mutate!(OmittedTerm::Symmetric in mutation => let high = self.sample().offset + 500);
+        Interval { low, low_at: self.t1, high, high_at: self.t4 }
     }
 
     /// Whether the readings are possible: both clocks go forwards, and the peer's processing time fits within the round

@@ -206,10 +206,7 @@ impl Ledger {
         larger.snapshots = self.snapshots + 1;
         larger.since = self.since;
         core::mem::swap(&mut larger.hashes, &mut self.hashes);
-        #[cfg(feature = "mutations")]
-        {
-            larger.forget_duplicates = self.forget_duplicates;
-        }
+        larger.sessions.mutation = self.sessions.mutation;
         *self = larger;
     }
 }

@@ -18,7 +18,9 @@ mod tombstones;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use ordain_types::{Cause, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, WINDOW, prefetch};
+use ordain_types::{
+    Cause, Mutation, OrderNo, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, WINDOW, mutate, prefetch,
+};
 use ordain_wire::snapshot::{HALF, SessionRow, Slots};
 
 use self::tombstones::Tombstones;
@@ -134,8 +136,7 @@ pub(super) struct Sessions {
     oldest: Timestamp,
     evicted: u64,
     tombstones: Tombstones,
-    #[cfg(feature = "mutations")]
-    forgets_ends: bool,
+    pub(super) mutation: Mutation,
     /// The number of the snapshot in progress, or zero. `kept` holds the original of each row whose version equals it.
     keeping: u64,
     kept: Vec<Kept>,
@@ -167,8 +168,7 @@ impl Sessions {
             oldest: Timestamp::new(0),
             evicted: 0,
             tombstones: Tombstones::new(rows),
-            #[cfg(feature = "mutations")]
-            forgets_ends: false,
+            mutation: Mutation::NONE,
             keeping: 0,
             kept: vec![(Row::FREE, [0; WINDOW]); rows],
             versions: vec![0; rows],
@@ -373,17 +373,8 @@ impl Sessions {
 
     /// Whether its client has ended this session: it can not be created again.
     pub(super) fn has_ended(&self, id: SessionId) -> bool {
-        #[cfg(feature = "mutations")]
-        if self.forgets_ends {
-            return false;
-        }
+        mutate!(LedgerForgetsEnds in self.mutation => return false);
         self.tombstones.has(self.hasher, id)
-    }
-
-    /// The mutation of scenario S50: from now on a session that was ended can be created again.
-    #[cfg(feature = "mutations")]
-    pub(super) const fn mutate_forget_ends(&mut self, enabled: bool) {
-        self.forgets_ends = enabled;
     }
 
     /// Ends a session by an entry with time `now`: frees its row, and leaves a tombstone so that duplicates of its

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use ordain_types::{
     Cause, NodeId, OrderNo, ParticipantSeq, Participants, Principal, Refusal, RequestNo, SessionId, Timestamp, TxId,
+    mutate,
 };
 use ordain_wire::Features;
 use ordain_wire::frame::{EntryView as Entry, IdShare, Since, Tail};
@@ -85,8 +86,6 @@ pub struct Ledger {
     pub(super) encoded: Vec<u8>,
     #[cfg(target_arch = "x86_64")]
     avx2: Option<Avx2>,
-    #[cfg(feature = "mutations")]
-    pub(super) forget_duplicates: bool,
 }
 
 impl Ledger {
@@ -138,8 +137,6 @@ impl Ledger {
             encoded: vec![0; TRANSACTION_MAX],
             #[cfg(target_arch = "x86_64")]
             avx2: Avx2::detect(),
-            #[cfg(feature = "mutations")]
-            forget_duplicates: false,
         }
     }
 
@@ -380,29 +377,6 @@ impl Ledger {
         self.counters
     }
 
-    /// The mutation of scenario S27: from now on every duplicate of a request gets a number.
-    #[cfg(feature = "mutations")]
-    pub fn mutate_forget_duplicates(&mut self, enabled: bool) {
-        self.forget_duplicates = enabled;
-    }
-
-    /// The mutation of scenario S50: from now on a session that was ended can be created again.
-    #[cfg(feature = "mutations")]
-    pub const fn mutate_forget_ends(&mut self, enabled: bool) {
-        self.sessions.mutate_forget_ends(enabled);
-    }
-
-    #[cfg(feature = "mutations")]
-    const fn forgets_duplicates(&self) -> bool {
-        self.forget_duplicates
-    }
-
-    #[cfg(not(feature = "mutations"))]
-    #[expect(clippy::unused_self, reason = "the same call as with mutations")]
-    const fn forgets_duplicates(&self) -> bool {
-        false
-    }
-
     #[cold]
     fn switch_quota(&mut self, share: IdShare) {
         if self.quota.follow(share) {
@@ -482,11 +456,11 @@ impl Ledger {
         // A client that keeps its order numbers its requests in a chain, and begins a new chain after a failure
         // (R-TURN). That overrides the session's window for a request of an earlier chain, or one below the window.
         let in_chain = self.recall_in_chain(row, request, tx, participants, data);
-        match in_chain.unwrap_or(self.sessions.recall(row, request)) {
+        let outcome = in_chain.unwrap_or(self.sessions.recall(row, request));
+        mutate!(LedgerKeepsDuplicates in self.sessions.mutation, if matches!(outcome, RequestOutcome::Answered(_)) => return None);
+        match outcome {
             RequestOutcome::Open => None,
             RequestOutcome::TooOld => Some(Err(Refusal::WindowExceeded.into())),
-            // Only a mutation test takes this arm, to show what happens without deduplication.
-            RequestOutcome::Answered(_) if self.forgets_duplicates() => None,
             RequestOutcome::Answered(order) => Some(match self.records.record(order) {
                 None => Err(Refusal::WindowExceeded.into()),
                 Some(record) if record.matches(tx, participants, data) => Ok(order),
@@ -509,7 +483,8 @@ impl Ledger {
         data: &[u8],
     ) -> DetailedOutcome {
         let tx = self.records.hashed(entry.tx);
-        let known = if self.forgets_duplicates() { None } else { self.records.find_hashed(search, tx) };
+        let known = self.records.find_hashed(search, tx);
+        mutate!(LedgerKeepsDuplicates in self.sessions.mutation => let known = None);
         if let Some(order) = known {
             core::hint::cold_path();
             return self.repeat(order, entry, data);
@@ -661,6 +636,8 @@ pub(super) const fn hash_slot(order: OrderNo) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::{Mutation, RemovedRule};
+
     use super::*;
     use crate::Outcome;
 
@@ -700,11 +677,11 @@ mod tests {
             tx: TxId::new([7; 16]),
             participants: Participants::held(&ids),
         };
-        for (enabled, second) in
-            [(false, Outcome::Repeated(OrderNo::new(1))), (true, Outcome::Numbered(OrderNo::new(2)))]
+        let without_rule = Mutation::new(RemovedRule::LedgerKeepsDuplicates);
+        for (mutation, second) in
+            [(Mutation::NONE, Outcome::Repeated(OrderNo::new(1))), (without_rule, Outcome::Numbered(OrderNo::new(2)))]
         {
-            let mut ledger = Ledger::new(Limits::laptop());
-            ledger.mutate_forget_duplicates(enabled);
+            let mut ledger = Ledger::new(Limits::laptop()).with_mutation(mutation);
             assert_eq!(ledger.deliver_entry(&entry(10)), Outcome::Numbered(OrderNo::new(1)));
             assert_eq!(ledger.deliver_entry(&entry(11)), second);
         }

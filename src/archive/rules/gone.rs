@@ -5,7 +5,7 @@
 //! defers to those that have one, and a subscriber counts it towards the majority for "gone". A participant's sequence
 //! is read across a hole only if it cannot have restarted there.
 
-use ordain_types::{Fix, LocalTime, OrderNo, Span, majority_of, mutate};
+use ordain_types::{LocalTime, OrderNo, Span, majority_of, mutate};
 use ordain_wire::archive::{Health, Report};
 
 use crate::jobs::{Asker, Claim, PeerArchive};
@@ -130,8 +130,8 @@ fn evidence_for_reader(
     mutate!(OutlastRestart => let timeout_if_expired = Span::secs(2));
     let is_given_up_after =
         |silence: Span| now.since(peer.heard_at) >= silence && is_majority_without(PeerArchive::Silent, peers);
+    mutate!(CountOffAsEmpty if matches!(peer.archive, PeerArchive::Off) => return Evidence::MayHaveAnything);
     match peer.archive {
-        PeerArchive::Off if Fix::CountOffAsEmpty.is_undone() => Evidence::MayHaveAnything,
         PeerArchive::Off => Evidence::Ignored,
         // A host that is dead must not hold readers up for ever.
         PeerArchive::Silent if is_given_up_after(timeout) => Evidence::Ignored,
@@ -154,10 +154,10 @@ pub(crate) fn seen(peers: &[&Witness]) -> u64 {
 
 /// The same, of the peers whose word a finding of "gone" rests on. It is `u64::MAX` if there is no such peer.
 pub(crate) fn seen_by_doubted(peers: &[&Witness], asker: Asker) -> u64 {
+    mutate!(ConfirmGone if asker == Asker::Reader => return u64::MAX);
     match asker {
         // What a peer is told does not depend on the other peers' archives.
         Asker::Peer => u64::MAX,
-        Asker::Reader if Fix::ConfirmGone.is_undone() => u64::MAX,
         Asker::Reader | Asker::Cursor => seen(peers),
     }
 }

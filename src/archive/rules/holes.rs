@@ -9,7 +9,7 @@
 //! oldest order number that was still in memory then. A peer has *passed* it once its archive has seen that many
 //! entries.
 
-use ordain_types::{Fix, majority_of};
+use ordain_types::{majority_of, mutate};
 
 use super::gone::{Witness, is_any_silent, seen};
 use crate::jobs::PeerArchive;
@@ -46,15 +46,14 @@ impl SharedHoles {
         }
         let in_memory_from = self.passed.below.min(horizon.below);
         let mut shared = lacking.within(reach(oldest, peers)..=in_memory_from.saturating_sub(1));
-        if !Fix::AskPeersBeforeHole.is_undone() {
-            // Keep only what each peer with a readable archive lacks too.
-            for peer in peers.iter().filter(|peer| peer.claim().is_some()) {
-                shared = shared.shared_with(&peer.lacked());
-            }
-            if is_any_silent(peers) {
-                // A hole does not end because a server stops, but a new one takes the present word of all.
-                shared = shared.shared_with(&self.numbers);
-            }
+        mutate!(AskPeersBeforeHole => let peers = &[]);
+        // Keep only what each peer with a readable archive lacks too.
+        for peer in peers.iter().filter(|peer| peer.claim().is_some()) {
+            shared = shared.shared_with(&peer.lacked());
+        }
+        if is_any_silent(peers) {
+            // A hole does not end because a server stops, but a new one takes the present word of all.
+            shared = shared.shared_with(&self.numbers);
         }
         self.numbers = shared;
         &self.numbers

@@ -14,7 +14,7 @@
 //! and a copy that was refused for another reason may have been told a place.
 
 use ordain_protocol::ledger::{InSession, Ledger};
-use ordain_protocol::mutations::{Mutation, RemovedRule};
+use ordain_protocol::mutations::Mutation;
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_types::{OrderNo, TxId, mutate};
 
@@ -83,16 +83,19 @@ impl InLedger {
 pub fn search_after(token: OrderNo, ledger: InLedger) -> Option<OrderNo> {
     let mutation = ledger.mutation;
     mutate!(SearchOnlyAfterToken in mutation => return Some(token));
+    let session = ledger.session;
+    mutate!(PlaceAfterRefusal in mutation, if session == InSession::Refused => let session = InSession::Open);
     // A repeat that has lost its token brings a new one, which is later than its place. So if the ledger knows a number
     // that may be that place, the search must begin before it.
-    let place = match (ledger.session, ledger.number) {
+    let place = match (session, ledger.number) {
         (InSession::Placed(order), _) => Some(order),
         (InSession::Open, number) => number,
-        (InSession::Refused, number) if mutation.is(RemovedRule::PlaceAfterRefusal) => number,
         (InSession::Refused, Some(order)) if order <= token => Some(order),
-        (InSession::Refused, _) if mutation.is(RemovedRule::SearchDespiteRefusal) => None,
-        // The refusal stands, whatever the archive has.
-        (InSession::Refused, _) => return None,
+        (InSession::Refused, _) => {
+            mutate!(SearchDespiteRefusal in mutation => return Some(token));
+            // The refusal stands, whatever the archive has.
+            return None;
+        }
         _ => None,
     };
     let before_place = place.map(|order| OrderNo::new(order.get().saturating_sub(1)));

@@ -1,6 +1,6 @@
 //! What all archives have last reported, this server's included, and what follows for a majority of them.
 
-use ordain_types::{Fix, Incarnation, LocalTime, OrderNo, SERVERS_MAX, ServerId, ServerSet, Span, majority_of, mutate};
+use ordain_types::{Incarnation, LocalTime, OrderNo, SERVERS_MAX, ServerId, ServerSet, Span, majority_of, mutate};
 use ordain_wire::archive::{ArchiveRedundancy, Health, Holding, Keeping, Report};
 
 use super::gone::PATIENCE;
@@ -43,9 +43,9 @@ impl Access {
     #[must_use]
     #[inline]
     pub fn may_any_be_on(self) -> bool {
+        mutate!(AwaitWordOfPeers if matches!(self, Self::Unheard) => return false);
         match self {
             Self::AllOff => false,
-            Self::Unheard if Fix::AwaitWordOfPeers.is_undone() => false,
             Self::Here | Self::NotHere | Self::Unheard => true,
         }
     }
@@ -388,6 +388,7 @@ impl Reports {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::Fix;
     use ordain_types::Mutated;
 
     use super::*;

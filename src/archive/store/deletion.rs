@@ -14,7 +14,7 @@
 //! **Terms.** A *spare* is a file that is not in use. It is *surplus* if this history loses nothing with it. Other
 //! files go *in turn*: the oldest first. Numbers are order numbers.
 
-use ordain_types::{Fix, Span, Timestamp, mutate};
+use ordain_types::{Span, Timestamp, mutate};
 
 use super::directory::COPY_STALL_MAX;
 use super::spares::{Failed, Spare, SpareState};
@@ -191,9 +191,9 @@ impl Evidence<'_> {
                 let is_junk = spare.size > FILE_MAX.into();
                 (is_replaced() || is_junk).then_some(Reason::Duplicate)
             }
-            SpareState::Unreadable if Fix::DeleteInTurn.is_undone() => Some(Reason::Duplicate),
             // Until the ledger has passed the files in use, they may be the ones that are of a lost branch.
             SpareState::Unreadable => {
+                mutate!(DeleteInTurn => return Some(Reason::Duplicate));
                 let is_confirmed = unconfirmed.is_none() && extent.last <= feed.through;
                 (is_confirmed && is_replaced()).then_some(Reason::Duplicate)
             }

@@ -11,7 +11,7 @@
 
 use std::ops::RangeInclusive;
 
-use ordain_types::{Fix, NodeId, OrderNo, TxId};
+use ordain_types::{NodeId, OrderNo, TxId, mutate};
 use ordain_wire::archive::SequenceStart;
 use ordain_wire::records::Lookup;
 use ordain_wire::transaction::{TRANSACTION_HEAD_LEN, TransactionView};
@@ -386,6 +386,7 @@ impl<F: Files> Store<F> {
     /// If a search for an id has found nothing here, it gets the match that a peer has sent for the number where it
     /// has stopped.
     fn take_match_of_peer(&self, chunk: &mut Chunk, walk: &Walk) {
+        mutate!(SearchPastPeersMatch => return);
         if chunk.bytes.is_empty()
             && chunk.ask.after.is_some()
             && let Some(bytes) = self.history.inquiries.with_id_at(chunk.ask.lookup, walk.position)
@@ -396,9 +397,7 @@ impl<F: Files> Store<F> {
 
     /// Says what has become of the transactions that a read has not found (R-GONE).
     fn conclude(&mut self, chunk: &mut Chunk, walk: &Walk) {
-        if !Fix::SearchPastPeersMatch.is_undone() {
-            self.take_match_of_peer(chunk, walk);
-        }
+        self.take_match_of_peer(chunk, walk);
         let lookup = chunk.ask.lookup;
         if !chunk.bytes.is_empty() && chunk.found.from == asked_by(lookup) {
             chunk.found.presence = Presence::Held;

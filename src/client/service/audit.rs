@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
-use ordain_types::{Fix, OrderNo, mutate};
+use ordain_types::{OrderNo, mutate};
 
 use super::error::{Difference, ServeError};
 use super::store::{Record, StoredId};
@@ -141,8 +141,8 @@ impl Audit {
         let is_whole = self.unsettled[0].0.seq == successes.first;
         let has_decline = self.unsettled.range(..count).any(|(_, effect)| matches!(effect, Effect::Declined(_)));
         let other_outputs = if has_decline { Difference::OtherResultsOrDeclines } else { Difference::OtherResults };
+        mutate!(CompareDigests => return Ok(()));
         match difference(sum, successes.digest, other_outputs) {
-            _ if Fix::CompareDigests.is_undone() => Ok(()),
             Some(how) if is_whole => Err(ServeError::Differs { order: self.unsettled[count - 1].0.order, how }),
             _ => Ok(()),
         }
@@ -186,12 +186,12 @@ fn difference(own: Digest, voted: Digest, other_outputs: Difference) -> Option<D
 fn compare_with_no(call: CallNo, effect: &Effect, rejection: &Rejection) -> Result<(), ServeError> {
     mutate!(StopAfterFailedCall => return Ok(()));
     let agrees = match effect {
-        Effect::Declined(_) if Fix::FollowNoAfterDecline.is_undone() => false,
         Effect::Rejected(_) | Effect::Declined(_) => true,
         // The store has a result for the call. If the call repeats an id, that may be just a copy of the original's.
         Effect::Answered(_) => matches!(rejection, Rejection::Repeats(_)),
         Effect::Applied(_) => false,
     };
+    mutate!(FollowNoAfterDecline if matches!(effect, Effect::Declined(_)) => let agrees = false);
     if agrees {
         return Ok(());
     }

@@ -2,7 +2,7 @@
 use std::os::fd::AsFd as _;
 
 use ordain_os::{clock, poll};
-use ordain_types::{Fix, Instance, LocalTime, OrderNo, ParticipantSeq, Span, Timestamp};
+use ordain_types::{Instance, LocalTime, OrderNo, ParticipantSeq, Span, Timestamp, mutate};
 use ordain_wire::data::votes;
 
 use super::audit::{Audit, Effect, UNSETTLED_MAX, digest};
@@ -223,11 +223,11 @@ impl Start {
         let applied = self.progress.resume_point(self.progress.bookmark.into());
         let cursor = &membership.cursor;
         let after = match (self.recheck, self.progress.votes) {
-            _ if Fix::CompareCopiedStore.is_undone() => cursor.acked,
             // A copy of a peer's store may not have been compared with all votes that this cursor has passed.
             (Recheck::SinceLastCommit, Some(position)) => position.compared.min(cursor.acked),
             _ => cursor.acked,
         };
+        mutate!(CompareCopiedStore => let after = cursor.acked);
         let filter = self.progress.checkpoint_filter();
         let search = Search::open(settings.connector_to(self.instance), cursor, after, applied, filter)?;
         Ok(Next::Now(Step::Search(membership, Box::new(search))))

@@ -3,7 +3,7 @@ use std::error::Error;
 use std::fmt;
 
 use ordain_os::clock;
-use ordain_types::{Fix, LocalTime, NodeId, ParticipantSeq, Span, mutate};
+use ordain_types::{LocalTime, NodeId, ParticipantSeq, Span, mutate};
 use ordain_wire::command::BacklogState;
 use ordain_wire::data::votes;
 
@@ -249,8 +249,8 @@ impl Connector {
                 decision = observer.decision(call, veto_seq)?;
             }
         }
+        mutate!(ReportProvisionalVeto if matches!(decision, Decision::No(_)) => return Ok(CallFailed::ForGood));
         match decision {
-            Decision::No(_) if Fix::ReportProvisionalVeto.is_undone() => Ok(CallFailed::ForGood),
             Decision::No(_) if transaction.parts().len() == 1 && observer.may_window_cover(call)? => {
                 Ok(CallFailed::UnlessTried)
             }

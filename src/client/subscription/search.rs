@@ -8,7 +8,7 @@
 
 use std::mem::discriminant;
 
-use ordain_types::{Fix, Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, majority_of};
+use ordain_types::{Instance, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, majority_of, mutate};
 
 /// The interval between the probes of a subscriber that is served well.
 const PROBE_EVERY: Span = Span::secs(1);
@@ -187,13 +187,10 @@ impl Search {
         let may_count_abstainers = have_all_replied || self.rounds >= ROUNDS_TO_CATCH_UP;
         let abstainers = if may_count_abstainers { abstaining.len() } else { 0 };
         let agreed = self.majority_obstacle(next, abstainers)?;
+        mutate!(CountReplyWithoutArchive if !abstaining.is_empty() => let have_all_replied = false);
         let is_final = match agreed {
             // Servers are behind for a while after a restart, so they must still say so after about 5 s.
             Obstacle::Behind(_) => self.is_majority_behind_since(ROUNDS_TO_CATCH_UP),
-            // Only in mutation tests: treat abstainers as silent.
-            _ if Fix::CountReplyWithoutArchive.is_undone() && !abstaining.is_empty() => {
-                self.rounds >= ROUNDS_FOR_SILENT
-            }
             // A server that has not replied may be able to serve, so it gets about 600 ms.
             _ => have_all_replied || self.rounds >= ROUNDS_FOR_SILENT,
         };

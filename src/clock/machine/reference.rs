@@ -6,7 +6,7 @@
 //! **Invariant**: a trusted server follows only lower ids and no server follows an untrusted one, so there are no
 //! cycles.
 
-use ordain_types::{Reading, ServerId, Span, majority_of};
+use ordain_types::{Reading, ServerId, Span, majority_of, mutate};
 
 use super::{Clock, DatedBound, Followers, Now, Reason, Role};
 use crate::correction::Correction;
@@ -157,15 +157,14 @@ impl Clock {
         if let Some(eps) = self.eps(here) {
             self.carried_bound = DatedBound { eps, at: here };
         }
-        // Only mutation tests skip the change of rate.
-        if !self.settings.mutation().is(OmittedTerm::KeptRate) {
-            // For a former follower, `correction` is zero, so cluster time now runs at the oscillator's rate. The old
-            // rate was an estimate, whose errors would add up with each takeover. The peers' bounds allow for a
-            // follower's change of rate.
-            // A former reference that has followed nobody since still has its correction, and so keeps its rate. That
-            // matters because its peers may have taken it for the reference all along.
-            self.line = self.cluster_time(here).map(|at| Line::through(here, at, self.correction.rate_ppb()));
-        }
+        // For a former follower, `correction` is zero, so cluster time now runs at the oscillator's rate. The old
+        // rate was an estimate, whose errors would add up with each takeover. The peers' bounds allow for a
+        // follower's change of rate.
+        // A former reference that has followed nobody since still has its correction, and so keeps its rate. That
+        // matters because its peers may have taken it for the reference all along.
+        let line = self.cluster_time(here).map(|at| Line::through(here, at, self.correction.rate_ppb()));
+        mutate!(OmittedTerm::KeptRate in self.settings.mutation() => let line = self.line);
+        self.line = line;
         self.role = Role::Reference;
     }
 

@@ -30,6 +30,7 @@ impl Ledger {
     #[must_use]
     pub const fn with_mutation(mut self, mutation: Mutation) -> Self {
         self.data.backlogs.mutation = mutation;
+        self.sessions.mutation = mutation;
         self
     }
 

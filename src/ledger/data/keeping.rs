@@ -2,14 +2,13 @@
 //!
 //! **Invariants**: every backlog has a cursor. It begins at its slowest, unless that is in the archive (`archived`).
 
-use ordain_types::{NodeId, OrderNo, ParticipantSeq, Timestamp, updated};
+use ordain_types::{NodeId, OrderNo, ParticipantSeq, Timestamp, mutate, updated};
 use ordain_wire::command::BacklogState;
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::snapshot::{BacklogRow, CELL, CursorRow};
 
 use super::state::DataState;
 use crate::state::Ledger;
-use ordain_types::RemovedRule;
 
 impl DataState {
     /// Whether the backlog at this index has a cursor.
@@ -20,10 +19,8 @@ impl DataState {
     /// Frees what lies before a backlog's slowest cursor.
     pub(super) fn follow_cursors(&mut self, index: usize) {
         let participant = self.backlogs.all()[index].row.participant();
-        let mut start = self.cursors.slowest(participant).map(|it| it.acked);
-        if self.backlogs.mutation.is(RemovedRule::KeepForFastest) {
-            start = self.cursors.of(participant).iter().map(|it| it.acked).max();
-        }
+        let start = self.cursors.slowest(participant).map(|it| it.acked);
+        mutate!(KeepForFastest in self.backlogs.mutation => let start = self.cursors.of(participant).iter().map(|it| it.acked).max());
         if let Some(start) = start {
             self.backlogs.free_before(index, start);
         }

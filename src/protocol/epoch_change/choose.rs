@@ -17,7 +17,7 @@ use ordain_wire::peer::Reason;
 
 use super::paxos::Reported;
 use crate::configuration::{Configuration, Row};
-use crate::mutations::{Mutation, RemovedRule};
+use crate::mutations::Mutation;
 
 /// What members ask for.
 #[derive(Clone, Copy, Debug, Default)]
@@ -65,13 +65,11 @@ impl Reports<'_> {
     /// The largest reported length of a stream. No decided frame lies past it.
     fn longest(&self, row: usize) -> FrameNo {
         let len = |report: &Reported| report.lens.get(row).copied();
-        if self.mutation.is(RemovedRule::CutAtOwnLength) {
-            return self.of_member(self.proposer).and_then(len).unwrap_or_default();
-        }
+        mutate!(CutAtOwnLength in self.mutation => return self.of_member(self.proposer).and_then(len).unwrap_or_default());
         self.all.iter().flatten().filter_map(len).max().unwrap_or_default()
     }
 
-    /// The next base of a stream that stays open: its largest reported length. Only a mutation keeps `old_base`.
+    /// The next base of a stream that stays open: its largest reported length.
     fn base_of_open(&self, row: usize, old_base: FrameNo) -> FrameNo {
         mutate!(NoBaseForOpen in self.mutation => return old_base);
         self.longest(row)
@@ -79,9 +77,8 @@ impl Reports<'_> {
 
     /// The timestamp above which a new stream begins. No decided entry is later.
     fn start_timestamp(&self) -> Timestamp {
-        if self.mutation.is(RemovedRule::OpenFromZero) || self.mutation.is(RemovedRule::StampAnywhere) {
-            return Timestamp::default();
-        }
+        mutate!(OpenFromZero in self.mutation => return Timestamp::default());
+        mutate!(StampAnywhere in self.mutation => return Timestamp::default());
         self.all.iter().flatten().map(|report| report.max_ts).max().unwrap_or_default()
     }
 
@@ -171,6 +168,8 @@ pub fn is_idle(current: &Configuration, value: &Configuration) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ordain_types::RemovedRule;
+
     use ordain_types::Instance;
 
     use super::*;

@@ -19,7 +19,6 @@ use crate::failure_detector::FailureDetector;
 use crate::interface::events::{Event, Step};
 use crate::interface::io::{Now, Outbox, Request};
 use crate::ledger::Participants;
-use crate::mutations::RemovedRule;
 use crate::peer::HeaderKind;
 use crate::replica::Replica;
 use crate::replication::acks::Acks;
@@ -157,10 +156,8 @@ impl<W: Copy> Replica<W> {
         self.journal.on_install(new, &mut self.streams, out);
         self.streams.install(new, is_named);
         self.lacks_bases = !self.streams.holds(new);
-        let mutation = self.settings.mutation();
-        if mutation.is(RemovedRule::JumpWithoutBase) || mutation.is(RemovedRule::EnterWithoutBase) {
-            self.lacks_bases = false;
-        }
+        mutate!(JumpWithoutBase in self.settings.mutation() => self.lacks_bases = false);
+        mutate!(EnterWithoutBase in self.settings.mutation() => self.lacks_bases = false);
         if self.streams.own_id() != old_own_stream {
             self.state.heartbeat.begin_stream();
         }
@@ -224,9 +221,8 @@ impl<W: Copy> Replica<W> {
         for server in replaced {
             self.state.nonces.revoke(server);
         }
-        if !self.settings.mutation().is(RemovedRule::KeepOldApplicants) {
-            self.instance_loss.forget_applicants(replaced);
-        }
+        mutate!(KeepOldApplicants in self.settings.mutation() => return);
+        self.instance_loss.forget_applicants(replaced);
     }
 
     /// Stamps this server's entries that lie past a cut again, into its open stream. Entries of the latest closed

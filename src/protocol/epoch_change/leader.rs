@@ -14,7 +14,6 @@ use ordain_types::{SERVERS_MAX, ServerId, ServerSet, mutate};
 
 use super::paxos::{Promised, Voter, ballot_above};
 use crate::membership::heirs::suffice;
-use crate::mutations::RemovedRule;
 
 /// Why a server wants a new ballot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,9 +125,7 @@ impl LeaderView {
 
     /// The heirs among those.
     pub(crate) fn all_heirs(&self) -> ServerSet {
-        if self.voter.mutation.is(RemovedRule::LeaveItToHeirs) && !self.voter.is_heir {
-            return ServerSet::EMPTY;
-        }
+        mutate!(LeaveItToHeirs in self.voter.mutation, if !self.voter.is_heir => return ServerSet::EMPTY);
         self.linked(self.heirs, self.voter.is_heir)
     }
 

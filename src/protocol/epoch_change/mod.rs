@@ -35,7 +35,6 @@ use ordain_wire::peer::PeerMessage;
 use self::paxos::{Phase, Voter};
 use super::interface::events::Event;
 use super::interface::io::{Now, Outbox, Sender};
-use super::mutations::RemovedRule;
 use super::replica::Replica;
 
 mod accept;
@@ -208,10 +207,7 @@ impl<W: Copy> Replica<W> {
 
     /// Whether this process has a vote in a change. A learner has none: it may have forgotten earlier votes (S17).
     pub(crate) fn is_paxos_voter(&self) -> bool {
-        if self.settings.mutation().is(RemovedRule::LearnerVotes) {
-            let has_state = self.state.configuration.is_some() && !self.awaits_first_snapshot();
-            return has_state || self.is_member_or_heir();
-        }
+        mutate!(LearnerVotes in self.settings.mutation(), if self.state.configuration.is_some() && !self.awaits_first_snapshot() => return true);
         self.is_member_or_heir()
     }
 

@@ -1,8 +1,6 @@
 //! All that it takes to build a server's empty ledger, so that another thread can do it.
 use crate::ledger::{DataLimits, Ledger, Limits};
 use crate::mutations::Mutation;
-#[cfg(feature = "mutations")]
-use crate::mutations::RemovedRule;
 
 /// The sizes of an empty ledger.
 #[derive(Clone, Copy, Debug)]
@@ -23,11 +21,6 @@ impl LedgerPlan {
     #[must_use]
     pub fn build(&self) -> Ledger {
         let mut ledger = Ledger::seeded(self.limits, self.seed).with_mutation(self.mutation);
-        #[cfg(feature = "mutations")]
-        {
-            ledger.mutate_forget_duplicates(self.mutation.is(RemovedRule::LedgerKeepsDuplicates));
-            ledger.mutate_forget_ends(self.mutation.is(RemovedRule::LedgerForgetsEnds));
-        }
         if let Some(data) = self.data {
             ledger.reserve_data(data);
         }

@@ -25,7 +25,7 @@ use crate::ledger::Ledger;
 use crate::log::Streams;
 use crate::log::stream::Stream;
 use crate::membership::profiles::Profiles;
-use crate::mutations::{Mutation, RemovedRule};
+use crate::mutations::Mutation;
 
 /// So many slices of a checkpoint may wait for a sync, since votes wait behind them.
 const SLICES_UNSYNCED: usize = 4;
@@ -582,10 +582,9 @@ impl Journal {
     /// server has no use for a turn now.
     pub(crate) fn poll_turn(&mut self, claims: Option<Claims<'_>>) {
         let claims = claims.filter(|_| self.health == Health::Synced);
-        self.turn = claims.map(|claims| self.turn.next(claims)).unwrap_or_default();
-        if self.mutation.is(RemovedRule::CheckpointUnechoed) && matches!(self.turn, Turn::Claimed(_)) {
-            self.turn = Turn::Granted;
-        }
+        let turn = claims.map(|claims| self.turn.next(claims)).unwrap_or_default();
+        mutate!(CheckpointUnechoed in self.mutation, if matches!(turn, Turn::Claimed(_)) => let turn = Turn::Granted);
+        self.turn = turn;
     }
 
     /// Whether this server's envelopes claim a checkpoint's turn (R-STAGGER).

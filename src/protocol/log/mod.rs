@@ -45,7 +45,7 @@ use self::stream::{Acceptance, Stream, is_possible};
 use super::configuration::{Configuration, Row};
 use super::failure_detector::deadline_misses::FrameArrival;
 use super::interface::settings::Settings;
-use super::mutations::{Mutation, RemovedRule};
+use super::mutations::Mutation;
 
 /// The streams of a snapshot. A server holds at most twice as many as there are servers.
 pub(crate) type StreamRows = Few<StreamRow, { 2 * SERVERS_MAX }>;
@@ -666,19 +666,17 @@ impl Streams {
             self.begin_from_snapshot(position);
         }
         self.compact();
-        if !self.mutation.is(RemovedRule::SnapshotWithoutClock) {
-            self.max_ts = self.max_ts.max(moment.max_ts);
-        }
+        let max_ts = self.max_ts.max(moment.max_ts);
+        mutate!(SnapshotWithoutClock in self.mutation => let max_ts = self.max_ts);
+        self.max_ts = max_ts;
         // `merged` is the last entry that the snapshot's sender had delivered.
         self.last_delivered = self.last_delivered.max(moment.merged);
     }
 
     /// Starts a stream that was opened after this server's epoch, where a snapshot has it.
     fn begin_from_snapshot(&mut self, position: &StreamRow) {
-        let mut position = *position;
-        if self.mutation.is(RemovedRule::SnapshotWithoutDone) {
-            position = StreamRow { next: FrameNo::new(1), offset: 0, done_ts: position.ts0, ..position };
-        }
+        let position = *position;
+        mutate!(SnapshotWithoutDone in self.mutation => let position = wrongly_rewound(position));
         let free = self.all.iter_mut().find(|stream| !stream.is_used());
         let stream = free.expect("only the streams of the snapshot are held, and they fit");
         let begun = stream.begin_at(&position);
@@ -713,4 +711,9 @@ fn may_use_reserve(entry: &EntryView<'_>, mutation: Mutation) -> bool {
 /// Whether a stream's memory can be reused for a stream that `configuration` opens.
 fn is_free(stream: &Stream, configuration: &Configuration) -> bool {
     !stream.is_used() || (stream.is_over() && configuration.row_of(stream.id).is_none())
+}
+
+/// The mutation `SnapshotWithoutDone`: forgets how far the stream was delivered.
+fn wrongly_rewound(position: StreamRow) -> StreamRow {
+    StreamRow { next: FrameNo::new(1), offset: 0, done_ts: position.ts0, ..position }
 }

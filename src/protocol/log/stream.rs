@@ -18,7 +18,7 @@ use super::frame_ring::{FrameMeta, FrameRing};
 pub use super::reorder_buffer::REORDER_MAX;
 use super::reorder_buffer::ReorderBuffer;
 use crate::failure_detector::deadline_misses::FrameArrival;
-use crate::mutations::{Mutation, RemovedRule};
+use crate::mutations::Mutation;
 use crate::repair::selective_repeat::{Received, SelectiveRepeat};
 
 /// The result of offering a frame to a stream.
@@ -465,10 +465,7 @@ impl Stream {
             return Acceptance::Duplicate;
         }
         if number > self.len().next() {
-            if self.mutation.is(RemovedRule::AcceptGaps) {
-                self.store.skip_to(number);
-                return self.append(frame, arrival);
-            }
+            mutate!(AcceptGaps in self.mutation => { self.store.skip_to(number); return self.append(frame, arrival) });
             // A frame from further ahead would take the slot of one that is needed sooner.
             if number.get() - self.len().get() > self.early.reach() {
                 return Acceptance::NoRoom;
@@ -509,15 +506,10 @@ impl Stream {
     /// The timestamp that all further frames must exceed: the promise (I8). It is zero under mutations that break this
     /// rule, so that they bypass the check, and their effect shows in the order.
     fn promise_bound(&self) -> Timestamp {
-        let mutations = [
-            RemovedRule::PromiseWithoutPrefix,
-            RemovedRule::PromiseOfOtherStream,
-            RemovedRule::AcceptGaps,
-            RemovedRule::StampBelowPromise,
-        ];
-        if mutations.into_iter().any(|rule| self.mutation.is(rule)) {
-            return Timestamp::default();
-        }
+        mutate!(PromiseWithoutPrefix in self.mutation => return Timestamp::default());
+        mutate!(PromiseOfOtherStream in self.mutation => return Timestamp::default());
+        mutate!(AcceptGaps in self.mutation => return Timestamp::default());
+        mutate!(StampBelowPromise in self.mutation => return Timestamp::default());
         self.promise
     }
 
@@ -549,9 +541,9 @@ impl Stream {
     fn grow(&mut self, last_ts: Timestamp) {
         debug_assert!(last_ts >= self.last_ts, "timestamps rise along stream {}", self.id);
         self.last_ts = last_ts;
-        if !self.mutation.is(RemovedRule::FramesPromiseNothing) {
-            self.promise = self.promise.max(last_ts);
-        }
+        let promise = self.promise.max(last_ts);
+        mutate!(FramesPromiseNothing in self.mutation => let promise = self.promise);
+        self.promise = promise;
         if self.head.is_none() {
             self.find_head();
         }

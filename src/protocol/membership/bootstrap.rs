@@ -13,7 +13,7 @@
 //! **Limits**: one HELLO every [`ASK_EVERY`]. **Not here**: joining a running instance (`rejoin`).
 use ordain_types::{Incarnation, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, mutate};
 
-use crate::mutations::{Mutation, RemovedRule};
+use crate::mutations::Mutation;
 use crate::quorum::Quorum;
 
 /// How often a process without a configuration sends HELLO.
@@ -114,10 +114,8 @@ impl Bootstrap {
             let voter = self.votes[server.index()].unwrap_or_default().incarnation;
             members[server.index()] = if server == quorum.me() { own } else { voter };
         }
-        let mut has_enough_votes = self.awaited(quorum.me(), founders).is_empty();
-        if mutation.is(RemovedRule::FormByMajority) {
-            has_enough_votes |= self.votes.iter().flatten().count() + 1 >= quorum.majority();
-        }
+        let has_enough_votes = self.awaited(quorum.me(), founders).is_empty();
+        mutate!(FormByMajority in mutation, if self.votes.iter().flatten().count() + 1 >= quorum.majority() => let has_enough_votes = true);
         has_enough_votes.then_some(members)
     }
 }

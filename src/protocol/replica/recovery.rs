@@ -26,7 +26,6 @@ use crate::journal::record::{HEAD_LEN, Kind, Record};
 use crate::ledger::SnapshotLoader;
 use crate::log::frame_ring::FrameRing;
 use crate::log::stream::Acceptance;
-use crate::mutations::RemovedRule;
 use crate::requests::answer::Answer;
 use crate::requests::in_flight::RequestKey;
 use crate::state_transfer::receiver::{Keep, Preamble};
@@ -206,12 +205,7 @@ impl<W: Copy, O: Outbox<W>> Recovery<'_, W, O> {
         // What was replayed is the predecessor's work, and says nothing about this process or its load.
         replica.counters = Counters::default();
         replica.flow.clear();
-        if replica.settings.mutation().is(RemovedRule::ResumeIncarnation) && replica.is_heir() {
-            // Only tests get here. The process wrongly goes on as its predecessor.
-            replica.incarnation = installed.incarnation(replica.quorum.me()).unwrap_or_default();
-            replica.streams.note_named(&installed);
-            replica.streams.install(&installed, true);
-        }
+        mutate!(ResumeIncarnation in replica.mutation(), if replica.is_heir() => wrongly_resume(replica, &installed));
         Ok(Recovered {
             instance: installed.instance,
             epoch: installed.epoch,
@@ -297,9 +291,7 @@ impl<W: Copy, O: Outbox<W>> Recovery<'_, W, O> {
 
     /// Records an earlier writer of the journal.
     fn inherit(&mut self, incarnation: [u8; 8]) {
-        if self.replica.settings.mutation().is(RemovedRule::ForgetPredecessors) {
-            self.replica.state.heirs = Default::default();
-        }
+        mutate!(ForgetPredecessors in self.replica.mutation() => self.replica.state.heirs = Default::default());
         // A writer that this or the next configuration names carries the vote, so it must never be forgotten.
         let me = self.replica.quorum.me();
         let accepted = self.replica.state.change.acceptor_state().accepted.map(|(_, value)| value);
@@ -391,4 +383,11 @@ impl<W: Copy, O: Outbox<W>> Recovery<'_, W, O> {
         let Ok(Row::Configuration(body)) = rows(row).next()? else { return None };
         self.replica.decode_value(&body)
     }
+}
+
+/// The mutation `ResumeIncarnation`: the process goes on as its predecessor.
+fn wrongly_resume<W: Copy>(replica: &mut Replica<W>, installed: &Configuration) {
+    replica.incarnation = installed.incarnation(replica.quorum.me()).unwrap_or_default();
+    replica.streams.note_named(installed);
+    replica.streams.install(installed, true);
 }

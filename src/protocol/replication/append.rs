@@ -7,7 +7,6 @@ use ordain_wire::frame::{EntryView, FrameView};
 use crate::interface::events::Event;
 use crate::interface::io::{Now, Outbox, Request, Stamps};
 use crate::log::stream::Acceptance;
-use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 
 impl<W: Copy> Replica<W> {
@@ -24,9 +23,8 @@ impl<W: Copy> Replica<W> {
     /// once cluster time is known.
     #[doc(hidden)]
     pub fn pace_timestamps(&mut self, now: Now) {
-        if !self.settings.mutation().is(RemovedRule::StandStillAhead) {
-            self.half_speed.update(self.hlc.last(), now.clock, now.local);
-        }
+        mutate!(StandStillAhead in self.settings.mutation() => return);
+        self.half_speed.update(self.hlc.last(), now.clock, now.local);
     }
 
     /// R-PACE: whether timestamps run at half speed. They then say nothing about an entry's age.
@@ -62,7 +60,7 @@ impl<W: Copy> Replica<W> {
     }
 
     /// R-ACCEPT: stores a frame if and only if its stream accepts frames here and it is the next one. Early frames
-    /// wait. Returns `None` if the stream accepts no frames here. Only mutation tests ever set a `RemovedRule`.
+    /// wait. Returns `None` if the stream accepts no frames here.
     pub(crate) fn on_frame(
         &mut self,
         now: Now,
@@ -85,9 +83,7 @@ impl<W: Copy> Replica<W> {
             return None;
         };
         let stream = &self.streams[row];
-        if self.settings.mutation().is(RemovedRule::RefuseCarried) && row >= self.streams.listed().len() {
-            return None;
-        }
+        mutate!(RefuseCarried in self.settings.mutation(), if row >= self.streams.listed().len() => return None);
         let is_past_cut = stream.final_cut().is_some_and(|cut| frame.number() > cut);
         mutate!(TakeFramesPastCut in self.settings.mutation() => let is_past_cut = false);
         if is_past_cut {
@@ -106,9 +102,9 @@ impl<W: Copy> Replica<W> {
         match acceptance {
             Acceptance::Accepted => {
                 debug_assert!(frame.number() <= stream.store.len(), "an accepted frame follows those before it");
-                if !self.settings.mutation().is(RemovedRule::StampAnywhere) {
-                    self.hlc.raise(stream.last_ts());
-                }
+                let last_ts = stream.last_ts();
+                mutate!(StampAnywhere in self.settings.mutation() => let last_ts = Timestamp::default());
+                self.hlc.raise(last_ts);
                 self.delayed_acks.on_frame(id.server, concerns_all);
                 self.counters.frames_accepted += 1;
             }

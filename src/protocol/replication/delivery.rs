@@ -24,7 +24,6 @@ use crate::interface::events::{Event, SnapshotReason};
 use crate::interface::io::{Now, Outbox, Refused};
 use crate::interface::settings::Settings;
 use crate::ledger::{DetailedOutcome, Format, Ledger, Why};
-use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 use crate::requests::admission::count_refusal;
 use crate::requests::answer::{Answer, Finality};
@@ -299,10 +298,10 @@ impl<W: Copy> Replica<W> {
     /// R-RUN: splits a run after the timestamp `end`, and wherever its entries need care one by one.
     #[inline(always)]
     fn limit_tail(&self, head: &EntryView<'_>, tail: &mut Tail<'_>, end: Timestamp, must_answer: bool) {
-        if !self.settings.mutation().is(RemovedRule::DeliverWholeRuns) {
-            // A run's timestamps are consecutive, so their difference is a count: from 100 to 103, the tail has 3.
-            tail.limit(usize::try_from(end.since(head.ts).get()).unwrap_or(usize::MAX));
-        }
+        // A run's timestamps are consecutive, so their difference is a count: from 100 to 103, the tail has 3.
+        let count = usize::try_from(end.since(head.ts).get()).unwrap_or(usize::MAX);
+        mutate!(DeliverWholeRuns in self.settings.mutation() => let count = usize::MAX);
+        tail.limit(count);
         if self.deadline_mode.has_predictions() {
             // Each entry is compared with its provisional answer (R-CONFIRM), so the run is split.
             tail.limit(0);

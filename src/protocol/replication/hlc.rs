@@ -7,9 +7,9 @@
 //!
 //! **Pacing** (R-PACE). Paced timestamps do not show an entry's age. So timeouts and stage times then count from its
 //! arrival, and there are no provisional answers.
-use ordain_types::{LocalTime, SERVERS_MAX, ServerId, Span, Timestamp};
+use ordain_types::{LocalTime, SERVERS_MAX, ServerId, Span, Timestamp, mutate};
 
-use crate::mutations::{Mutation, RemovedRule};
+use crate::mutations::Mutation;
 
 /// The largest timestamp given, accepted or promised.
 #[derive(Debug, Default)]
@@ -34,11 +34,7 @@ impl Hlc {
 
     /// R-STAMP: `ts := max(hlc + 1, clock); hlc := ts`. Strictly above every promise made before (S14).
     pub fn stamp(&mut self, clock: Timestamp) -> Timestamp {
-        if self.mutation.is(RemovedRule::StampBelowPromise) {
-            // The mutation: a stamp follows the clock alone.
-            self.last = clock;
-            return clock;
-        }
+        mutate!(StampBelowPromise in self.mutation => { self.last = clock; return clock });
         self.last = self.last.next().max(clock);
         self.last
     }

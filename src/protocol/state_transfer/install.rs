@@ -10,14 +10,13 @@
 //! configuration. So a server may jump to the epoch of a source that has delivered less (S23).
 //! **Invariants**: no frame is dropped unless the new ledger covers it or it lies past a cut (S25); after a jump the
 //! server does not vote until it holds the bases, or its report could omit a decided frame (I3).
-use ordain_types::ServerId;
+use ordain_types::{ServerId, mutate};
 use ordain_wire::snapshot::rows;
 
 use super::lagging::Lagging;
 use super::receiver::{Contradiction, Keep, Loaded, Preamble};
 use crate::interface::events::{Event, SnapshotReason};
 use crate::interface::io::{Now, Outbox};
-use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 
 impl<W: Copy> Replica<W> {
@@ -81,11 +80,14 @@ impl<W: Copy> Replica<W> {
             self.catch_up_to_snapshot(now, source, keep, out)?;
         }
         self.finish_transfer(out);
-        if self.settings.mutation().is(RemovedRule::ResumePlace) {
-            let predecessor = self.configuration().and_then(|installed| installed.incarnation(self.quorum.me()));
-            self.incarnation = predecessor.unwrap_or(self.incarnation);
-        }
+        mutate!(ResumePlace in self.mutation() => self.wrongly_resume_place());
         Ok(())
+    }
+
+    /// The mutation `ResumePlace`: the process goes on as its predecessor.
+    fn wrongly_resume_place(&mut self) {
+        let predecessor = self.configuration().and_then(|installed| installed.incarnation(self.quorum.me()));
+        self.incarnation = predecessor.unwrap_or(self.incarnation);
     }
 
     /// A server that has state takes those parts of the snapshot that are ahead of it.
@@ -143,15 +145,14 @@ impl<W: Copy> Replica<W> {
         // R-CHECKPOINT: the journal's records do not lead to the new state, so it needs a checkpoint.
         self.journal.on_gap();
         self.streams.merge_snapshot(now.local, own_epoch, configuration.epoch, &moment, streams.as_slice(), is_further);
-        // Later timestamps must be above all that the source has seen. Only a mutation test skips this.
-        if !self.settings.mutation().is(RemovedRule::SnapshotWithoutClock) {
-            self.hlc.raise(moment.hlc);
-        }
-        if own_epoch.is_none_or(|own_epoch| configuration.epoch > own_epoch) {
+        // Later timestamps must be above all that the source has seen.
+        let seen = moment.hlc;
+        mutate!(SnapshotWithoutClock in self.settings.mutation() => let seen = Default::default());
+        self.hlc.raise(seen);
+        let is_later_epoch = own_epoch.is_none_or(|own_epoch| configuration.epoch > own_epoch);
+        mutate!(SnapshotWithoutFence in self.mutation(), if !is_later_epoch => self.state.change = Default::default());
+        if is_later_epoch {
             self.install(now, configuration, out).expect("the streams of a snapshot's configuration are held");
-        } else if self.settings.mutation().is(RemovedRule::SnapshotWithoutFence) {
-            // Only a mutation test gets here: it forgets the ballot that this server has promised.
-            self.state.change = Default::default();
         }
         // The entries that follow the snapshot are old. Flow control must not take their age for a sign of overload.
         self.flow.ignore_earlier_lag(now.local);

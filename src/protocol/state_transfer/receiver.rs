@@ -8,7 +8,7 @@
 use alloc::boxed::Box;
 use core::fmt;
 
-use ordain_types::{Incarnation, Instance, LocalTime, ServerId, Span};
+use ordain_types::{Incarnation, Instance, LocalTime, ServerId, Span, mutate};
 use ordain_wire::peer::{Snap, SnapRequest};
 use ordain_wire::snapshot::{Moment, Row, rows};
 use ordain_wire::transfer::RttEstimator;
@@ -23,7 +23,7 @@ use crate::interface::ledger_plan::LedgerPlan;
 use crate::interface::settings::Settings;
 use crate::ledger::{Ledger, SnapshotLoader};
 use crate::log::StreamRows;
-use crate::mutations::{Mutation, RemovedRule};
+use crate::mutations::Mutation;
 
 /// The bytes of one credit. At most one and a half are in flight, which fits a default socket buffer.
 const CREDIT: u32 = 96 * 1024;
@@ -368,9 +368,8 @@ impl SnapshotReceiver {
         transfer.request_at = now;
         transfer.tries = 0;
         transfer.heard_at = None;
-        if !mutation.is(RemovedRule::IgnoreSuccessor) {
-            transfer.incarnation = None;
-        }
+        mutate!(IgnoreSuccessor in mutation => return);
+        transfer.incarnation = None;
     }
 
     /// Handles SNAP. `uses_ranges` says that both ends support selective repeat.
@@ -448,9 +447,8 @@ impl SnapshotReceiver {
         let spare = self.spare.ledger().ok_or(Contradiction)?;
         let in_preamble = transfer.delivered.is_none();
         let preamble = &mut transfer.preamble;
+        mutate!(SnapshotWithoutSessions in settings.mutation(), if matches!(row, Row::Session(_) | Row::Slots(_) | Row::Ended(_)) => return Ok(Loaded::Other));
         match row {
-            Row::Session(_) | Row::Slots(_) | Row::Ended(_)
-                if settings.mutation().is(RemovedRule::SnapshotWithoutSessions) => {}
             Row::Configuration(body) if in_preamble => {
                 if body.instance != transfer.instance || body.incs.len() != settings.servers {
                     return Err(Contradiction);

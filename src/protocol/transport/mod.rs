@@ -15,7 +15,7 @@
 use alloc::boxed::Box;
 use alloc::vec;
 
-use ordain_types::{LocalTime, SERVERS_MAX, ServerId, ServerSet};
+use ordain_types::{LocalTime, SERVERS_MAX, ServerId, ServerSet, mutate};
 use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::header::HEADER_LEN_MAX;
 use ordain_wire::path::{PARTS_MAX, PathMessage, Piece, Probe, Probed};
@@ -27,7 +27,7 @@ use self::round_trip::{PING_LEN, RoundTrips, RttChange};
 use super::interface::io::{Sender, To};
 use super::interface::settings::Settings;
 use super::membership::features::PeerFeatures;
-use super::mutations::{Mutation, RemovedRule};
+use super::mutations::Mutation;
 use super::quorum::Quorum;
 
 pub mod anti_replay;
@@ -234,9 +234,8 @@ impl Transport {
     pub(crate) fn poll(&mut self, now: LocalTime, peer: ServerId, features: &PeerFeatures) -> Option<Round> {
         if !self.is_supported_by(peer, features) {
             // Its timer may be left from an earlier process. One that stayed due would keep this server from sleeping.
-            if !self.mutation.is(RemovedRule::KeepProbeDue) {
-                self.paths[peer.index()].postpone(now);
-            }
+            mutate!(KeepProbeDue in self.mutation => return None);
+            self.paths[peer.index()].postpone(now);
             return None;
         }
         let path = &mut self.paths[peer.index()];

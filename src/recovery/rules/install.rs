@@ -20,7 +20,7 @@ use ordain_hist::time::rfc3339;
 use ordain_journal::Storage;
 use ordain_journal::backup::Header;
 use ordain_server::startup::holding::Holding;
-use ordain_types::{Fix, Instance, ServerId, ServerSet, Span, majority_of, mutate};
+use ordain_types::{Instance, ServerId, ServerSet, Span, majority_of, mutate};
 
 use super::request::Running;
 use crate::error::{Error, refused};
@@ -120,8 +120,9 @@ impl<S: Storage> Evidence<'_, S> {
     /// The step of each target.
     pub fn steps(&self) -> Result<Vec<Step>, Error> {
         let instance = self.header.instance;
-        match self.intent {
-            Intent::Retire if Fix::RetireOnRequest.is_undone() => {}
+        let intent = self.intent;
+        mutate!(RetireOnRequest => let intent = Intent::Install);
+        match intent {
             // Nothing gets a vote, so it does not matter which servers run.
             Intent::Retire => return self.targets.iter().map(|target| self.retire(target)).collect(),
             Intent::Install => {}
@@ -248,41 +249,39 @@ impl<S: Storage> Evidence<'_, S> {
     fn sign_of_earlier_install(&self, target: &Target<'_, S>) -> Option<String> {
         let id = target.id;
         let Header { instance, written, .. } = *self.header;
-        // Each sign comes with the name of its safeguard, by which a mutation test can switch it off.
-        let mut signs = Vec::new();
-        if let Some(there) = self.moved_from(id) {
-            let sign = format!(
+        let moved_from = self.moved_from(id);
+        mutate!(InstallAtOwnAddress => let moved_from = None);
+        if let Some(there) = moved_from {
+            return Some(format!(
                 "the file has server {id} at {there}, and at two places an instance would give its numbers twice"
-            );
-            signs.push((Fix::InstallAtOwnAddress, sign));
+            ));
         }
-        if self.has_begun() {
-            let sign = format!("instance {instance} has begun, and server {id} lacks its state");
-            signs.push((Fix::InstallBeforeBegin, sign));
+        let has_begun = self.has_begun();
+        mutate!(InstallBeforeBegin => let has_begun = false);
+        if has_begun {
+            return Some(format!("instance {instance} has begun, and server {id} lacks its state"));
         }
-        if let Receipt::In(receipt) = &target.receipt {
-            let receipt = receipt.display();
-            let sign = format!(
+        let receipt = if let Receipt::In(receipt) = &target.receipt { Some(receipt.display()) } else { None };
+        mutate!(HeedReceipts => let receipt = None);
+        if let Some(receipt) = receipt {
+            return Some(format!(
                 "server {id} has installed instance {instance} before, as {receipt} shows, and lacks that state"
-            );
-            signs.push((Fix::HeedReceipts, sign));
+            ));
         }
-        if target.holding.may_have_voted_in(instance) {
-            let sign =
-                format!("server {id} has been in instance {instance}, and its state is missing, damaged or outdated");
-            signs.push((Fix::HeedOwnFiles, sign));
+        let may_have_voted = target.holding.may_have_voted_in(instance);
+        mutate!(HeedOwnFiles => let may_have_voted = false);
+        if may_have_voted {
+            return Some(format!(
+                "server {id} has been in instance {instance}, and its state is missing, damaged or outdated"
+            ));
         }
-        if self.age.is_some_and(|age| age > FILE_TTL) {
-            let sign =
-                format!("the file was written at {}, and instance {instance} may have ordered since", rfc3339(written));
-            signs.push((Fix::ExpireSuccessorFile, sign));
-        }
-        // The first sign counts, unless a mutation has switched its rule off.
-        for (rule, sign) in signs {
-            if rule.is_undone() {
-                continue;
-            }
-            return Some(sign);
+        let is_expired = self.age.is_some_and(|age| age > FILE_TTL);
+        mutate!(ExpireSuccessorFile => let is_expired = false);
+        if is_expired {
+            return Some(format!(
+                "the file was written at {}, and instance {instance} may have ordered since",
+                rfc3339(written)
+            ));
         }
         None
     }

@@ -11,7 +11,7 @@ use ordain_archive::{Files, Kind, Loose};
 use ordain_hist::time::rfc3339;
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::restore::{RecoveredState, Roster};
-use ordain_types::{Fix, OrderNo, ParticipantSeq, Timestamp};
+use ordain_types::{OrderNo, ParticipantSeq, Timestamp, mutate};
 use ordain_wire::records::Lookup;
 use ordain_wire::transaction::{TRANSACTION_MAX, TransactionView};
 
@@ -52,10 +52,10 @@ fn judge(stop: Stop, cut: u64, to: Option<Point>, rival: Option<&Rival>) -> Outc
     if rival.is_some_and(|rival| !is_undisputed(rival, cut, to)) {
         return Outcome::Disputed;
     }
+    mutate!(RefuseHoles if matches!(stop, Stop::Hole(_)) => return Outcome::Done);
     match (stop, to) {
         (_, Some(Point::Number(last))) if last == cut => Outcome::Done,
         (Stop::Reached(_), _) | (Stop::End, None) => Outcome::Done,
-        (Stop::Hole(_), _) if Fix::RefuseHoles.is_undone() => Outcome::Done,
         (Stop::Hole(last), _) => Outcome::Hole(last),
         (Stop::Differs, _) => Outcome::Differs,
         (Stop::End, Some(Point::Number(last))) => Outcome::EndsBeforeNumber(last),

@@ -12,7 +12,7 @@ use ordain_journal::{Damage, Storage};
 use ordain_protocol::restore::RecoveredState;
 use ordain_server::startup::holding::{Held, Holding};
 use ordain_server::startup::lineage_file::LineageFile;
-use ordain_types::{Fix, Instance, mutate};
+use ordain_types::{Instance, mutate};
 
 use crate::error::{Error, refused};
 use crate::notices::Notices;
@@ -70,12 +70,9 @@ impl Age {
 
     /// Whether a journal of this age may count as a vote.
     fn is_trusted(self) -> bool {
-        match self {
-            Self::Current => true,
-            Self::Outdated if Fix::DistrustOldCopies.is_undone() => true,
-            Self::Unknown if Fix::DoubtUnreadFiles.is_undone() => true,
-            Self::Outdated | Self::Unknown => false,
-        }
+        mutate!(DistrustOldCopies if matches!(self, Self::Outdated) => return true);
+        mutate!(DoubtUnreadFiles if matches!(self, Self::Unknown) => return true);
+        matches!(self, Self::Current)
     }
 }
 

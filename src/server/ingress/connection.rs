@@ -9,7 +9,7 @@
 //!
 //! For clients up to 0.1.1, which have no connections, a server drops the copies of its last 8,192 datagrams, and
 //! discards what comes in its first 250 ms.
-use ordain_types::{Fix, mutate};
+use ordain_types::mutate;
 use ordain_wire::connection::Packet;
 
 const WINDOW: u64 = u128::BITS as u64;
@@ -46,9 +46,7 @@ impl ReplayWindow {
         let ahead = packet.number.saturating_sub(self.highest);
         let behind = self.highest.saturating_sub(packet.number);
         if packet.connection != self.id || behind >= WINDOW {
-            if Fix::CheckConnection.is_undone() && packet.connection != 0 {
-                return Seen::Never;
-            }
+            mutate!(CheckConnection if packet.connection != 0 => return Seen::Never);
             return Seen::Unknown;
         }
         let old = u128::from(self.seen[1]) << 64 | u128::from(self.seen[0]);

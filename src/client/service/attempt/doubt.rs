@@ -5,7 +5,7 @@
 //! **Limits**: it waits [`PEER_TIMEOUT`] while it is in touch with the servers, and before that up to
 //! [`VERDICT_TIMEOUT`] for earlier shards. No peer can extend that.
 use ordain_os::clock;
-use ordain_types::{Fix, Span, mutate};
+use ordain_types::{Span, mutate};
 
 use super::run::Run;
 use super::{LocalResult, Next, PEER_TIMEOUT, Turn};
@@ -47,9 +47,8 @@ impl Turn<'_> {
             let text = format!("the function failed once, but not when it ran again: {reason}");
             return Err(ServeError::Store(text.into()));
         }
-        if !Fix::TestWrite.is_undone() {
-            self.program.store().test_write()?;
-        }
+        mutate!(TestWrite => { self.attempt.local_result = LocalResult::Doubt(reason); return Ok(()) });
+        self.program.store().test_write()?;
         self.attempt.local_result = LocalResult::Doubt(reason);
         Ok(())
     }

@@ -15,7 +15,7 @@ pub(super) mod run;
 mod shards;
 
 use ordain_os::clock;
-use ordain_types::{Fix, LocalTime, NodeId, OrderNo, Span, mutate};
+use ordain_types::{LocalTime, NodeId, OrderNo, Span, mutate};
 
 use self::run::{Program, Run, Surroundings};
 use super::answers::{Answers, RESULT, VERDICT};
@@ -498,9 +498,7 @@ impl Turn<'_> {
 
     /// R-TRUST: whether the operator has excused this call from the comparison.
     fn is_trusted(&self) -> bool {
-        if Fix::TrustAcrossShards.is_undone() && !self.attempt.shards.is_empty() {
-            return false;
-        }
+        mutate!(TrustAcrossShards if !self.attempt.shards.is_empty() => return false);
         self.call.order <= self.settings.trust_through
     }
 

@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 
 use ordain_session::instance_quorum::InstanceReports;
 use ordain_types::{
-    Fix, Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, ServerSet, Span, majority_of, mutate,
+    Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, ServerSet, Span, majority_of, mutate,
 };
 use ordain_wire::PAYLOAD_MAX;
 use ordain_wire::client::{Open, ToClient};
@@ -253,13 +253,13 @@ impl Asker {
             Some(ToClient::History(history)) if history.head.asked == question.bookmark.landmark => {
                 return Ok(question.on_history(history, instance, now)?);
             }
-            Some(ToClient::Backlogs(reply)) if reply.head.id == self.id => {
-                return self.on_cursors(question, reply, instance, now);
-            }
-            // A reply with another id is for an earlier question, and its end may be outdated. Only a test that undoes
-            // this fix takes it.
-            Some(ToClient::Backlogs(reply)) if Fix::MatchFreshReply.is_undone() => {
-                return self.on_cursors(question, reply, instance, now);
+            Some(ToClient::Backlogs(reply)) => {
+                // A reply with another id is for an earlier question, and its end may be outdated.
+                let is_current = reply.head.id == self.id;
+                mutate!(MatchFreshReply => let is_current = true);
+                if is_current {
+                    return self.on_cursors(question, reply, instance, now);
+                }
             }
             _ => {}
         }

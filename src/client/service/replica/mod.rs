@@ -14,7 +14,7 @@ mod trials;
 use std::os::fd::AsFd as _;
 
 use ordain_os::{clock, poll};
-use ordain_types::{Fix, Instance, LocalTime, OrderNo, ParticipantSeq, Span, mutate};
+use ordain_types::{Instance, LocalTime, OrderNo, ParticipantSeq, Span, mutate};
 
 use self::hand::PendingCalls;
 use self::split_warnings::SplitWarnings;
@@ -152,15 +152,7 @@ impl Replica {
             self.start_again(self.batch.progress.clone())?;
             return Ok(());
         }
-        // Only a mutation test takes this branch, which wrongly goes on with a store that has lost calls.
-        if Fix::StopBeyondCut.is_undone()
-            && !self.batch.is_open
-            && let Err(SubscriptionError::BeyondCut { position, running, .. }) = self.calls.keep_up()
-        {
-            let bookmark = Position::new(running, position).into();
-            self.start_again(Progress { bookmark, ..self.batch.progress.clone() })?;
-            return Ok(());
-        }
+        mutate!(StopBeyondCut if self.wrongly_resume_at_cut()? => return Ok(()));
         if error.is_gone() && self.recheck == Recheck::SinceLastCommit && !self.batch.is_open {
             // The servers have dropped old calls or votes, as they may before the cursor. So the next start rechecks
             // only from the cursor. If the replica needs what is gone, it fails again.
@@ -173,6 +165,28 @@ impl Replica {
             report_stop(&self.settings);
         }
         Err(error)
+    }
+
+    /// The mutation `StopBeyondCut`: goes on with a store that has lost calls. Returns whether it has.
+    fn wrongly_resume_at_cut(&mut self) -> Result<bool, ServeError> {
+        if self.batch.is_open {
+            return Ok(false);
+        }
+        let Err(SubscriptionError::BeyondCut { position, running, .. }) = self.calls.keep_up() else {
+            return Ok(false);
+        };
+        let bookmark = Position::new(running, position).into();
+        self.start_again(Progress { bookmark, ..self.batch.progress.clone() })?;
+        Ok(true)
+    }
+
+    /// The mutation `AnswerAfterCommit`: answers calls whose effects may still be lost.
+    fn wrongly_answer_early(&mut self) -> Result<(), ServeError> {
+        for (_, record) in self.batch.records() {
+            self.answers.give(&self.settings, record)?;
+        }
+        self.answers.outcomes.flush();
+        Ok(())
     }
 
     /// Drops all that it has read, and subscribes after `progress`.
@@ -261,18 +275,9 @@ impl Replica {
         self.batch.note_trusted(self.settings.trust_through.min(last_call.landmark.order));
     }
 
-    /// Always false, except in the mutation test in which a replica overlooks a restore while it has calls to apply.
-    #[inline(always)]
-    fn mutation_test_ignores_restore(&self) -> bool {
-        mutate!(CheckHeldCalls => return self.hand.is_some());
-        false
-    }
-
     fn has_other_history(&self) -> bool {
         let of_votes = self.voter.as_ref().is_some_and(|voter| voter.has_other_history());
-        if self.mutation_test_ignores_restore() {
-            return false;
-        }
+        mutate!(CheckHeldCalls if self.hand.is_some() => return false);
         of_votes || self.calls.position().instance != self.instance
     }
 
@@ -294,10 +299,8 @@ impl Replica {
 
     /// Handles what has arrived, and compares the finished calls with the votes.
     fn receive(&mut self) -> Result<(), ServeError> {
-        let mut kept_up = self.calls.keep_up();
-        if self.mutation_test_ignores_restore() {
-            kept_up = Ok(());
-        }
+        let kept_up = self.calls.keep_up();
+        mutate!(CheckHeldCalls if self.hand.is_some() => let kept_up = Ok(()));
         kept_up?;
         let settled = self.settled();
         if let Some(voter) = &mut self.voter {
@@ -370,9 +373,7 @@ impl Replica {
     /// Moves the cursors of calls and of votes. The former keeps the unsettled calls, which a restart reads again.
     fn acknowledge(&mut self) -> Result<(), ServeError> {
         assert!(!self.batch.is_open, "only what is committed is acknowledged");
-        if self.mutation_test_ignores_restore() {
-            return Ok(());
-        }
+        mutate!(CheckHeldCalls if self.hand.is_some() => return Ok(()));
         let settled = self.settled();
         self.calls.acknowledge(Position::new(self.instance, settled.seq).into())?;
         let Some(voter) = self.voter.as_mut().filter(|voter| voter.is_served()) else { return Ok(()) };
@@ -561,12 +562,7 @@ impl Replica {
     }
 
     fn commit(&mut self, store: &mut dyn Store) -> Result<usize, ServeError> {
-        if Fix::AnswerAfterCommit.is_undone() {
-            for (_, record) in self.batch.records() {
-                self.answers.give(&self.settings, record)?;
-            }
-            self.answers.outcomes.flush();
-        }
+        mutate!(AnswerAfterCommit => self.wrongly_answer_early()?);
         let records = self.batch.commit(store, self.settings.keep_results)?;
         let count = records.len();
         for (_, record) in records {

@@ -5,7 +5,7 @@
 use std::ops::ControlFlow::{self, Break, Continue};
 
 use ordain_os::clock;
-use ordain_types::{Fix, LocalTime, NodeId, OrderNo, Span, mutate};
+use ordain_types::{LocalTime, NodeId, OrderNo, Span, mutate};
 
 use super::situation::Situation;
 use crate::outcomes::decline;
@@ -123,10 +123,10 @@ impl Trial {
                 let text = decline::text_of(&reason).expect("the reason is a decline's").to_owned();
                 return Ok(self.add_without_effects(&call, Answer::Decline(text), assumed));
             }
-            Run::Raised(reason) if Fix::EndTrialAtFailure.is_undone() => {
-                return Ok(self.add_without_effects(&call, Answer::Decline(reason), assumed));
+            Run::Raised(reason) => {
+                mutate!(EndTrialAtFailure => return Ok(self.add_without_effects(&call, Answer::Decline(reason), assumed)));
+                return Ok(Break(TrialEnd::Unusual));
             }
-            Run::Raised(_) => return Ok(Break(TrialEnd::Unusual)),
             Run::Lacks { participant, .. } => return Ok(Break(TrialEnd::LacksVerdict(participant))),
         };
         let yes = Answer::Yes { digest: digest(&record, None).outputs, verdict: record.verdict.clone(), is_kept };
@@ -268,9 +268,9 @@ impl Tried {
     fn is_confirmed_beyond_digest(&self, situation: Situation<'_>) -> bool {
         let Situation { tally, shards, .. } = situation;
         match tally.decision(self.number) {
-            Decision::Yes(_) if Fix::CompareTrialVerdicts.is_undone() => true,
             // A function may store a verdict without showing it in its result.
             Decision::Yes(_) => {
+                mutate!(CompareTrialVerdicts => return true);
                 let votes = tally.other_votes(self.number);
                 let verdict_of = |shard| votes.iter().find(|vote| vote.service == shard)?.verdict.as_deref();
                 self.assumed.hold(shards, verdict_of)

@@ -4,7 +4,7 @@
 //! entries count. The others are dropped, so nothing stays pending.
 use std::sync::Arc;
 
-use ordain_types::{Fix, NodeId, OrderNo, mutate};
+use ordain_types::{NodeId, OrderNo, mutate};
 
 use super::round::{CastWindow, counted_entries};
 use super::{Count, Decision, Source, Tally, Vote};
@@ -45,11 +45,11 @@ impl Tally {
             position,
             window: window.clone(),
         });
-        if self.count(first, cast.vote_on(&window.entries[0])) == Count::Void {
-            if !Fix::VoidLaterWindow.is_undone() {
-                return;
-            }
-            self.remarks_mut(first).windows.retain(|earlier| earlier.service != cast.service);
+        let is_void = self.count(first, cast.vote_on(&window.entries[0])) == Count::Void;
+        mutate!(VoidLaterWindow if is_void => self.remarks_mut(first).windows.retain(|it| it.service != cast.service));
+        mutate!(VoidLaterWindow => let is_void = false);
+        if is_void {
+            return;
         }
         self.latest_windows.insert(cast.service, Arc::clone(&cast));
         if self.has_read_all_about(first) {
@@ -115,9 +115,7 @@ impl Tally {
             let last = entry.call.before().seq;
             // The other shards never see a veto on a local call. Obeying it would make this shard's later entries
             // worthless, which they would still count.
-            if Fix::ReplaceLocalVeto.is_undone() && self.own.range(first..=last).next().is_some() {
-                return;
-            }
+            mutate!(ReplaceLocalVeto if self.own.range(first..=last).next().is_some() => return);
             self.own.retain(|vetoed, _| !(first..=last).contains(vetoed));
             let yes = Vote::new(self.service, Source::Replica, first, Ok(Digest::of_outputs(digest)), cast.position);
             self.own.insert(last, Vote { continues_round: true, ..yes });

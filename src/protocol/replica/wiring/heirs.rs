@@ -7,7 +7,6 @@ use ordain_wire::peer::{Recovered, SetBack};
 use crate::epoch_change::choose::RequestedChanges;
 use crate::interface::events::Event;
 use crate::interface::io::{Now, Outbox, Sender, To};
-use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 
 impl<W: Copy> Replica<W> {
@@ -110,9 +109,8 @@ impl<W: Copy> Replica<W> {
         let absent = self.quorum.all() - change.reporters() - self.members_heard(now);
         // No other learner is promoted. One that ran without its disk may have been restarted with it since, and naming
         // that dead process would cost its server's heir the vote (S163).
-        if !self.settings.mutation().is(RemovedRule::PromoteLearnersWithHeirs) {
-            wishes.admit = Default::default();
-        }
+        wishes.admit = Default::default();
+        mutate!(PromoteLearnersWithHeirs in self.settings.mutation() => wishes.admit = self.wishes(now).admit);
         for heir in change.reporters() & change.heirs() {
             wishes.admit[heir.index()] = change.heir_of(heir);
         }

@@ -7,7 +7,6 @@ use crate::epoch_change::Ballots;
 use crate::interface::io::Outbox;
 use crate::journal::stagger::Claims;
 use crate::journal::{Health, Journal, Options, Source, Status};
-use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 use crate::replication::acks::Acks;
 
@@ -65,10 +64,7 @@ impl<W: Copy> Replica<W> {
 
     /// R-DISK: a write or a sync has failed, so this process casts no new vote.
     pub fn on_journal_failed(&mut self) {
-        if self.settings.mutation().is(RemovedRule::VoteAfterDiskFailure) {
-            self.set_journal(Options { is_on: false, ..self.journal.options() });
-            return;
-        }
+        mutate!(VoteAfterDiskFailure in self.settings.mutation() => return self.set_journal(Options { is_on: false, ..self.journal.options() }));
         self.journal.on_failed();
     }
 

@@ -1,11 +1,10 @@
 //! Connects changes on request (`epoch_change::reopen`) to the replica.
-use ordain_types::{LocalTime, ServerSet};
+use ordain_types::{LocalTime, ServerSet, mutate};
 
 use crate::configuration::Configuration;
 use crate::epoch_change::choose::RequestedChanges;
 use crate::epoch_change::roster::Roster;
 use crate::interface::io::Now;
-use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 use crate::replication::acks::Acks;
 
@@ -53,9 +52,7 @@ impl<W: Copy> Replica<W> {
             // Only a member grants requests, and only while no epoch change is running.
             return LocalTime::NEVER;
         }
-        if self.settings.mutation().is(RemovedRule::ReopenOnlyWithTimeout) && !self.handles_failures() {
-            return LocalTime::NEVER;
-        }
+        mutate!(ReopenOnlyWithTimeout in self.mutation(), if !self.handles_failures() => return LocalTime::NEVER);
         if !self.handles_failures() && !self.wants_open() {
             // Without failure handling, streams are not closed and reopened. The one request that counts is this
             // server's own for a stream: after a restart from its journal, it may have become a member without a

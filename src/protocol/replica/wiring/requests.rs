@@ -9,7 +9,6 @@ use ordain_wire::history::{Fit, History, Landmark};
 use crate::interface::io::{Now, Sender};
 use crate::ledger::{Command, DataLimits, InArchive};
 use crate::membership::features::Support;
-use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 use crate::requests::barriers::Barriers;
 use crate::requests::in_flight::RequestKey;
@@ -277,10 +276,7 @@ impl<W: Copy> Replica<W> {
             return false;
         }
         self.commands.barriers.on_append(key);
-        if self.settings.mutation().is(RemovedRule::ReadWithoutBarrier) {
-            // A barrier is complete when its entry, a session end, is delivered. This test mutation does not wait.
-            self.commands.barriers.on_session_end(key.session, self.ledger.delivered());
-        }
+        mutate!(ReadWithoutBarrier in self.mutation() => self.commands.barriers.on_session_end(key.session, self.ledger.delivered()));
         true
     }
 }

@@ -1,11 +1,10 @@
 //! Connects the snapshot receiver (`state_transfer::receiver`, `state_transfer::lagging`) to the replica.
-use ordain_types::{FrameNo, LocalTime, ServerId, ServerSet, Span};
+use ordain_types::{FrameNo, LocalTime, ServerId, ServerSet, Span, mutate};
 use ordain_wire::Features;
 use ordain_wire::peer::Snap;
 
 use crate::interface::events::{Event, SnapshotReason};
 use crate::interface::io::{Now, Outbox, Sender, To};
-use crate::mutations::RemovedRule;
 use crate::replica::Replica;
 use crate::state_transfer::lagging::{Lag, Position};
 use crate::state_transfer::receiver::Arrival;
@@ -53,10 +52,7 @@ impl<W: Copy> Replica<W> {
             self.fail_transfer(now, why, out);
             return;
         }
-        if self.settings.mutation().is(RemovedRule::ForgetWhenBehind) {
-            self.reset(why, out);
-            return;
-        }
+        mutate!(ForgetWhenBehind in self.settings.mutation() => return self.reset(why, out));
         self.snapshot_receiver.poll_memory(now.local, |bytes| out.has_memory(bytes));
         if !self.snapshot_receiver.may_begin(now.local) {
             return;
@@ -106,10 +102,7 @@ impl<W: Copy> Replica<W> {
         }
         // A stall from an earlier turn is over if this server has delivered an entry or entered a new epoch since.
         self.state.lagging.end_stall_unless_at(position);
-        if self.settings.mutation().is(RemovedRule::StallPerBallot) && self.state.change.wanted().next().is_none() {
-            // This test mutation forgets the stall between two ballots.
-            self.state.lagging.stall = None;
-        }
+        mutate!(StallPerBallot in self.settings.mutation(), if self.state.change.wanted().next().is_none() => self.state.lagging.stall = None);
     }
 
     /// R-ROOM: fetches a snapshot each time that a stall has lasted for another timeout. Returns when to call again.

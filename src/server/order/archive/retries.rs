@@ -15,10 +15,9 @@ use std::net::SocketAddr;
 
 use ordain_archive::rules::late::{Action, Finding, InLedger, Match, judge_match, judge_retry, search_after};
 use ordain_protocol::ledger::{InSession, Ledger};
-use ordain_protocol::mutations::{Mutation, RemovedRule};
 use ordain_protocol::replica::{Now, Replica, Submission};
 use ordain_protocol::requests::in_flight::RequestKey;
-use ordain_types::{Fix, LocalTime, NodeId, OrderNo, Participants, Principal, Span, TxId, mutate};
+use ordain_types::{LocalTime, NodeId, OrderNo, Participants, Principal, Span, TxId, mutate};
 use ordain_wire::answer::{AnswerHead, AnswerKind, put_parts};
 use ordain_wire::command::Declined;
 use ordain_wire::frame::Tail;
@@ -243,9 +242,9 @@ impl Out {
     ) {
         let request = submission.request;
         let key = RequestKey { principal: request.principal, session: request.session, request: request.request };
-        if !Fix::ExpectMoreRepeats.is_undone() {
-            self.expects_repeats_until = now.local.plus(EXPECT_REPEATS_FOR);
-        }
+        let until = now.local.plus(EXPECT_REPEATS_FOR);
+        mutate!(ExpectMoreRepeats => let until = self.expects_repeats_until);
+        self.expects_repeats_until = until;
         if self.feed.is_none() {
             // Only other servers have an archive. This refusal makes the client try one of them.
             let cause = if replica.refuses_all_requests() { Unsettled::CannotServe } else { Unsettled::Gap };
@@ -271,9 +270,8 @@ impl Out {
         if let Some(known) = late.waiting.iter_mut().find(|retry| retry.key() == key) {
             known.replace_by_repeat(new);
             // If there is no quorum, the client is told so, and can try another server.
-            if !Fix::TellHeldRetryNoQuorum.is_undone() {
-                replica.refuse_repeat_without_quorum(now, key, waiter, self);
-            }
+            mutate!(TellHeldRetryNoQuorum => return);
+            replica.refuse_repeat_without_quorum(now, key, waiter, self);
         } else if late.needs_no_turn(replica.ledger(), &new) && late.waiting.len() < late.waiting.capacity() {
             late.waiting.push_front(new);
         } else if late.has_room_for(request.principal) {
@@ -365,8 +363,9 @@ impl Order {
         let search = match search_once(readers.cache(), found_places, retry.slot.reply.address, retry.query()) {
             // Even a server that cannot serve now may be able to when the read ends.
             Err(Unread::Pending) => return Progress::Waits,
-            result => ignore_holes_in_test(result, in_ledger, replica.mutation()),
+            result => result,
         };
+        mutate!(RetryAcrossHoles in replica.mutation() => let search = wrongly_ignore_holes(search, in_ledger));
         if !can_serve {
             return send_elsewhere(replica, retry, Unsettled::CannotServe, out);
         }
@@ -402,15 +401,8 @@ impl Order {
     }
 }
 
-/// Returns `result` unchanged, unless a test has the search take missing transactions for proof that the id is new.
-fn ignore_holes_in_test(
-    result: Result<Search<'_>, Unread>,
-    in_ledger: InLedger,
-    mutation: Mutation,
-) -> Result<Search<'_>, Unread> {
-    if !mutation.is(RemovedRule::RetryAcrossHoles) {
-        return result;
-    }
+/// The mutation `RetryAcrossHoles`: takes missing transactions for proof that the id is new.
+fn wrongly_ignore_holes(result: Result<Search<'_>, Unread>, in_ledger: InLedger) -> Result<Search<'_>, Unread> {
     match result {
         Ok(Search::Gone) | Err(_) => Ok(Search::Absent { through: in_ledger.least_token }),
         Ok(search) => Ok(search),

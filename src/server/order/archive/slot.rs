@@ -5,7 +5,7 @@ use std::ops::Range;
 use ordain_archive::holdings::Presence;
 use ordain_archive::{Ask, Asker, Chunk, Found};
 use ordain_protocol::ledger::Ledger;
-use ordain_types::{Fix, LocalTime, NodeId, OrderNo, ParticipantSeq, Span};
+use ordain_types::{LocalTime, NodeId, OrderNo, ParticipantSeq, Span, mutate};
 use ordain_wire::records::Lookup;
 use ordain_wire::transaction::len_of;
 
@@ -48,8 +48,8 @@ impl Position {
     /// The same, as far as it counts for this asker. A peer is not served from the backlog of the whole order: it would
     /// send a participant's reader here for those transactions, and no lookup by participant finds them.
     pub(super) fn first_for(self, asker: Asker, ledger: &Ledger) -> u64 {
+        mutate!(HideBacklogFromPeers => return self.first_in(ledger));
         match asker {
-            Asker::Peer if Fix::HideBacklogFromPeers.is_undone() => self.first_in(ledger),
             Asker::Peer => self.number.max(ledger.retained_from().get()),
             Asker::Reader | Asker::Cursor => self.first_in(ledger),
         }

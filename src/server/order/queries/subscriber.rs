@@ -7,7 +7,7 @@
 //! Such a subscriber gets one page for each FOLLOW ([`ordain_wire::address_validation`]).
 use std::net::SocketAddr;
 
-use ordain_types::{Fix, Instance, LocalTime, Principal, SessionId, Span, mutate, updated};
+use ordain_types::{Instance, LocalTime, Principal, SessionId, Span, mutate, updated};
 use ordain_wire::data::read::{Cursor, Read, Subscribe, TAIL_PROBES, Transactions};
 use ordain_wire::records::{Follow, Lookup, Page, Query};
 
@@ -193,10 +193,10 @@ impl Subscriber {
         let silence = now.plus(SILENCE_MAX).since(self.expires);
         let pause = match cause {
             Unread::Pending => BLOCKED,
-            Unread::Elsewhere if Fix::BackOffSilentSubscriber.is_undone() => BLOCKED,
             // Each try reads the disk, and a subscriber that stays silent has probably gone to another server.
             Unread::Elsewhere => BLOCKED.max(Span::new(silence.get() / 4)),
         };
+        mutate!(BackOffSilentSubscriber => let pause = BLOCKED);
         self.blocked_until = now.plus(pause);
     }
 
