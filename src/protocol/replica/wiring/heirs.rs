@@ -110,7 +110,7 @@ impl<W: Copy> Replica<W> {
         // No other learner is promoted. One that ran without its disk may have been restarted with it since, and naming
         // that dead process would cost its server's heir the vote (S163).
         wishes.admit = Default::default();
-        mutate!(PromoteLearnersWithHeirs in self.settings.mutation() => wishes.admit = self.wishes(now).admit);
+        mutate!(PromoteLearnersWithHeirs in self.settings.mutation() => wishes.admit = self.requested_changes(now).admit);
         for heir in change.reporters() & change.heirs() {
             wishes.admit[heir.index()] = change.heir_of(heir);
         }
