@@ -14,12 +14,11 @@
 // | `io_thread` | the thread behind the async types |
 // | `error_codes` | the codes that errors have in other languages, and over HTTP |
 // | `stop` | stops all servers of a cluster over the network |
-// | `duration`, `random`, `short_list` | durations as text; random bits; a list without an allocation |
+// | `random`, `short_list` | random bits; a list without an allocation |
 
 pub mod cluster;
 #[doc(hidden)]
 pub mod connector;
-mod duration;
 #[doc(hidden)]
 pub mod error_codes;
 pub mod gate;
@@ -44,7 +43,7 @@ pub use ordain_session::{sans_io, trace};
 
 pub use self::cluster::Cluster;
 pub use self::connector::{Connector, ConnectorError};
-pub use self::duration::human;
+pub use ordain_types::duration::exact as human;
 pub use self::gate::backfill::FetchError;
 pub use self::gate::{GateError, Participant, Response};
 pub use self::outcomes::{AsyncOutcomes, OutcomeError, Outcomes, Question, Ticket};

@@ -24,7 +24,7 @@
 //! habits of other programs; `item`: what it yields), [`series`] keeps the data for summaries and plots,
 //! `select` chooses a part by `time` and tag (`tee`: from a pipe),
 //! [`merge`] merges logs, [`compare`] tests whether runs differ beyond noise, and [`plot`] draws them.
-//! [`percentiles`] has the rules for lost and for too few requests, and [`units`] prints a latency.
+//! [`percentiles`] has the rules for lost and for too few requests.
 //! **Limits.** Latencies up to an hour, to three digits.
 //! **Not here**: what is recorded (`workload::load`, `stats::metrics`).
 #![expect(clippy::missing_errors_doc, reason = "an internal crate")]
@@ -45,7 +45,6 @@ pub mod select;
 pub mod series;
 pub mod tee;
 pub mod time;
-pub mod units;
 pub mod write;
 
 use hdrhistogram::Histogram;

@@ -4,6 +4,7 @@
 //! **Not here**: the alerts, which repeat these thresholds (`docs/monitoring/alerts.yml`).
 use std::net::{Ipv6Addr, SocketAddr};
 
+use ordain_types::duration::rough;
 use ordain_types::{LocalTime, ServerId, Span};
 use ordain_wire::archive::Health;
 
@@ -90,23 +91,11 @@ pub enum SyncWait {
 pub const AWAITS_SYNC: &str =
     "waits for the hosts' clocks to be synchronised after a boot, for at most clock.sync_wait";
 
-/// Such as "6.0 s" or "2.0 hours".
-fn length(ns: u64) -> String {
-    let (unit, unit_seconds) = match ns / Span::secs(1).get() {
-        0..7_000 => ("s", 1),
-        7_000..172_800 => ("hours", 3_600),
-        _ => ("days", 86_400),
-    };
-    let tenth = Span::secs(unit_seconds).get() / 10;
-    let tenths = ns.saturating_add(tenth / 2) / tenth;
-    format!("{}.{} {unit}", tenths / 10, tenths % 10)
-}
-
 /// Such as "6.0 s ahead of", if a clock that is `ahead_ns` ahead is wrong.
 fn clock_offset(ahead_ns: i64) -> Option<String> {
     let distance = ahead_ns.unsigned_abs();
     let side = if ahead_ns > 0 { "ahead of" } else { "behind" };
-    (distance > CLOCK_OFFSET_MAX.get()).then(|| format!("{} {side}", length(distance)))
+    (distance > CLOCK_OFFSET_MAX.get()).then(|| format!("{} {side}", rough(distance)))
 }
 
 /// The warning if cluster time is not the time of day, from the gauge `clock_majority_offset_ns`.
@@ -117,7 +106,7 @@ pub fn wrong_cluster_time(majority_offset_ns: i64) -> Option<String> {
     let remedy = if majority_offset_ns > 0 {
         "it catches up slowly, or at once if you stop and start all servers together".to_owned()
     } else {
-        let takes = length(majority_offset_ns.unsigned_abs().saturating_mul(2));
+        let takes = rough(majority_offset_ns.unsigned_abs().saturating_mul(2));
         format!(
             "run `ordain stop --all`, and start all servers again: timestamps then run at half speed, and are the time of \
              day after {takes}"
@@ -132,8 +121,8 @@ pub fn timestamps_ahead(lead_ns: u64) -> Option<String> {
     (lead_ns > CLOCK_OFFSET_MAX.get()).then(|| {
         format!(
             "timestamps are {} ahead of cluster time, and run at half speed for another {}",
-            length(lead_ns),
-            length(lead_ns.saturating_mul(2))
+            rough(lead_ns),
+            rough(lead_ns.saturating_mul(2))
         )
     })
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `ids`, `numbers` | ids; times and counters |
 //! | `cut` | where a restored instance continues its parent |
+//! | `duration` | durations as text |
 //! | `macros` | enums with a text for each variant; released module paths |
 //! | `participants` | a transaction's list of participants |
 //! | `refusal`, `cause` | why a server refuses a request |
@@ -22,6 +23,8 @@ extern crate std;
 
 mod cause;
 mod cut;
+#[doc(hidden)]
+pub mod duration;
 mod fix;
 mod ids;
 mod macros;

@@ -12,9 +12,9 @@ use ordain_types::{Instance, Refusal, SERVERS_MAX, ServerId, Span};
 use ordain_wire::VERSION;
 use ordain_wire::auth::NameError;
 use ordain_wire::client::Fault;
+use ordain_types::duration::exact;
 
 use crate::cluster::SessionRefusals;
-use crate::duration::human;
 
 /// Why a client could not be created.
 pub enum OpenError {
@@ -59,7 +59,7 @@ impl fmt::Display for OpenError {
             Self::Families => write!(f, "the servers' addresses mix IPv4 and IPv6; give all in one family"),
             Self::Limit { what, got, least, most } => write!(f, "{what} = {got}; allowed: {least} to {most}"),
             Self::Time { what, got, least, most } => {
-                write!(f, "{what} = {}; allowed: {} to {}", human(*got), human(*least), human(*most))
+                write!(f, "{what} = {}; allowed: {} to {}", exact(*got), exact(*least), exact(*most))
             }
         }
     }
@@ -170,7 +170,7 @@ impl fmt::Display for OrderError {
                 "overloaded: the servers had no room in time, or this client already had `in_flight_max` requests in \
                  flight; retry later, or send fewer at once",
             ),
-            Self::Overloaded(wait) => write!(f, "overloaded: retry in {}", human(*wait)),
+            Self::Overloaded(wait) => write!(f, "overloaded: retry in {}", exact(*wait)),
             Self::NoQuorum => write!(
                 f,
                 "no quorum: the servers cannot reach a majority of the cluster; retry later, and check `ordain \

@@ -5,6 +5,7 @@
 use std::ops::Range;
 
 use ordain_types::Span;
+use ordain_types::duration::readable;
 use plotters::coord::types::RangedCoordf64;
 use plotters::prelude::*;
 
@@ -15,7 +16,6 @@ use super::marks::{self, Mark};
 use crate::percentiles::{Percentile, Percentiles, requests_needed};
 use crate::series::Point;
 use crate::time::is_dated;
-use crate::units::readable;
 
 /// Maximum number of points in a line. More would be narrower than a pixel.
 const POINTS_MAX: usize = 800;
