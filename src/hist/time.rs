@@ -2,11 +2,14 @@
 
 use std::ops::Range;
 
+use jiff::civil::Date;
+use jiff::tz::Offset;
 use ordain_types::{Span, Timestamp};
 
 const SECOND: u64 = 1_000_000_000;
 const DAY: u64 = 86_400 * SECOND;
-const YEARS: Range<u64> = 1970..2500;
+/// A [`Timestamp`] holds all of these years.
+const YEARS: Range<i16> = 1970..2500;
 
 /// A time in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,13 +80,9 @@ fn digits(text: &str) -> Option<u64> {
 fn midnight(date: &str) -> Option<u64> {
     let numbers: Vec<u64> = date.split('-').map(digits).collect::<Option<_>>()?;
     let [year, month, day] = numbers[..] else { return None };
-    if !YEARS.contains(&year) || !(1..=12).contains(&month) || !(1..=days(year, month)).contains(&day) {
-        return None;
-    }
-    let months = YEARS.flat_map(|year| (1..=12).map(move |month| (year, month)));
-    let earlier_months = months.take_while(|earlier| *earlier < (year, month));
-    let earlier_days: u64 = earlier_months.map(|(year, month)| days(year, month)).sum();
-    Some((earlier_days + day - 1) * DAY)
+    let year = i16::try_from(year).ok().filter(|year| YEARS.contains(year))?;
+    let date = Date::new(year, month.try_into().ok()?, day.try_into().ok()?).ok()?;
+    Offset::UTC.to_timestamp(date.into()).ok()?.as_nanosecond().try_into().ok()
 }
 
 /// Reads a time of day with its offset, which may move it into the day before or after.
@@ -133,14 +132,6 @@ fn of_day(text: &str) -> Option<u64> {
     Some(hours_and_minutes(hours, minutes)? + within_minute)
 }
 
-const fn days(year: u64, month: u64) -> u64 {
-    match month {
-        2 => 28 + (year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400))) as u64,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
-}
-
 /// Whether a time is by the wall clock. Without a header, rows count from 0, which would be in 1970.
 #[must_use]
 pub const fn is_dated(at: Timestamp) -> bool {
@@ -159,16 +150,9 @@ pub fn rfc3339(at: Timestamp) -> String {
 /// Writes a time in UTC to the second, without an offset.
 #[must_use]
 pub fn utc(at: Timestamp) -> String {
-    let mut year = YEARS.start;
-    let mut month = 1;
-    let mut day = at.get() / DAY;
-    while day >= days(year, month) {
-        day -= days(year, month);
-        year += month / 12;
-        month = month % 12 + 1;
-    }
-    let second = at.get() % DAY / SECOND;
-    format!("{year}-{month:02}-{:02}T{:02}:{:02}:{:02}", day + 1, second / 3_600, second / 60 % 60, second % 60)
+    // The calendar reaches to the year 9999, far beyond any `Timestamp`.
+    let moment = jiff::Timestamp::from_second((at.get() / SECOND).cast_signed()).unwrap_or(jiff::Timestamp::MAX);
+    Offset::UTC.to_datetime(moment).to_string()
 }
 
 #[cfg(test)]
