@@ -38,6 +38,14 @@ impl Load {
         self.0.insert(name.to_owned(), value.to_string());
     }
 
+    fn parse(settings: &str) -> Self {
+        let mut load = Self::default();
+        for (name, value) in settings.split_whitespace().filter_map(|word| word.split_once('=')) {
+            load.set(name, value);
+        }
+        load
+    }
+
     pub(super) fn comment(&self) -> String {
         format!("#{LOAD} {self}]\n")
     }
@@ -46,8 +54,9 @@ impl Load {
 /// Such as `rate=600 workload=sends`.
 impl fmt::Display for Load {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (rate, others): (Vec<_>, Vec<_>) = self.0.iter().partition(|(name, _)| *name == RATE);
-        let words: Vec<String> = rate.iter().chain(&others).map(|(name, value)| format!("{name}={value}")).collect();
+        let rate = self.0.get_key_value(RATE);
+        let others = self.0.iter().filter(|(name, _)| *name != RATE);
+        let words: Vec<String> = rate.into_iter().chain(others).map(|(name, value)| format!("{name}={value}")).collect();
         f.write_str(&words.join(" "))
     }
 }
@@ -87,6 +96,12 @@ pub(super) fn within_comment(text: &str) -> String {
     text.chars().map(|c| if c.is_control() || c == ']' { ' ' } else { c }).collect()
 }
 
+/// The text of a comment between its `kind` and its bracket; `None` if it is of another kind.
+fn body_of<'a>(comment: &'a str, kind: &str) -> Option<&'a str> {
+    let (body, _) = comment.strip_prefix(kind)?.split_once(']')?;
+    Some(body.trim())
+}
+
 /// All that a log says about its runs. It is empty unless `ordain load` wrote the log, in 0.1.5 or later.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -100,17 +115,15 @@ pub struct About {
 impl About {
     /// Takes note of a comment, given without its `#`, if it is of one of these kinds.
     pub(super) fn read(&mut self, comment: &str) {
-        let body = |kind: &str| Some(comment.strip_prefix(kind)?.split_once(']')?.0.trim());
-        if let Some(settings) = body(LOAD) {
-            let pairs = settings.split_whitespace().filter_map(|word| word.split_once('='));
-            let load = Load(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect());
+        if let Some(settings) = body_of(comment, LOAD) {
+            let load = Load::parse(settings);
             // Another program's comment may begin with the same word.
             if load.0.contains_key(RATE) {
                 self.loads.push(load);
             }
-        } else if let Some(text) = body(CAVEAT) {
+        } else if let Some(text) = body_of(comment, CAVEAT) {
             self.remarks.push(Remark::Caveat(text.to_owned()));
-        } else if let Some(text) = body(FLAW) {
+        } else if let Some(text) = body_of(comment, FLAW) {
             self.remarks.push(Remark::Flaw(text.to_owned()));
         }
     }
@@ -135,13 +148,17 @@ impl About {
 
     /// The value of a setting; `None` if no load in this log has recorded it.
     fn setting(&self, name: &str) -> Option<String> {
-        let mut values: Vec<&str> = self.loads.iter().filter_map(|load| load.0.get(name)).map(String::as_str).collect();
+        let recorded = self.loads.iter().filter_map(|load| load.0.get(name));
+        let mut values: Vec<&str> = recorded.map(String::as_str).collect();
+        if values.is_empty() {
+            return None;
+        }
         values.sort_unstable();
         // Two loads at one rate are twice the load, but two with one workload are still that workload.
         if name != RATE {
             values.dedup();
         }
-        (!values.is_empty()).then(|| values.join("+"))
+        Some(values.join("+"))
     }
 }
 

@@ -88,7 +88,8 @@ impl Source {
 /// # Panics
 /// Never: the sums take any value.
 pub fn merge(paths: &[PathBuf], out: File) -> Result<Merged, MergeError> {
-    merge_from(paths.iter().map(|path| Reader::open(path)).collect::<Result<_, _>>()?, out)
+    let readers = paths.iter().map(|path| Reader::open(path)).collect::<Result<_, _>>()?;
+    merge_from(readers, out)
 }
 
 /// Merges what `readers` return into an empty file.
@@ -172,13 +173,15 @@ impl Merger {
             match self.sources[index].next.take() {
                 Some(Item::Row(row)) => {
                     // Every row still to come begins with this one or later.
-                    while let Some(complete) = self.take_row_before(row.at.since(self.base).get() / ROW.get()) {
+                    let first_second = row.at.since(self.base).get() / ROW.get();
+                    while let Some(complete) = self.take_row_before(first_second) {
                         put(Item::Row(complete))?;
                     }
                     self.add(index, row);
                 }
                 Some(Item::Event(at, text)) => {
-                    put(Item::Event(at, events::with_server_of(self.sources[index].reader.path(), text)))?;
+                    let text = events::with_server_of(self.sources[index].reader.path(), text);
+                    put(Item::Event(at, text))?;
                 }
                 None => {}
             }
@@ -192,15 +195,20 @@ impl Merger {
             put(Item::Row(row))?;
         }
         let cut = self.sources.iter().filter(|source| source.reader.is_cut());
-        Ok(Merged { cut: cut.map(|source| source.reader.path().to_owned()).collect(), ..self.merged.clone() })
+        self.merged.cut = cut.map(|source| source.reader.path().to_owned()).collect();
+        Ok(self.merged.clone())
     }
 
     /// The index of the source with the earliest row. Events go first, because a writer logs them before the row in
     /// which they lie, and that row must not come too late for its second.
     fn next_source(&self) -> Option<usize> {
-        let with_event = self.sources.iter().position(|source| matches!(source.next, Some(Item::Event(..))));
+        let has_event = |source: &Source| matches!(source.next, Some(Item::Event(..)));
+        if let Some(index) = self.sources.iter().position(has_event) {
+            return Some(index);
+        }
         let times = self.sources.iter().enumerate().filter_map(|(index, source)| Some((source.at()?, index)));
-        with_event.or_else(|| times.min().map(|(_, index)| index))
+        let (_, earliest) = times.min()?;
+        Some(earliest)
     }
 
     fn pending_row(&mut self, second: u64, tag: Option<String>) -> &mut PendingRow {
@@ -210,7 +218,8 @@ impl Merger {
 
     /// Adds a row of source `index` to the second in which its middle lies.
     fn add(&mut self, index: usize, row: Row) {
-        let middle = row.at.since(self.base).get().saturating_add(row.length.get().min(ROW.get()) / 2);
+        let start = row.at.since(self.base);
+        let middle = start.get().saturating_add(row.length.min(ROW).get() / 2);
         let second = middle / ROW.get();
         self.sources[index].waiting.insert(row.tag.clone(), (second, row.losses.waiting));
         let sum = self.pending_row(second, row.tag);
@@ -236,7 +245,8 @@ impl Merger {
     /// Takes the earliest pending row if it is before `second`, and counts it in the totals.
     fn take_row_before(&mut self, second: u64) -> Option<Row> {
         let first = self.pending.first_entry().filter(|first| first.key().0 < second)?;
-        let ((second, tag), PendingRow { histogram, length, losses }) = first.remove_entry();
+        let ((second, tag), row) = first.remove_entry();
+        let PendingRow { histogram, length, losses } = row;
         let losses: Losses = losses.into_values().sum();
         if tag.as_deref() != Some(super::HICCUPS) {
             self.merged.count += histogram.len();

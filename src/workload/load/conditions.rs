@@ -55,11 +55,24 @@ pub enum Participation {
 /// What the load has seen of one server.
 #[derive(Clone, Copy, Debug, Default)]
 struct Seen {
+    id: ServerId,
     is_avoided: bool,
     avoided: Span,
 }
 
 impl Seen {
+    fn server_use(self, counts: &RequestCounts, measured: Span) -> ServerUse {
+        let asked = counts.asked[self.id.index()];
+        let answered = counts.answered[self.id.index()];
+        ServerUse {
+            id: self.id.id(),
+            state: self.participation(asked, answered, measured),
+            answered,
+            // The phase also waits for its last requests, which is not all measured time.
+            avoided_s: seconds(self.avoided.min(measured)),
+        }
+    }
+
     fn participation(self, asked: u64, answered: u64, measured: Span) -> Participation {
         let was_mostly_avoided = 2 * self.avoided.get() > measured.get();
         if answered > 0 {
@@ -93,10 +106,11 @@ pub(super) struct Observer {
 
 impl Observer {
     pub(super) fn new(measured_from: LocalTime, servers: usize, meter: Option<Meter>) -> Self {
+        let ids = (0..servers).map_while(ServerId::from_index);
         Self {
             measured_from,
             last_turn: measured_from,
-            servers: vec![Seen::default(); servers],
+            servers: ids.map(|id| Seen { id, ..Seen::default() }).collect(),
             meter,
             hiccups: Hiccups::new(measured_from),
         }
@@ -106,11 +120,11 @@ impl Observer {
     pub(super) fn on_turn(&mut self, now: LocalTime, is_avoided: impl Fn(ServerId) -> bool) {
         let since_last_turn = now.since(self.last_turn);
         self.last_turn = now.max(self.measured_from);
-        for (server, seen) in (0..).map_while(ServerId::from_index).zip(&mut self.servers) {
+        for seen in &mut self.servers {
             if seen.is_avoided {
                 seen.avoided = Span::new(seen.avoided.get() + since_last_turn.get());
             }
-            seen.is_avoided = is_avoided(server);
+            seen.is_avoided = is_avoided(seen.id);
         }
         self.take_hiccups();
     }
@@ -135,19 +149,9 @@ impl Observer {
 
     /// The conditions of a phase that has had these requests in so much `measured` time.
     pub(super) fn conditions(&self, counts: &RequestCounts, measured: Span) -> Conditions {
-        let server_use = |(server, seen): (ServerId, &Seen)| {
-            let answered = counts.answered[server.index()];
-            ServerUse {
-                id: server.id(),
-                state: seen.participation(counts.asked[server.index()], answered, measured),
-                answered,
-                // The phase also waits for its last requests, which is not all measured time.
-                avoided_s: seconds(seen.avoided.min(measured)),
-            }
-        };
         Conditions {
             host_hiccups_us: self.meter.is_some().then(|| self.hiccups.percentiles()),
-            servers: (0..).map_while(ServerId::from_index).zip(&self.servers).map(server_use).collect(),
+            servers: self.servers.iter().map(|seen| seen.server_use(counts, measured)).collect(),
         }
     }
 }

@@ -18,6 +18,9 @@ use crate::service::vote::window::Window;
 use crate::service::vote::{Body, CallNo};
 use crate::service::voter::Voter;
 
+/// Why every step of a trial finds a voter.
+const HAS_VOTER: &str = "a replica speculates only on calls that need a vote";
+
 impl Replica {
     /// Begins to speculate after a start, if that is wanted. An empty trial shows whether the store can, before the
     /// replica marks a vote and so invites the other shards' windows.
@@ -58,11 +61,11 @@ impl Replica {
     }
 
     fn trial_voter(&mut self) -> &mut Voter {
-        self.voter.as_mut().expect("a replica speculates only on calls that need a vote")
+        self.voter.as_mut().expect(HAS_VOTER)
     }
 
     fn situation<'a>(&'a self, shards: &'a [NodeId]) -> Situation<'a> {
-        let voter = self.voter.as_ref().expect("a replica speculates only on calls that need a vote");
+        let voter = self.voter.as_ref().expect(HAS_VOTER);
         Situation { settings: &self.settings, tally: &voter.tally, shards }
     }
 
