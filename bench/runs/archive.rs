@@ -14,7 +14,7 @@ use serde_json::{Map, json};
 
 use crate::support::cluster::{self, Cluster, WAIT_MAX};
 use crate::support::load::{self, PLAIN, Shape};
-use crate::support::metrics::{Metrics, Spread, count, slowdown, spreads};
+use crate::support::metrics::{Metrics, Spread, count, slowdown, spreads, ms};
 use crate::support::targets::{Target, Targets};
 use crate::support::{Args, Failure, Found, process};
 
@@ -51,12 +51,9 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     ] {
         targets.judge(what, spread, target);
     }
-    let metrics = Map::from_iter([
-        ("runs".to_owned(), spreads(&runs)),
-        ("large".to_owned(), spreads(&large)),
-        ("missed".to_owned(), json!(targets.missed())),
-        ("targets".to_owned(), targets.into_value()),
-    ]);
+    let metrics = targets.beside([        ("runs", spreads(&runs)),
+        ("large", spreads(&large)),
+]);
     Ok(Found { engine, waiting: "park", floor: json!({}), metrics })
 }
 
@@ -125,7 +122,7 @@ fn large(total: usize) -> Result<Metrics, Failure> {
             cluster.spawn(1, &[]);
             cluster.try_ready(cluster::START_STOP_MAX)?;
             read(&connector, None, |got| got > 0)?;
-            starts.push(count(clock::monotonic().since(began).get()) / 1e6);
+            starts.push(ms(clock::monotonic().since(began)));
         }
         starts.sort_by(f64::total_cmp);
         metrics.extend([(start, starts[1]), (memory, process::resident_mb(cluster.pids()[0]).unwrap_or_default())]);

@@ -64,11 +64,8 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
             Target::Most(50.0),
         );
     }
-    let metrics = Map::from_iter([
-        ("runs".to_owned(), runs.iter().map(|(language, runs)| (*language, spreads(runs))).collect()),
-        ("missed".to_owned(), json!(targets.missed())),
-        ("targets".to_owned(), targets.into_value()),
-    ]);
+    let metrics = targets.beside([        ("runs", runs.iter().map(|(language, runs)| (*language, spreads(runs))).collect()),
+]);
     Ok(Found { engine, waiting: "park", floor: json!("the Rust client"), metrics })
 }
 

@@ -23,7 +23,7 @@ use serde_json::{Map, Value};
 use self::table::Limit::LeastTimes;
 use self::table::Table;
 use crate::support::cluster::{self};
-use crate::support::metrics::count;
+use crate::support::metrics::{count, ms};
 use crate::support::rig::{Report, Rig};
 use crate::support::{self, Args, Failure, Found};
 use ordain_support::network_namespace::Links;
@@ -114,7 +114,7 @@ fn add_calm(table: &mut Table, load: &str, share: f64) {
 fn ms_of(work: impl FnOnce() -> Result<(), Failure>) -> Result<f64, Failure> {
     let begun = clock::monotonic();
     work()?;
-    Ok(count(clock::monotonic().since(begun).get()) / 1e6)
+    Ok(ms(clock::monotonic().since(begun)))
 }
 
 /// Lets this much time pass.

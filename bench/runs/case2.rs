@@ -31,7 +31,7 @@ use serde_json::{Map, Value, json};
 use crate::support::cluster::{self, Cluster, WAIT_MAX};
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
-use crate::support::metrics::{Metrics, Spread, count, round, spread, spreads};
+use crate::support::metrics::{Metrics, Spread, count, round, spread, spreads, ms};
 use crate::support::plot::{self, Axes, Line};
 use crate::support::process::wait_for;
 use crate::support::{Args, Failure, Found, VERDICT};
@@ -300,7 +300,7 @@ fn crash(pace: &Pace, variant: &Variant, settle: Span) -> Result<(Metrics, Count
     let counted = Counted::now(&cluster, 2..=SERVERS)?.since(&before);
     let stalls = of_loss(&trace::read(&path)?, VICTIM, struck);
     let metrics = Metrics::from([
-        ("stall_ms", count(stalls.others.get()) / 1e6),
+        ("stall_ms", ms(stalls.others)),
         ("d_before_ms", count(before.d_ns) / 1e6),
         ("unanswered", count(report.unanswered)),
     ]);

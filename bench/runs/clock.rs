@@ -19,7 +19,7 @@ use serde_json::{Map, Value, json};
 
 use crate::support::cluster::{self, Cluster};
 use crate::support::load::{self, PLAIN, Shape};
-use crate::support::metrics::{Metrics, count, round};
+use crate::support::metrics::{Metrics, count, round, ms};
 use crate::support::process::wait_for;
 use crate::support::{Args, Failure, Found};
 
@@ -164,7 +164,7 @@ fn start(waiting: &str, wall_faults: &[(&str, &str)]) -> Result<(Cluster, Watch,
     if !wait_for(Span::secs(5), || watch.all_trust()) {
         return Err("the clocks were not trusted within 5 s".into());
     }
-    let trusted_ms = round(count(clock::monotonic().since(begun).get()) / 1e6);
+    let trusted_ms = round(ms(clock::monotonic().since(begun)));
     Ok((cluster, watch, json!(trusted_ms)))
 }
 
@@ -226,7 +226,7 @@ fn lose(signal: &str) -> Result<Value, Failure> {
         }
         back = json!(watch.look(None));
     }
-    let after = taken.map(|at| round(count(at.since(struck).get()) / 1e6));
+    let after = taken.map(|at| round(ms(at.since(struck))));
     let mut metrics = watch.seen.metrics();
     if let Some(object) = metrics.as_object_mut() {
         object.insert("new_reference_after_ms".to_owned(), json!(after));

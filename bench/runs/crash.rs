@@ -24,7 +24,7 @@ use serde_json::{Map, Value, json};
 use crate::support::cluster::{self, Cluster};
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
-use crate::support::metrics::{Metrics, Spread, count, judged, spread, spreads};
+use crate::support::metrics::{Metrics, Spread, count, judged, spread, spreads, ms};
 use crate::support::{Args, Failure, Found};
 
 pub(super) const RATE: u32 = 2_000;
@@ -154,8 +154,8 @@ pub(super) fn lose(loss: Loss, rate: f64, settle: Span, engine: &mut String) -> 
         return Err(format!("{}: the order is broken: {:?}", loss.name(), judged.contradictions).into());
     }
     metrics.extend([
-        ("stall_ms", count(stalls.others.get()) / 1e6),
-        ("stall_own_ms", count(stalls.own.get()) / 1e6),
+        ("stall_ms", ms(stalls.others)),
+        ("stall_own_ms", ms(stalls.own)),
         ("slowest_ms", report.latency_us.max / 1e3),
         ("ordered", count(report.ordered)),
         ("unanswered", count(report.unanswered)),

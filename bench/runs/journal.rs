@@ -88,16 +88,13 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         |version| json!({"version": version, "load": etcd::LOAD}),
     );
     let compared = ["ordered_per_s", "cpu_us", "server_cpu_us"];
-    let metrics = Map::from_iter([
-        ("disk".to_owned(), file_system(disk)),
-        ("tmpfs".to_owned(), file_system(Path::new(TMPFS))),
-        ("etcd".to_owned(), etcd),
-        ("records".to_owned(), json!(args.records)),
-        ("runs".to_owned(), runs.0.iter().map(|(case, runs)| (*case, spreads(runs))).collect()),
-        ("before".to_owned(), against_before(&before, runs.of("off"), &compared)),
-        ("missed".to_owned(), json!(targets.missed())),
-        ("targets".to_owned(), targets.into_value()),
-    ]);
+    let metrics = targets.beside([        ("disk", file_system(disk)),
+        ("tmpfs", file_system(Path::new(TMPFS))),
+        ("etcd", etcd),
+        ("records", json!(args.records)),
+        ("runs", runs.0.iter().map(|(case, runs)| (*case, spreads(runs))).collect()),
+        ("before", against_before(&before, runs.of("off"), &compared)),
+]);
     Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&floors)}), metrics })
 }
 

@@ -124,6 +124,5 @@ fn judge(program: &Path, all: &[Runs]) -> Result<Map<String, Value>, Failure> {
         }
         cases.insert((*name).to_owned(), spreads(runs));
     }
-    let parts = [("cases", cases.into()), ("missed", json!(targets.missed())), ("targets", targets.into_value())];
-    Ok(parts.into_iter().map(|(name, value)| (name.to_owned(), value)).collect())
+    Ok(targets.beside([("cases", cases.into())]))
 }

@@ -54,18 +54,15 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     slow_server::judge(&samples, &mut targets);
     cost::judge(&samples, &mut targets);
     let sweeps: Map<String, Value> = kinds.iter().filter_map(|kind| kind.value(&samples)).collect();
-    let metrics = Map::from_iter([
-        ("slowed_by".to_owned(), json!(SLOW)),
-        ("capacity_per_s".to_owned(), json!(samples.spread(CAPACITY, "per_s"))),
-        ("missed".to_owned(), json!(targets.missed())),
-        ("targets".to_owned(), targets.into_value()),
-        ("sweep".to_owned(), Value::Object(sweeps)),
-        ("step".to_owned(), samples.spreads(step::OF)),
-        ("principals".to_owned(), samples.spreads(principals::OF)),
-        ("slow_server".to_owned(), samples.spreads(slow_server::OF)),
-        ("cost".to_owned(), cost::value(&samples)),
-        ("table".to_owned(), table(&kinds, &samples)),
-    ]);
+    let metrics = targets.beside([        ("slowed_by", json!(SLOW)),
+        ("capacity_per_s", json!(samples.spread(CAPACITY, "per_s"))),
+        ("sweep", Value::Object(sweeps)),
+        ("step", samples.spreads(step::OF)),
+        ("principals", samples.spreads(principals::OF)),
+        ("slow_server", samples.spreads(slow_server::OF)),
+        ("cost", cost::value(&samples)),
+        ("table", table(&kinds, &samples)),
+]);
     let engine = "uring".to_owned();
     Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&[bare])}), metrics })
 }

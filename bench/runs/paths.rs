@@ -92,16 +92,13 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     });
     let by_path =
         |runs: &BTreeMap<&str, Vec<Metrics>>| runs.iter().map(|(path, runs)| (*path, spreads(runs))).collect();
-    let metrics = Map::from_iter([
-        ("engines".to_owned(), json!(engines)),
+    let metrics = targets.beside([        ("engines", json!(engines)),
         (
             "runs".to_owned(),
             runs.iter().map(|(case, runs)| -> (_, serde_json::Value) { (*case, by_path(runs)) }).collect(),
         ),
-        ("against_io_uring".to_owned(), ratios.into_iter().collect()),
-        ("missed".to_owned(), json!(targets.missed())),
-        ("targets".to_owned(), targets.into_value()),
-    ]);
+        ("against_io_uring", ratios.into_iter().collect()),
+]);
     Ok(Found { engine: "see engines".to_owned(), waiting: "park, or spin", floor: json!("io_uring"), metrics })
 }
 

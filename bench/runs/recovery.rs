@@ -19,6 +19,7 @@ use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::{Metrics, Spread, count, slowdown, spread, spreads};
 use crate::support::targets::{Target, Targets};
 use crate::support::{Args, Failure, Found, ordain, process};
+use crate::runs::bindings::output;
 
 const RATE: f64 = 1_000.0;
 
@@ -50,14 +51,11 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         }
     }
     targets.judge("tenfold_ratio", spread(&runs[2], "ratio"), Target::Most(12.0));
-    let metrics = Map::from_iter([
-        ("disk".to_owned(), file_system(&disk)),
-        ("backups".to_owned(), file_system(&std::env::temp_dir())),
-        ("records".to_owned(), json!(args.records)),
-        ("runs".to_owned(), cases.into_iter().zip(runs.iter().map(|runs| spreads(runs))).collect()),
-        ("missed".to_owned(), json!(targets.missed())),
-        ("targets".to_owned(), targets.into_value()),
-    ]);
+    let metrics = targets.beside([        ("disk", file_system(&disk)),
+        ("backups", file_system(&std::env::temp_dir())),
+        ("records", json!(args.records)),
+        ("runs", cases.into_iter().zip(runs.iter().map(|runs| spreads(runs))).collect()),
+]);
     Ok(Found { engine, waiting: "park", floor: json!({}), metrics })
 }
 
@@ -97,11 +95,8 @@ fn seconds_since(since: LocalTime) -> f64 {
 
 /// Runs a command of `ordain`, and returns what it prints.
 fn command(config: &Path, words: &str, paths: &[PathBuf]) -> Result<String, Failure> {
-    let output = process::command(ordain()).args(words.split(' ')).args(paths).arg("--config").arg(config).output()?;
-    if !output.status.success() {
-        return Err(format!("ordain {words}: {}", String::from_utf8_lossy(&output.stderr)).into());
-    }
-    Ok(String::from_utf8(output.stdout)?)
+    let printed = output(process::command(ordain()).args(words.split(' ')).args(paths).arg("--config").arg(config));
+    Ok(String::from_utf8(printed.map_err(|why| format!("ordain {words}: {why}"))?)?)
 }
 
 fn backup(config: &Path) -> Result<f64, Failure> {

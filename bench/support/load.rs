@@ -21,7 +21,7 @@ use ordain_workload::output_file::Output;
 
 use super::Failure;
 use super::cluster::{self, Cluster, WAIT_MAX};
-use super::metrics::{LOST_US, Metrics, count};
+use super::metrics::{LOST_US, Metrics, count, seconds};
 use super::process::{self, Meter, resident_mb};
 
 /// Requests of the first phase when servers may be slow.
@@ -182,10 +182,6 @@ pub(crate) fn capacity(
         phase = Phase { rate: most * OFFER, duration: scaled(duration, 1.0 / OFFER), ..phase };
     }
     Ok(most)
-}
-
-fn seconds(span: Span) -> f64 {
-    count(span.get()) / 1e9
 }
 
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a duration of seconds, in nanoseconds")]

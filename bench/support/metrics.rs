@@ -99,6 +99,14 @@ pub(crate) fn percentile_us(sorted: &[Span], percent: usize) -> f64 {
     sorted.get(index).map_or(0.0, |took| count(took.get()) / 1e3)
 }
 
+pub(crate) fn ms(span: Span) -> f64 {
+    count(span.get()) / 1e6
+}
+
+pub(crate) fn seconds(span: Span) -> f64 {
+    count(span.get()) / 1e9
+}
+
 /// A count as a float: exact up to 2^53.
 #[expect(clippy::cast_precision_loss, reason = "counts of a run are far below 2^53")]
 pub(crate) fn count(value: u64) -> f64 {

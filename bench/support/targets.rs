@@ -66,8 +66,9 @@ impl Targets {
         self.0.iter().filter(|(_, value)| value["reached"] == json!(false)).map(|(name, _)| name.as_str()).collect()
     }
 
-    /// All results, for the printed JSON object.
-    pub(crate) fn into_value(self) -> Value {
-        Value::Object(self.0)
+    /// The printed object: a benchmark's own `results`, the targets, and the names of those that were missed.
+    pub(crate) fn beside<const N: usize>(self, results: [(&str, Value); N]) -> Map<String, Value> {
+        let judged = [("missed", json!(self.missed())), ("targets", Value::Object(self.0))];
+        results.into_iter().chain(judged).map(|(name, value)| (name.to_owned(), value)).collect()
     }
 }

@@ -22,6 +22,7 @@ use ordain::wire::auth::{ClusterKey, KeyCache, PrincipalKey};
 use ordain::wire::client::{Confirmed, OpenedSession, Refused, RequestView, ToServer, parse_to_server, put_session};
 use ordain::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, Opened, open_client, seal_server};
 use serde_json::{Value, json};
+use ordain_support::command::{Run, ordain, printed};
 
 const PAYLOAD: usize = 1472;
 const INSTANCE: Instance = Instance::new(0x0123_4567_89ab_cdef);
@@ -526,9 +527,7 @@ fn load_counts_provisional_answers_and_its_trace_has_the_certain_ones() {
     assert_eq!((count("ordered"), count("provisional")), (count("offered"), count("offered")), "{report}");
     assert_eq!((count("corrected"), count("duplicates"), count("contradictions")), (count("offered") / 3, 0, 0));
     assert_eq!(count("confirmed") + count("corrected"), count("provisional"));
-    let verify =
-        Command::new(env!("CARGO_BIN_EXE_ordain")).args(["verify", "--from", "1"]).arg(&path).output().unwrap();
-    assert!(verify.status.success(), "{}", String::from_utf8_lossy(&verify.stdout));
+    printed(ordain().args(["verify", "--from", "1"]).arg(&path));
     let lines = trace::read(&path).unwrap();
     assert!(
         lines.iter().all(|line| !line.provisional && line.told_ns.is_some_and(|reported| reported <= line.done_ns))
@@ -656,14 +655,11 @@ fn load_orders_all_and_its_trace_and_log_are_right() {
     }
     assert!(report["longest_gap_ms"]["by_server"]["3"].as_f64().unwrap() >= 0.0, "{report}");
     assert!(report["cpu_seconds"]["generator"].as_f64().is_some() && report["cpu_seconds"]["server_1"].is_number());
-    let verify = Command::new(env!("CARGO_BIN_EXE_ordain")).args(["verify", "--from", "1"]).arg(&trace).output();
-    let verify = verify.unwrap();
-    assert!(verify.status.success(), "{}", String::from_utf8_lossy(&verify.stdout));
+    printed(ordain().args(["verify", "--from", "1"]).arg(&trace));
     let lines = std::fs::read_to_string(&trace).unwrap();
     let warm = lines.lines().filter(|line| line.contains("\"warmup\":true")).count() as u64;
     assert!(warm > 1_000 && lines.lines().count() as u64 == warm + offered);
-    let show = Command::new(env!("CARGO_BIN_EXE_ordain")).args(["hist", "show", "--json"]).arg(&hist).output();
-    let show = json(&show.unwrap());
+    let show = Run::of(ordain().args(["hist", "show", "--json"]).arg(&hist)).json();
     assert_eq!(show["logs"][0]["count"], offered);
     // A row is a second, and a slow host's last answers may fall into a further one.
     assert!(show["logs"][0]["intervals"].as_u64() >= Some(2), "{show}");
@@ -701,15 +697,13 @@ fn load_through_loss_and_refusals_still_verifies() {
         + report["refused"]["held_back"].as_u64().unwrap_or(0)
         + report["unanswered"].as_u64().unwrap();
     assert_eq!(report["offered"], sum);
-    let show = Command::new(env!("CARGO_BIN_EXE_ordain")).args(["hist", "show", "--json"]).arg(&hist).output();
-    let logged = &json(&show.unwrap())["logs"][0];
+    let logged = &Run::of(ordain().args(["hist", "show", "--json"]).arg(&hist)).json()["logs"][0];
     let counts = ["count", "refused", "unanswered"].map(|name| logged[name].as_u64().unwrap());
     assert_eq!((counts.iter().sum::<u64>(), &logged["count"]), (sum, &report["ordered"]), "{logged}");
     assert_eq!(logged["offered_latency_us"], report["offered_latency_us"]);
     assert_eq!(report["offered_latency_us"]["max"], "lost");
     assert_eq!((&report["duplicates"], &report["contradictions"]), (&0.into(), &0.into()));
-    let verify = Command::new(env!("CARGO_BIN_EXE_ordain")).arg("verify").arg(&trace).output().unwrap();
-    assert!(verify.status.success(), "{}", String::from_utf8_lossy(&verify.stdout));
+    printed(ordain().arg("verify").arg(&trace));
 }
 
 /// The stall begins with the first request, so a slow host can only make each of these times longer.

@@ -10,6 +10,8 @@ use ordain::{
     Participant, Response, SendError, Span, SubmitError, TxId,
 };
 
+use crate::blocking::cluster;
+
 const NODES: [NodeId; 3] = [NodeId::new(12), NodeId::new(30), NodeId::new(7)];
 
 fn tx(number: u64) -> TxId {
@@ -18,10 +20,6 @@ fn tx(number: u64) -> TxId {
 
 fn long_timeout() -> Options {
     Options { timeout: Span::secs(30), ..Options::default() }
-}
-
-fn cluster(local: &LocalCluster) -> Cluster {
-    Cluster::new(local.addresses(), &local.identity("bank-3").unwrap())
 }
 
 /// A cluster whose one server never answers.

@@ -26,7 +26,7 @@ fn nodes(ids: &[u32]) -> Vec<NodeId> {
     ids.iter().copied().map(NodeId::new).collect()
 }
 
-fn cluster(local: &LocalCluster) -> Cluster {
+pub(super) fn cluster(local: &LocalCluster) -> Cluster {
     Cluster::new(local.addresses(), &local.identity("bank-3").unwrap())
 }
 

@@ -8,6 +8,7 @@ use ordain::types::{Instance, NodeId, OrderNo, ParticipantSeq, TxId};
 use proptest::prelude::*;
 use serde::Deserialize;
 use serde_json::Value;
+use ordain_support::json::keys_of;
 
 const ME: NodeId = NodeId::new(7);
 const INSTANCE: Instance = Instance::new(77);
@@ -154,24 +155,6 @@ fn key_deleted_from_the_recorded_cases_is_noticed() {
         let fields = cut.pointer_mut(&object).and_then(Value::as_object_mut).expect("an object");
         assert!(fields.remove(&key).is_some());
         assert!(serde_json::from_value::<Recorded>(cut).is_err(), "{object} without `{key}` was accepted");
-    }
-}
-
-/// Every key of every object in `value`, with where the object is.
-fn keys_of(value: &Value, at: &str, keys: &mut Vec<(String, String)>) {
-    match value {
-        Value::Object(fields) => {
-            for (key, value) in fields {
-                keys.push((at.to_owned(), key.clone()));
-                keys_of(value, &format!("{at}/{key}"), keys);
-            }
-        }
-        Value::Array(values) => {
-            for (index, value) in values.iter().enumerate() {
-                keys_of(value, &format!("{at}/{index}"), keys);
-            }
-        }
-        _ => {}
     }
 }
 

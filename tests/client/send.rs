@@ -9,6 +9,8 @@ use ordain::{
     SubmitError, TxId,
 };
 
+use crate::blocking::cluster;
+
 const NODES: [NodeId; 2] = [NodeId::new(12), NodeId::new(30)];
 /// The longest anything may take on a loaded machine.
 const TIMEOUT: Span = Span::secs(60);
@@ -22,10 +24,6 @@ fn data(number: u64) -> Vec<u8> {
     let mut random = fastrand::Rng::with_seed(number);
     let len = [0, 1, DATA_MAX, random.usize(..DATA_MAX)][usize::try_from(number % 4).unwrap()];
     (0..len).map(|_| random.u8(..)).collect()
-}
-
-fn cluster(local: &LocalCluster) -> Cluster {
-    Cluster::new(local.addresses(), &local.identity("bank-3").unwrap())
 }
 
 fn options() -> Options {

@@ -7,6 +7,7 @@ use ordain::protocol::ledger::{Entry, Ledger, Limits, Lookup, Outcome, Participa
 use ordain::types::{OrderNo, Principal, RequestNo, SessionId, Timestamp, TxId};
 use serde::Deserialize;
 use serde_json::{Value, json};
+use ordain_support::json::keys_of;
 
 fn tx(hex: &str) -> TxId {
     let mut bytes = [0; 16];
@@ -131,20 +132,3 @@ fn key_deleted_from_the_recorded_cases_is_noticed() {
     assert!(tried > 130, "only {tried} keys");
 }
 
-/// Every key of every object in `value`, with where the object is.
-fn keys_of(value: &Value, at: &str, keys: &mut Vec<(String, String)>) {
-    match value {
-        Value::Object(fields) => {
-            for (key, value) in fields {
-                keys.push((at.to_owned(), key.clone()));
-                keys_of(value, &format!("{at}/{key}"), keys);
-            }
-        }
-        Value::Array(values) => {
-            for (index, value) in values.iter().enumerate() {
-                keys_of(value, &format!("{at}/{index}"), keys);
-            }
-        }
-        _ => {}
-    }
-}

@@ -1,6 +1,7 @@
 //! Runs a program to its end, and checks what it has printed.
+use std::io::Write as _;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
@@ -41,6 +42,17 @@ pub struct Run {
 impl Run {
     pub fn of(command: &mut Command) -> Self {
         let output = command.output().unwrap();
+        Self::new(command, output)
+    }
+
+    /// Runs a command that finds `input` in a pipe.
+    pub fn with_input(command: &mut Command, input: &[u8]) -> Self {
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        child.stdin.take().unwrap().write_all(input).unwrap();
+        Self::new(command, child.wait_with_output().unwrap())
+    }
+
+    fn new(command: &Command, output: Output) -> Self {
         Self {
             command: format!("{command:?}"),
             status: output.status.code(),

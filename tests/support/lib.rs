@@ -16,6 +16,7 @@ pub mod command;
 mod counted;
 pub mod flooder;
 pub mod hosts;
+pub mod json;
 pub mod lan;
 pub mod network;
 pub mod network_namespace;

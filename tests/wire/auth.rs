@@ -10,7 +10,7 @@ use ordain::wire::{
 
 const BODY: &[u8] = b"not parsed here";
 
-fn cluster() -> ClusterKey {
+pub(super) fn cluster() -> ClusterKey {
     ClusterKey::from_bytes(std::array::from_fn(|at| u8::try_from(at).unwrap()))
 }
 

@@ -6,6 +6,7 @@ use ordain::wire::auth::{ClusterKey, principal_id};
 use ordain::wire::bulk::Extras;
 use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, Features, Notice, Opened, PeerEnvelope};
 use ordain_wire::encryption::{Cipher, ClientHead, Encryption, Nonces, ServerHead, begin_aegis};
+use crate::auth::cluster;
 
 const PAGE: &str = include_str!("../../docs/reference/wire.md");
 const WITH_NONCE: &[&str] = &["envelope", "encrypted", "nonce", "tag"];
@@ -37,14 +38,10 @@ fn check(
     }
 }
 
-fn cluster_key() -> ClusterKey {
-    ClusterKey::from_bytes(std::array::from_fn(|at| u8::try_from(at).unwrap()))
-}
-
 #[test]
 fn datagrams_of_clients_match_the_vectors() {
     let principal = principal_id("alpha").unwrap();
-    let cipher = Cipher::of_principal(&cluster_key().principal(principal));
+    let cipher = Cipher::of_principal(&cluster().principal(principal));
     let envelope = ClientEnvelope { instance: Instance::NONE, principal, session: SessionId::default() };
     let mut nonces = Nonces::starting_at(0x0b0a_0908_0706_0504_0302_0100);
     let len_of = |opened: Opened<'_>| if let Opened::Body(_, body) = opened { body.len() } else { 0 };
@@ -66,7 +63,7 @@ fn datagrams_of_clients_match_the_vectors() {
 
 #[test]
 fn a_datagram_between_servers_matches_the_vector() {
-    let cipher = Cipher::of_peers(&cluster_key());
+    let cipher = Cipher::of_peers(&cluster());
     let inc = Incarnation::new(0x1122_3344_5566_7788);
     let from = ServerId::default();
     let instance = Instance::new(5);
@@ -94,7 +91,7 @@ fn a_datagram_between_servers_matches_the_vector() {
 #[test]
 fn aegis_repeats_a_nonce_only_for_the_very_same_datagram() {
     let principal = principal_id("alpha").unwrap();
-    let cipher = Cipher::of_principal(&cluster_key().principal(principal));
+    let cipher = Cipher::of_principal(&cluster().principal(principal));
     let nonce_of = |instance, messages: [u8; 40], count| {
         let envelope = ClientEnvelope { instance: Instance::new(instance), principal, session: SessionId::default() };
         let mut buf = [0; 112];

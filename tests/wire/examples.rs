@@ -31,6 +31,7 @@ use ordain_wire::answer_run::put_run;
 use ordain_wire::data::relay::{Asker, Relay, Subject, Verb};
 use ordain_wire::history::{Ancestry, Fit, History, Landmark};
 use ordain_wire::timing::{Timed, Timing};
+use crate::auth::cluster;
 
 const FILE: &str = include_str!("../../docs/wire-examples.txt");
 
@@ -51,10 +52,6 @@ const REQUEST: RequestView<'_> = RequestView {
     retry: false,
     participants: Participants::new(&[12, 0, 0, 0, 30, 0, 0, 0]),
 };
-
-fn cluster() -> ClusterKey {
-    ClusterKey::from_bytes(std::array::from_fn(|at| u8::try_from(at).unwrap()))
-}
 
 fn alpha() -> (Principal, PrincipalKey) {
     let principal = principal_id("alpha").unwrap();

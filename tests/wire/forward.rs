@@ -8,6 +8,8 @@ use ordain::wire::forward::{
 };
 use ordain::wire::{Full, OVERHEAD, PAYLOAD_MAX, PAYLOAD_MIN, WireError};
 use proptest::prelude::*;
+use crate::auth::cluster;
+use crate::golden::hex;
 
 const ME: NodeId = NodeId::new(0x0102);
 const INSTANCE: Instance = Instance::new(0x60_61);
@@ -16,10 +18,6 @@ type Told = Forwarded<Vec<(OrderNo, TxId)>>;
 
 fn principal() -> Principal {
     principal_id("alpha").unwrap()
-}
-
-fn cluster() -> ClusterKey {
-    ClusterKey::from_bytes(std::array::from_fn(|at| u8::try_from(at).unwrap()))
 }
 
 fn key() -> ForwardKey {
@@ -83,11 +81,6 @@ fn malformed(responses: &[u8]) -> String {
         Err(ForwardError::Malformed { principal: of, error }) if of == principal() => error.to_string(),
         other => panic!("{other:?}"),
     }
-}
-
-fn hex(text: &str) -> Vec<u8> {
-    let digits: Vec<char> = text.chars().filter(|c| !c.is_whitespace()).collect();
-    digits.chunks(2).map(|pair| u8::from_str_radix(&pair.iter().collect::<String>(), 16).unwrap()).collect()
 }
 
 const BB: &str = "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb";

@@ -22,7 +22,7 @@ use super::{Runs, SERVERS, disk, scratch, start};
 use crate::support::cluster::{self, Cluster, WAIT_MAX};
 use crate::support::gauges::Gauges;
 use crate::support::load::{self, PLAIN, Shape};
-use crate::support::metrics::{Metrics, count};
+use crate::support::metrics::{Metrics, count, ms};
 use crate::support::{Failure, process};
 
 /// Requests a second at a power cut.
@@ -65,10 +65,6 @@ pub(super) fn round(disk: &Path, records: u64, is_quick: bool, runs: &mut Runs) 
         runs.add("read_checkpoint", metrics);
         Ok(())
     })
-}
-
-pub(super) fn ms(span: Span) -> f64 {
-    count(span.get()) / 1e6
 }
 
 /// Orders a little more than `records` transactions.

@@ -15,11 +15,11 @@ use ordain_engine::clock;
 use ordain_workload::load::{Generator, Phase};
 use serde_json::{Map, json};
 
-use super::restart::{fill, ms};
+use super::restart::fill;
 use super::{SERVERS, file_system, scratch, start, still_writes};
 use crate::support::gauges::Gauges;
 use crate::support::load::{self, PLAIN};
-use crate::support::metrics::{Metrics, count, spreads};
+use crate::support::metrics::{ms, Metrics, count, spreads};
 use crate::support::stalls::with_longest_stall;
 use crate::support::{Args, Failure, Found, process};
 

@@ -7,7 +7,7 @@ use ordain_engine::clock;
 
 use crate::support::cluster::WAIT_MAX;
 use crate::support::gauges::Gauges;
-use crate::support::metrics::{Metrics, count};
+use crate::support::metrics::{Metrics, count, ms, seconds};
 use crate::support::rig::{Job, Report, Rig, set_round_trip, within};
 use crate::support::stalls::with_longest_stall;
 use crate::support::targets::Target::{self, Least, Most, Never};
@@ -86,14 +86,6 @@ impl Case {
             Self::Cost => cost(rig, metrics),
         }
     }
-}
-
-fn ms(span: Span) -> f64 {
-    count(span.get()) / 1e6
-}
-
-fn seconds(span: Span) -> f64 {
-    count(span.get()) / 1e9
 }
 
 /// Adds the ratio of two metrics, if both are there.

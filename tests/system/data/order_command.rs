@@ -5,23 +5,15 @@ use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::process::{Command, Stdio};
 
-use crate::support::{Cluster, STEADY, UNLIMITED, ordain, releases, wait_for, wait_until};
+use crate::support::{Cluster, STEADY, UNLIMITED, ordain, releases, wait_for, wait_until, Run};
 
 const TX: &str = "000102030405060708090a0b0c0d0e0f";
 
-/// Runs `ordain order` with this on its standard input. Returns its exit status and all that it printed.
-fn order(cluster: &Cluster, args: &[&str], input: &[u8]) -> (i32, String) {
+/// Runs `ordain order` with this on its standard input. 
+fn order(cluster: &Cluster, args: &[&str], input: &[u8]) -> Run {
     let mut command = ordain();
     command.args(["order", "--participants", "12,30", "--config"]).arg(cluster.config()).args(args);
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    child.stdin.take().unwrap().write_all(input).unwrap();
-    let output = child.wait_with_output().unwrap();
-    (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
-}
-
-#[track_caller]
-fn assert_says((status, text): (i32, String), expected: i32, words: &str) {
-    assert!(status == expected && text.contains(words), "exit {status}: {text}");
+    Run::with_input(&mut command, input)
 }
 
 #[test]
@@ -30,11 +22,11 @@ fn text_file_and_standard_input_give_the_same_bytes() {
     let path = cluster.file("data");
     let file = ["--tx", TX, "--data-file", path.to_str().unwrap()];
     std::fs::write(&path, "move 5\n").unwrap();
-    assert_says(order(&cluster, &["--tx", TX, "--data", "move 5\n"], b""), 0, "number      1\n");
-    assert_says(order(&cluster, &file, b""), 0, "number      1\n");
-    assert_says(order(&cluster, &["--tx", TX, "--data-file", "-"], b"move 5\n"), 0, "number      1\n");
-    assert_says(order(&cluster, &["--tx", TX, "--data", "move 5"], b""), 1, "with other participants or data");
-    assert_says(order(&cluster, &["--data-file", "-"], &[0xff; 1_024]), 0, "number      2\n");
+    order(&cluster, &["--tx", TX, "--data", "move 5\n"], b"").expect(0, "number      1\n");
+    order(&cluster, &file, b"").expect(0, "number      1\n");
+    order(&cluster, &["--tx", TX, "--data-file", "-"], b"move 5\n").expect(0, "number      1\n");
+    order(&cluster, &["--tx", TX, "--data", "move 5"], b"").expect(1, "with other participants or data");
+    order(&cluster, &["--data-file", "-"], &[0xff; 1_024]).expect(0, "number      2\n");
 }
 
 #[test]
@@ -49,18 +41,18 @@ fn a_pasted_retry_has_the_same_bytes() {
     let said = wait_for("a place", || Some(call(&mut first)).filter(|said| said.contains("keeps its place")));
     let pasted = &said[said.rfind(first.get_program().to_str().unwrap()).unwrap()..];
     wait_for("the retry to get that place", || call(Command::new("sh").args(["-c", pasted])).find("keeps its place"));
-    assert_says(order(&cluster, &["--tx", TX, "--data-file", "-"], data), 0, "number      1\n");
+    order(&cluster, &["--tx", TX, "--data-file", "-"], data).expect(0, "number      1\n");
 }
 
 #[test]
 fn bad_data_is_a_usage_error_without_a_server() {
     let cluster = Cluster::prepare(1, &[]);
-    assert_says(order(&cluster, &["--data", &"x".repeat(1_025)], b""), 2, "--data: 1025 bytes of data");
-    assert_says(order(&cluster, &["--data-file", "-"], &[0; 1_025]), 2, "at most 1024 bytes");
-    assert_says(order(&cluster, &["--data-file", "/dev/zero"], b""), 2, "--data-file /dev/zero: too long");
+    order(&cluster, &["--data", &"x".repeat(1_025)], b"").expect(2, "--data: 1025 bytes of data");
+    order(&cluster, &["--data-file", "-"], &[0; 1_025]).expect(2, "at most 1024 bytes");
+    order(&cluster, &["--data-file", "/dev/zero"], b"").expect(2, "--data-file /dev/zero: too long");
     let absent = cluster.file("absent");
-    assert_says(order(&cluster, &["--data-file", absent.to_str().unwrap()], b""), 2, "absent: no such file");
-    assert_says(order(&cluster, &["--data", "x", "--data-file", "-"], b""), 2, "--data-file");
+    order(&cluster, &["--data-file", absent.to_str().unwrap()], b"").expect(2, "absent: no such file");
+    order(&cluster, &["--data", "x", "--data-file", "-"], b"").expect(2, "--data-file");
 }
 
 #[test]
@@ -68,8 +60,8 @@ fn key_that_may_not_name_a_participant_is_told_so() {
     let cluster = Cluster::start_with(1, &[STEADY, UNLIMITED, "write.allowed=billing=12"]);
     let key = cluster.key_file("billing");
     let billing = ["--key", key.to_str().unwrap()];
-    assert_says(order(&cluster, &billing, b""), 77, "write.allowed");
-    assert_says(order(&cluster, &[&billing[..], &["--data", "x"]].concat(), b""), 77, "write.allowed");
+    order(&cluster, &billing, b"").expect(77, "write.allowed");
+    order(&cluster, &[&billing[..], &["--data", "x"]].concat(), b"").expect(77, "write.allowed");
 }
 
 #[ignore = "needs a past release"]
@@ -80,8 +72,8 @@ fn older_servers_refuse_data_by_name_and_order_a_transaction_with_empty_data_wit
         cluster.spawn_all_by(|_| release());
         wait_until("a place", || order(&cluster, &["--tx", TX, "--data", ""], b"").0 == 0);
         for len in [1, 1_024] {
-            assert_says(order(&cluster, &["--data", &"x".repeat(len)], b""), 1, "upgrade all servers");
+            order(&cluster, &["--data", &"x".repeat(len)], b"").expect(1, "upgrade all servers");
         }
-        assert_says(order(&cluster, &[], b""), 0, "number      2\n");
+        order(&cluster, &[], b"").expect(0, "number      2\n");
     });
 }

@@ -16,7 +16,7 @@ use ordain::{
 };
 
 use crate::support::status::{fresh, is_safe, metric, wait_status};
-use crate::support::{Cluster, NO_ARCHIVE, RawClient, Reply, ordain, printed, replace, tx_id, wait_for, wait_until};
+use crate::support::{Cluster, NO_ARCHIVE, RawClient, Reply, ordain, printed, replace, tx_id, wait_for, wait_until, Run};
 
 const SMALL: [&str; 2] = ["ledger.retain_entries=1000", "ledger.retain_parts=1000"];
 /// A session that is first used after a pause must not have expired, however long a slow host makes the pause.
@@ -127,9 +127,8 @@ fn the_command_that_order_prints_gets_the_first_place_and_later_a_refusal() {
     printed(ordain().args(["keygen", "--client", "bank", "--config"]).arg(cluster.config()).arg(&key));
     let mut order = ordain();
     order.args(["order", "--participants", "5001", "--timeout", "2s", "--servers", &lossy.address.to_string()]);
-    let first = order.arg("--key").arg(&key).output().unwrap();
-    assert_eq!(first.status.code(), Some(69), "{}", stderr(&first));
-    let command = stderr(&first).split_once("with the same id: ").unwrap().1.to_owned();
+    let first = Run::of(order.arg("--key").arg(&key)).expect_err(69, "");
+let command = first.split_once("with the same id: ").unwrap().1.to_owned();
     let again = || Command::new("sh").args(["-c", &command]).output().unwrap();
     ordered(&cluster, 1, 1);
     lossy.heal();
@@ -220,22 +219,28 @@ fn a_first_attempt_that_waits_at_a_paused_server_is_refused_once_its_retry_is_fo
     assert_eq!((places(&cluster), metric(&cluster, 3, "retries_checked")), (1, 1));
 }
 
-/// The servers cannot know that it is a first attempt, so they refuse it rather than risk a second place.
-#[test]
-fn a_request_that_others_push_past_retention_is_refused_and_gets_no_place() {
-    let cluster = start(&SMALL);
-    let mut late = client(&cluster, 3);
+/// Holds a request up at server 3 while others pass the retention. Returns its client, and how it ends.
+fn push_past_retention(cluster: &Cluster) -> (Client, ordain::Done) {
+    let mut late = client(cluster, 3);
     // With a current token, the client sends the request as soon as it is driven.
     late.retry_token().unwrap();
     late.try_submit(&Ask { tx: tx_id(1), participants: &MINE, depth: 0, user: 0 }).unwrap();
     cluster.stop(3);
     late.drive().unwrap();
-    others(&cluster, 1, 1_001, 1);
+    others(cluster, 1, 1_001, 1);
     cluster.signal(3, "-CONT");
     let done = wait_for("the request's end", || {
         late.poll(Span::millis(20)).unwrap();
         late.next()
     });
+    (late, done)
+}
+
+/// The servers cannot know that it is a first attempt, so they refuse it rather than risk a second place.
+#[test]
+fn a_request_that_others_push_past_retention_is_refused_and_gets_no_place() {
+    let cluster = start(&SMALL);
+    let (mut late, done) = push_past_retention(&cluster);
     let error = done.result.unwrap_err();
     assert!(matches!(error, OrderError::WindowExceeded) && error.is_undecided() && !error.may_mend(), "{error}");
     cannot_tell(late.order(tx_id(1), &MINE, 0));
@@ -247,17 +252,7 @@ fn a_request_that_others_push_past_retention_is_refused_and_gets_no_place() {
 #[test]
 fn with_archives_a_request_that_others_push_past_retention_gets_a_place() {
     let cluster = Cluster::start_with(3, &[&SMALL[..], &[LONG_SESSIONS]].concat());
-    let mut late = client(&cluster, 3);
-    late.retry_token().unwrap();
-    late.try_submit(&Ask { tx: tx_id(1), participants: &MINE, depth: 0, user: 0 }).unwrap();
-    cluster.stop(3);
-    late.drive().unwrap();
-    others(&cluster, 1, 1_001, 1);
-    cluster.signal(3, "-CONT");
-    let done = wait_for("the request's end", || {
-        late.poll(Span::millis(20)).unwrap();
-        late.next()
-    });
+    let (_, done) = push_past_retention(&cluster);
     assert_eq!((done.result.unwrap().order.get(), places(&cluster)), (1_002, 1));
 
     let details = cluster.run("status --details").out;

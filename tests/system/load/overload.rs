@@ -1,5 +1,7 @@
 //! Overload: what is beyond a server's capacity is refused at once, and nothing else suffers.
 
+use ordain_support::json::count;
+
 use crate::support::load::Load;
 use crate::support::{Cluster, STEADY, UNLIMITED, ordain, printed};
 
@@ -8,10 +10,6 @@ const SLOW: [&str; 3] = ["engine.test.enabled=true", "engine.test.slow=150us", "
 
 fn load(cluster: &Cluster, args: &[&str]) -> serde_json::Value {
     cluster.run(&format!("load --json --warmup 500ms {}", args.join(" "))).json()
-}
-
-fn count(report: &serde_json::Value, field: &str) -> u64 {
-    report[field].as_u64().unwrap_or_else(|| panic!("no {field} in {report}"))
 }
 
 fn refused(report: &serde_json::Value) -> u64 {

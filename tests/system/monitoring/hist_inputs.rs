@@ -12,7 +12,7 @@ use ordain::hist::write::Writer;
 use ordain::types::{Span, Timestamp};
 use serde_json::Value;
 
-use crate::support::ordain;
+use crate::support::{ordain, Run};
 
 /// 2024-02-29T23:59:55 UTC.
 pub(super) const BASE_S: u64 = 1_709_251_195;
@@ -31,13 +31,8 @@ impl Folder {
 
     /// The exit status, stdout and stderr of a command that has `input` in a pipe.
     pub(super) fn piped(&self, command: &str, input: &[u8]) -> (i32, String, String) {
-        let mut ordain = ordain();
-        ordain.current_dir(&self.0).args(command.split(' '));
-        let mut child = ordain.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        child.stdin.take().unwrap().write_all(input).unwrap();
-        let output = child.wait_with_output().unwrap();
-        let text = |bytes| String::from_utf8(bytes).unwrap();
-        (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
+        let run = Run::with_input(ordain().current_dir(&self.0).args(command.split(' ')), input);
+        (run.status.unwrap(), run.out, run.err)
     }
 
     #[track_caller]

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::support::load::Load;
-use crate::support::{Cluster, assert_verified, ordain, wait_for, wait_until};
+use crate::support::{Cluster, assert_verified, ordain, wait_for, wait_until, replace};
 
 /// What each server says in `ordain status --json`, one a line; none while one does not answer.
 fn reports(config: &Path) -> Option<Vec<serde_json::Value>> {
@@ -26,12 +26,6 @@ fn values(cluster: &Cluster, key: &str) -> Vec<(u64, u64)> {
     wait_for("all servers to answer", || reports(&cluster.config())?.iter().map(value).collect())
 }
 
-fn restart_with(cluster: &mut Cluster, id: u8, settings: &[&str]) {
-    cluster.restart_by(ordain(), id, settings);
-    let is_safe = |report: &serde_json::Value| report["safe_to_stop"] == true;
-    wait_until(&format!("all to be members with {settings:?} at {id}"), || all_say(cluster, is_safe));
-}
-
 #[ignore = "long"]
 #[test]
 fn settings_are_changed_server_by_server_under_load() {
@@ -45,7 +39,7 @@ fn settings_are_changed_server_by_server_under_load() {
     let trace = cluster.file("trace");
     let client = Load::endless(&cluster, 500, &trace, &["--participants", "1..30"]);
     let restart_under_load = |cluster: &mut Cluster, id: u8, settings: &[&str]| {
-        restart_with(cluster, id, settings);
+        replace(cluster, id, ordain(), settings);
         client.assert_served();
     };
     restart_under_load(&mut cluster, 3, &changed);

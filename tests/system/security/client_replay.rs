@@ -17,15 +17,9 @@ use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, Opened, Participants, open_clie
 
 use crate::support::releases::{FIRST, each_since};
 use crate::support::status::of;
-use crate::support::{Cluster, RawClient, Reply, TIMEOUT, ordain, tx_id, wait_for, wait_until};
+use crate::support::{Cluster, RawClient, Reply, TIMEOUT, ordain, tx_id, wait_for, wait_until, socket};
 
 const CALL_TIMEOUT: Span = Span::secs(60);
-
-fn socket(wait_ms: u64) -> UdpSocket {
-    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    socket.set_read_timeout(Some(Duration::from_millis(wait_ms))).unwrap();
-    socket
-}
 
 fn receive(socket: &UdpSocket) -> Option<(Vec<u8>, SocketAddr)> {
     let mut buffer = [0; 2_048];

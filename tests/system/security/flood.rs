@@ -4,6 +4,8 @@ use std::net::UdpSocket;
 
 use ordain::types::Span;
 
+use ordain_support::json::count;
+
 use crate::flooder::Flooder;
 use crate::support::load::{Load, assert_all_ordered, command_as};
 use crate::support::status::{fresh, of, wait_status};
@@ -24,10 +26,6 @@ fn dropped(cluster: &Cluster, id: u8) -> u64 {
     reasons.iter().map(|reason| of("client", reason) + of("peer", reason)).sum()
 }
 
-fn number(report: &serde_json::Value, field: &str) -> u64 {
-    report[field].as_u64().unwrap_or_else(|| panic!("no {field} in {report}"))
-}
-
 /// Garbage and mis-keyed datagrams, ten times the receive ring and more at both ports of a server, while 5,000 requests
 /// a second are ordered there: none is lost, memory does not grow, each drop is counted by its reason.
 #[ignore = "long"]
@@ -36,7 +34,7 @@ fn a_flood_while_ordering_costs_no_request_and_no_memory() {
     let settings = ["ledger.profile=laptop", "engine.receive_buffers=1024", STEADY, UNLIMITED];
     let mut cluster = Cluster::start_with(3, &settings);
     let warm = Load::start(&cluster, &["--rate", "5000", "--duration", "1s", "--warmup", "100ms", "--server", "1"]);
-    assert!(number(&warm.report(), "ordered") > 0);
+    assert!(count(&warm.report(), "ordered") > 0);
     let before = cluster.resident_kib(1);
     let flags = ["--rate", "5000", "--duration", "4s", "--warmup", "100ms", "--server", "1", "--timeout", "60s"];
     let mut load = Load::start(&cluster, &flags);

@@ -13,7 +13,7 @@ use ordain::wire::peer::{Exists, Hello, Join, PeerMessage, Pledge, Prepare, Snap
 use ordain::wire::{BodyWriter, ENVELOPE_LEN, Features, Kind, open_peer, seal_peer_with};
 
 use crate::support::status::{fresh, metric, of, wait_all_safe};
-use crate::support::{Cluster, RawClient, Reply, TRUSTING, ordain, wait_for, wait_until};
+use crate::support::{Cluster, RawClient, Reply, TRUSTING, ordain, wait_for, wait_until, socket};
 
 const SMALL: [&str; 1] = ["ledger.profile=laptop"];
 /// Where an envelope has its kind, and the index of a sending server.
@@ -22,12 +22,6 @@ const FROM: usize = 4;
 
 /// Datagrams, each with where it went.
 type Tape = Vec<(SocketAddr, Vec<u8>)>;
-
-fn socket() -> UdpSocket {
-    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-    socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-    socket
-}
 
 /// The peer ports of three servers, then their client ports.
 fn ports(cluster: &Cluster) -> Vec<SocketAddr> {
@@ -43,7 +37,7 @@ struct Recorder {
 impl Recorder {
     #[expect(clippy::disallowed_methods, reason = "one thread of the test waits at each socket")]
     fn before(cluster: &Cluster) -> Self {
-        let recorder = Self { fronts: Arc::new(std::array::from_fn(|_| socket())), tape: Arc::default() };
+        let recorder = Self { fronts: Arc::new(std::array::from_fn(|_| socket(100))), tape: Arc::default() };
         for (at, port) in ports(cluster).into_iter().enumerate() {
             let fronts = Arc::clone(&recorder.fronts);
             let tape = Arc::downgrade(&recorder.tape);
@@ -140,7 +134,7 @@ struct Replayer {
 
 impl Replayer {
     fn new() -> Self {
-        let socket = socket();
+        let socket = socket(100);
         socket.set_nonblocking(true).unwrap();
         Self { socket, sent: Default::default(), got: Default::default() }
     }
@@ -230,7 +224,7 @@ fn s53_a_new_instance_is_sent_all_that_the_last_one_said_and_nothing_changes() {
 fn clock_answers_each_question_of_this_instance_once() {
     let mut cluster = Cluster::prepare(3, &SMALL);
     let recorder = Recorder::before(&cluster);
-    let replayer = socket();
+    let replayer = socket(100);
     let key = cluster.key().peer();
     recorder.start(&mut cluster, &[]);
     let before = metric(&cluster, 1, "peer_stale");

@@ -26,7 +26,7 @@ pub(crate) use ordain_support::cluster::{
 pub(crate) use ordain_support::command::{Run, ordain, printed, signal};
 pub(crate) use ordain_support::wait::{TIMEOUT, keep_checking, poll_until, wait_for, wait_until};
 pub(crate) use ordain_support::{lan, network, routed, seccomp, status, wait};
-pub(crate) use raw_client::{RawClient, Reply, tx_id};
+pub(crate) use raw_client::{RawClient, Reply, socket, tx_id};
 
 /// Checks that `ordain verify` accepts these traces together.
 #[track_caller]

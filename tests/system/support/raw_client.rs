@@ -197,3 +197,10 @@ impl RawClient {
         })
     }
 }
+
+/// A socket on the loopback, whose reads wait so long.
+pub(crate) fn socket(wait_ms: u64) -> UdpSocket {
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    socket.set_read_timeout(Some(Duration::from_millis(wait_ms))).unwrap();
+    socket
+}
