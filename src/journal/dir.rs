@@ -33,6 +33,7 @@ use super::error::JournalError;
 use super::format::{file_name, file_number};
 use super::space::{self, ASIDE, free_bytes};
 use super::storage::{Storage, Volume};
+use ordain_os::durable::parent;
 
 const SEGMENTS: &str = "segments";
 /// What `segments` is called while its files are being removed.
@@ -442,10 +443,6 @@ fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
         Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
     }
-}
-
-fn parent(path: &Path) -> &Path {
-    path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
 /// The number and the length of each journal file in a directory, in no particular order.

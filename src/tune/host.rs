@@ -8,6 +8,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use ordain_os::durable::Draft;
+
 use serde::{Deserialize, Serialize};
 
 use super::device;
@@ -167,12 +169,6 @@ impl Host {
 /// # Errors
 /// If the system refuses.
 pub(super) fn write_file(path: &Path, text: &str) -> io::Result<()> {
-    let dir = path.parent().unwrap_or(Path::new("/"));
-    fs::create_dir_all(dir)?;
-    let new = path.with_extension("new");
-    let mut file = fs::File::create(&new)?;
-    io::Write::write_all(&mut file, text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&new, path)?;
-    fs::File::open(dir)?.sync_all()
+    fs::create_dir_all(ordain_os::durable::parent(path))?;
+    Draft::create(&path.with_extension("new"), 0o666)?.replace(path, text.as_bytes())
 }

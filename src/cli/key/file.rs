@@ -3,11 +3,11 @@
 //! **Invariants**: each file is replaced whole or not at all. Both get the owner, group and mode that the file had,
 //! whatever the umask. The temporary file keeps a second command out, so that no revocation is lost.
 use std::fs::{self, File, Metadata};
-use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, fchown};
+use std::io::{self};
+use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use ordain_server::startup::permissions;
+use ordain_os::durable::Draft;
 
 /// Replaces the file by `text`, if `is_unchanged` still holds for it. Returns where the previous file is.
 pub(super) fn replace(
@@ -20,7 +20,7 @@ pub(super) fn replace(
     let new = path.with_added_extension("new");
     let previous = path.with_added_extension("previous");
     // This file is also the lock: only one command can create it.
-    let file = match File::options().write(true).create_new(true).mode(0o600).open(&new) {
+    let draft = match Draft::exclusive(&new, 0o600) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             return Err(io::Error::other(format!(
                 "{} exists; remove it unless `ordain key` or `keygen` runs",
@@ -29,32 +29,20 @@ pub(super) fn replace(
         }
         opened => opened?,
     };
-    let dir = permissions::parent(&path);
-    let write = || {
-        if !is_unchanged(&path)? {
-            return Err(io::Error::other("another command has changed it meanwhile; run this one again"));
-        }
-        fill(&file, text.as_bytes(), &original)?;
-        let copy = tempfile::Builder::new().prefix(".ordain-").tempfile_in(dir)?;
-        fill(copy.as_file(), &fs::read(&path)?, &original)?;
-        let naming_previous =
-            |cause: io::Error| io::Error::new(cause.kind(), format!("{}: {cause}", previous.display()));
-        copy.persist(&previous).map_err(|failed| naming_previous(failed.error))?;
-        fs::rename(&new, &path)
-    };
-    if let Err(error) = write() {
-        // A leftover would keep the next command out.
-        let _ = fs::remove_file(&new);
-        return Err(error);
+    if !is_unchanged(&path)? {
+        return Err(io::Error::other("another command has changed it meanwhile; run this one again"));
     }
-    File::open(dir)?.sync_all()?;
+    copy_access(draft.file(), &original)?;
+    let copy = Draft::create(&previous.with_added_extension("new"), 0o600)?;
+    copy_access(copy.file(), &original)?;
+    let naming_previous = |cause: io::Error| io::Error::new(cause.kind(), format!("{}: {cause}", previous.display()));
+    copy.replace(&previous, &fs::read(&path)?).map_err(naming_previous)?;
+    draft.replace(&path, text.as_bytes())?;
     Ok(previous)
 }
 
-fn fill(mut file: &File, bytes: &[u8], original: &Metadata) -> io::Result<()> {
+fn copy_access(file: &File, original: &Metadata) -> io::Result<()> {
     // The group matters only for a key of root's, so it may differ where this user cannot choose it.
     fchown(file, Some(original.uid()), Some(original.gid())).or_else(|_| fchown(file, Some(original.uid()), None))?;
-    file.set_permissions(original.permissions())?;
-    file.write_all(bytes)?;
-    file.sync_all()
+    file.set_permissions(original.permissions())
 }

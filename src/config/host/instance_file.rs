@@ -3,8 +3,7 @@
 //! **Why.** If all servers lose their state at once, as in a power cut without a journal, numbers must not silently start
 //! again from 1. So a server records its instance for its next incarnation, which forms no other instance until an
 //! operator explicitly asks for it (`ordain new-instance`).
-//! **How it is written**: a temporary file is written, synced and renamed over the old one, then the directory is
-//! synced, so a complete file always exists. It is readable text; its last line is a digest of the other lines.
+//! **How it is written**: by a [`Draft`], so it is always complete. It is text, whose last line is a digest of the others.
 //! **Invariants**: a file that is damaged, unreadable, or from another cluster or server is never treated as missing,
 //! and a starting server does not replace it. **Limits**: [`FILE_BYTES_MAX`].
 //! **Not here**: acting on its contents (`protocol`), noticing that it is gone (`supervisor::restore_files`).
@@ -19,6 +18,7 @@ use nix::unistd::{AccessFlags, access};
 use ordain_keys::keyring::{KeyId, KeySlot, Keyring};
 use ordain_keys::regular;
 use ordain_os::clock;
+use ordain_os::durable::Draft;
 use ordain_stats::file::{is_at, is_full};
 use ordain_types::{Instance, ServerId, Span};
 use ordain_wire::auth::ClusterKey;
@@ -331,15 +331,10 @@ impl InstanceFile {
         );
         let path = self.path();
         let new = self.dir.join("instance.new");
-        // A leftover may be a link to another file. Creating a new file follows no link.
-        let _ = fs::remove_file(&new);
-        let mut file = File::create_new(&new).map_err(|source| failed(&self.dir, &new, source))?;
+        let draft = Draft::create(&new, 0o666).map_err(|source| failed(&self.dir, &new, source))?;
         permissions::hand_over(&new, 0o644, 0);
-        file.write_all(format!("{contents}check {}\n", digest(&contents)).as_bytes())
-            .and_then(|()| file.sync_all())
-            .and_then(|()| fs::rename(&new, &path))
-            .and_then(|()| File::open(&self.dir)?.sync_all())
-            .map_err(|source| InstanceFileError::System { path, source })
+        let text = format!("{contents}check {}\n", digest(&contents));
+        draft.replace(&path, text.as_bytes()).map_err(|source| InstanceFileError::System { path, source })
     }
 }
 

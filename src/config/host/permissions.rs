@@ -10,12 +10,7 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as
 use std::path::Path;
 
 use nix::unistd::geteuid;
-
-/// The directory that holds `path`; `.` for a bare name.
-#[must_use]
-pub fn parent(path: &Path) -> &Path {
-    path.parent().filter(|above| !above.as_os_str().is_empty()).unwrap_or(Path::new("."))
-}
+pub use ordain_os::durable::parent;
 
 /// If this process is root's, gives `path` the owner of its directory, and `mode`. Where the directory is shared by a
 /// group, the group also gets `shared`.

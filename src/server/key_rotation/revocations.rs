@@ -11,14 +11,14 @@
 //! file. **Invariants**: the file holds no secret. A damaged one is never taken for an empty one. A full or frozen disk
 //! delays no revocation. **Not here**: what a server with an empty disk learns from its peers (`check`).
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::io::{self, ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
 use ordain_keys::digest::RingDigest;
 use ordain_keys::keyring::{KeyId, KeySlot, Keyring};
 use ordain_keys::{FILE_BYTES_MAX, KeyError, regular};
+use ordain_os::durable::Draft;
 use ordain_types::{LocalTime, ServerId, Span};
 
 use crate::config::Config;
@@ -276,12 +276,7 @@ fn unusable(path: &Path, cause: &io::Error) -> KeyError {
 
 fn write(path: &Path, lines: &str) -> io::Result<()> {
     let new = path.with_extension("new");
-    // There is usually no leftover. If one cannot be removed, creating the file fails.
-    let _ = fs::remove_file(&new);
-    let mut file = File::create_new(&new)?;
+    let draft = Draft::create(&new, 0o666)?;
     permissions::hand_over(&new, 0o644, 0);
-    file.write_all(format!("{HEAD}{lines}{TAIL}").as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&new, path)?;
-    File::open(permissions::parent(path))?.sync_all()
+    draft.replace(path, format!("{HEAD}{lines}{TAIL}").as_bytes())
 }
