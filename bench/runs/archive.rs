@@ -10,11 +10,11 @@ use std::{fs, thread};
 use ordain::types::Span;
 use ordain::{Bookmark, Connector, NodeId};
 use ordain_engine::clock;
-use serde_json::{Map, json};
+use serde_json::json;
 
 use crate::support::cluster::{self, Cluster, WAIT_MAX};
 use crate::support::load::{self, PLAIN, Shape};
-use crate::support::metrics::{Metrics, Spread, count, slowdown, spreads, ms};
+use crate::support::metrics::{Metrics, Spread, count, ms, slowdown, spreads};
 use crate::support::targets::{Target, Targets};
 use crate::support::{Args, Failure, Found, process};
 
@@ -51,9 +51,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     ] {
         targets.judge(what, spread, target);
     }
-    let metrics = targets.beside([        ("runs", spreads(&runs)),
-        ("large", spreads(&large)),
-]);
+    let metrics = targets.beside([("runs", spreads(&runs)), ("large", spreads(&large))]);
     Ok(Found { engine, waiting: "park", floor: json!({}), metrics })
 }
 

@@ -13,7 +13,7 @@ use ordain::types::Span;
 use ordain::{Ask, Client, NodeId, Options, TxId};
 use ordain_engine::clock;
 use ordain_keys::{Identity, read_cluster};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::support::cluster::{self, Cluster};
 use crate::support::metrics::{Metrics, Spread, count, percentile_us, spreads};
@@ -64,8 +64,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
             Target::Most(50.0),
         );
     }
-    let metrics = targets.beside([        ("runs", runs.iter().map(|(language, runs)| (*language, spreads(runs))).collect()),
-]);
+    let metrics = targets.beside([("runs", runs.iter().map(|(language, runs)| (*language, spreads(runs))).collect())]);
     Ok(Found { engine, waiting: "park", floor: json!("the Rust client"), metrics })
 }
 

@@ -23,7 +23,7 @@ use serde_json::{Map, Value};
 use self::table::Limit::LeastTimes;
 use self::table::Table;
 use crate::support::cluster::{self};
-use crate::support::metrics::{count, ms};
+use crate::support::metrics::ms;
 use crate::support::rig::{Report, Rig};
 use crate::support::{self, Args, Failure, Found};
 use ordain_support::network_namespace::Links;

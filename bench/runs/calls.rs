@@ -14,7 +14,7 @@ use ordain::{
 };
 use ordain_engine::clock;
 use ordain_keys::{Identity, read_cluster};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::bindings::{ROOT, output};
 use crate::support::cluster::{self, Cluster};
@@ -103,8 +103,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
             Target::Most(1.5),
         );
     }
-    let metrics = targets.beside([        ("runs", runs.iter().map(|(language, runs)| (*language, spreads(runs))).collect()),
-]);
+    let metrics = targets.beside([("runs", runs.iter().map(|(language, runs)| (*language, spreads(runs))).collect())]);
     Ok(Found { engine, waiting: "park", floor: json!("sends"), metrics })
 }
 

@@ -31,7 +31,7 @@ use serde_json::{Map, Value, json};
 use crate::support::cluster::{self, Cluster, WAIT_MAX};
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
-use crate::support::metrics::{Metrics, Spread, count, round, spread, spreads, ms};
+use crate::support::metrics::{Metrics, Spread, count, ms, round, spread, spreads};
 use crate::support::plot::{self, Axes, Line};
 use crate::support::process::wait_for;
 use crate::support::{Args, Failure, Found, VERDICT};

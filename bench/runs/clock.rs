@@ -19,7 +19,7 @@ use serde_json::{Map, Value, json};
 
 use crate::support::cluster::{self, Cluster};
 use crate::support::load::{self, PLAIN, Shape};
-use crate::support::metrics::{Metrics, count, round, ms};
+use crate::support::metrics::{Metrics, count, ms, round};
 use crate::support::process::wait_for;
 use crate::support::{Args, Failure, Found};
 

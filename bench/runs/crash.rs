@@ -24,7 +24,7 @@ use serde_json::{Map, Value, json};
 use crate::support::cluster::{self, Cluster};
 use crate::support::floor::Floor;
 use crate::support::load::{self, PLAIN, Shape};
-use crate::support::metrics::{Metrics, Spread, count, judged, spread, spreads, ms};
+use crate::support::metrics::{Metrics, Spread, count, judged, ms, spread, spreads};
 use crate::support::{Args, Failure, Found};
 
 pub(super) const RATE: u32 = 2_000;

@@ -16,7 +16,7 @@ use std::path::Path;
 use ordain::types::Span;
 use ordain_engine::clock;
 use ordain_stats::read::Snapshot;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use crate::support::cluster::{self, Cluster, WAIT_MAX};
 use crate::support::floor::Floor;
@@ -88,13 +88,14 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         |version| json!({"version": version, "load": etcd::LOAD}),
     );
     let compared = ["ordered_per_s", "cpu_us", "server_cpu_us"];
-    let metrics = targets.beside([        ("disk", file_system(disk)),
+    let metrics = targets.beside([
+        ("disk", file_system(disk)),
         ("tmpfs", file_system(Path::new(TMPFS))),
         ("etcd", etcd),
         ("records", json!(args.records)),
         ("runs", runs.0.iter().map(|(case, runs)| (*case, spreads(runs))).collect()),
         ("before", against_before(&before, runs.of("off"), &compared)),
-]);
+    ]);
     Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&floors)}), metrics })
 }
 

@@ -54,7 +54,8 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     slow_server::judge(&samples, &mut targets);
     cost::judge(&samples, &mut targets);
     let sweeps: Map<String, Value> = kinds.iter().filter_map(|kind| kind.value(&samples)).collect();
-    let metrics = targets.beside([        ("slowed_by", json!(SLOW)),
+    let metrics = targets.beside([
+        ("slowed_by", json!(SLOW)),
         ("capacity_per_s", json!(samples.spread(CAPACITY, "per_s"))),
         ("sweep", Value::Object(sweeps)),
         ("step", samples.spreads(step::OF)),
@@ -62,7 +63,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         ("slow_server", samples.spreads(slow_server::OF)),
         ("cost", cost::value(&samples)),
         ("table", table(&kinds, &samples)),
-]);
+    ]);
     let engine = "uring".to_owned();
     Ok(Found { engine, waiting: "park", floor: json!({"commit": spreads(&[bare])}), metrics })
 }

@@ -92,13 +92,11 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     });
     let by_path =
         |runs: &BTreeMap<&str, Vec<Metrics>>| runs.iter().map(|(path, runs)| (*path, spreads(runs))).collect();
-    let metrics = targets.beside([        ("engines", json!(engines)),
-        (
-            "runs".to_owned(),
-            runs.iter().map(|(case, runs)| -> (_, serde_json::Value) { (*case, by_path(runs)) }).collect(),
-        ),
+    let metrics = targets.beside([
+        ("engines", json!(engines)),
+        ("runs", runs.iter().map(|(case, runs)| -> (_, serde_json::Value) { (*case, by_path(runs)) }).collect()),
         ("against_io_uring", ratios.into_iter().collect()),
-]);
+    ]);
     Ok(Found { engine: "see engines".to_owned(), waiting: "park, or spin", floor: json!("io_uring"), metrics })
 }
 

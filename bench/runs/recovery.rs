@@ -10,16 +10,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ordain::types::{LocalTime, Span};
 use ordain_engine::clock;
-use serde_json::{Map, json};
+use serde_json::json;
 
 use super::journal::restart::fill;
 use super::journal::{file_system, scratch, still_writes};
+use crate::runs::bindings::output;
 use crate::support::cluster::{self, Cluster, WAIT_MAX};
 use crate::support::load::{self, PLAIN, Shape};
 use crate::support::metrics::{Metrics, Spread, count, slowdown, spread, spreads};
 use crate::support::targets::{Target, Targets};
 use crate::support::{Args, Failure, Found, ordain, process};
-use crate::runs::bindings::output;
 
 const RATE: f64 = 1_000.0;
 
@@ -51,11 +51,12 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         }
     }
     targets.judge("tenfold_ratio", spread(&runs[2], "ratio"), Target::Most(12.0));
-    let metrics = targets.beside([        ("disk", file_system(&disk)),
+    let metrics = targets.beside([
+        ("disk", file_system(&disk)),
         ("backups", file_system(&std::env::temp_dir())),
         ("records", json!(args.records)),
         ("runs", cases.into_iter().zip(runs.iter().map(|runs| spreads(runs))).collect()),
-]);
+    ]);
     Ok(Found { engine, waiting: "park", floor: json!({}), metrics })
 }
 

@@ -43,7 +43,6 @@ pub use ordain_session::{sans_io, trace};
 
 pub use self::cluster::Cluster;
 pub use self::connector::{Connector, ConnectorError};
-pub use ordain_types::duration::exact as human;
 pub use self::gate::backfill::FetchError;
 pub use self::gate::{GateError, Participant, Response};
 pub use self::outcomes::{AsyncOutcomes, OutcomeError, Outcomes, Question, Ticket};
@@ -63,6 +62,7 @@ pub use self::tx_host::{
 };
 pub use ordain_session::retry_token::{RetryToken, RetryTokenError};
 pub use ordain_session::sans_io::{Ask, Choice, Handle, Proof, SubmitError};
+pub use ordain_types::duration::exact as human;
 #[cfg(not(test))]
 mod compat;
 

@@ -56,7 +56,8 @@ impl fmt::Display for Load {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rate = self.0.get_key_value(RATE);
         let others = self.0.iter().filter(|(name, _)| *name != RATE);
-        let words: Vec<String> = rate.into_iter().chain(others).map(|(name, value)| format!("{name}={value}")).collect();
+        let words: Vec<String> =
+            rate.into_iter().chain(others).map(|(name, value)| format!("{name}={value}")).collect();
         f.write_str(&words.join(" "))
     }
 }

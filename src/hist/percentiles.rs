@@ -8,9 +8,8 @@
 use std::fmt;
 
 use hdrhistogram::Histogram;
-use serde::{Serialize, Serializer};
 use ordain_types::duration::readable;
-
+use serde::{Serialize, Serializer};
 
 /// The names of [`Percentiles`] for people.
 pub const NAMES: [&str; 6] = ["p50", "p90", "p99", "p99.9", "p99.99", "max"];

@@ -21,8 +21,8 @@ use ordain::wire::answer::{AnswerHead, AnswerKind, AnswerSource, PartHead, put_a
 use ordain::wire::auth::{ClusterKey, KeyCache, PrincipalKey};
 use ordain::wire::client::{Confirmed, OpenedSession, Refused, RequestView, ToServer, parse_to_server, put_session};
 use ordain::wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, Opened, open_client, seal_server};
-use serde_json::{Value, json};
 use ordain_support::command::{Run, ordain, printed};
+use serde_json::{Value, json};
 
 const PAYLOAD: usize = 1472;
 const INSTANCE: Instance = Instance::new(0x0123_4567_89ab_cdef);

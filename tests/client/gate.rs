@@ -5,10 +5,10 @@ use std::ops::RangeInclusive;
 
 use ordain::client::gate::{GateError, Participant, Place, Response, Source};
 use ordain::types::{Instance, NodeId, OrderNo, ParticipantSeq, TxId};
+use ordain_support::json::keys_of;
 use proptest::prelude::*;
 use serde::Deserialize;
 use serde_json::Value;
-use ordain_support::json::keys_of;
 
 const ME: NodeId = NodeId::new(7);
 const INSTANCE: Instance = Instance::new(77);

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use ordain::protocol::ledger::{Entry, Ledger, Limits, Lookup, Outcome, Participants};
 use ordain::types::{OrderNo, Principal, RequestNo, SessionId, Timestamp, TxId};
+use ordain_support::json::keys_of;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use ordain_support::json::keys_of;
 
 fn tx(hex: &str) -> TxId {
     let mut bytes = [0; 16];
@@ -131,4 +131,3 @@ fn key_deleted_from_the_recorded_cases_is_noticed() {
     }
     assert!(tried > 130, "only {tried} keys");
 }
-

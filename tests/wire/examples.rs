@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use crate::auth::cluster;
 use ordain::types::{
     Instance, NodeId, OrderNo, ParticipantSeq, Principal, Refusal, RequestNo, SessionId, Span, Timestamp, TxId,
 };
 use ordain::wire::address_validation::{AddressProof, Challenge};
 use ordain::wire::answer::{AnswerHead, AnswerKind, put_parts};
-use ordain::wire::auth::{ClusterKey, KeyCache, PrincipalKey, TAG_LEN, principal_id, tag};
+use ordain::wire::auth::{KeyCache, PrincipalKey, TAG_LEN, principal_id, tag};
 use ordain::wire::bulk::{AesMac, Extras, Seal, open_client_aes, open_server_aes, pad};
 use ordain::wire::client::{
     Confirmed, Credit, Open, OpenedSession, Refused, RequestView, parse_to_client, parse_to_server, put_close,
@@ -31,7 +32,6 @@ use ordain_wire::answer_run::put_run;
 use ordain_wire::data::relay::{Asker, Relay, Subject, Verb};
 use ordain_wire::history::{Ancestry, Fit, History, Landmark};
 use ordain_wire::timing::{Timed, Timing};
-use crate::auth::cluster;
 
 const FILE: &str = include_str!("../../docs/wire-examples.txt");
 

@@ -1,5 +1,7 @@
 //! Responses from a Tx host to a participant: the bytes as drawn, what is refused, and what hostile bytes do.
 
+use crate::auth::cluster;
+use crate::golden::hex;
 use ordain::client::gate::{Participant, Response};
 use ordain::types::{HISTORY_MAX, Instance, NodeId, OrderNo, ParticipantSeq, Principal, Timestamp, TxId};
 use ordain::wire::auth::{ClusterKey, ForwardKey, TAG_LEN, principal_id, tag};
@@ -8,8 +10,6 @@ use ordain::wire::forward::{
 };
 use ordain::wire::{Full, OVERHEAD, PAYLOAD_MAX, PAYLOAD_MIN, WireError};
 use proptest::prelude::*;
-use crate::auth::cluster;
-use crate::golden::hex;
 
 const ME: NodeId = NodeId::new(0x0102);
 const INSTANCE: Instance = Instance::new(0x60_61);

@@ -19,7 +19,7 @@ use super::restart::fill;
 use super::{SERVERS, file_system, scratch, start, still_writes};
 use crate::support::gauges::Gauges;
 use crate::support::load::{self, PLAIN};
-use crate::support::metrics::{ms, Metrics, count, spreads};
+use crate::support::metrics::{Metrics, count, ms, spreads};
 use crate::support::stalls::with_longest_stall;
 use crate::support::{Args, Failure, Found, process};
 

@@ -16,8 +16,8 @@ use ordain_hist::compare::{self, Conclusion, LeftOut, Measure, RUNS_MIN};
 use ordain_hist::losses::Losses;
 use ordain_hist::percentiles::{LOST_NOTE, Percentile, requests_needed};
 use ordain_hist::series::Log;
-use ordain_workload::load::report::{float, seconds};
 use ordain_types::duration::readable;
+use ordain_workload::load::report::{float, seconds};
 use serde::Serialize;
 
 use super::lost;

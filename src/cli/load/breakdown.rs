@@ -2,9 +2,9 @@
 //!
 //! **Not here**: measuring it ([`ordain_workload::load::breakdown`]).
 
+use ordain_types::duration::readable;
 use ordain_workload::load::breakdown::{Breakdown, Culprit, Group, MEDIAN_NEEDS, Part, SLOWEST_NEEDS};
 use ordain_workload::load::report::Report;
-use ordain_types::duration::readable;
 
 /// These parts are listed only if they have taken time.
 const OCCASIONAL: [Part; 4] = [Part::Backpressure, Part::Retries, Part::Participant, Part::NotSplit];

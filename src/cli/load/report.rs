@@ -10,10 +10,10 @@ use ordain_hist::percentiles::{self, NAMES, Percentile, Percentiles};
 use ordain_hist::plot::{self, PlotError};
 use ordain_hist::series::Log;
 use ordain_server::config::{Config, Origin};
+use ordain_types::duration::readable;
 use ordain_workload::load::report::{Report, seconds};
 use ordain_workload::load::timeline::Timeline;
 use ordain_workload::output_file::REPORT_MARK;
-use ordain_types::duration::readable;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
 

@@ -4,11 +4,11 @@
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use ordain_hist::percentiles::{self, NAMES, Percentiles};
+use ordain_types::duration::readable;
 use ordain_types::{Cause, Refusal};
 use ordain_workload::load::Progress;
 use ordain_workload::load::conditions::Conditions;
 use ordain_workload::load::report::{HELD_BACK, Report, seconds};
-use ordain_types::duration::readable;
 use serde::Serialize;
 
 use super::assessment::{Assessment, server_rows};

@@ -7,9 +7,9 @@
 use std::str::FromStr;
 
 use ordain_types::Span;
+use ordain_types::duration::readable;
 use ordain_workload::load::Progress;
 use ordain_workload::load::report::{Report, float, human, micros, seconds};
-use ordain_types::duration::readable;
 use serde::{Serialize, Serializer};
 
 use super::results::{LoadResult, never_sent, refused_counts};

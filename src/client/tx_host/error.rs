@@ -8,11 +8,11 @@ use std::{fmt, io};
 use ordain_os::net::SocketError;
 use ordain_session::instance_quorum::OtherOrder;
 use ordain_session::sans_io::{RefusalDetails, SubmitError};
+use ordain_types::duration::exact;
 use ordain_types::{Instance, Refusal, SERVERS_MAX, ServerId, Span};
 use ordain_wire::VERSION;
 use ordain_wire::auth::NameError;
 use ordain_wire::client::Fault;
-use ordain_types::duration::exact;
 
 use crate::cluster::SessionRefusals;
 

@@ -1,15 +1,14 @@
 //! `ordain order` with data: where it reads it from, and what it says when a transaction is refused.
 
 use std::ffi::OsStr;
-use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt as _;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use crate::support::{Cluster, STEADY, UNLIMITED, ordain, releases, wait_for, wait_until, Run};
+use crate::support::{Cluster, Run, STEADY, UNLIMITED, ordain, releases, wait_for, wait_until};
 
 const TX: &str = "000102030405060708090a0b0c0d0e0f";
 
-/// Runs `ordain order` with this on its standard input. 
+/// Runs `ordain order` with this on its standard input.
 fn order(cluster: &Cluster, args: &[&str], input: &[u8]) -> Run {
     let mut command = ordain();
     command.args(["order", "--participants", "12,30", "--config"]).arg(cluster.config()).args(args);
@@ -70,7 +69,7 @@ fn older_servers_refuse_data_by_name_and_order_a_transaction_with_empty_data_wit
     releases::each_between(releases::FIRST, releases::THIRD, |release| {
         let mut cluster = Cluster::prepare_by(release(), 3, &[STEADY]);
         cluster.spawn_all_by(|_| release());
-        wait_until("a place", || order(&cluster, &["--tx", TX, "--data", ""], b"").0 == 0);
+        wait_until("a place", || order(&cluster, &["--tx", TX, "--data", ""], b"").is_success());
         for len in [1, 1_024] {
             order(&cluster, &["--data", &"x".repeat(len)], b"").expect(1, "upgrade all servers");
         }

@@ -16,7 +16,9 @@ use ordain::{
 };
 
 use crate::support::status::{fresh, is_safe, metric, wait_status};
-use crate::support::{Cluster, NO_ARCHIVE, RawClient, Reply, ordain, printed, replace, tx_id, wait_for, wait_until, Run};
+use crate::support::{
+    Cluster, NO_ARCHIVE, RawClient, Reply, Run, ordain, printed, replace, tx_id, wait_for, wait_until,
+};
 
 const SMALL: [&str; 2] = ["ledger.retain_entries=1000", "ledger.retain_parts=1000"];
 /// A session that is first used after a pause must not have expired, however long a slow host makes the pause.
@@ -128,7 +130,7 @@ fn the_command_that_order_prints_gets_the_first_place_and_later_a_refusal() {
     let mut order = ordain();
     order.args(["order", "--participants", "5001", "--timeout", "2s", "--servers", &lossy.address.to_string()]);
     let first = Run::of(order.arg("--key").arg(&key)).expect_err(69, "");
-let command = first.split_once("with the same id: ").unwrap().1.to_owned();
+    let command = first.split_once("with the same id: ").unwrap().1.to_owned();
     let again = || Command::new("sh").args(["-c", &command]).output().unwrap();
     ordered(&cluster, 1, 1);
     lossy.heal();

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::support::load::{Load, command};
 use crate::support::network::{in_own_network, lose};
 use crate::support::status::{text, wait_all_safe};
-use crate::support::{Cluster, Running, STEADY, UNLIMITED, keep_checking, ordain, wait_for, wait_until, signal};
+use crate::support::{Cluster, Running, STEADY, UNLIMITED, keep_checking, ordain, signal, wait_for, wait_until};
 
 const BRIEF: &str = "--rate 200 --arrival uniform --duration 600ms --warmup 0s --timeout 60s";
 const FILES: &str = "--hist run.hlog --report run.html";
@@ -95,7 +95,9 @@ fn a_hangup_leaves_the_page_and_a_finished_log() {
     let mut load = Running(command.stdout(failing()).stderr(failing()).spawn().unwrap());
     wait_until("a row", || fs::read_to_string(cluster.file("run.hlog")).unwrap_or_default().contains("HISTF"));
     // Under `nohup`, SIGHUP stays ignored, and the load ends by the second signal in the same way.
-    for name in ["-HUP", "-TERM"] { signal(name, [load.pid()]); }
+    for name in ["-HUP", "-TERM"] {
+        signal(name, [load.pid()]);
+    }
     assert_eq!(wait_for("the load to end", || load.ended()).code(), Some(1));
     assert!(fs::read_to_string(cluster.file("run.html")).unwrap().contains("interrupted"));
     let shown = printed(&cluster, "hist show run.hlog");

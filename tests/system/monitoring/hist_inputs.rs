@@ -1,7 +1,6 @@
 //! Interval logs as they reach `ordain hist`: in parts, in old encodings, after logrotate, and input that is no log.
 use std::fs;
 use std::io::Write as _;
-use std::process::Stdio;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,7 +11,7 @@ use ordain::hist::write::Writer;
 use ordain::types::{Span, Timestamp};
 use serde_json::Value;
 
-use crate::support::{ordain, Run};
+use crate::support::{Run, ordain};
 
 /// 2024-02-29T23:59:55 UTC.
 pub(super) const BASE_S: u64 = 1_709_251_195;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use crate::support::load::Load;
-use crate::support::{Cluster, assert_verified, ordain, wait_for, wait_until, replace};
+use crate::support::{Cluster, assert_verified, ordain, replace, wait_for, wait_until};
 
 /// What each server says in `ordain status --json`, one a line; none while one does not answer.
 fn reports(config: &Path) -> Option<Vec<serde_json::Value>> {

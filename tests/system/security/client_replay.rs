@@ -2,7 +2,6 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
 
 use ordain::client::cluster::Cluster as Servers;
 use ordain::client::query::Reader;
@@ -17,7 +16,7 @@ use ordain::wire::{ClientEnvelope, ENVELOPE_LEN, Opened, Participants, open_clie
 
 use crate::support::releases::{FIRST, each_since};
 use crate::support::status::of;
-use crate::support::{Cluster, RawClient, Reply, TIMEOUT, ordain, tx_id, wait_for, wait_until, socket};
+use crate::support::{Cluster, RawClient, Reply, TIMEOUT, ordain, socket, tx_id, wait_for, wait_until};
 
 const CALL_TIMEOUT: Span = Span::secs(60);
 

@@ -3,7 +3,6 @@ use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
 use std::os::unix::fs::FileExt as _;
 use std::sync::{Arc, Mutex, Weak};
-use std::time::Duration;
 
 use ordain::types::Span;
 use ordain::wire::anti_replay::Check;
@@ -13,7 +12,7 @@ use ordain::wire::peer::{Exists, Hello, Join, PeerMessage, Pledge, Prepare, Snap
 use ordain::wire::{BodyWriter, ENVELOPE_LEN, Features, Kind, open_peer, seal_peer_with};
 
 use crate::support::status::{fresh, metric, of, wait_all_safe};
-use crate::support::{Cluster, RawClient, Reply, TRUSTING, ordain, wait_for, wait_until, socket};
+use crate::support::{Cluster, RawClient, Reply, TRUSTING, ordain, socket, wait_for, wait_until};
 
 const SMALL: [&str; 1] = ["ledger.profile=laptop"];
 /// Where an envelope has its kind, and the index of a sending server.
