@@ -8,7 +8,7 @@
 //! and a starting server does not replace it. **Limits**: [`FILE_BYTES_MAX`].
 //! **Not here**: acting on its contents (`protocol`), noticing that it is gone (`supervisor::restore_files`).
 use std::fs::{self, File, TryLockError};
-use std::io::{self, Read as _, Write as _};
+use std::io::{self, Read as _};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
