@@ -10,7 +10,8 @@
 //! **Map.** `net`, `clock` and `workload` simulate the environment, and `outbox` collects a replica's output. `check`
 //! checks the invariants; `model` is its reference ledger. `runs` plays many schedules. The tests are in `mutations`
 //! (removed rules), `scenarios` (scripts for the harness in `script`) and `timed` (scripts that depend on timing).
-//! `services` has schedules and invariants of its own. `journaled` and `coroutine` run servers and blocking programs.
+//! `services` has schedules and invariants of its own. They run on `cluster`, as do disasters and the scripts that need
+//! whole servers. `coroutine` runs blocking programs.
 //! **Invariants**: all randomness comes from one seed; nothing on the host (time, hash order, floating point) affects a
 //! run.
 //! **Limits**: the cluster sizes in [`SERVERS`], and the faults in [`Faults`].
@@ -248,8 +249,8 @@ use std::fmt;
 
 mod check;
 mod clock;
+mod cluster;
 mod coroutine;
-mod journaled;
 mod model;
 #[cfg(test)]
 mod mutations;

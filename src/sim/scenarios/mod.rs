@@ -25,6 +25,7 @@ mod runs;
 mod settings;
 mod slow_disks;
 mod successors;
+mod testbed;
 
 use std::collections::BTreeSet;
 

@@ -40,10 +40,16 @@ pub(super) enum Tried {
     FreshAcrossRestore,
     FreshTimeout,
     FreshBeyondCut,
+    Encryption,
+    Journals,
+    Archives,
+    RestartFromJournal,
+    RestartWithoutJournal,
+    RestoreWithArchives,
 }
 
 /// Each with its name, and the least count in 1,000 schedules, which is at most a third of the usual one.
-const ROWS: [(Tried, &str, u64); 37] = [
+const ROWS: [(Tried, &str, u64); 43] = [
     (Tried::Answer, "answers", 6_000),
     (Tried::LaterResult, "results_of_later_shards", 100),
     (Tried::SuccessTogether, "successes_together", 600),
@@ -81,6 +87,13 @@ const ROWS: [(Tried, &str, u64); 37] = [
     (Tried::FreshAcrossRestore, "fresh_reads_across_a_restore", 50),
     (Tried::FreshTimeout, "fresh_reads_timed_out", 1_000),
     (Tried::FreshBeyondCut, "fresh_reads_refused_beyond_a_cut", 30),
+    (Tried::Encryption, "schedules_with_encryption", 160),
+    (Tried::Journals, "schedules_with_journals", 250),
+    (Tried::Archives, "schedules_with_archives", 180),
+    (Tried::RestartFromJournal, "restarts_from_a_journal", 80),
+    // A single server is never restarted without a journal, since it would lose the order.
+    (Tried::RestartWithoutJournal, "restarts_without_a_journal", 0),
+    (Tried::RestoreWithArchives, "restores_with_archives", 15),
 ];
 
 /// What has happened in schedules of services.

@@ -9,7 +9,7 @@ use ordain_types::{NodeId, OrderNo, Span};
 use super::bank::{Account, is_declined};
 use super::coverage::Tried;
 use super::log::{Kept, Place, Row, SharedLog};
-use super::process::Crashed;
+use crate::cluster::Crashed;
 
 /// By a replica's clock. It outlasts a restore.
 const FREEZE: Span = Span::secs(5);

@@ -10,7 +10,6 @@ use ordain_wire::data::votes;
 use super::bank::{Kind, Transfer, is_declined};
 use super::database::{Connection, Tables};
 use super::plan::{Plan, Retention};
-use super::process::SPEED;
 use super::replicas::Function;
 use super::scripts::{
     FOR_EVER, SHARD, assert_needed_in, calm_plan, order_a_call, play_in, settle_a_call, veto_last_call, world_of,
@@ -19,9 +18,10 @@ use super::steps::{
     OTHER, Returned, answer_to, answers, assert_needed_among, await_stop_or_rows, begin_call, call, declines_all,
     has_stopped, has_warned, last_answer, order_new, resume, rows, sound, step_until, transfer, two_shards, wait_ms,
 };
+use super::world::SPEED;
 use super::world::World;
 use crate::check::{Broken, hold};
-use crate::journaled::MS;
+use crate::cluster::MS;
 
 #[test]
 fn a_peer_that_catches_up_does_not_extend_the_wait() {
@@ -323,6 +323,8 @@ fn a_peer_that_waits_for_a_verdict_is_not_late() {
     let faulty: Function = |_, _| Err("no such table".into());
     let functions = [sell::<10>, sell::<10>, faulty, pay];
     assert_needed_among(two_shards(2), &functions, Fix::AwaitEarlierShards, "a sound call fails", |world| {
+        // The wait for a peer begins again whenever a late datagram puts a replica out of touch.
+        world.cluster.network.set_delay(MS / 50);
         world.advance_to(world.cluster.now + 100 * MS)?;
         for seller in [0, 1] {
             world.replicas[seller].process.kill();

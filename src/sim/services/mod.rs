@@ -3,7 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `plan`, `world` | what a schedule has; its phases |
-//! | `cluster`, `process` | the servers and the network; a user's host |
+//! | `servers` | the options of the [cluster](crate::cluster), its faults, and its restore |
 //! | `bank`, `database` | the service's function and its store |
 //! | `replicas`, `callers`, `readers` | the programs, and the operator |
 //! | `log`, `check`, `coverage` | what they did; whether that was right; whether it was enough |
@@ -17,18 +17,17 @@
 mod bank;
 mod callers;
 mod check;
-mod cluster;
 mod coverage;
 mod database;
 #[cfg(test)]
 mod differing;
 mod log;
 mod plan;
-mod process;
 mod readers;
 mod replicas;
 #[cfg(test)]
 mod scripts;
+mod servers;
 #[cfg(test)]
 mod steps;
 #[cfg(test)]

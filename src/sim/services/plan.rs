@@ -3,6 +3,7 @@
 //! **Why one trouble each.** Most guarantees have exceptions, such as a faulty replica whose peers are dead. If every
 //! schedule had every fault, every outcome would be allowed.
 use ordain_types::NodeId;
+use ordain_wire::encryption::Encryption;
 
 /// How shards treat a call that names several of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +72,10 @@ pub(super) struct Plan {
     /// Servers lose their power, and the network loses, repeats and delays datagrams.
     pub(super) has_server_faults: bool,
     pub(super) has_restore: bool,
+    pub(super) encryption: Encryption,
+    pub(super) has_journals: bool,
+    /// The servers have archives even if they retain all records.
+    pub(super) always_archives: bool,
 }
 
 pub(super) fn pick<T: Copy>(rng: &mut fastrand::Rng, choices: &[T]) -> T {
@@ -101,6 +106,9 @@ impl Plan {
             has_crashes: rng.u32(0..3) > 0,
             has_server_faults: rng.bool(),
             has_restore: false,
+            encryption: Encryption::Off,
+            has_journals: true,
+            always_archives: false,
         };
         match trouble {
             Trouble::None => {
@@ -131,6 +139,10 @@ impl Plan {
         if plan.coupling == Coupling::Together {
             plan.speculation = plan.draw_speculation(rng);
         }
+        plan.encryption = pick(rng, &[Encryption::Off, Encryption::Off, Encryption::On, Encryption::Required]);
+        // A backup is a copy of a journal.
+        plan.has_journals = plan.has_restore || rng.u32(0..4) > 0;
+        plan.always_archives = plan.retention == Retention::All && rng.u32(0..3) == 0;
         plan
     }
 
@@ -143,6 +155,10 @@ impl Plan {
             3 | 4 if allows_older => Speculation::BesideOlder,
             _ => Speculation::All,
         }
+    }
+
+    pub(super) fn has_archives(&self) -> bool {
+        self.always_archives || self.retention == Retention::Archives
     }
 
     pub(super) fn speculates(&self) -> bool {

@@ -16,10 +16,10 @@ use super::coverage::Tried;
 use super::database::{Abilities, Connection, Disk, Surroundings, Tables};
 use super::log::{Place, Row};
 use super::plan::{Coupling, Plan, Retention, Speculation, Trouble, pick};
-use super::process::{Process, Step};
 use super::world::World;
 use crate::check::{Broken, hold};
-use crate::journaled::MS;
+use crate::cluster::MS;
+use crate::cluster::{Process, Step};
 
 /// What a wrong result has at its end.
 pub(super) const WRONG: char = '!';

@@ -5,6 +5,7 @@ use ordain_protocol::mutations::RemovedRule;
 use ordain_types::{Fix, Mutated, NodeId, ParticipantSeq, Span};
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
+use ordain_wire::encryption::Encryption;
 
 use super::bank::Transfer;
 use super::callers::deposit;
@@ -14,7 +15,7 @@ use super::plan::{Coupling, Plan, Retention, Speculation, Trouble};
 use super::readers::Reader;
 use super::world::World;
 use crate::check::{Broken, hold};
-use crate::journaled::MS;
+use crate::cluster::MS;
 use crate::{Faults, Schedule};
 
 pub(super) const SHARD: NodeId = NodeId::new(1);
@@ -39,6 +40,9 @@ pub(super) const fn calm_plan(replicas: usize) -> Plan {
         has_crashes: false,
         has_server_faults: false,
         has_restore: true,
+        encryption: Encryption::Off,
+        has_journals: true,
+        always_archives: false,
     }
 }
 
@@ -133,7 +137,7 @@ fn freeze_at_a_call(world: &mut World, place: Place) -> Result<(), Broken> {
 
 fn lose_a_call_during_a_freeze(world: &mut World, place: Place) -> Result<(), Broken> {
     settle_a_call(world)?;
-    let backup = world.cluster.backup();
+    let backup = world.backup();
     freeze_at_a_call(world, place)?;
     world.restore_from(backup)
 }
@@ -157,7 +161,7 @@ fn a_batch_that_a_restore_cuts_in_two_reaches_no_new_history() {
                 order_a_call(world)?;
             }
             world.advance_to(world.cluster.now + 20 * MS)?;
-            let backup = world.cluster.backup();
+            let backup = world.backup();
             freeze_at_a_call(world, Place::FunctionAmidBatch)?;
             world.restore_from(backup)
         });
@@ -197,7 +201,7 @@ fn a_replica_that_is_frozen_in_a_write_keeps_a_lost_call_and_stops() {
 fn a_database_with_a_lost_call_votes_on_nothing_new() {
     assert_needed(Fix::StopBeyondCut, "votes in the new history", 1, |world| {
         settle_a_call(world)?;
-        let backup = world.cluster.backup();
+        let backup = world.backup();
         settle_a_call(world)?;
 
         // The replica is away until its sequence is as long again as its database's.
@@ -218,7 +222,7 @@ fn a_cursor_that_a_restore_has_lost_is_added_again() {
         for _ in 0..3 {
             settle_a_call_at_the_peer(world)?;
         }
-        let backup = world.cluster.backup();
+        let backup = world.backup();
 
         // A new replica adds its cursor. After its first batch, which has one call, it waits for the acknowledgement.
         world.replicas[0].cursor = CursorId::new(Some(SHARD), "new").expect("the name is valid");
@@ -237,7 +241,7 @@ fn freeze_in_a_failure(world: &mut World) -> Result<Memory, Broken> {
     let shards = world.plan.shard_ids();
     order_a_transfer(world, &shards)?;
     world.advance_to(world.cluster.now + 10 * MS)?;
-    let backup = world.cluster.backup();
+    let backup = world.backup();
     veto_last_call(world)?;
     world.advance_to(world.cluster.now + 20 * MS)?;
     world.replicas[0].process.resume(world.cluster.now);
@@ -368,7 +372,7 @@ fn a_fresh_read_refuses_a_failure_that_a_restore_has_taken_back() {
     assert_needed(Fix::ConfirmVotes, "a fresh read sees the outcome", 1, |world| {
         world.replicas[0].process.kill();
         order_a_call(world)?;
-        let backup = world.cluster.backup();
+        let backup = world.backup();
         veto_last_call(world)?;
         world.replicas[0].process.wake_at = world.cluster.now;
         world.run_until("the call to fail", World::have_calls_ended)?;
@@ -380,7 +384,7 @@ fn a_fresh_read_refuses_a_failure_that_a_restore_has_taken_back() {
 #[test]
 fn a_fresh_read_refuses_a_lost_call_whose_number_was_given_again() {
     assert_needed(Fix::ConfirmBookmark, "which is lost", 1, |world| {
-        let backup = world.cluster.backup();
+        let backup = world.backup();
         order_a_call(world)?;
         world.run_until("the call to end", World::have_calls_ended)?;
         world.restore_from(backup)?;
@@ -397,7 +401,8 @@ fn reading_without_a_barrier() {
     let script: Script = |world| {
         let until = world.cluster.now + 500 * MS;
         world.replicas[0].process.pause(until);
-        world.cluster.isolate(world.rng.usize(..3), until);
+        let victim = world.rng.usize(..3);
+        world.isolate(victim, until);
         order_a_call(world)?;
         // Each reader picks its own server.
         for _ in 0..4 {

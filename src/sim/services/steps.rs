@@ -10,7 +10,7 @@ use super::replicas::{Function, transfer_of};
 use super::scripts::{SHARD, assert_played_only_with, calm_plan, world_of};
 use super::world::World;
 use crate::check::{Broken, hold};
-use crate::journaled::MS;
+use crate::cluster::MS;
 
 pub(super) const OTHER: NodeId = NodeId::new(2);
 

@@ -10,13 +10,13 @@ use super::bank::{Kind, Transfer};
 use super::coverage::Tried;
 use super::database::{Abilities, Connection};
 use super::plan::{Plan, Retention, Speculation};
-use super::process::SPEED;
 use super::replicas::{Function, transfer_of};
 use super::scripts::{FOR_EVER, SHARD, assert_needed_in, assert_played_only_with, play_in, world_of};
 use super::steps::{
     OTHER, Returned, answer_to, assert_needed_among, await_stop_or_rows, call, has_stopped, has_warned, order, resume,
     rows, sound, step_until, transfer, two_shards, wait_ms,
 };
+use super::world::SPEED;
 use super::world::World;
 use crate::check::{Broken, hold};
 
@@ -518,6 +518,7 @@ fn a_replica_that_crashes_amid_a_round_reads_it_again_from_its_beginning() {
         }
         world.run_until("the doubt", |world| !world.said('D').is_empty())?;
         resume(world, 0);
+        world.run_until("the call before the round", |world| rows(world, 0) == 1)?;
         wait_ms(world, 20)?;
         miss_the_round(world)?;
         crash_amid_the_round(world)

@@ -5,23 +5,25 @@ use ordain_client::WaitFor;
 use ordain_journal::memory::Memory;
 use ordain_types::{NodeId, ParticipantSeq};
 use ordain_wire::data::votes;
+use ordain_wire::encryption::Encryption;
 
 use super::bank::Transfer;
 use super::callers::{Caller, Exit, deposit, draw_burst, draw_transfers};
-use super::cluster::{Cluster, Restore};
 use super::coverage::Tried;
 use super::log::{Place, SharedLog};
 use super::plan::{Coupling, Plan, Retention, Trouble, pick};
-use super::process::{Process, Step};
 use super::readers::{Database, Reader};
 use super::replicas::{Health, Replica};
+use super::servers::{Restore, draw_cluster};
 use crate::Schedule;
 use crate::check::{Broken, hold};
-use crate::journaled::MS;
+use crate::cluster::{Cluster, MS, Process, Step};
 use crate::world::datagrams::Endpoint;
 
 /// The longest wait for anything.
 const LIVENESS_NS: u64 = 10_000 * MS;
+/// How many times too fast users' clocks run, so that a schedule does not spend its steps waiting for their timeouts.
+pub(super) const SPEED: u64 = 16;
 /// The index of the operator among the callers.
 const OPERATOR: usize = 0;
 
@@ -47,12 +49,12 @@ impl World {
         let mut replicas = Vec::new();
         for shard in plan.shard_ids() {
             for index in 0..plan.replicas {
-                let process = Process::new(replicas.len(), rng.u64(..));
+                let process = Process::new(replicas.len(), rng.u64(..), SPEED);
                 replicas.push(Replica::new(&plan, shard, index, process));
             }
         }
-        let operator = Process::new(replicas.len() + OPERATOR, rng.u64(..));
-        let cluster = Cluster::new(schedule, &plan, rng.fork());
+        let operator = Process::new(replicas.len() + OPERATOR, rng.u64(..), SPEED);
+        let cluster = draw_cluster(schedule, &plan, rng.fork());
         Self { plan, rng, cluster, restore: None, log: SharedLog::default(), replicas, callers: vec![operator] }
     }
 
@@ -61,6 +63,7 @@ impl World {
     }
 
     pub(super) fn play(&mut self) -> Result<(), Broken> {
+        self.count_options();
         self.start_replicas()?;
         if self.plan.trouble == Trouble::DeadPeer {
             for replica in self.replicas.iter_mut().step_by(self.plan.replicas) {
@@ -86,9 +89,23 @@ impl World {
         Ok(())
     }
 
+    fn count_options(&self) {
+        let options = [
+            (Tried::Encryption, self.plan.encryption != Encryption::Off),
+            (Tried::Journals, self.plan.has_journals),
+            (Tried::Archives, self.plan.has_archives()),
+            (Tried::RestoreWithArchives, self.plan.has_archives() && self.plan.has_restore),
+        ];
+        for (tried, is_on) in options {
+            if is_on {
+                self.count(tried);
+            }
+        }
+    }
+
     /// Ends the faults, lets all work end, and checks it.
     pub(super) fn finish(&mut self) -> Result<(), Broken> {
-        self.cluster.heal();
+        self.cluster.network.heal();
         self.log.borrow_mut().is_healed = true;
         self.await_stops_beyond_cut()?;
         self.run_until("all calls to end", |world| !world.callers.iter().any(Process::is_running))?;
@@ -113,7 +130,7 @@ impl World {
 
     /// Starts the replicas once the servers are up. Unless they may be late, waits until each has started.
     pub(super) fn start_replicas(&mut self) -> Result<(), Broken> {
-        self.run_until("the servers", |world| world.cluster.is_durable())?;
+        self.run_until("the servers", |world| world.cluster.is_ready())?;
         let may_be_late = self.plan.has_crashes && self.plan.retention != Retention::Few;
         for replica in &mut self.replicas {
             let most = if may_be_late { pick(&mut self.rng, &[1, 1, 1, 300]) } else { 1 };
@@ -182,7 +199,7 @@ impl World {
     }
 
     pub(super) fn add_program(&mut self, program: impl FnOnce() -> Exit + 'static) {
-        let mut process = Process::new(self.replicas.len() + self.callers.len(), self.rng.u64(..));
+        let mut process = Process::new(self.replicas.len() + self.callers.len(), self.rng.u64(..), SPEED);
         process.start(move |_| program());
         self.callers.push(process);
     }
@@ -211,7 +228,7 @@ impl World {
                 self.advance_to(self.cluster.now + 700 * MS)?;
             }
             if self.plan.has_server_faults && self.rng.u32(0..4) == 0 {
-                self.cluster.strike();
+                self.strike_servers();
                 self.count(Tried::ServerFault);
             }
             if self.plan.trouble == Trouble::HastyOperator {
@@ -246,13 +263,13 @@ impl World {
     }
 
     fn restore(&mut self) -> Result<(), Broken> {
-        self.run_until("the servers", |world| world.cluster.is_durable())?;
+        self.run_until("the servers", |world| world.cluster.is_ready())?;
         if self.plan.speculates() {
             // The cut then tends to fall between the windows of a round.
             self.maybe_add_burst(2);
             self.pause(5 * MS)?;
         }
-        let backup = self.cluster.backup();
+        let backup = self.backup();
         let most = pick(&mut self.rng, &[2, 20, 200]);
         self.pause(most * MS)?;
         if self.plan.has_crashes && self.rng.bool() {
@@ -279,7 +296,7 @@ impl World {
         // The numbers that the operator knows may come to mean other calls.
         self.callers[OPERATOR].kill();
         assert!(self.restore.is_none(), "the checks know of two histories at most");
-        let restore = self.cluster.restore(backup)?;
+        let restore = self.restore_servers(backup)?;
         self.log.borrow_mut().restored_at = Some(restore.boots_at);
         self.log.borrow_mut().ordered = restore.cut;
         self.restore = Some(restore);
@@ -289,7 +306,7 @@ impl World {
         for Database { shard, disk } in self.databases() {
             databases.push(Database { shard, disk: Rc::new((*disk).clone()) });
         }
-        self.run_until("the restored servers", |world| world.cluster.is_durable())?;
+        self.run_until("the restored servers", |world| world.cluster.is_ready())?;
         self.add_reader(databases, Reader::read_some);
         Ok(())
     }
@@ -332,8 +349,8 @@ impl World {
             for datagram in self.cluster.advance(next)? {
                 let Endpoint::User(user, port) = datagram.to else { continue };
                 match user.checked_sub(self.replicas.len()) {
-                    None => self.replicas[user].process.receive(self.cluster.now, port, datagram),
-                    Some(caller) => self.callers[caller].receive(self.cluster.now, port, datagram),
+                    None => self.replicas[user].process.receive(self.cluster.now, port, &datagram),
+                    Some(caller) => self.callers[caller].receive(self.cluster.now, port, &datagram),
                 }
             }
             self.step_users()?;

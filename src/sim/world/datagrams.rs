@@ -36,6 +36,14 @@ impl Endpoint {
         ([127, kind, high, low], port).into()
     }
 
+    /// The server whose socket it is.
+    pub(crate) const fn server(self) -> Option<usize> {
+        match self {
+            Self::ForPeers(server, _) | Self::ForClients(server) => Some(server),
+            Self::User(..) | Self::Recorder => None,
+        }
+    }
+
     /// The reverse of `address`: the IP is 127, the kind, and two bytes of the index. A peer's port is its moves plus
     /// 1.
     pub(crate) fn at(address: SocketAddr) -> Self {

@@ -2,17 +2,18 @@
 use std::collections::BTreeSet;
 
 use ordain_archive::Files as _;
+use ordain_protocol::mutations::Mutation;
 use ordain_types::{Fix, Span};
 use ordain_wire::archive::ArchiveMessage;
 use ordain_wire::records::Lookup;
 
-use super::cluster::{AMPLE, Cluster, OFF, SECOND, SHORT, Setup};
 use super::needs_fix;
-use super::users::{Told, open_reader};
 use crate::check::{Broken, hold};
+use crate::scenarios::testbed::users::{Told, open_reader};
+use crate::scenarios::testbed::{AMPLE, OFF, SECOND, SHORT, Setup, Testbed};
 use crate::script::{A, B, C};
 use crate::world::archives::deletions::AGE;
-use crate::world::archives::disk::{Condition, Reporting};
+use crate::world::archives::disk::{Condition, Disk, Reporting};
 
 /// No peer can make up for what this archive loses.
 const ALONE: Setup = Setup::of(&[AMPLE]);
@@ -20,24 +21,33 @@ const ALONE: Setup = Setup::of(&[AMPLE]);
 const ONLY_ARCHIVE: Setup = Setup::of(&[AMPLE, OFF, OFF]);
 const MONTH: Span = Span::secs(30 * 86_400);
 
-fn check_deletions(cluster: &Cluster) -> Result<(), Broken> {
-    cluster.machines.iter().try_for_each(|machine| machine.disk.deletions().check())
+fn check_deletions(cluster: &Testbed) -> Result<(), Broken> {
+    for machine in &cluster.machines {
+        machine.disk.deletions().check()?;
+    }
+    Ok(())
 }
 
-fn oldest(cluster: &Cluster) -> Option<u64> {
+fn oldest(cluster: &Testbed) -> Option<u64> {
     cluster.archived(A).first().copied()
 }
 
+/// Lets so much time pass for the archive on this disk alone.
+fn skip_on(disk: &Disk, span: Span) {
+    let skipped = disk.skipped.get();
+    disk.skipped.set(Span::new(skipped.get() + span.get()));
+}
+
 /// Lets so much time pass for the archives, and then lets them list their files.
-fn skip(cluster: &mut Cluster, span: Span) {
+fn skip(cluster: &mut Testbed, span: Span) {
     for machine in &cluster.machines {
-        machine.disk.skipped.update(|skipped| Span::new(skipped.get() + span.get()));
+        skip_on(&machine.disk, span);
     }
     cluster.run(SECOND);
 }
 
 /// Stops A so that its newest file stays open, as after a crash. Its disk takes no writes from then on.
-fn leave_file_open(cluster: &mut Cluster) {
+fn leave_file_open(cluster: &mut Testbed) {
     cluster.send(10);
     cluster.machines[A].disk.files.fail_after(Some(0));
     cluster.stop(A);
@@ -64,7 +74,7 @@ fn a_file_that_cannot_be_read_waits_for_its_turn() {
 
 /// Restarts A, which can then write files but read none. Its peers have only the newer part of its archive. Returns the
 /// numbers that it has.
-fn restart_without_reads(cluster: &mut Cluster) -> BTreeSet<u64> {
+fn restart_without_reads(cluster: &mut Testbed) -> BTreeSet<u64> {
     cluster.send(150);
     cluster.stop(A);
     assert_eq!([A, B, C].map(|server| cluster.archived(server).contains(&1)), [true, false, false]);
@@ -75,15 +85,19 @@ fn restart_without_reads(cluster: &mut Cluster) -> BTreeSet<u64> {
 }
 
 /// For half an hour, A tries to replace what it cannot read, while the order hardly grows.
-fn try_to_replace_files(cluster: &mut Cluster) -> Result<(), Broken> {
+fn try_to_replace_files(cluster: &mut Testbed) -> Result<(), Broken> {
     let before = restart_without_reads(cluster);
     cluster.send(1);
     for _ in 0..30 {
-        cluster.machines[A].disk.skipped.update(|skipped| Span::new(skipped.get() + Span::secs(60).get()));
+        skip_on(&cluster.machines[A].disk, Span::secs(60));
         cluster.run(SECOND / 5);
         // A search for an unknown id reads the newest file, and so takes it out of use.
         let lookup = Lookup::Tx(cluster.new_tx());
-        cluster.call(move |connector| _ = open_reader(connector, A).page(lookup, 1, &mut Vec::new()));
+        cluster.call(move |connector| {
+            let mut reader = open_reader(connector, A);
+            // Only the search matters, and not what the reader is told.
+            reader.page(lookup, 1, &mut Vec::new()).ok();
+        });
     }
     let after = cluster.archived(A);
     let lost: Vec<_> = before.difference(&after).collect();
@@ -125,7 +139,7 @@ fn what_has_expired_is_gone_although_a_damaged_file_still_has_it() {
     let mut remnants_seen = 0;
     for seed in 0..6 {
         let setup = Setup::of(&[Some(64 << 10)]);
-        let cluster = &mut Cluster::formed(setup, 0, ordain_protocol::mutations::Mutation::NONE);
+        let cluster = &mut Testbed::formed(setup, 0, Mutation::NONE);
         cluster.send(120);
         let disk = cluster.machines[A].disk.clone();
         disk.files.damage(&mut fastrand::Rng::with_seed(seed));
@@ -180,23 +194,25 @@ fn a_snapshot_that_holds_the_space_costs_one_round_of_deletions() {
             skip(cluster, Span::secs(61));
         }
         check_deletions(cluster)?;
-        assert!((2..40).contains(&oldest(cluster).unwrap()), "{:?}", oldest(cluster));
+        let first = oldest(cluster).unwrap();
+        assert!((2..40).contains(&first), "the archive begins at {first}");
         Ok(())
     });
 }
 
 #[test]
 fn an_archive_that_is_larger_than_its_disk_goes_on_storing() {
-    let cluster = &mut Cluster::formed(ALONE, 0, ordain_protocol::mutations::Mutation::NONE);
+    let cluster = &mut Testbed::formed(ALONE, 0, Mutation::NONE);
     cluster.machines[A].disk.condition.set(Condition::Full { capacity: 80 << 10 });
     let last = cluster.send(600);
     let first = oldest(cluster).unwrap();
-    assert!((300..500).contains(&first) && cluster.archived(A).into_iter().eq(first..=last), "from {first}");
+    assert!((300..500).contains(&first), "the archive begins at {first}");
+    assert!(cluster.archived(A).into_iter().eq(first..=last));
     check_deletions(cluster).unwrap();
 }
 
 /// For three minutes, A stores about half of its disk between two commits.
-fn roll_over(cluster: &mut Cluster, reporting: Reporting, left_free: u64) -> Result<(), Broken> {
+fn roll_over(cluster: &mut Testbed, reporting: Reporting, left_free: u64) -> Result<(), Broken> {
     let disk = cluster.machines[A].disk.clone();
     disk.condition.set(Condition::Full { capacity: 80 << 10 });
     disk.left_free.set(left_free);
@@ -231,7 +247,7 @@ fn an_archive_rolls_over_on_a_small_disk_that_reports_freed_space_late() {
 }
 
 /// Fills A's archive, and takes a snapshot of a disk that has little more room.
-fn take_snapshot(cluster: &mut Cluster, left_free: u64) {
+fn take_snapshot(cluster: &mut Testbed, left_free: u64) {
     cluster.send(300);
     let disk = &cluster.machines[A].disk;
     disk.condition.set(Condition::Snapshot { capacity: disk.files.bytes() + (12 << 10) });
@@ -265,7 +281,8 @@ fn deletions_that_a_snapshot_holds_for_a_minute_are_not_repeated_until_it_is_gon
         disk.condition.set(Condition::Full { capacity: disk.files.bytes() });
         cluster.run(SECOND);
         let last = cluster.send(100);
-        assert!((last - 99..=last).all(|number| cluster.archived(A).contains(&number)), "it rolls over again");
+        let archived = cluster.archived(A);
+        assert!((last - 99..=last).all(|number| archived.contains(&number)), "it rolls over again");
         check_deletions(cluster)
     });
 }
@@ -276,12 +293,14 @@ fn a_program_that_fills_the_disk_slowly_takes_a_quarter_of_the_archive_at_most()
         cluster.send(300);
         let disk = cluster.machines[A].disk.clone();
         let had = disk.files.bytes();
-        for kib in (0..(had >> 10) + 12).rev().step_by(2) {
+        let first_capacity_kib = (had >> 10) + 12;
+        for kib in (0..first_capacity_kib).rev().step_by(2) {
             disk.condition.set(Condition::Full { capacity: kib << 10 });
             cluster.send(8);
             check_deletions(cluster)?;
         }
-        assert!((had * 3 / 4..had * 7 / 8).contains(&disk.files.bytes()), "{} of {had} are left", disk.files.bytes());
+        let left = disk.files.bytes();
+        assert!((had * 3 / 4..had * 7 / 8).contains(&left), "{left} of {had} are left");
 
         disk.repair();
         cluster.run(2 * SECOND);
@@ -296,12 +315,14 @@ fn clocks_that_are_all_ahead_for_minutes_delete_nothing() {
     needs_fix(Fix::ConfirmAge, "for its age", Setup::of(&[AMPLE; 3]), |cluster| {
         cluster.send(50);
         // Two such times do not add up.
-        for error in [MONTH, Span::default(), MONTH, Span::default()] {
+        let ahead = (MONTH, Span::secs(590));
+        let right = (Span::default(), Span::default());
+        for (error, duration) in [ahead, right, ahead, right] {
             for machine in &cluster.machines {
                 machine.disk.clock_error.set(error);
             }
             cluster.run(SECOND);
-            skip(cluster, Span::secs(if error == MONTH { 590 } else { 0 }));
+            skip(cluster, duration);
             check_deletions(cluster)?;
         }
         assert_eq!(oldest(cluster), Some(1));

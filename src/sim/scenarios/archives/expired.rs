@@ -1,12 +1,16 @@
 //! R-RESUME: a sender that keeps its order learns of all its expired retries at once, and of no others.
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+
 use ordain_client::{Ask, Connector, Options, OrderError, RetryToken, SendError};
-use ordain_types::{Fix, Span, TxId};
+use ordain_types::{Fix, RequestNo, Span, TxId};
 use ordain_wire::client::ToClient;
 
-use super::cluster::{Cluster, OFF, SHORT, Setup};
 use super::needs_fix;
-use super::users::{DATA, PARTICIPANT};
 use crate::check::{Broken, hold};
+use crate::cluster::Transit;
+use crate::scenarios::testbed::users::{DATA, PARTICIPANT};
+use crate::scenarios::testbed::{OFF, SHORT, Setup, Testbed};
 
 const WITHOUT_ARCHIVES: Setup = Setup::of(&[OFF; 3]);
 const SHORT_ARCHIVES: Setup = Setup::of(&[SHORT; 3]);
@@ -56,9 +60,9 @@ fn recover(connector: &Connector, outbox: &[(TxId, RetryToken)]) -> Recovery {
 
 /// The outbox has transactions whose places are forgotten, three whose places the servers still know, some that were
 /// never ordered, and a new one. `disturb` is called before the program starts.
-fn recover_from_outage(cluster: &mut Cluster, disturb: fn(&mut Cluster)) -> Result<(), Broken> {
+fn recover_from_outage(cluster: &mut Testbed, disturb: fn(&mut Testbed)) -> Result<(), Broken> {
     let token = cluster.token();
-    let order = |cluster: &mut Cluster| {
+    let order = |cluster: &mut Testbed| {
         let tx = cluster.new_tx();
         (tx, cluster.attempt(tx, DATA, None).result.unwrap())
     };
@@ -97,17 +101,30 @@ fn expired_retries_in_a_senders_order_fail_together() {
     }
 }
 
+fn refused_in(datagram: &Transit) -> BTreeSet<RequestNo> {
+    let request_of = |message| if let ToClient::Refused(refused) = message { Some(refused.request) } else { None };
+    datagram.for_user().filter_map(request_of).collect()
+}
+
 #[test]
 fn questions_about_expired_retries_are_repeated_if_their_answers_are_lost() {
     needs_fix(Fix::AskAboutFollowers, "rounds", SHORT_ARCHIVES, |cluster| {
         recover_from_outage(cluster, |cluster| {
-            let refusals = std::cell::Cell::new(0_u32);
+            // Every third datagram with refusals is lost, but no request's twice. A client gives up after a round of
+            // questions without any answer, and the last round may have only one.
+            let count = Cell::new(0_u32);
+            let lost_before = RefCell::new(BTreeSet::new());
             cluster.lose(move |datagram| {
-                if !datagram.tells(|message| matches!(message, ToClient::Refused(_))) {
+                let refused = refused_in(datagram);
+                if refused.is_empty() || !refused.is_disjoint(&lost_before.borrow()) {
                     return false;
                 }
-                refusals.update(|count| count + 1);
-                refusals.get().is_multiple_of(3)
+                count.update(|count| count + 1);
+                let is_lost = count.get().is_multiple_of(3);
+                if is_lost {
+                    lost_before.borrow_mut().extend(refused);
+                }
+                is_lost
             });
         })
     });

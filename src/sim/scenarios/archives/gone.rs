@@ -13,11 +13,11 @@ use ordain_wire::client::ToClient;
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::records::Lookup;
 
-use super::cluster::{AMPLE, Cluster, FULL, OFF, SECOND, SHORT, Setup, id};
 use super::needs_fix;
-use super::users::{DATA, End, PARTICIPANT, Told, open_reader};
 use crate::check::{Broken, hold};
-use crate::journaled::MS;
+use crate::cluster::MS;
+use crate::scenarios::testbed::users::{DATA, End, PARTICIPANT, Told, open_reader};
+use crate::scenarios::testbed::{AMPLE, FULL, OFF, SECOND, SHORT, Setup, Testbed, id};
 use crate::script::{A, B, C};
 use crate::world::archives::disk::Condition;
 use crate::world::datagrams::Endpoint;
@@ -31,7 +31,7 @@ const fn with_backlog(archives: &'static [Option<u64>]) -> Setup {
 }
 
 /// Judges what A has said of a number that only C's archive has.
-fn is_left_to_c(cluster: &Cluster, number: u64, told: &Told) -> Result<(), Broken> {
+fn is_left_to_c(cluster: &Testbed, number: u64, told: &Told) -> Result<(), Broken> {
     let holders = [A, B, C].map(|server| cluster.archived(server).contains(&number));
     assert_eq!(holders, [false, false, true], "only C has number {number}");
     hold!(*told == Told::AskElsewhere, "R-GONE", "a reader is told {told:?} of what C has");
@@ -39,7 +39,7 @@ fn is_left_to_c(cluster: &Cluster, number: u64, told: &Told) -> Result<(), Broke
 }
 
 /// Orders transactions for which no archive has room. Returns the last number.
-fn overflow_all(cluster: &mut Cluster) -> u64 {
+fn overflow_all(cluster: &mut Testbed) -> u64 {
     let last = cluster.send(40);
     // The reports must tell of all that.
     cluster.run(300 * MS);
@@ -56,7 +56,7 @@ fn a_full_archive_that_stores_again_after_a_restart_is_not_held_to_its_word() {
         // The thread's next view waits in its queue from now on.
         cluster.run(150 * MS);
         cluster.stop(C);
-        cluster.machines[C].archive = AMPLE;
+        cluster.machines[C].archive_size = AMPLE;
         cluster.start(C);
         cluster.send(PAST_RETENTION);
 
@@ -89,7 +89,7 @@ fn a_full_archive_that_stores_again_unheard_is_not_held_to_its_word() {
 }
 
 /// Deletes the file with this number in all archives, and waits until it is gone. Returns a copy of C's files from before.
-fn lose_everywhere(cluster: &mut Cluster, number: u64) -> Memory {
+fn lose_everywhere(cluster: &mut Testbed, number: u64) -> Memory {
     cluster.send(100);
     let copy = cluster.machines[C].disk.files.synced();
     let lost = cluster.delete_file(&[A, B, C], number);
@@ -150,7 +150,7 @@ fn the_peers_confirm_within_a_few_round_trips_that_a_number_is_gone() {
 /// The backlog keeps the numbers in memory for as long as its cursor stands still, but finds them by no participant.
 #[test]
 fn a_subscriber_hears_what_full_archives_lack_beside_a_backlog_of_the_whole_order() {
-    let mut cluster = Cluster::formed(with_backlog(&[FULL; 3]), 0, Mutation::NONE);
+    let mut cluster = Testbed::formed(with_backlog(&[FULL; 3]), 0, Mutation::NONE);
     cluster.add_cursor(None);
     cluster.send(60);
     assert_eq!(cluster.read(A, 2), Told::Transaction, "the backlog has it");
@@ -230,7 +230,7 @@ fn a_reader_skips_a_growing_hole_only_as_far_as_it_is_confirmed() {
 }
 
 /// Stops C, whose full archive then stores the last number. A is asked for that while C's last report still counts.
-fn read_what_c_stores_at_its_stop(cluster: &mut Cluster, last: u64) -> Result<(), Broken> {
+fn read_what_c_stores_at_its_stop(cluster: &mut Testbed, last: u64) -> Result<(), Broken> {
     assert!(cluster.archived(C).is_empty());
     let stopped_at = cluster.now;
     cluster.stop(C);
@@ -271,7 +271,7 @@ fn what_an_older_full_archive_stores_at_its_stop_is_not_gone() {
 }
 
 /// Moves C far away, and keeps the cluster busy until C has no stream.
-fn set_c_aside(cluster: &mut Cluster) {
+fn set_c_aside(cluster: &mut Testbed) {
     cluster.machines[C].distance_ns = 20 * MS;
     while cluster.roles(A).writers().contains(id(C)) {
         assert!(cluster.now < 30 * SECOND, "C is not set aside");
@@ -364,7 +364,7 @@ fn what_only_an_archive_has_that_is_off_is_gone_until_a_backlog_brings_it_back()
         cluster.add_cursor(Some(PARTICIPANT));
         cluster.send(80);
         cluster.stop(C);
-        cluster.machines[C].archive = OFF;
+        cluster.machines[C].archive_size = OFF;
         cluster.start(C);
         cluster.delete_file(&[A, B], 30);
         cluster.run(2 * SECOND);
@@ -470,7 +470,7 @@ fn a_full_disk_leaves_no_lasting_hole_within_retention() {
 const ONLY_OLDER_ARCHIVES: Setup = Setup { first_speaks: Features::OF_0F955E9, ..Setup::of(&[AMPLE, OFF, OFF]) };
 
 /// Leaves number 1 and its id to A's archive. C and then B restart, and get no report. B has only just joined.
-fn rejoin_without_reports(cluster: &mut Cluster) {
+fn rejoin_without_reports(cluster: &mut Testbed) {
     cluster.send(2 * PAST_RETENTION);
     cluster.lose(|datagram| datagram.for_archive().is_some());
     cluster.stop(C);

@@ -1,8 +1,7 @@
-//! S264: faults of the archive that random schedules have found, each as a script for real servers and clients.
+//! S264: faults of the archive that random schedules have found, each as a script on the [`Testbed`].
 //!
 //! | file | holds |
 //! |---|---|
-//! | `cluster`, `users` | the harness: servers, disks, network and clock; the programs that call the library |
 //! | `deletions` | which files are deleted when reads fail, disks fill up, or clocks are wrong (R-DELETE, R-REREAD) |
 //! | `expired` | how a sender that keeps its order recovers from a long outage (R-RESUME) |
 //! | `gone` | when a reader is told that a transaction is gone (R-GONE) |
@@ -11,25 +10,23 @@
 //! | `stalls` | S269: archives that store nothing, and what senders and operators are told (R-STALL, R-HOLE, R-HELD) |
 //!
 //! A script sets its situation up with `assert!`, which must hold with the mutation too. It judges with `hold!`.
-mod cluster;
 mod deletions;
 mod expired;
 mod gone;
 mod reads;
 mod retries;
 mod stalls;
-mod users;
 
 use ordain_protocol::mutations::{Mutation, RemovedRule};
 use ordain_types::{Fix, Mutated};
 
-use self::cluster::{Cluster, Setup};
 use crate::check::Broken;
+use crate::scenarios::testbed::{Setup, Testbed};
 
 /// Seeds vary ids, salts and the protocol's timers. A script must show its fault with each of them.
 const SEEDS: u64 = 3;
 
-type Script = fn(&mut Cluster) -> Result<(), Broken>;
+type Script = fn(&mut Testbed) -> Result<(), Broken>;
 
 /// Asserts that a script passes, and that without the fix it fails with these words.
 fn needs_fix(fix: Fix, words: &str, setup: Setup, script: Script) {
@@ -43,11 +40,11 @@ fn needs_rule(rule: RemovedRule, words: &str, setup: Setup, script: Script) {
 
 fn assert_needed(fix: Mutated<Fix>, rule: Mutation, words: &str, setup: Setup, script: Script) {
     for seed in 0..SEEDS {
-        let control = script(&mut Cluster::formed(setup, seed, Mutation::NONE));
+        let control = script(&mut Testbed::formed(setup, seed, Mutation::NONE));
         control.unwrap_or_else(|broken| panic!("seed {seed} fails without a mutation: {broken:?}"));
 
         Fix::undo(fix);
-        let mutated = script(&mut Cluster::formed(setup, seed, rule));
+        let mutated = script(&mut Testbed::formed(setup, seed, rule));
         Fix::undo(Mutated::NONE);
         let Err(broken) = mutated else { panic!("seed {seed} passes with the mutation") };
         println!("{broken:?}");

@@ -6,11 +6,11 @@ use ordain_types::{Fix, ParticipantSeq, Span};
 use ordain_wire::archive::ArchiveMessage;
 use ordain_wire::records::Lookup;
 
-use super::cluster::{AMPLE, Cluster, SECOND, Setup};
 use super::needs_fix;
-use super::users::{DATA, End, PARTICIPANT, Told, open_reader, read_one, read_to_end, subscribe};
 use crate::check::{Broken, hold};
-use crate::journaled::{MS, Transit};
+use crate::cluster::{MS, Transit};
+use crate::scenarios::testbed::users::{DATA, End, PARTICIPANT, Told, open_reader, read_one, read_to_end, subscribe};
+use crate::scenarios::testbed::{AMPLE, SECOND, Setup, Testbed};
 use crate::script::{A, B, C};
 use crate::world::datagrams::Endpoint;
 
@@ -75,7 +75,7 @@ fn a_request_that_needs_two_reads_is_served_by_one_chunk() {
 }
 
 /// A subscriber is told of a hole, and its program does not close the subscription for a second.
-fn end_at_a_hole(cluster: &mut Cluster) -> Result<(), Broken> {
+fn end_at_a_hole(cluster: &mut Testbed) -> Result<(), Broken> {
     cluster.send(150);
     let first = *cluster.delete_file(&[A], 30).start();
     cluster.run(SECOND);

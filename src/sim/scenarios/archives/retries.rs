@@ -7,11 +7,11 @@ use ordain_types::{Fix, Refusal, Span, TxId};
 use ordain_wire::archive::ArchiveMessage;
 use ordain_wire::client::ToClient;
 
-use super::cluster::{AMPLE, Cluster, FULL, OFF, SECOND, SHORT, Setup};
-use super::users::{Attempt, DATA, PARTICIPANT, Task, Told};
 use super::{needs_fix, needs_rule};
 use crate::check::{Broken, hold};
-use crate::journaled::MS;
+use crate::cluster::MS;
+use crate::scenarios::testbed::users::{Attempt, DATA, PARTICIPANT, Task, Told};
+use crate::scenarios::testbed::{AMPLE, FULL, OFF, SECOND, SHORT, Setup, Testbed};
 use crate::script::{A, B, C};
 use crate::world::archives::disk::Condition;
 use crate::world::datagrams::Endpoint;
@@ -20,7 +20,7 @@ use crate::world::datagrams::Endpoint;
 const PAST_IDS: usize = 40;
 
 /// Loses the first such reply to a request, and from then on all datagrams of its client.
-fn cut_off_at(cluster: &mut Cluster, attempt: &Task<Attempt>, is_reply: fn(&ToClient<'_>) -> bool) {
+fn cut_off_at(cluster: &mut Testbed, attempt: &Task<Attempt>, is_reply: fn(&ToClient<'_>) -> bool) {
     let user = attempt.user;
     cluster.lose(move |datagram| datagram.is_of_user(user) && datagram.tells(is_reply));
     cluster.run_until("the reply", |it| !it.lost.is_empty());
@@ -28,7 +28,7 @@ fn cut_off_at(cluster: &mut Cluster, attempt: &Task<Attempt>, is_reply: fn(&ToCl
 }
 
 /// A token after which transactions are gone, so that a retry with it can only be refused.
-fn token_before_what_is_gone(cluster: &mut Cluster) -> RetryToken {
+fn token_before_what_is_gone(cluster: &mut Testbed) -> RetryToken {
     let last = cluster.send(5);
     let token = cluster.token();
     cluster.send(150);
@@ -56,7 +56,7 @@ fn a_repeat_without_its_token_gets_the_place_of_an_id_whose_record_is_archived()
 }
 
 /// Orders two transactions whose records then leave the ledger, and repeats the first. Returns the second, and its place.
-fn second_id_after_a_repeat(cluster: &mut Cluster) -> (TxId, u64) {
+fn second_id_after_a_repeat(cluster: &mut Testbed) -> (TxId, u64) {
     let ids = [cluster.new_tx(), cluster.new_tx()];
     let places = ids.map(|tx| cluster.attempt(tx, DATA, None).result.unwrap());
     cluster.send(20);
@@ -115,7 +115,7 @@ fn a_repeat_without_its_token_is_not_numbered_again_while_it_waits_for_the_disk(
 }
 
 /// Orders a transaction, and pushes its id out of the ledger. Returns it with its token and its place.
-fn forgotten_transaction(cluster: &mut Cluster) -> (TxId, RetryToken, u64) {
+fn forgotten_transaction(cluster: &mut Testbed) -> (TxId, RetryToken, u64) {
     let tx = cluster.new_tx();
     let token = cluster.token();
     let place = cluster.attempt(tx, DATA, None).result.unwrap();
@@ -416,7 +416,7 @@ fn a_retry_that_was_turned_away_does_not_stay_at_a_server_without_a_quorum() {
 
 /// Retries through a client that gives up after a second, and takes a refusal by all servers as final. Returns its result
 /// and its warnings.
-fn retry_once(cluster: &mut Cluster, tx: TxId, token: RetryToken) -> (Result<u64, SendError>, Vec<String>) {
+fn retry_once(cluster: &mut Testbed, tx: TxId, token: RetryToken) -> (Result<u64, SendError>, Vec<String>) {
     cluster.call(move |connector| {
         let warnings = Arc::new(Mutex::new(Vec::new()));
         let heard = Arc::clone(&warnings);
@@ -454,7 +454,7 @@ fn a_late_retry_at_a_gap_that_may_be_filled_stays_undecided() {
 /// The archives are full, and the order goes on. So no report is ever as new as the gap.
 #[test]
 fn a_late_retry_at_a_growing_gap_is_told_that_no_server_can_tell() {
-    let cluster = &mut Cluster::formed(Setup::of(&[FULL; 3]), 0, Mutation::NONE);
+    let cluster = &mut Testbed::formed(Setup::of(&[FULL; 3]), 0, Mutation::NONE);
     let (tx, token, _) = forgotten_transaction(cluster);
     let sender = cluster.begin_send(500);
     cluster.run(5 * MS);

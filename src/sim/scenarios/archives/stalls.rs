@@ -6,33 +6,33 @@ use ordain_types::{Fix, Span};
 use ordain_wire::Features;
 use ordain_wire::archive::ArchiveMessage;
 
-use super::cluster::{AMPLE, Cluster, FULL, OFF, SECOND, SHORT, Setup};
 use super::needs_fix;
-use super::users::PARTICIPANT;
 use crate::check::{Broken, hold};
+use crate::scenarios::testbed::users::PARTICIPANT;
+use crate::scenarios::testbed::{AMPLE, FULL, OFF, SECOND, SHORT, Setup, Testbed};
 use crate::script::{A, B, C};
 
 /// More transactions than a ledger and the batches for a stalled disk hold together.
 const PAST_MEMORY: usize = 120;
 
-fn set_stalled(cluster: &mut Cluster, is_stalled: bool) {
+fn set_stalled(cluster: &mut Testbed, is_stalled: bool) {
     for machine in &mut cluster.machines {
         machine.is_disk_stalled = is_stalled;
     }
 }
 
 /// The numbers up to `last` that no archive has.
-fn missing(cluster: &Cluster, last: u64) -> Vec<u64> {
+fn missing(cluster: &Testbed, last: u64) -> Vec<u64> {
     let archives: Vec<_> = (0..cluster.machines.len()).map(|server| cluster.archived(server)).collect();
     (1..=last).filter(|number| !archives.iter().any(|archive| archive.contains(number))).collect()
 }
 
-fn reported(cluster: &mut Cluster, server: usize) -> Vec<u64> {
+fn reported(cluster: &mut Testbed, server: usize) -> Vec<u64> {
     cluster.roles(server).archive_hole().into_iter().flat_map(|hole| hole.first..=hole.last).collect()
 }
 
 /// The stall begins while the ledgers are empty, and outlasts the 2 s in which the rule for a slow majority holds.
-fn send_through_a_stall(cluster: &mut Cluster) -> Result<(), Broken> {
+fn send_through_a_stall(cluster: &mut Testbed) -> Result<(), Broken> {
     set_stalled(cluster, true);
     let sender = cluster.begin_send(PAST_MEMORY);
     cluster.run(3 * SECOND);
@@ -83,7 +83,7 @@ fn the_first_requests_after_a_start_do_not_wait_for_the_archive_but_later_ones_d
 #[test]
 fn senders_wait_for_neither_a_second_archive_nor_full_ones() {
     for (archives, stalled) in [(&[AMPLE; 3], Some(A)), (&[FULL; 3], None)] {
-        let mut cluster = Cluster::formed(Setup::of(archives), 0, Mutation::NONE);
+        let mut cluster = Testbed::formed(Setup::of(archives), 0, Mutation::NONE);
         cluster.stop(C);
         if let Some(server) = stalled {
             cluster.machines[server].is_disk_stalled = true;
@@ -131,7 +131,7 @@ fn a_hole_in_all_archives_is_reported_also_after_a_restart() {
         cluster.run(2 * SECOND);
         let hole = missing(cluster, last);
         assert!(!hole.is_empty());
-        let is_reported_by = |cluster: &mut Cluster, servers: &[usize]| {
+        let is_reported_by = |cluster: &mut Testbed, servers: &[usize]| {
             for server in servers {
                 let reported = reported(cluster, *server);
                 hold!(reported == hole, "R-HOLE", "a server reports {reported:?} of {hole:?}");
@@ -177,8 +177,8 @@ fn the_ledger_of_a_server_whose_archive_cannot_write_is_no_copy() {
         cluster.add_cursor(Some(PARTICIPANT));
         cluster.send(150);
         cluster.stop(B);
+        cluster.empty_disks(B);
         let files = cluster.machines[B].disk.files.clone();
-        files.wipe();
         files.fail_after(Some(0));
         cluster.start(B);
         cluster.run(SECOND);
@@ -204,7 +204,7 @@ fn a_short_archive_does_not_keep_an_older_one_from_counting_as_whole() {
         cluster.add_cursor(Some(PARTICIPANT));
         cluster.stop(C);
         cluster.send(300);
-        cluster.machines[C].disk.files.wipe();
+        cluster.empty_disks(C);
         cluster.start(C);
         cluster.run(3 * SECOND);
         assert!(!cluster.archived(B).contains(&30) && !cluster.archived(C).contains(&151));
@@ -220,9 +220,9 @@ fn a_short_archive_does_not_keep_an_older_one_from_counting_as_whole() {
 fn an_older_archive_that_lacks_part_of_a_needed_file_is_not_whole() {
     let setup = Setup { first_speaks: Features::OF_0F955E9, ..Setup::of(&[AMPLE; 3]) };
     needs_fix(Fix::FindFirstNeeded, "only C has", setup, |cluster| {
-        let replace = |cluster: &mut Cluster, server: usize| {
+        let replace = |cluster: &mut Testbed, server: usize| {
             cluster.stop(server);
-            cluster.machines[server].disk.files.wipe();
+            cluster.empty_disks(server);
             cluster.start(server);
         };
         cluster.lose(|datagram| matches!(datagram.for_archive(), Some(ArchiveMessage::Fetch(_))));
@@ -232,7 +232,7 @@ fn an_older_archive_that_lacks_part_of_a_needed_file_is_not_whole() {
         }
         replace(cluster, A);
         cluster.send(300);
-        cluster.machines[B].archive = FULL;
+        cluster.machines[B].archive_size = FULL;
         replace(cluster, B);
         cluster.run(SECOND);
         let oldest = cluster.archived(A).pop_first().unwrap();

@@ -4,14 +4,27 @@
 //! its write.
 //! **Why at every step.** Such a database is soon replaced, so the end of a schedule shows nothing of it.
 //! **Answers** need no check here. By I52 a caller hears only what a database has written for that very call.
+use std::rc::Rc;
+
 use ordain_client::{ServeError, SubscriptionError};
+use ordain_wire::encryption::{Cipher, is_encrypted};
 
 use super::message::Message;
 use crate::check::{Broken, hold};
-use crate::services::cluster::Ordered;
-use crate::services::process::Step;
+use crate::cluster::{Ordered, Step, identity};
 use crate::services::replicas::{Replica, is_refusal_of_mark};
 use crate::services::world::World;
+
+/// A replica's datagram, or its messages if it is encrypted.
+fn in_clear(datagram: &Rc<[u8]>) -> Rc<[u8]> {
+    if !is_encrypted(datagram) {
+        return Rc::clone(datagram);
+    }
+    let cipher = Cipher::of_principal(identity("responder").key());
+    let mut plain = vec![0; datagram.len()];
+    Cipher::open_client(datagram, &mut plain, std::iter::once(((), cipher))).expect("all replicas have one key");
+    plain.into()
+}
 
 impl World {
     fn has_lost_call(&self, replica: &Replica) -> bool {
@@ -33,7 +46,7 @@ impl World {
         if !self.has_lost_call(replica) {
             return Ok(());
         }
-        self.log.borrow_mut().sent_with_lost_call.extend(replica.process.sent.iter().cloned());
+        self.log.borrow_mut().sent_with_lost_call.extend(replica.process.sent.iter().map(in_clear));
         // An earlier process may still stop for something that it has met in the old history.
         if let Step::Returned(error) = step
             && replica.started_at >= restore.boots_at

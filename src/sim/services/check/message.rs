@@ -4,7 +4,7 @@ use std::ops::Range;
 use ordain_types::{NodeId, OrderNo};
 use ordain_wire::data::votes;
 
-use crate::services::cluster::Ordered;
+use crate::cluster::Ordered;
 
 /// The head of a message in a vote sequence, by `docs/reference/vote-format.md`.
 pub(super) struct Message<'a> {

@@ -16,13 +16,13 @@ use ordain_types::NodeId;
 use self::message::Message;
 use self::serial::{Expected, Serial, transfer_of};
 use super::bank::{Outcome, is_declined};
-use super::cluster::Ordered;
 use super::coverage::Tried;
 use super::log::{CallId, FailedByVeto, FreshRead, Heard, Kept, Row};
 use super::plan::Trouble;
 use super::replicas::WRONG;
 use super::world::World;
 use crate::check::{Broken, hold};
+use crate::cluster::Ordered;
 
 /// An outcome in the form of the serial execution. The mark of a wrong result is removed, since that is judged apart.
 fn expected_of(outcome: &Outcome) -> Expected {

@@ -7,11 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use ordain_types::{NodeId, TxId};
 
 use super::message::Message;
+use crate::cluster::Ordered;
 use crate::services::bank::{Account, DECLINED, Kind, Outcome, Transfer};
-use crate::services::cluster::{Ordered, Restore};
 use crate::services::coverage::Tried;
 use crate::services::log::CallId;
 use crate::services::plan::Coupling;
+use crate::services::servers::Restore;
 use crate::services::world::World;
 
 /// A call's result at a shard; `None` if it fails.

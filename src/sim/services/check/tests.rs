@@ -5,9 +5,9 @@ use ordain_client::ServeError;
 use ordain_types::NodeId;
 
 use crate::check::Broken;
+use crate::cluster::Step;
 use crate::services::log::{CallId, FailedByVeto, FreshRead, Row};
 use crate::services::plan::{Coupling, Plan, Trouble};
-use crate::services::process::Step;
 use crate::services::replicas::WRONG;
 use crate::services::scripts::{
     FOR_EVER, SHARD, calm_plan, lose_a_race, order_a_call, order_a_transfer, settle_a_call, veto_last_call, world_of,
@@ -58,7 +58,7 @@ fn after_a_lost_veto(coupling: Coupling) -> World {
         for _ in 0..2 {
             world.replicas[0].process.kill();
             order_a_transfer(world, &[SHARD])?;
-            backup = Some(world.cluster.backup());
+            backup = Some(world.backup());
             veto_last_call(world)?;
             world.replicas[0].process.resume(world.cluster.now);
             world.run_until("the call to fail", |world| world.have_calls_ended() && world.is_settled())?;
@@ -88,13 +88,14 @@ fn a_lost_veto_in_the_name_of_a_shard_that_never_ran_excuses_only_from_that_call
     let mut world = world_of(0, 1, Plan { shards: 2, coupling: Coupling::Together, ..calm_plan(1) });
     world.replicas[1].process.pause(FOR_EVER);
     let has_voted = |calls| move |world: &World| world.said('Y').len() == calls;
-    world.run_until("the servers", |world| world.cluster.is_durable()).unwrap();
+    world.run_until("the servers", |world| world.cluster.is_ready()).unwrap();
     world.replicas[0].process.wake_at = world.cluster.now;
     order_a_call(&mut world).unwrap();
     world.run_until("the first yes", has_voted(1)).unwrap();
+    world.run_until("the first answer", |world| world.log.borrow().heard.len() == 1).unwrap();
     order_a_transfer(&mut world, &[SHARD, OTHER]).unwrap();
     world.run_until("the second yes", has_voted(2)).unwrap();
-    let backup = world.cluster.backup();
+    let backup = world.backup();
     veto_last_call(&mut world).unwrap();
     world.run_until("both answers", |world| world.log.borrow().heard.len() == 2).unwrap();
     world.restore_from(backup).unwrap();
@@ -123,7 +124,7 @@ fn a_read_before_a_restore_must_have_seen_the_calls_that_were_then_lost() {
 /// Gives a rebuilt database its lost call again. The bookmark does not show that, so the replica goes on.
 fn with_a_hidden_lost_call() -> World {
     let world = played(calm_plan(1), |world| {
-        let backup = world.cluster.backup();
+        let backup = world.backup();
         settle_a_call(world)?;
         world.restore_from(backup)
     });

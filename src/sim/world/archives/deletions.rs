@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ordain_archive::holdings::Numbers;
-use ordain_archive::offline::Copy;
 use ordain_archive::{Deletion, Files as _, Kind, Memory, Name, Reason};
 use ordain_types::{Instance, Span, Timestamp};
 
+use super::disk::read_all;
 use crate::check::{Broken, hold};
 
 /// `archive.age` of all simulated servers. No schedule lasts that long.
@@ -69,15 +69,8 @@ pub(crate) struct Deletions {
 }
 
 fn numbers_of(files: &Memory, is_wanted: impl Fn(&Name) -> bool) -> Numbers {
-    let mut copy = Copy::of(files.clone()).expect("reading does not fail");
     let mut numbers = Numbers::default();
-    for name in copy.names.clone().into_iter().filter(is_wanted) {
-        let read = copy.read(name, &mut |transaction| {
-            numbers.insert(transaction.order.get()..=transaction.order.get());
-            true
-        });
-        read.expect("reading does not fail");
-    }
+    read_all(files, is_wanted, |transaction| numbers.insert(transaction.order.get()..=transaction.order.get()));
     numbers
 }
 

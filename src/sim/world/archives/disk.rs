@@ -7,8 +7,10 @@ use std::cell::{Cell, RefCell, RefMut};
 use std::io;
 use std::rc::Rc;
 
+use ordain_archive::offline::Copy;
 use ordain_archive::{Deletion, Files, Memory, Name, Worker};
 use ordain_types::{Span, Timestamp};
+use ordain_wire::transaction::TransactionView;
 
 use super::deletions::{Deletions, Measurement};
 
@@ -16,6 +18,18 @@ use super::deletions::{Deletions, Measurement};
 const EIO: i32 = 5;
 /// The capacity of a disk that nobody fills.
 const LARGE: u64 = 1 << 40;
+
+/// Visits each transaction in some of these files, without the faults of a [`Disk`].
+pub(crate) fn read_all(files: &Memory, is_wanted: impl Fn(&Name) -> bool, mut visit: impl FnMut(&TransactionView<'_>)) {
+    let mut copy = Copy::of(files.clone()).expect("reading does not fail");
+    for name in copy.names.clone().into_iter().filter(is_wanted) {
+        let read = copy.read(name, &mut |transaction| {
+            visit(transaction);
+            true
+        });
+        read.expect("reading does not fail");
+    }
+}
 
 /// When a disk's figure of free space shows the archive's changes. The space itself is taken and freed at once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -36,9 +36,9 @@ use crate::clock::Resolution;
 const SALT: u64 = 0x6172_6368_6976;
 const REPORTING_SALT: u64 = 0x62_7472_6673;
 /// How long readers wait for an archive that is silent, in schedules whose servers may stay away.
-pub(super) const SHORT_PATIENCE: Span = Span::secs(1);
+pub(crate) const SHORT_PATIENCE: Span = Span::secs(1);
 /// The default, which is longer than any schedule.
-const LONG_PATIENCE: Span = Span::secs(600);
+pub(crate) const LONG_PATIENCE: Span = Span::secs(600);
 /// The size of an archive that never has to delete.
 const AMPLE: u64 = 8 << 20;
 
@@ -148,7 +148,7 @@ fn draw_reporting(seed: u64, archives: &[Archive]) {
 }
 
 /// Gives a process an archive of this size, with few and small buffers.
-pub(crate) fn start<F: Files>(roles: &mut Roles, files: F, size: u64, random: &mut fastrand::Rng) -> Worker<F> {
+fn start<F: Files>(roles: &mut Roles, files: F, size: u64, random: &mut fastrand::Rng) -> Worker<F> {
     let buffers = Buffers { count: [4, 8][random.usize(0..2)], bytes: [4 << 10, 16 << 10][random.usize(0..2)] };
     let limits = Limits { size, age: Some(deletions::AGE) };
     let (link, mut worker) = ordain_archive::link(files, limits, random.u64(..), buffers.jobs());

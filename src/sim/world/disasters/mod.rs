@@ -1,9 +1,8 @@
 //! Disasters (S170): all servers lose their power under load, and go on from less than they had, or as another number.
 //!
-//! **Why a cluster of its own.** The checks of a [`World`](super::World) rest on one history and one number of servers.
-//! So some schedules end with this second act, from a generator of its own. It runs the same roles, journals and library
-//! over the same faulty network, and checks I30.
-//! **Files**: the servers and their disks (`servers`); the operator (`restores`); the programs, and what they are told
+//! **Why a second act.** The checks of a [`World`](super::World) rest on one history and one number of servers. So some
+//! schedules end with this act on a [`Cluster`], from a generator of its own. It checks I30.
+//! **Files**: the servers (`servers`); the operator (`restores`); the programs, and what they are told
 //! (`users`).
 //! **Limits**: clocks are within milliseconds and the servers' limits retain all records, since R-LANDMARK promises less
 //! otherwise.
@@ -13,20 +12,17 @@ mod scripts;
 mod servers;
 mod users;
 
-use std::collections::BTreeMap;
-use std::net::SocketAddr;
-use std::rc::Rc;
-
 use ordain_journal::memory::Memory;
-use ordain_types::{Instance, NodeId, SERVERS_MAX};
+use ordain_types::{Instance, NodeId};
+use ordain_wire::encryption::Encryption;
 use ordain_wire::history::Landmark;
 
-use self::restores::state_dirs;
+use self::servers::settings_of;
 use self::users::User;
 use super::datagrams::Endpoint;
 use crate::check::{Broken, hold};
-use crate::journaled::{MS, Server, Transit};
-use crate::net::{Network, OUTSIDE};
+use crate::cluster::{Cluster, MS, Options, Ordered};
+use crate::net::Network;
 use crate::operator::{Restore, StateDir};
 use crate::{Faults, Schedule, Tally};
 
@@ -39,40 +35,31 @@ const LIVENESS_NS: u64 = 20_000 * MS;
 /// The participant that is registered.
 const REGISTERED: NodeId = NodeId::new(1);
 
-/// The transactions of one history, each with its participants.
-type Order = Vec<(Landmark, Vec<NodeId>)>;
+/// The transactions of one history.
+type Order = Vec<Ordered>;
 
 /// A participant's transactions, or all.
 fn sequence(order: &Order, participant: Option<NodeId>) -> impl Iterator<Item = Landmark> {
-    order.iter().filter(move |(_, ids)| participant.is_none_or(|id| ids.contains(&id))).map(|(landmark, _)| *landmark)
+    let is_wanted = move |ordered: &&Ordered| participant.is_none_or(|id| ordered.participants.contains(&id));
+    order.iter().filter(is_wanted).map(Ordered::landmark)
 }
 
 /// The disks of all servers at one moment, to which a rollback returns.
 struct Snapshot {
     journals: Vec<Memory>,
-    archives: [ordain_archive::Memory; SERVERS_MAX],
+    archives: Vec<ordain_archive::Memory>,
     /// How many transactions had been delivered. The journals may have more.
     delivered: usize,
 }
 
 /// A cluster and its users.
 pub(crate) struct Disasters {
-    /// Its number of servers is the present one.
     schedule: Schedule,
     rng: fastrand::Rng,
-    now: u64,
-    network: Network,
-    /// By arrival, and order of sending.
-    transit: BTreeMap<(u64, u64), Transit>,
-    sent: u64,
-    instance: Instance,
-    /// None while the power is off.
-    servers: Vec<Server>,
-    /// The hosts keep them through a restore. In half of the rollbacks they go back too.
-    archives: [ordain_archive::Memory; SERVERS_MAX],
+    /// Its hosts keep their archives through a restore. In half of the rollbacks those go back too.
+    cluster: Cluster,
     users: Vec<User>,
-    /// What the servers have delivered, and the histories that disasters have ended.
-    order: Order,
+    /// The histories that disasters have ended.
     ended: Vec<Order>,
     /// The instance of each power cut.
     ended_instances: Vec<Instance>,
@@ -105,17 +92,13 @@ impl Disasters {
 
     fn new(schedule: &Schedule) -> Self {
         let mut rng = fastrand::Rng::with_seed(schedule.seed ^ SALT);
+        let encryption = if schedule.faults == Faults::Production { Encryption::Required } else { Encryption::Off };
+        let options = Options { encryption, ..Options::draw(&mut rng) };
+        let network = Network::draw(&mut rng, Faults::All);
         Self {
             schedule: *schedule,
-            now: 0,
-            network: Network::draw(&mut rng, Faults::All),
-            transit: BTreeMap::new(),
-            sent: 0,
-            instance: Instance::NONE,
-            servers: Vec::new(),
-            archives: Default::default(),
+            cluster: Cluster::new(settings_of(schedule, schedule.servers), options, network, rng.fork()),
             users: User::all(&mut rng),
-            order: Order::new(),
             ended: Vec::new(),
             ended_instances: Vec::new(),
             backups: Vec::new(),
@@ -131,28 +114,27 @@ impl Disasters {
     }
 
     pub(crate) const fn now(&self) -> u64 {
-        self.now
+        self.cluster.now
     }
 
     /// Returns only the counts of disasters, so that all others describe the first act.
     pub(crate) fn play(&mut self) -> Result<Tally, Broken> {
-        self.start_all((0..self.schedule.servers).map(|_| Memory::default()).collect())?;
         for _ in 0..self.rng.u32(1..=3) {
-            self.run_until("every journal to be current", Self::are_all_durable)?;
+            self.run_until("every journal to be current", |it| it.cluster.is_ready())?;
             self.order_some()?;
             let snapshot = Snapshot {
-                journals: self.servers.iter().map(|server| server.disk.copy()).collect(),
-                archives: self.archives.each_ref().map(ordain_archive::Memory::synced),
-                delivered: self.order.len(),
+                journals: self.cluster.backups(),
+                archives: self.cluster.machines.iter().map(|machine| machine.disk.files.synced()).collect(),
+                delivered: self.cluster.order.len(),
             };
             self.order_some()?;
             self.strike(snapshot)?;
         }
         self.order_some()?;
-        self.network.heal();
+        self.cluster.network.heal();
         self.is_healed = true;
         self.run_until("all users to have the whole order", |world| {
-            world.users.iter().all(|user| user.is_done(&world.order))
+            world.users.iter().all(|user| user.is_done(&world.cluster.order))
         })?;
         self.await_whole_archives()?;
         let Tally { restores, lossless_restores, rollbacks, losses_told, .. } = self.tally;
@@ -160,13 +142,13 @@ impl Disasters {
     }
 
     fn await_whole_archives(&mut self) -> Result<(), Broken> {
-        let until = self.now + LIVENESS_NS;
+        let until = self.cluster.now + LIVENESS_NS;
         while !self.are_archives_whole() {
             hold!(
-                (self.now < until),
+                (self.cluster.now < until),
                 "I39",
                 "an archive lacks some of {} transactions, or has others",
-                self.order.len()
+                self.cluster.order.len()
             );
             self.pause(20 * MS..40 * MS)?;
         }
@@ -175,12 +157,12 @@ impl Disasters {
 
     /// Lets the senders make some calls, of which the last stay in flight. A link may be cut, so that a journal lags.
     fn order_some(&mut self) -> Result<(), Broken> {
-        let from = self.rng.usize(0..self.servers.len());
-        let to = self.rng.usize(0..self.servers.len());
-        self.network.cut(from, to, self.now + self.rng.u64(0..30 * MS));
+        let from = self.rng.usize(0..self.cluster.settings.servers);
+        let to = self.rng.usize(0..self.cluster.settings.servers);
+        self.cluster.network.cut(from, to, self.cluster.now + self.rng.u64(0..30 * MS));
         self.calls_left = self.rng.u32(1..30);
         for user in &mut self.users {
-            user.wake(self.now);
+            user.host.wake(self.cluster.now);
         }
         self.run_until("the senders to make their calls", |it| it.calls_left == 0)?;
         self.pause(0..5 * MS)
@@ -188,8 +170,8 @@ impl Disasters {
 
     /// Cuts the power of all servers, and goes on by a restore, or by a rollback to this snapshot.
     fn strike(&mut self, snapshot: Snapshot) -> Result<(), Broken> {
-        let hosts = state_dirs(&self.cut_power());
-        self.ended.push(self.order.clone());
+        let hosts = self.cut_power();
+        self.ended.push(self.cluster.order.clone());
         self.pause(110 * MS..300 * MS)?;
         let parents = self.parents.take();
         // Three in five are restores. `parents` has the hosts and the order before the last disaster, if that was one.
@@ -197,44 +179,53 @@ impl Disasters {
             (0..=2, Some((mut old, order))) if self.rng.bool() => {
                 // The operator restores the parent again.
                 let one = old.swap_remove(self.rng.usize(..old.len()));
-                self.order = order;
+                self.cluster.order = order;
                 self.has_branches = true;
                 self.backups.clear();
                 self.restore(&Restore { state_dirs: vec![one], ..Restore::default() }, &hosts)?
             }
             (0..=2, _) => {
-                self.parents = Some((hosts.clone(), self.order.clone()));
+                self.parents = Some((hosts.clone(), self.cluster.order.clone()));
                 let backup = snapshot.journals[self.rng.usize(..snapshot.journals.len())].clone();
                 let restore = self.draw_restore(&hosts, backup);
                 self.restore(&restore, &hosts)?
             }
             _ => {
                 // No datagram is in transit for as long as a rollback takes.
-                self.transit.clear();
-                self.order.truncate(snapshot.delivered);
+                self.cluster.transit.clear();
+                self.cluster.order.truncate(snapshot.delivered);
                 self.backups.clear();
                 self.tally.rollbacks += 1;
                 if self.rng.bool() {
-                    self.archives = snapshot.archives;
+                    for (machine, files) in self.cluster.machines.iter_mut().zip(snapshot.archives) {
+                        machine.disk.files = files;
+                    }
                 }
                 snapshot.journals
             }
         };
-        self.start_all(disks)
+        self.cluster.start_from(disks, self.cluster.now);
+        Ok(())
     }
 
     fn pause(&mut self, within: std::ops::Range<u64>) -> Result<(), Broken> {
-        let until = self.now + self.rng.u64(within);
-        while self.now < until {
+        let until = self.cluster.now + self.rng.u64(within);
+        while self.cluster.now < until {
             self.advance(until)?;
         }
         Ok(())
     }
 
     fn run_until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) -> Result<(), Broken> {
-        let until = self.now + LIVENESS_NS;
+        let until = self.cluster.now + LIVENESS_NS;
         while !holds(self) {
-            hold!((self.now < until), "stuck", "waited for {what}, at {}: {:?}", self.order.len(), self.users);
+            hold!(
+                (self.cluster.now < until),
+                "stuck",
+                "waited for {what}, at {}: {:?}",
+                self.cluster.order.len(),
+                self.users
+            );
             self.advance(until)?;
         }
         Ok(())
@@ -242,39 +233,19 @@ impl Disasters {
 
     /// Handles all that is due next, if that is before `until`.
     fn advance(&mut self, until: u64) -> Result<(), Broken> {
-        let wakes = self.servers.iter().map(|it| it.wake_at).chain(self.users.iter().map(|it| it.wake_at));
-        self.now = wakes.chain(self.transit.keys().next().map(|(at, _)| *at)).fold(until, u64::min);
-        while let Some(first) = self.transit.first_entry().filter(|first| first.key().0 <= self.now) {
-            let datagram = first.remove();
-            match datagram.to {
-                Endpoint::User(user, port) => self.users[user].receive(self.now, port, datagram),
-                Endpoint::ForPeers(at, _) | Endpoint::ForClients(at) if at < self.servers.len() => {
-                    self.servers[at].receive(self.now, &datagram);
-                }
-                _ => {}
+        let next = self.users.iter().map(|user| user.host.wake_at).fold(until, u64::min);
+        for datagram in self.cluster.advance(next)? {
+            if let Endpoint::User(user, port) = datagram.to {
+                self.users[user].host.receive(self.cluster.now, port, &datagram);
             }
         }
-        for server in 0..self.servers.len() {
-            self.step_server(server)?;
-        }
+        self.after_turns()?;
         let mut users = std::mem::take(&mut self.users);
-        for (index, user) in users.iter_mut().enumerate() {
-            self.step_user(index, user)?;
+        for user in &mut users {
+            self.step_user(user)?;
         }
         self.users = users;
         Ok(())
-    }
-
-    fn send(&mut self, from: Endpoint, to: SocketAddr, bytes: &Rc<[u8]>) {
-        let host = |endpoint| match endpoint {
-            Endpoint::ForPeers(server, _) | Endpoint::ForClients(server) => server,
-            Endpoint::User(..) | Endpoint::Recorder => OUTSIDE,
-        };
-        let to = Endpoint::at(to);
-        for at in self.network.send(&mut self.rng, &mut self.tally, host(from), host(to), self.now) {
-            self.sent += 1;
-            self.transit.insert((at, self.sent), Transit { from: from.address(), to, bytes: Rc::clone(bytes) });
-        }
     }
 }
 

@@ -1,24 +1,15 @@
-//! How the operator goes on after a disaster, and the checks of what a restore gives (I30).
+//! How the operator goes on after a disaster: restores and installs.
 use ordain_journal::memory::Memory;
 use ordain_recovery::Error;
 use ordain_recovery::rules::{Point, Request};
-use ordain_types::{ServerSet, Timestamp, majority_of};
-use ordain_wire::history::Landmark;
+use ordain_types::majority_of;
 
 use super::Disasters;
+use super::servers::settings_of;
 use crate::SERVERS;
-use crate::check::{Broken, hold};
-use crate::journaled::CLOCK_BASE;
+use crate::check::Broken;
+use crate::cluster::needless;
 use crate::operator::{Install, Restore, Restored, StateDir};
-
-/// The state directories of servers that have these journals.
-pub(super) fn state_dirs(disks: &[Memory]) -> Vec<StateDir> {
-    ServerSet::all(disks.len()).into_iter().zip(disks).map(|(id, disk)| StateDir::with(id, disk)).collect()
-}
-
-pub(super) fn needless(refusal: &Error) -> Broken {
-    Broken { rule: "I30", what: format!("sound files give no successor: {refusal}") }
-}
 
 impl Disasters {
     /// Restores from some of these hosts, from a majority of them without a loss, or from a backup of that journal.
@@ -42,23 +33,24 @@ impl Disasters {
     /// Restores and installs, and returns the successor's disks. `hosts` are those of the instance that has just ended.
     pub(super) fn restore(&mut self, bare: &Restore<'_>, hosts: &[StateDir]) -> Result<Vec<Memory>, Broken> {
         if self.rng.u32(0..3) == 0 {
-            self.schedule.servers = SERVERS[self.rng.usize(0..SERVERS.len())];
+            let servers = SERVERS[self.rng.usize(0..SERVERS.len())];
+            self.cluster.resize(settings_of(&self.schedule, servers));
             // Users must restart to read the new list of servers.
             for user in &mut self.users {
-                user.kill(self.now);
+                user.kill(self.cluster.now);
             }
         }
         let mut restore = bare.clone();
         if self.rng.bool() {
             let host = self.rng.usize(..hosts.len());
             restore.state_dirs_on_host = vec![hosts[host].clone()];
-            restore.archive_on_host = Some(self.archives[host].synced());
+            restore.archive_on_host = Some(self.cluster.machines[host].disk.files.synced());
         }
         // After a rollback, an archive may lead back into the history that was lost.
         if !restore.request.is_lossless && self.tally.rollbacks == 0 && self.rng.u32(0..4) > 0 {
-            restore.archive = Some(self.archives[0].synced());
+            restore.archive = Some(self.cluster.machines[0].disk.files.synced());
             if self.rng.bool() {
-                restore.request.to = Some(Point::Number(self.rng.u64(0..=self.order.len() as u64)));
+                restore.request.to = Some(Point::Number(self.rng.u64(0..=self.cluster.order.len() as u64)));
             }
         }
         // An archive, a point or a host's other files can each be a reason to refuse. The bare sources cannot.
@@ -80,32 +72,12 @@ impl Disasters {
     pub(super) fn try_restore(&mut self, restore: &Restore<'_>) -> Result<Result<Restored, Error>, Broken> {
         let confirmed: Vec<_> = self.ended_instances.iter().rev().copied().collect();
         let restore = Restore { request: Request { confirmed: &confirmed, ..restore.request }, ..restore.clone() };
-        let file = match restore.run(self.schedule.servers, Timestamp::new(CLOCK_BASE + self.now), &mut self.rng) {
-            Ok(file) => file,
-            Err(refusal) => return Ok(Err(refusal)),
-        };
-        let Request { to, is_lossless, .. } = restore.request;
-        let ledger = file.successor.ledger();
-        let cut = ledger.last_order();
-        let count_before = self.order.len();
-        self.order.retain(|(landmark, _)| landmark.order <= cut);
-        hold!(
-            !is_lossless || self.order.len() == count_before,
-            "I30",
-            "a lossless restore cuts {count_before} transactions at {cut}"
-        );
-        if let Some(Point::Number(last)) = to {
-            hold!(cut.get() == last, "I30", "a restore to number {last} ends at {cut}");
+        let restored = self.cluster.try_restore(&restore)?;
+        if restored.is_ok() {
+            self.tally.restores += 1;
+            self.tally.lossless_restores += u64::from(restore.request.is_lossless);
+            self.restores_with_archives += u32::from(restore.archive.is_some());
         }
-        for (known, _) in &self.order {
-            let Some(record) = ledger.record(known.order) else { continue };
-            let restored = Landmark::of(record.order(), record.ts(), record.tx());
-            hold!(restored == *known, "I30", "a restore has {restored:?} of another history, for {known:?}");
-        }
-        self.instance = file.header.instance;
-        self.tally.restores += 1;
-        self.tally.lossless_restores += u64::from(is_lossless);
-        self.restores_with_archives += u32::from(restore.archive.is_some());
-        Ok(Ok(file))
+        Ok(restored)
     }
 }

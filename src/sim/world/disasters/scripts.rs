@@ -4,12 +4,12 @@ use ordain_archive::{Loose, Memory as ArchiveDisk};
 use ordain_journal::memory::{Loss, Memory};
 use ordain_recovery::rules::install::{Intent, Receipt};
 use ordain_recovery::rules::{Point, Request, Running};
-use ordain_types::{Fix, Instance, Mutated, OrderNo, Span};
+use ordain_types::{Fix, Instance, Mutated, OrderNo, ServerSet, Span};
 use ordain_wire::transaction::TRANSACTION_MAX;
 
-use super::restores::{needless, state_dirs};
 use super::{Disasters, MS};
 use crate::check::{Broken, hold};
+use crate::cluster::needless;
 use crate::operator::{Install, Restore, Restored, StateDir, read_backup};
 use crate::{Faults, Schedule};
 
@@ -18,10 +18,9 @@ const UNREADABLE: &str = "Input/output error";
 /// Three servers without faults, which have formed an instance and ordered nothing.
 fn new_cluster() -> Result<Disasters, Broken> {
     let mut world = Disasters::new(&Schedule::new(1, 3, Faults::All));
-    world.network.heal();
+    world.cluster.network.heal();
     world.is_healed = true;
-    world.start_all((0..3).map(|_| Memory::default()).collect())?;
-    world.run_until("every journal to be current", Disasters::are_all_durable)?;
+    world.run_until("every journal to be current", |it| it.cluster.is_ready())?;
     Ok(world)
 }
 
@@ -53,19 +52,16 @@ fn to(last: u64) -> Request<'static> {
 }
 
 impl Disasters {
-    fn copy_disks(&self) -> Vec<Memory> {
-        self.servers.iter().map(|server| server.disk.copy()).collect()
-    }
-
     /// Orders until every journal shows some more transactions than any server has now.
     fn order_more(&mut self) -> Result<(), Broken> {
-        self.order_beyond(self.order.len() as u64 + 10)
+        self.order_beyond(self.cluster.order.len() as u64 + 10)
     }
 
     fn order_beyond(&mut self, number: u64) -> Result<(), Broken> {
         for _ in 0..100 {
             self.order_some()?;
-            if self.servers.iter().all(|server| last_in(&server.disk) > number) {
+            let mut running = self.cluster.machines.iter().filter(|machine| machine.server.is_some());
+            if running.all(|machine| last_in(&machine.journal) > number) {
                 return Ok(());
             }
         }
@@ -73,7 +69,7 @@ impl Disasters {
     }
 
     fn stop(&mut self) -> Result<Vec<StateDir>, Broken> {
-        let hosts = state_dirs(&self.cut_power());
+        let hosts = self.cut_power();
         self.pause(200 * MS..201 * MS)?;
         Ok(hosts)
     }
@@ -82,7 +78,7 @@ impl Disasters {
     fn write_archive(&self, disk: &mut ArchiveDisk, instance: Instance, numbers: impl Iterator<Item = u64>) {
         let mut loose = Loose::default();
         for number in numbers {
-            let record = self.servers[0].roles.ledger().record(OrderNo::new(number)).unwrap();
+            let record = self.first_server().roles.ledger().record(OrderNo::new(number)).unwrap();
             loose.add(record.encode(&mut [0; TRANSACTION_MAX]), &Numbers::default());
         }
         loose.write(disk, instance, 1).unwrap();
@@ -94,7 +90,8 @@ impl Disasters {
 
     fn start_successor(&mut self, file: &Restored) -> Result<(), Broken> {
         let disks = Install::at_once(file).run(file, &mut self.rng).map_err(|refusal| needless(&refusal))?;
-        self.start_all(disks)
+        self.cluster.start_from(disks, self.cluster.now);
+        Ok(())
     }
 
     /// Passes if the restore is refused with these words.
@@ -108,11 +105,12 @@ impl Disasters {
 /// A lossless restore from old copies of all journals. `hint` adds the one thing that can show their age.
 fn old_copies(fix: Fix, words: &str, hint: impl Fn(&mut Restore<'_>, Vec<StateDir>, ArchiveDisk)) {
     let broken = without(fix, |world| {
-        let old = state_dirs(&world.copy_disks());
-        world.order_beyond(world.order.len() as u64 + 40)?;
+        let copies = ServerSet::all(3).into_iter().zip(world.cluster.backups());
+        let old = copies.map(|(id, journal)| StateDir::with(id, &journal)).collect();
+        world.order_beyond(world.cluster.order.len() as u64 + 40)?;
         let mut archive = ArchiveDisk::default();
-        let instance = world.servers[0].roles.instance();
-        world.write_archive(&mut archive, instance, 1..=last_in(&world.servers[0].disk));
+        let instance = world.first_server().roles.instance();
+        world.write_archive(&mut archive, instance, 1..=last_in(&world.cluster.machines[0].journal));
         let request = Request { is_lossless: true, ..Request::default() };
         let mut restore = Restore { request, state_dirs: old, ..Restore::default() };
         hint(&mut restore, world.stop()?, archive);
@@ -156,28 +154,28 @@ fn s171_old_copies_on_a_host_with_a_later_archive() {
 #[test]
 fn s171_a_successor_without_its_first_records_is_still_checked() -> Result<(), Broken> {
     let mut world = new_cluster()?;
-    let without_data = world.copy_disks().swap_remove(0);
+    let without_data = world.cluster.backups().swap_remove(0);
     world.order_beyond(100)?;
     world.await_whole_archives()?;
     // An archive syncs once a second.
     world.pause(2_000 * MS..2_001 * MS)?;
     world.stop()?;
 
-    let archive = Some(world.archives[0].synced());
+    let archive = Some(world.cluster.machines[0].disk.files.synced());
     let file = world.must_restore(&Restore { backups: vec![without_data], archive, ..Restore::default() })?;
     assert!(file.successor.ledger().retained_from().get() > 1);
-    let restored = world.order.len();
+    let restored = world.cluster.order.len();
     world.start_successor(&file)?;
     world.order_more()?;
-    assert!(world.order.len() > restored, "the checks see the new transactions");
+    assert!(world.cluster.order.len() > restored, "the checks see the new transactions");
     Ok(())
 }
 
 #[test]
 fn s171_the_newest_journal_lies_aside() {
     let broken = without(Fix::ReadJournalsAside, |world| {
-        let old = world.copy_disks().swap_remove(0);
-        world.order_beyond(world.order.len() as u64 + 40)?;
+        let old = world.cluster.backups().swap_remove(0);
+        world.order_beyond(world.cluster.order.len() as u64 + 40)?;
         let mut host = StateDir { lineage: Ok(None), ..world.stop()?.swap_remove(0) };
         let last = last_in(&host.journal);
         ordain_journal::move_aside(&mut host.journal).unwrap();
@@ -196,12 +194,12 @@ fn s171_the_newest_journal_lies_aside() {
 #[test]
 fn s171_the_archive_has_a_hole_before_the_point() {
     let broken = without(Fix::RefuseHoles, |world| {
-        let backup = world.copy_disks().swap_remove(0);
+        let backup = world.cluster.backups().swap_remove(0);
         world.order_more()?;
         let hole = last_in(&backup) + 3;
-        let last = last_in(&world.servers[0].disk);
+        let last = last_in(&world.cluster.machines[0].journal);
         let mut archive = ArchiveDisk::default();
-        let instance = world.servers[0].roles.instance();
+        let instance = world.first_server().roles.instance();
         world.write_archive(&mut archive, instance, (1..=last).filter(|number| *number != hole));
         world.stop()?;
         let restore =
@@ -215,20 +213,20 @@ fn s171_the_archive_has_a_hole_before_the_point() {
 #[test]
 fn s171_a_backup_that_an_earlier_restore_has_cut_off() {
     let broken = without(Fix::StartInOwnHistory, |world| {
-        let mut backups = vec![world.copy_disks().swap_remove(0)];
+        let mut backups = vec![world.cluster.backups().swap_remove(0)];
         world.order_more()?;
-        backups.push(world.copy_disks().swap_remove(0));
+        backups.push(world.cluster.backups().swap_remove(0));
         let cut = last_in(&backups[0]);
         let point = last_in(&backups[1]);
         let mut archive = ArchiveDisk::default();
-        world.write_archive(&mut archive, world.servers[0].roles.instance(), 1..=cut);
+        world.write_archive(&mut archive, world.first_server().roles.instance(), 1..=cut);
         world.stop()?;
         let file = world.must_restore(&Restore { request: to(cut), backups: backups.clone(), ..Restore::default() })?;
         world.start_successor(&file)?;
 
         world.order_beyond(point)?;
-        backups.push(world.copy_disks().swap_remove(0));
-        world.write_archive(&mut archive, world.instance, cut + 1..=last_in(&backups[2]));
+        backups.push(world.cluster.backups().swap_remove(0));
+        world.write_archive(&mut archive, world.cluster.settings.remembered, cut + 1..=last_in(&backups[2]));
         world.stop()?;
         world
             .must_restore(&Restore { request: to(point), backups, archive: Some(archive), ..Restore::default() })
@@ -248,7 +246,7 @@ fn second_install(fix: Fix, words: &str, trace: impl Fn(&mut Install, Vec<StateD
         trace(&mut install, world.stop()?);
         match install.run(&file, &mut world.rng) {
             Ok(disks) => {
-                world.start_all(disks)?;
+                world.cluster.start_from(disks, world.cluster.now);
                 world.order_more()
             }
             Err(refusal) => {
@@ -315,7 +313,7 @@ fn s172_nothing_is_left_but_the_age_of_the_file() {
 fn lost_site(fix: Fix, sign: impl Fn(&mut Install, Instance)) {
     let broken = without(fix, |world| {
         let old_hosts = world.stop()?;
-        let parent = world.instance;
+        let parent = world.cluster.settings.remembered;
         let file = world.must_restore(&Restore { state_dirs: old_hosts.clone(), ..Restore::default() })?;
         world.start_successor(&file)?;
         world.order_more()?;
@@ -326,13 +324,13 @@ fn lost_site(fix: Fix, sign: impl Fn(&mut Install, Instance)) {
         let disks = match install.run(&file, &mut world.rng) {
             Ok(disks) => disks,
             Err(_) => {
-                world.instance = parent;
+                world.cluster.settings.remembered = parent;
                 old_hosts.into_iter().map(|host| host.journal).collect()
             }
         };
-        world.start_all(disks)?;
+        world.cluster.start_from(disks, world.cluster.now);
         world.pause(2_000 * MS..2_001 * MS)?;
-        let has_order = world.servers.iter().any(|server| server.roles.ledger().last_order().get() > 0);
+        let has_order = world.cluster.servers().any(|server| server.roles.ledger().last_order().get() > 0);
         hold!(!has_order, "I7", "the lost site goes on with an order of its own");
         Ok(())
     });

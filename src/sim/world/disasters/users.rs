@@ -4,26 +4,20 @@
 use std::collections::BTreeMap;
 
 use ordain_client::{
-    Ask, Bookmark, Client, Cluster, Connector, Options, OrderError, RetryToken, SendError, Sent, SubmitError,
-    Subscription, SubscriptionError,
+    Ask, Bookmark, Client, Options, OrderError, RetryToken, SendError, Sent, SubmitError, Subscription,
+    SubscriptionError,
 };
-use ordain_keys::Identity;
-use ordain_os::simulated::Host;
-use ordain_types::{LocalTime, NodeId, OrderNo, Span, TxId};
-use ordain_wire::auth::ClusterKey;
+use ordain_types::{NodeId, OrderNo, Span, TxId};
 use ordain_wire::history::Landmark;
 
-use super::{Disasters, Endpoint, MS, Order, REGISTERED, Transit, sequence};
+use super::{Disasters, Order, REGISTERED, sequence};
 use crate::check::{Broken, hold};
+use crate::cluster::{BOOT_NS, MS, UserHost, WAKE_NS};
 
-const BOOT_NS: u64 = 1 << 40;
 const IDS: [NodeId; 2] = [REGISTERED, NodeId::new(2)];
 
 pub(super) struct User {
-    host: Host,
-    port: u16,
-    pub(super) wake_at: u64,
-    away_until: u64,
+    pub(super) host: UserHost,
     program: Program,
 }
 
@@ -66,37 +60,27 @@ impl User {
     pub(super) fn all(rng: &mut fastrand::Rng) -> Vec<Self> {
         let participant = |id| Program::Participant(Box::new(Participant { id, ..Participant::default() }));
         let programs = [Some(IDS[0]), Some(IDS[1]), None].map(participant).into_iter();
-        let user = |program| {
-            let host = Host { seed: rng.u64(..), ..Host::default() };
-            Self { host, port: 1, wake_at: 0, away_until: 0, program }
-        };
-        programs.chain([(); 2].map(|()| Program::Sender(Box::default()))).map(user).collect()
-    }
-
-    pub(super) fn wake(&mut self, at: u64) {
-        self.wake_at = self.wake_at.min(at.max(self.away_until));
-    }
-
-    pub(super) fn receive(&mut self, now: u64, port: u16, datagram: Transit) {
-        if port == self.port {
-            self.host.received.push_back((datagram.from, datagram.bytes));
-            self.wake(now + 20_000);
+        let senders = [(); 2].map(|()| Program::Sender(Box::default()));
+        let speed = 1;
+        let mut users = Vec::new();
+        for program in programs.chain(senders) {
+            let mut host = UserHost::new(users.len(), rng.u64(..), speed);
+            host.wake(0);
+            users.push(Self { host, program });
         }
+        users
     }
 
     /// Ends its process. The next one goes on from what this has saved.
     pub(super) fn kill(&mut self, now: u64) {
-        self.host.run(|| match &mut self.program {
+        match &mut self.program {
             Program::Sender(sender) => {
-                sender.client = None;
+                self.host.discard(sender.client.take());
                 sender.places.clear();
             }
-            Program::Participant(participant) => participant.feed = None,
-        });
-        self.host.sent.clear();
-        self.host.received.clear();
-        self.port += 1;
-        self.wake(now);
+            Program::Participant(participant) => self.host.discard(participant.feed.take()),
+        }
+        self.host.wake(now);
     }
 
     pub(super) fn is_done(&self, order: &Order) -> bool {
@@ -110,7 +94,6 @@ impl User {
     }
 }
 
-/// Off their host, the library's destructors would wait in real time.
 impl Drop for User {
     fn drop(&mut self) {
         self.kill(0);
@@ -127,32 +110,23 @@ impl std::fmt::Debug for User {
 }
 
 impl Disasters {
-    fn connector(&self) -> Connector {
-        let identity = Identity::derive(&ClusterKey::PUBLIC, "user").expect("the name is valid");
-        let servers = (0..self.schedule.servers).map(|at| Endpoint::ForClients(at).address());
-        Connector::from(Cluster::new(servers.collect(), &identity)).on_warning(|_| {})
-    }
-
-    pub(super) fn step_user(&mut self, at: usize, user: &mut User) -> Result<(), Broken> {
-        if user.wake_at > self.now {
+    pub(super) fn step_user(&mut self, user: &mut User) -> Result<(), Broken> {
+        let now = self.cluster.now;
+        if user.host.wake_at > now {
             return Ok(());
         }
-        user.host.monotonic = LocalTime::new(BOOT_NS + self.now);
-        user.wake_at = u64::MAX;
-        let sleep = user.host.run(|| match &mut user.program {
+        let sleep = user.host.run(now, || match &mut user.program {
             Program::Sender(it) => self.step_sender(it),
             Program::Participant(it) => self.step_participant(it),
         })?;
-        for (to, bytes) in user.host.sent.drain(..) {
-            self.send(Endpoint::User(at, user.port), to, &bytes);
-        }
+        user.host.transmit(&mut self.cluster);
+        user.host.wake_at = now.saturating_add(sleep.max(WAKE_NS));
         // Now and then a user crashes, or goes away for a while when the servers are stopped.
         match self.rng.u32(0..200) {
-            0 if !self.is_healed => user.kill(self.now),
-            1..10 if self.servers.is_empty() => user.away_until = self.now + self.rng.u64(0..500 * MS),
+            0 if !self.is_healed => user.kill(now),
+            1..10 if self.cluster.servers().next().is_none() => user.host.pause(now + self.rng.u64(0..500 * MS)),
             _ => {}
         }
-        user.wake(self.now.saturating_add(sleep.max(20_000)));
         Ok(())
     }
 
@@ -162,7 +136,7 @@ impl Disasters {
         let feed = participant.feed.get_or_insert_with(|| {
             participant.opened_in = self.tally.restores;
             let saved = saved.to_string().parse().expect("a bookmark can be read");
-            self.connector().subscribe(participant.id, saved).expect("the bookmark is its own")
+            self.cluster.connector("user").subscribe(participant.id, saved).expect("the bookmark is its own")
         });
         let read = feed.next_batch(self.rng.usize(1..8), Span::default());
         let read = read.and_then(|batch| feed.acknowledge(batch.bookmark()).map(|()| batch));
@@ -178,8 +152,8 @@ impl Disasters {
                         self.applied.push(landmark);
                     }
                 }
-                let is_of_one_history =
-                    participant.is_within(&self.order) || self.ended.iter().any(|order| participant.is_within(order));
+                let is_of_one_history = participant.is_within(&self.cluster.order)
+                    || self.ended.iter().any(|order| participant.is_within(order));
                 hold!(is_of_one_history, "I30", "after {saved}, a participant gets {batch:?} of another history");
                 return Ok(sleep);
             }
@@ -189,7 +163,7 @@ impl Disasters {
             Err(SubscriptionError::OtherInstance { .. })
                 if self.has_branches
                     && participant.opened_in < self.tally.restores
-                    && participant.is_within(&self.order) =>
+                    && participant.is_within(&self.cluster.order) =>
             {
                 participant.feed = None;
                 return Ok(0);
@@ -201,7 +175,7 @@ impl Disasters {
             Err(error) => return Err(Broken { rule: "I30", what: format!("{saved} is told: {error}") }),
         };
         hold!(
-            !participant.is_within(&self.order),
+            !participant.is_within(&self.cluster.order),
             "I30",
             "{saved} is said to be lost after {kept_through}, but is not"
         );
@@ -215,8 +189,9 @@ impl Disasters {
     /// Makes one call at most: a new one with or without a token, or a retry. Returns how long it sleeps.
     fn step_sender(&mut self, sender: &mut Sender) -> Result<u64, Broken> {
         let options = Options { in_flight_max: 4, timeout: Span::secs(3_600), ..Options::default() };
-        let client =
-            sender.client.get_or_insert_with(|| self.connector().client(options).expect("the options are valid"));
+        let client = sender
+            .client
+            .get_or_insert_with(|| self.cluster.connector("user").client(options).expect("the options are valid"));
         let new = TxId::new(self.rng.u128(..).to_le_bytes());
         let call = match self.rng.u32(0..4) {
             _ if self.calls_left == 0 => None,
@@ -249,7 +224,7 @@ impl Disasters {
             }
         }
         while client.drive().expect("a simulated socket does not fail") {}
-        let sleep = client.deadline().get().saturating_sub(BOOT_NS + self.now);
+        let sleep = client.deadline().get().saturating_sub(BOOT_NS + self.cluster.now);
         while let Some(mut sent) = sender.client.as_mut().and_then(Client::next_sent) {
             sent.result = sent.result.map_err(SendError::into_latest);
             self.on_result(sender, &sent)?;
@@ -261,7 +236,7 @@ impl Disasters {
     fn has_landmark_of(&self, sender: &Sender, tx: TxId) -> bool {
         let token = sender.client.as_ref().and_then(|client| client.retry_token_of(tx));
         let landmark = token.and_then(|token| Landmark::parse(token.to_string().rsplit_once('-')?.1));
-        landmark.is_none_or(|landmark| sequence(&self.order, None).any(|own| own == landmark))
+        landmark.is_none_or(|landmark| sequence(&self.cluster.order, None).any(|own| own == landmark))
     }
 
     /// I30: a place agrees with the sender's earlier ones, and a loss is told only after a disaster that can cause it.
