@@ -137,7 +137,7 @@ pub fn verdict_of(verdicts: &mut Verdicts, participant: NodeId) -> Result<Option
     match verdicts.of(participant) {
         Ok(verdict) => Ok(Some(verdict)),
         Err(VerdictError::Pending(_)) => Ok(None),
-        Err(VerdictError::Failed(text)) => Err(Error { may_have_place: true, ..Error::new(Code::Failed, text) }),
+        Err(VerdictError::Failed(text)) => Err(Error::new(Code::Failed, text).undecided()),
         Err(invalid) => Err(Error::argument(invalid)),
     }
 }

@@ -67,9 +67,14 @@ impl Limits {
         if self.is_closed.load(Ordering::Relaxed) {
             return Some(Error::closed());
         }
+        if clock::monotonic() < self.until {
+            return None;
+        }
         let text = "no answer within the timeout, part of which was spent behind other calls on this object; check the \
                     servers, their addresses and the key";
-        (clock::monotonic() >= self.until).then(|| Error { retry: true, ..Error::new(Code::Unreachable, text) })
+        let mut late = Error::new(Code::Unreachable, text);
+        late.retry = true;
+        Some(late)
     }
 
     fn check_may_go_on(&self) -> Result<()> {
