@@ -28,7 +28,7 @@ use crate::secret::Secrets;
 use crate::sender::Sender;
 
 const OPENAPI: &str = include_str!("openapi.json");
-/// How long `/ready` waits for a server. Kubernetes gives a probe one second by default.
+/// How long `/ready` waits for the servers. Kubernetes gives a probe one second by default.
 const READY_WAIT: Span = Span::millis(800);
 /// How much of a body that is too long is read and discarded. Many clients look for an answer only once they have sent
 /// it all, and would otherwise see a broken connection, which tells them to repeat the request.
@@ -142,7 +142,7 @@ impl Routes {
             }
             Action::RetryToken => {
                 parameters(query, [])?;
-                let token = self.sender.retry_token(self.timeout).await?;
+                let token = self.sender.retry_token().await?;
                 Ok(reply::token(self.seal.write_token(token)))
             }
             Action::Live => Ok(reply::of(reply::TEXT, "ok\n")),
@@ -200,8 +200,8 @@ impl Routes {
     }
 
     async fn ready(&self) -> Result<Reply, Problem> {
-        match self.sender.retry_token(READY_WAIT).await {
-            Ok(_) => Ok(reply::of(reply::TEXT, "ok\n")),
+        match self.sender.check_ready(READY_WAIT).await {
+            Ok(()) => Ok(reply::of(reply::TEXT, "ok\n")),
             Err(error) => Err(Problem::temporary(Code::Unavailable, error)),
         }
     }

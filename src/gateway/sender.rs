@@ -17,7 +17,7 @@ use std::task::{Poll, Waker};
 use ordain_client::error_codes::{Code, Error};
 use ordain_client::{Ask, Client, Handle, OrderError, Place, RetryToken, SendError, Sent, SubmitError};
 use ordain_os::clock;
-use ordain_types::{Instance, LocalTime, Span};
+use ordain_types::{Instance, LocalTime, Span, majority_of};
 use tokio::sync::{Notify, oneshot};
 
 use crate::admission::Slot;
@@ -27,6 +27,10 @@ use crate::wait::{self, Alarm};
 
 /// A time that has always passed.
 const AT_ONCE: LocalTime = LocalTime::new(0);
+/// How recently a server must have answered to count towards readiness.
+const HEARD_WITHIN: Span = Span::secs(2);
+/// How soon the servers are asked again if too few have answered. The client itself is content with one reply.
+const ASK_AGAIN_AFTER: Span = Span::millis(150);
 
 /// A transaction that has ended well.
 #[derive(Debug)]
@@ -49,7 +53,7 @@ struct Job {
 pub(crate) struct Sender {
     state: RefCell<State>,
     timeout: Span,
-    /// Wakes those who wait for a token, after each turn.
+    /// Wakes those who wait for the servers' replies, after each turn.
     turned: Notify,
 }
 
@@ -92,16 +96,31 @@ impl Sender {
         ended.await.unwrap_or_else(|_| Err(Error::new(Code::Internal, "the gateway has dropped the request")))
     }
 
-    /// Gets a token. Unless a server has just answered, that takes a round trip, so it also shows that the cluster is up.
-    pub(crate) async fn retry_token(&self, timeout: Span) -> Result<RetryToken, Error> {
+    /// Gets a token. Unless a server has just answered, that takes a round trip.
+    pub(crate) async fn retry_token(&self) -> Result<RetryToken, Error> {
+        let deadline = clock::monotonic().plus(self.timeout);
+        self.wait_for(deadline, |state| Ok(state.retry_token(deadline)?)).await
+    }
+
+    /// Succeeds once the client can order, and has just heard from a majority of the servers.
+    pub(crate) async fn check_ready(&self, timeout: Span) -> Result<(), Error> {
         let deadline = clock::monotonic().plus(timeout);
+        self.wait_for(deadline, |state| state.check_ready(deadline)).await
+    }
+
+    /// Repeats `attempt` after each turn, until it has a result. From `deadline` on, it must have one.
+    async fn wait_for<T>(
+        &self,
+        deadline: LocalTime,
+        attempt: impl Fn(&mut State) -> Result<Option<T>, Error>,
+    ) -> Result<T, Error> {
         loop {
-            let token = self.state.borrow_mut().retry_token(deadline)?;
-            if let Some(token) = token {
-                return Ok(token);
+            let result = attempt(&mut self.state.borrow_mut())?;
+            if let Some(result) = result {
+                return Ok(result);
             }
-            // After the deadline, the next attempt says why no token has come.
-            let _elapsed = tokio::time::timeout(wait::until(deadline), self.turned.notified()).await;
+            let next_attempt = deadline.min(clock::monotonic().plus(ASK_AGAIN_AFTER));
+            let _elapsed = tokio::time::timeout(wait::until(next_attempt), self.turned.notified()).await;
         }
     }
 
@@ -171,6 +190,28 @@ impl State {
         }
         self.wake_by(self.client.deadline());
         token
+    }
+
+    /// `None` while the servers are asked.
+    fn check_ready(&mut self, deadline: LocalTime) -> Result<Option<()>, Error> {
+        // To get a token, an idle client asks all servers. One without a quorum gives a token too, so they are counted.
+        if self.retry_token(deadline)?.is_none() {
+            return Ok(None);
+        }
+        let now = clock::monotonic();
+        let last_heard = self.client.servers().filter_map(|server| server.heard);
+        let heard = last_heard.filter(|heard| now.since(*heard) < HEARD_WITHIN).count();
+        let servers = self.client.servers().len();
+        if heard >= majority_of(servers) {
+            return Ok(Some(()));
+        }
+        if now < deadline {
+            return Ok(None);
+        }
+        Err(Error::new(
+            Code::Unavailable,
+            format_args!("only {heard} of {servers} servers answer; see `ordain status`"),
+        ))
     }
 
     /// Lets the client go on with the history that the cluster has now.
