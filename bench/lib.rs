@@ -7,11 +7,11 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use clap::Parser as _;
-use runs::production::client;
+use runs::production::{client, long_data};
 use runs::stages;
 use support::{Args, Failure, Measure, floor};
 
-const BENCHMARKS: [(&str, Measure, &str); 18] = [
+const BENCHMARKS: [(&str, Measure, &str); 19] = [
     ("bindings", runs::bindings::run, "the clients in C, Python and Java, beside Rust's"),
     ("bounds", runs::bounds::run, "fails if a bound on speed or processor time is missed, beside a baseline (as root)"),
     ("calls", runs::calls::run, "calls beside sends, from Rust and Python"),
@@ -22,6 +22,7 @@ const BENCHMARKS: [(&str, Measure, &str); 18] = [
     ("archive", runs::archive::run, "what the archive costs, and how fast it is read"),
     ("figures", runs::figures::run, "measures all published figures, and writes them into the README and the manual"),
     ("journal", runs::journal::run, "what the journal costs, beside etcd, and how fast it is read"),
+    ("long_data", long_data::run, "8 KB against 1 KiB, and a light client beside a flood of 64,000 bytes (as root)"),
     ("networks", runs::networks::run, "distance, loss and a slow server on an emulated network (as root)"),
     ("overload", runs::overload::run, "load beyond capacity, with and without flow control"),
     ("paths", runs::paths::run, "plain sockets and AF_XDP against io_uring (as root)"),

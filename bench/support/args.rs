@@ -12,7 +12,7 @@ pub(crate) struct Args {
     /// One line, for programs; otherwise indented, for people
     #[arg(long)]
     pub(crate) json: bool,
-    /// Fewer and shorter rounds: ends within 40 s (bounds, networks, tail, together: two minutes; figures: five)
+    /// Fewer and shorter rounds: ends within 40 s (bounds, long_data, networks, tail, together: two minutes; figures: five)
     #[arg(long)]
     pub(crate) quick: bool,
     /// The `ordain` that is measured [default: target/dist/ordain]
@@ -36,7 +36,7 @@ pub(crate) struct Args {
     /// A checkout of another commit, whose `ordain` and library are built and measured in turns with today's (production)
     #[arg(long, value_name = "DIR", conflicts_with = "before")]
     pub(crate) against: Option<PathBuf>,
-    /// Measure these cases or sections alone (bounds, production, figures) [default: all]
+    /// Measure these cases or sections alone (bounds, long_data, production, figures) [default: all]
     #[arg(long, value_name = "CASE,..", value_delimiter = ',')]
     pub(crate) cases: Vec<String>,
     /// A directory on the disk that is measured (figures, journal, production, tail, together) [default: that of this program, under target/]

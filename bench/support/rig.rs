@@ -62,8 +62,7 @@ impl<'a> Rig<'a> {
 
     /// Starts a command in the cluster's directory. Its output goes to the file `name`.
     pub(crate) fn command(&self, name: &str, arguments: &str) -> Result<Job, Failure> {
-        let output = self.cluster.file(name);
-        Ok(Job { process: Process::start(&mut self.cluster.command(arguments), &output)?, output })
+        Job::start(&self.cluster, name, arguments)
     }
 
     /// Starts a load of the principal `local`.
@@ -95,6 +94,12 @@ pub(crate) struct Job {
 }
 
 impl Job {
+    /// Starts a command in a cluster's directory. Its output goes to the file `name`.
+    pub(crate) fn start(cluster: &Cluster, name: &str, arguments: &str) -> Result<Self, Failure> {
+        let output = cluster.file(name);
+        Ok(Self { process: Process::start(&mut cluster.command(arguments), &output)?, output })
+    }
+
     /// What it has printed when it ends, or after `limit`; and whether it has failed.
     pub(crate) fn output(mut self, limit: Span) -> Result<(String, bool), Failure> {
         process::wait_for(limit, || self.process.ended().is_some());
@@ -104,7 +109,12 @@ impl Job {
 
     /// The report of a load that got answers. A broken order ends the benchmark.
     pub(crate) fn report(self) -> Result<Report, Failure> {
-        let (said, _) = self.output(Span::secs(15))?;
+        self.report_within(Span::secs(15))
+    }
+
+    /// The same for a load that may take this long.
+    pub(crate) fn report_within(self, limit: Span) -> Result<Report, Failure> {
+        let (said, _) = self.output(limit)?;
         let report = said.lines().find_map(|line| serde_json::from_str(line).ok()).map(Report);
         match report {
             Some(report) if report.of("/duplicates") + report.of("/contradictions") > 0.0 => {

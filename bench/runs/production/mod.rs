@@ -6,9 +6,11 @@
 //! **Why sums.** Only some turns have a checkpoint, so a median would leave those out.
 //! **Limits**: one host has all processes, and the three journals share a disk.
 //! **Also here**, for `figures`: calls through a database (`replica`), and the plot of a crash (`timeline`).
+//! The benchmark `long_data` has the same servers.
 
 pub(crate) mod client;
 pub(super) mod jetstream;
+pub(crate) mod long_data;
 pub(super) mod replica;
 mod side;
 mod site;

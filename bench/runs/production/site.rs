@@ -26,8 +26,25 @@ impl Site {
         Self::start(support::ordain(), is_today, Case { is_on_disk: true, ..SENDS }, disk)
     }
 
+    /// The same, with a host for each server. The calling thread's network becomes their router.
+    pub(super) fn production_on_hosts(disk: &Path) -> Result<Self, Failure> {
+        let is_today = true;
+        Self::start_placed(support::ordain(), is_today, Case { is_on_disk: true, ..SENDS }, disk, Cluster::on_hosts)
+    }
+
     /// Starts the servers, with their journals under `journals`, and waits until they are ready.
     pub(super) fn start(ordain: &Path, is_today: bool, case: Case, journals: &Path) -> Result<Self, Failure> {
+        Self::start_placed(ordain, is_today, case, journals, |on_loopback| on_loopback)
+    }
+
+    /// The same. `place` may move the servers to other hosts before they start.
+    fn start_placed(
+        ordain: &Path,
+        is_today: bool,
+        case: Case,
+        journals: &Path,
+        place: fn(Cluster) -> Cluster,
+    ) -> Result<Self, Failure> {
         let dir = if case.is_on_disk { scratch(journals)? } else { tempfile::tempdir()? };
         let journals = scratch(journals)?;
         let journal_dir = format!("journal.dir={}", journals.path().join("{id}").display());
@@ -41,6 +58,7 @@ impl Site {
 
         let production = if case.is_production { "--production" } else { "" };
         site.ordain(&format!("init . --base-port {} {production}", site.cluster.first_port()))?;
+        site.cluster = place(site.cluster);
         let rights = "--write all --read all --act all";
         site.ordain(&format!("keygen --config ordain.toml --client {PRINCIPAL} {rights} app.key"))?;
         if case.is_production {
