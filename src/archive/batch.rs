@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use ordain_types::prefetch::prefetch_ahead;
-use ordain_wire::transaction::{TRANSACTION_MAX, TransactionView, order_of};
+use ordain_wire::transaction::{LONG_TRANSACTION_MAX, TransactionView, order_of};
 
 use crate::chain::Mark;
 use crate::format::{self, CHECK_LEN, RECORD_MAX};
@@ -27,16 +27,23 @@ pub(crate) struct Record {
 }
 
 impl Batch {
+    /// A batch that is full at about so many bytes.
     #[must_use]
     pub fn new(bytes: usize) -> Self {
         // Ones, since zeros would leave the pages untouched.
-        Self { id: 0, memory: vec![1; bytes.max(2 * RECORD_MAX)], len: 0 }
+        Self { id: 0, memory: vec![1; format::buffer_len(bytes)], len: 0 }
     }
 
     #[inline]
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.len == 0
+    }
+
+    /// The bytes of its records.
+    #[must_use]
+    pub const fn len(&self) -> usize {
+        self.len
     }
 
     /// Whether any transaction fits.
@@ -58,7 +65,7 @@ impl Batch {
     /// Adds the transaction that `encode` writes, which returns its length. Allocates only if the batch has no room.
     #[inline]
     #[expect(clippy::missing_panics_doc, reason = "it makes the room first")]
-    pub fn push_with(&mut self, encode: impl FnOnce(&mut [u8; TRANSACTION_MAX]) -> usize) {
+    pub fn push_with(&mut self, encode: impl FnOnce(&mut [u8; LONG_TRANSACTION_MAX]) -> usize) {
         if !self.has_room() {
             self.memory.resize(self.len + RECORD_MAX, 0);
         }

@@ -7,7 +7,7 @@ use ordain_wire::records::Lookup;
 
 use crate::batch::Batch;
 use crate::chain::Mark;
-use crate::format::RECORD_MAX;
+use crate::format::{RECORD_MAX, buffer_len};
 use crate::holdings::Presence;
 
 #[derive(Debug)]
@@ -90,9 +90,7 @@ pub struct Chunk {
 }
 
 impl Chunk {
-    /// The least memory that a chunk takes. Any transaction fits it.
-    pub const BYTES_MIN: usize = 2 * RECORD_MAX;
-
+    /// A chunk that is full at about so many bytes. It takes at least one transaction.
     #[must_use]
     pub fn new(bytes: usize) -> Box<Self> {
         Box::new(Self {
@@ -104,14 +102,16 @@ impl Chunk {
         })
     }
 
-    pub(crate) fn has_room(&self) -> bool {
+    /// Whether more is wanted, and any transaction fits.
+    #[must_use]
+    pub fn has_room(&self) -> bool {
         self.bytes.len() < self.ask.bytes.max(1) && self.bytes.capacity() - self.bytes.len() >= RECORD_MAX
     }
 }
 
 /// Memory whose pages are present, so that the order thread takes no page faults.
 fn touched(bytes: usize) -> Vec<u8> {
-    let mut memory = vec![1; bytes.max(Chunk::BYTES_MIN)];
+    let mut memory = vec![1; buffer_len(bytes)];
     memory.clear();
     memory
 }

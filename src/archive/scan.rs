@@ -12,11 +12,13 @@ use ordain_wire::transaction::TransactionView;
 use crate::chain::origin::Origin;
 use crate::chain::roster;
 use crate::files::{Fault, Files};
-use crate::format::{self, CHECK_LEN, FILE_MAX, HEADER_LEN, RECORD_MAX};
+use crate::format::{self, CHECK_LEN, FILE_MAX, Format, HEADER_LEN, RECORD_MAX, Sound};
 use crate::name::Name;
 use crate::segment::Segment;
 
 const WINDOW: usize = 128 << 10;
+// A damaged record may claim a little more than the longest length, and must still fit a window.
+const _: () = assert!(WINDOW >= 2 * RECORD_MAX);
 /// A disk fails to read at least this much at once.
 const PAGE: usize = 4 << 10;
 /// After so many bad pages, a window with an error is skipped whole. A disk may take seconds for each failure.
@@ -43,6 +45,8 @@ pub(crate) struct Scan {
     window: Vec<u8>,
     on_error: OnError,
     bad_pages: usize,
+    /// The format of the records that were passed on.
+    pub(crate) format: Format,
     /// Why some bytes were skipped.
     pub(crate) error: Option<io::Error>,
 }
@@ -50,7 +54,17 @@ pub(crate) struct Scan {
 impl Scan {
     pub(crate) fn new(name: Name, size: u64, on_error: OnError) -> Self {
         let end = u32::try_from(size).unwrap_or(u32::MAX).min(FILE_MAX);
-        Self { name, offset: HEADER_LEN, end, last: 0, window: Vec::new(), on_error, bad_pages: 0, error: None }
+        Self {
+            name,
+            offset: HEADER_LEN,
+            end,
+            last: 0,
+            window: Vec::new(),
+            on_error,
+            bad_pages: 0,
+            format: Format::default(),
+            error: None,
+        }
     }
 
     /// Passes the next few to `each`. Returns whether more of the file is left.
@@ -65,15 +79,18 @@ impl Scan {
         }
         self.fill_window(files, left.min(WINDOW))?;
         let has_more = left > WINDOW;
-        // A record that may cross the end of this window is left to the next.
-        let deferred = if has_more { RECORD_MAX } else { 0 };
         let mut rest = &self.window[..];
-        while rest.len() > deferred {
+        while !rest.is_empty() {
+            if has_more && !format::has_record(rest) {
+                // A record that crosses the end of this window is left to the next.
+                break;
+            }
             let len = match format::record(&self.name, self.offset, rest) {
-                Some((bytes, transaction)) if transaction.order.get() > self.last => {
+                Some(Sound { encoded, transaction, format }) if transaction.order.get() > self.last => {
                     self.last = transaction.order.get();
-                    each(bytes, &transaction);
-                    CHECK_LEN + bytes.len()
+                    self.format = format;
+                    each(encoded, &transaction);
+                    CHECK_LEN + encoded.len()
                 }
                 // After damage, a record may begin at any byte.
                 _ => 1,
@@ -178,7 +195,8 @@ fn begins_well(files: &mut impl Files, name: Name, size: u64) -> Result<bool, Fa
         }
         read => read?,
     };
-    if size > FILE_MAX.into() || !format::header(&name).starts_with(&header[..len]) {
+    let is_known = Format::ALL.into_iter().any(|format| format.header(&name).starts_with(&header[..len]));
+    if size > FILE_MAX.into() || !is_known {
         return Ok(false);
     }
     // The first sound record must be the one that the name promises. A file without any passes.

@@ -1,17 +1,19 @@
 //! Looks up transactions in one file, open or closed: by order number, by participant, or by id.
 //!
 //! **Invariant**: every byte that is used has passed its checksum.
+//! **Cost** (R-LONG-ARCHIVE). A read allows for a short record at its end. Only where a long one lies does it take a second.
 //!
 //! **Terms.** A *record* is a transaction behind its checksum. An *offset* counts bytes of the file, while places in
 //! the index count *words* of four bytes. A *run* is a participant's consecutive sequence numbers in this file.
 
-use ordain_types::{NodeId, TxId};
-use ordain_wire::transaction::TransactionView;
+use ordain_types::{NodeId, TxId, mutate};
+use ordain_wire::transaction::{TRANSACTION_HEAD_LEN, TransactionView};
 
 use crate::chain::origin::Mark;
 use crate::files::{Fault, Files};
 use crate::format::{
-    self, FILE_MAX, HEADER_LEN, Layout, MARK_EVERY, PAGE_LEN, PAGE_WORDS, RECORD_MAX, RUN_WORDS, TRAILER_LEN,
+    self, FILE_MAX, Format, HEADER_LEN, Layout, MARK_EVERY, PAGE_LEN, PAGE_WORDS, RUN_WORDS, SHORT_RECORD_MAX, Sound,
+    TRAILER_LEN,
 };
 use crate::name::Name;
 use crate::writer::{Run, Writer};
@@ -22,6 +24,7 @@ const NEAR: u32 = 2_048;
 pub(crate) struct Segment<'a, F> {
     files: &'a mut F,
     name: Name,
+    pub(crate) format: Format,
     layout: Layout,
     /// The index of an open file.
     writer: Option<&'a Writer>,
@@ -33,7 +36,15 @@ pub(crate) struct Segment<'a, F> {
 impl<'a, F: Files> Segment<'a, F> {
     pub(crate) fn of_writer(files: &'a mut F, writer: &'a Writer) -> Self {
         let layout = Layout { end: writer.len, ..Layout::default() };
-        Self { files, name: writer.name, layout, writer: Some(writer), page: Vec::new(), page_number: None }
+        Self {
+            files,
+            name: writer.name,
+            format: writer.format,
+            layout,
+            writer: Some(writer),
+            page: Vec::new(),
+            page_number: None,
+        }
     }
 
     /// Opens a closed file of this size.
@@ -42,15 +53,22 @@ impl<'a, F: Files> Segment<'a, F> {
         if !name.has_index() || !(TRAILER_LEN as u64..=FILE_MAX.into()).contains(&size) {
             return Err(damaged);
         }
-        let mut segment =
-            Self { files, name, layout: Layout::default(), writer: None, page: Vec::new(), page_number: None };
+        let mut segment = Self {
+            files,
+            name,
+            format: Format::default(),
+            layout: Layout::default(),
+            writer: None,
+            page: Vec::new(),
+            page_number: None,
+        };
         let mut header = Vec::new();
         segment.read(0, HEADER_LEN as usize, &mut header)?;
         segment.layout = segment.read_trailer(size)?;
-        if header != format::header(&name) || segment.layout.file_len() != size {
-            return Err(damaged);
+        match Format::ALL.into_iter().find(|format| format.header(&name) == header) {
+            Some(format) if segment.layout.file_len() == size => Ok(Self { format, ..segment }),
+            _ => Err(damaged),
         }
-        Ok(segment)
     }
 
     fn read_trailer(&mut self, size: u64) -> Result<Layout, Fault> {
@@ -90,6 +108,46 @@ impl<'a, F: Files> Segment<'a, F> {
     /// Reads up to `len` bytes of records.
     fn read_records(&mut self, offset: u32, len: usize, into: &mut Vec<u8>) -> Result<(), Fault> {
         self.read(offset, len.min(self.layout.end.saturating_sub(offset) as usize), into)
+    }
+
+    /// Reads the records from `offset` on, up to the end of the one that begins `last` bytes further. If that one is short,
+    /// at least `more` bytes follow it.
+    fn read_through(&mut self, offset: u32, last: usize, more: usize, into: &mut Vec<u8>) -> Result<(), Fault> {
+        self.read_records(offset, last + more + SHORT_RECORD_MAX, into)?;
+        mutate!(ReadRestOfLongRecord => return Ok(()));
+        match into.get(last..).and_then(format::record_len) {
+            Some(len) if last + len > into.len() => self.read_records(offset, last + len, into),
+            _ => Ok(()),
+        }
+    }
+
+    /// The offset of the record that lies `count` records after the one at `offset`. Only their heads are read, and
+    /// nothing is checked: if a length is damaged, the checksum at the resulting offset fails.
+    fn skip_records(&mut self, mut offset: u32, count: u32, buf: &mut Vec<u8>) -> Result<u32, Fault> {
+        for _ in 0..count {
+            self.read_records(offset, format::CHECK_LEN + TRANSACTION_HEAD_LEN, buf)?;
+            let len = format::record_len(buf).ok_or(self.damaged())?;
+            // A record was read here, so this lies within the file, and cannot overflow.
+            offset += format::narrow(len);
+        }
+        Ok(offset)
+    }
+
+    /// The order number and the offset of a record at or shortly before the one with this number.
+    fn seek(&mut self, order: u64, buf: &mut Vec<u8>) -> Result<(u64, u32), Fault> {
+        let index = u32::try_from(order - self.name.first).unwrap_or(u32::MAX);
+        // An open file knows the offset of each record, and a closed one only that of one in `MARK_EVERY`.
+        if let Some(writer) = self.writer {
+            return Ok((order, writer.ids[index as usize].offset));
+        }
+        let marked = self.word(index / MARK_EVERY)?;
+        let records_between = index % MARK_EVERY;
+        let mean_len = self.layout.end / self.layout.count;
+        if self.format == Format::Long && mean_len as usize > SHORT_RECORD_MAX {
+            // Reading the records in between could take megabytes.
+            return Ok((order, self.skip_records(marked, records_between, buf)?));
+        }
+        Ok((order - u64::from(records_between), marked))
     }
 
     /// A word of the index.
@@ -145,25 +203,20 @@ impl<'a, F: Files> Segment<'a, F> {
         buf: &mut Vec<u8>,
         each: &mut dyn FnMut(&[u8], &TransactionView<'_>) -> bool,
     ) -> Result<(), Fault> {
-        let index = u32::try_from(order - self.name.first).unwrap_or(u32::MAX);
-        // `next` is the order number of the record at `offset`. An open file knows the offset of each record, and a
-        // closed one only that of one in `MARK_EVERY`.
-        let (mut next, mut offset) = match self.writer {
-            Some(writer) => (order, writer.ids[index as usize].offset),
-            None => (order - u64::from(index % MARK_EVERY), self.word(index / MARK_EVERY)?),
-        };
+        // `next` is the order number of the record at `offset`.
+        let (mut next, mut offset) = self.seek(order, buf)?;
         // The index leads to an earlier record, so it may take several reads to come to the one that is wanted.
         while next <= order {
-            self.read_records(offset, len + RECORD_MAX, buf)?;
+            self.read_through(offset, 0, len, buf)?;
             let mut left = &buf[..];
-            while is_next_record_read(left) {
-                let found =
-                    format::record(&self.name, offset, left).filter(|(_, transaction)| transaction.order.get() == next);
-                let (bytes, transaction) = found.ok_or(self.damaged())?;
-                if next >= order && !each(bytes, &transaction) {
+            // A record that is cut off waits for the next read.
+            while format::has_record(left) {
+                let found = format::record(&self.name, offset, left).filter(|it| it.transaction.order.get() == next);
+                let Sound { encoded, transaction, .. } = found.ok_or(self.damaged())?;
+                if next >= order && !each(encoded, &transaction) {
                     return Ok(());
                 }
-                let len = format::CHECK_LEN + bytes.len();
+                let len = format::CHECK_LEN + encoded.len();
                 left = &left[len..];
                 next += 1;
                 offset += format::narrow(len);
@@ -186,11 +239,13 @@ impl<'a, F: Files> Segment<'a, F> {
         // Transactions that lie near each other share one read, but at most 64, which limits the buffer.
         let close = offsets.chunk_by(|one, next| one <= next && next - one <= NEAR);
         for group in close.flat_map(|group| group.chunks(64)) {
-            self.read_records(group[0], (group[group.len() - 1] - group[0]) as usize + RECORD_MAX, buf)?;
+            let last = group[group.len() - 1] - group[0];
+            self.read_through(group[0], last as usize, 0, buf)?;
             for offset in group {
                 let bytes = buf.get((offset - group[0]) as usize..).unwrap_or_default();
-                let (bytes, transaction) = format::record(&self.name, *offset, bytes).ok_or(self.damaged())?;
-                if !each(bytes, &transaction) {
+                let Sound { encoded, transaction, .. } =
+                    format::record(&self.name, *offset, bytes).ok_or(self.damaged())?;
+                if !each(encoded, &transaction) {
                     return Ok(());
                 }
             }
@@ -251,11 +306,4 @@ impl<'a, F: Files> Segment<'a, F> {
         }
         Ok(found)
     }
-}
-
-/// Whether `bytes` has enough to judge its first record. One that is cut off waits for the next read. If the longest
-/// record would fit, nothing is cut off, and a bad length is damage.
-#[inline(always)]
-fn is_next_record_read(bytes: &[u8]) -> bool {
-    bytes.len() >= RECORD_MAX || format::record_len(bytes).is_some_and(|len| len <= bytes.len())
 }

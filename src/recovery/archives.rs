@@ -12,7 +12,6 @@ use ordain_disk::paths::{entries, is_dir};
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::restore::RecoveredState;
 use ordain_types::{Instance, OrderNo};
-use ordain_wire::transaction::TRANSACTION_MAX;
 
 use crate::error::Error;
 use crate::notices::Notices;
@@ -222,7 +221,7 @@ pub(crate) fn list_of(names: impl IntoIterator<Item = Name>) -> String {
 
 #[must_use]
 pub fn mark_at(ledger: &Ledger, order: OrderNo) -> Option<Mark> {
-    Mark::of(ledger.record(order)?.encode(&mut [0; TRANSACTION_MAX]))
+    ledger.record(order)?.with_encoded(Mark::of)
 }
 
 pub(crate) fn lineage_of(recovered: &RecoveredState) -> Lineage {

@@ -56,6 +56,8 @@ pub enum Fix {
     ReserveRetryReads,
     /// A late retry's place is read from the archive only once.
     RememberFoundPlaces,
+    /// A late retry is compared with all of the archived data, however long that is.
+    CompareDataOfLateRetry,
     /// A late retry whose place is remembered does not queue behind searches.
     AnswerFoundPlacesFirst,
     /// It does queue if its session has yet to record that place.
@@ -146,6 +148,12 @@ pub enum Fix {
     LoadWithoutWrite,
     /// A fetch takes only the bytes that follow those that it has.
     CheckFetchPosition,
+    /// A fetch goes on for as long as bytes come, even if they complete no transaction.
+    CountBytesAsProgress,
+    /// A long transaction goes only into a file of format 2.
+    WriteLongInFormat2,
+    /// An archive reads a record again if it is longer than a short transaction can be.
+    ReadRestOfLongRecord,
     /// An archive compares its files with the ledger.
     CompareFilesWithLedger,
     /// No server may be stopped until a majority of the archives is whole.
@@ -336,6 +344,10 @@ pub enum Fix {
     DoubtUnreadFiles,
     /// A restore does not end at a hole in the archive unless the operator says so.
     RefuseHoles,
+    /// A replay puts long data in force when it meets some.
+    RequireLongDataInReplay,
+    /// A replay leaves a transaction to the archive if it exceeds the quota of a backlog.
+    LeaveOversizedToArchive,
     /// A lossless restore is refused if a journal of its host goes beyond the cut.
     HeedLaterJournal,
     /// A lossless restore is refused if an archive of its host goes beyond the cut.

@@ -22,6 +22,7 @@ mod data;
 mod faults;
 mod journal;
 mod load;
+mod long_data;
 mod monitoring;
 mod network;
 mod operations;

@@ -13,6 +13,7 @@ use super::roster::Roster;
 use super::spares::{Doubts, Failure, Spares};
 use crate::chain::{Mark, Origin};
 use crate::files::{FailedRead, Fault, Files};
+use crate::format::Format;
 use crate::holdings::{Extent, Survey};
 use crate::jobs::{Asker, Counters, View, Wanted};
 use crate::name::Name;
@@ -154,6 +155,10 @@ pub(super) struct Fetch {
 pub(super) struct History {
     /// The directory has been listed.
     pub(super) is_listed: bool,
+    /// The format of new files: the newest that this history has needed (R-FORMAT).
+    pub(super) format: Format,
+    /// The length of the longest record that was to begin a file.
+    pub(super) longest_first_record: u64,
     pub(super) in_use: FilesInUse,
     pub(super) spares: Spares,
     pub(super) doubts: Doubts,
@@ -293,7 +298,15 @@ impl<F: Files> Store<F> {
 
     /// The most bytes of one file.
     pub(super) fn file_size(&self) -> u64 {
-        (self.limit_bytes / 32).clamp(4 << 10, 32 << 20)
+        // A file takes its first record whatever its size, and must still fit the room that was made for it. The
+        // header, the origin and the index of one record take less than 2 KiB.
+        let least = (self.history.longest_first_record + (2 << 10)).max(4 << 10);
+        (self.limit_bytes / 32).clamp(least, 32 << 20)
+    }
+
+    /// Has all later files written in this format, unless a newer one is in use.
+    pub(super) fn require_format(&mut self, format: Format) {
+        self.history.format = self.history.format.max(format);
     }
 
     /// The size of the files that are not being written.

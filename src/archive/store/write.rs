@@ -13,6 +13,7 @@ use super::state::{OpenFile, Source, Store, Trouble};
 use crate::batch::{Batch, Record};
 use crate::chain::{Fit, Mark, Origin};
 use crate::files::Files;
+use crate::format::Format;
 use crate::holdings::Extent;
 use crate::name::{Kind, Name};
 use crate::numbers::Numbers;
@@ -43,6 +44,9 @@ impl<F: Files> Store<F> {
                 continue;
             };
             if self.output(source).file.is_none() {
+                // R-FORMAT: a file of format 1 ends before a long transaction, so the first of those comes this way.
+                self.require_format(Format::needed_by(&batch.transaction(record)));
+                self.history.longest_first_record = self.history.longest_first_record.max(record.span.len() as u64);
                 if !self.finds_room(source, record.order)? {
                     return Ok(Written::NoRoom);
                 }
@@ -59,7 +63,7 @@ impl<F: Files> Store<F> {
             let first_unwritten_byte = record.span.start + bytes_taken;
             next = records.partition_point(|other| other.span.start < first_unwritten_byte);
             if next < past_range {
-                // The file is full, or the next number does not follow its last.
+                // The file is full or of too old a format, or the next number does not follow its last.
                 self.close_file(source)?;
                 if source == Source::Peer && self.history.fetch.is_none() {
                     // The file was given up, and the fetch with it.
@@ -113,7 +117,7 @@ impl<F: Files> Store<F> {
         let starts = self.output(source).origin.starts.iter().copied().filter(|start| start.order <= first.order);
         let origin = Origin { before, starts: starts.collect() };
         let name = self.new_name(first.order);
-        let mut writer = Writer::create(&mut self.files, name, &origin)?;
+        let mut writer = Writer::create(&mut self.files, name, self.history.format, &origin)?;
         // A spare, a file that is not in use, is copied into a single file of any size. If the disk fails, readers can
         // use a spare in place, but only if its beginning is not copied yet. So a partial copy would hide the rest.
         let size_max = if source == Source::Spare { u64::MAX } else { self.file_size() };

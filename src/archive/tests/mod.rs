@@ -1,6 +1,7 @@
 //! One archive on a disk in memory, with a made-up ledger and peer. The simulator tries several together.
 mod bad_files;
 mod keeping;
+mod long_data;
 mod small_disk;
 
 use std::ops::RangeInclusive;
@@ -76,7 +77,7 @@ fn put_file_after(files: &Memory, history: History, numbers: RangeInclusive<u64>
     let first = *numbers.start();
     let name =
         Name { first, last: 0, ts: Timestamp::new(0), instance: Instance::new(1), salt: 0x1896_63f5, kind: Kind::Open };
-    let mut writer = Writer::create(files, name, origin).unwrap();
+    let mut writer = Writer::create(files, name, crate::Format::Short, origin).unwrap();
     writer.append(files, batch_of(history, 0, numbers).bytes_mut(), u64::MAX, &mut |_| {}).unwrap();
     writer.close(files).unwrap().0
 }

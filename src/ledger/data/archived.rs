@@ -17,7 +17,7 @@ use ordain_wire::Features;
 use ordain_wire::archive::ArchiveNeed;
 use ordain_wire::command::QUOTA_MIN;
 use ordain_wire::snapshot::{CELL, CursorRow, Mark};
-use ordain_wire::transaction::transaction_len;
+use ordain_wire::transaction::{TransactionView, transaction_len};
 
 use super::backlog::{Backlog, cells_of, narrow};
 use super::commands::Archived;
@@ -111,6 +111,16 @@ impl DataState {
             }
         }
         self.backlogs.free_before(index, through);
+    }
+
+    /// For a restore only: lets an empty backlog pass over the next transaction of its sequence, which has timestamp
+    /// `ts`. The cursors read that from the archive.
+    fn pass_over(&mut self, index: usize, ts: Timestamp) {
+        let row = self.backlogs.row_mut(index);
+        assert_eq!(row.acked, row.end, "a backlog has consecutive transactions");
+        row.end = Mark::from_parts(row.end.seq + 1, row.end.cell);
+        let through = row.end;
+        self.leave_to_archive(index, through, ts);
     }
 
     /// The timestamp from which the archives must keep everything for this backlog, if it depends on them.
@@ -270,25 +280,53 @@ impl Ledger {
         rows.map(|row| (row.participant(), row.gone.seq.saturating_add(1)..=row.end.seq))
     }
 
-    /// For a restore: leaves the older half of each backlog to the archive, if it has no room for a transaction.
+    /// For a restore: leaves the older half of each backlog to the archive, if it has no room for a transaction. One
+    /// whose whole quota is too small for that becomes empty.
     pub(crate) fn relieve(&mut self, participants: Participants<'_>, data_len: usize) {
         let cells = cells_of(transaction_len(participants.len(), data_len));
         // `None` stands for the backlog of the whole order.
         for participant in participants.iter().map(Some).chain([None]) {
             let Ok(index) = self.data.backlogs.index(participant) else { continue };
-            while !self.data.backlogs.all()[index].has_room(cells) {
+            while let backlog = &self.data.backlogs.all()[index]
+                && !backlog.has_room(cells)
+                && backlog.used() > 0
+            {
                 self.archive_older_half(index);
             }
+        }
+    }
+
+    /// R-LONG-REPLAY: copies the newest record into its backlogs, after [`Self::relieve`].
+    ///
+    /// A quota may have been raised since the backup, so long data may not fit even an empty backlog. It is then left to
+    /// the archive, from which it has come.
+    pub(crate) fn replay_into_backlogs(&mut self, archived: &TransactionView<'_>) {
+        let record = self.records.record(archived.order).expect("it is the newest");
+        let len = record.encode(&mut self.encoded).len();
+        let of_participants = archived.parts().map(|(id, seq)| (Some(id), seq.get()));
+        for (participant, seq) in of_participants.chain([(None, archived.order.get())]) {
+            let Ok(index) = self.data.backlogs.index(participant) else { continue };
+            if self.data.backlogs.all()[index].has_room(cells_of(len)) {
+                self.data.append(participant, seq, &self.encoded[..len], self.time);
+            } else {
+                mutate!(LeaveOversizedToArchive => continue);
+                self.require_archive_format();
+                self.data.pass_over(index, archived.ts);
+            }
+        }
+    }
+
+    /// For a restore: only this format lets a cursor lie before its backlog.
+    fn require_archive_format(&mut self) {
+        if !self.data.has_archive_format {
+            self.require(self.time, Features::RELEASE_0_1_2);
         }
     }
 
     /// For a restore only: frees the older half of a backlog, whose cursors then read it from the archive. The half is
     /// rounded up, so that `relieve` always advances.
     fn archive_older_half(&mut self, index: usize) {
-        // Only this format lets a cursor lie before its backlog.
-        if !self.data.has_archive_format {
-            self.require(self.time, Features::RELEASE_0_1_2);
-        }
+        self.require_archive_format();
         let backlogs = &self.data.backlogs;
         let backlog = &backlogs.all()[index];
         let start = backlog.row.acked;

@@ -54,7 +54,7 @@ impl DataState {
     }
 
     /// Appends a transaction to the backlog of a participant, or of the whole order, if there is such a backlog.
-    fn append(&mut self, participant: Option<NodeId>, seq: u64, transaction: &[u8], ts: Timestamp) {
+    pub(super) fn append(&mut self, participant: Option<NodeId>, seq: u64, transaction: &[u8], ts: Timestamp) {
         let Ok(index) = self.backlogs.index(participant) else { return };
         let backlog = &self.backlogs.all()[index];
         let now = self.service_time(ts);

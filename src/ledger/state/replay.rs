@@ -4,7 +4,8 @@
 //! between them, so no rule may refuse one.
 //! **Invariant**: each gets exactly the numbers that it had.
 
-use ordain_types::{NodeId, PARTICIPANTS_MAX, Participants};
+use ordain_types::{DATA_MAX, NodeId, PARTICIPANTS_MAX, Participants, mutate};
+use ordain_wire::Features;
 use ordain_wire::frame::{EntryView as Entry, IdShare};
 use ordain_wire::transaction::TransactionView;
 
@@ -50,6 +51,13 @@ impl Ledger {
             let participants = 2 * (self.participants.len() + new);
             self.put_in_force(archived.ts, Some(Limits { participants, ..self.limits }));
         }
+        let is_first_long = archived.data.len() > DATA_MAX && !self.has_long_data();
+        mutate!(RequireLongDataInReplay => let is_first_long = false);
+        if is_first_long {
+            // R-LONG-REPLAY: the archive lacks the command that put long data in force. Without it, `retain_data` may
+            // be too small for this transaction, and an older release could join the successor.
+            self.require(archived.ts, Features::RELEASE_0_1_5);
+        }
         if !archived.data.is_empty() && self.may_grow_for_data() {
             self.grow_for_data(archived.data.len());
         }
@@ -82,7 +90,7 @@ impl Ledger {
         }
         if !self.data.backlogs.is_empty() {
             self.data.tick(archived.ts);
-            self.copy_to_backlogs(archived.order);
+            self.replay_into_backlogs(archived);
         }
         self.hash = prefix.data(digest, archived.data);
         self.hashes[hash_slot(archived.order)] = self.hash;

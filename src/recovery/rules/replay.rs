@@ -13,7 +13,7 @@ use ordain_protocol::ledger::Ledger;
 use ordain_protocol::restore::{RecoveredState, Roster};
 use ordain_types::{OrderNo, ParticipantSeq, Timestamp, mutate};
 use ordain_wire::records::Lookup;
-use ordain_wire::transaction::{TRANSACTION_MAX, TransactionView};
+use ordain_wire::transaction::TransactionView;
 
 use super::request::Point;
 use crate::archives::{Archives, list_of, mark_at};
@@ -241,7 +241,7 @@ fn add_needed_records(ledger: &Ledger, in_files: &Numbers, loose: &mut Loose) {
         let is_needed = ledger.is_needed(None, record.order().get())
             || record.parts().any(|part| ledger.is_needed(Some(part.id), part.seq.get()));
         if is_needed {
-            loose.add(record.encode(&mut [0; TRANSACTION_MAX]), in_files);
+            record.with_encoded(|transaction| loose.add(transaction, in_files));
         }
     }
 }

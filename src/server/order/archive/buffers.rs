@@ -10,7 +10,7 @@ pub(super) const SEARCH_CHUNKS: usize = 8;
 pub struct Buffers {
     /// There are so many batches, and as many chunks.
     pub count: usize,
-    /// The size of each.
+    /// Each is full at about so many bytes.
     pub bytes: usize,
 }
 

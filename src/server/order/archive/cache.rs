@@ -46,9 +46,9 @@ pub(crate) enum Unread {
 
 /// What the search for an id has shown.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Search<'a> {
-    /// Its encoded transaction.
-    Found(&'a [u8]),
+pub(super) enum Search<T> {
+    /// Its transaction.
+    Found(T),
     /// No transaction up to this number has it.
     Absent { through: OrderNo },
     /// Transactions that may have had it are gone.
@@ -89,7 +89,7 @@ pub(crate) struct Cache {
 impl Cache {
     pub(super) fn new(buffers: Buffers) -> Self {
         let for_readers = (0..buffers.count).map(|_| Slot::new(buffers.bytes));
-        let for_searches = (0..SEARCH_CHUNKS).map(|_| Slot::new(Chunk::BYTES_MIN));
+        let for_searches = (0..SEARCH_CHUNKS).map(|_| Slot::new(0));
         Self {
             slots: for_readers.chain(for_searches).collect(),
             reader_slots: buffers.count,
@@ -368,7 +368,12 @@ impl Cache {
     }
 
     /// Searches the archive for an id's first place after the number `after`, or without one for its last place.
-    pub(super) fn find(&mut self, reader: SocketAddr, tx: TxId, after: Option<OrderNo>) -> Result<Search<'_>, Unread> {
+    pub(super) fn find(
+        &mut self,
+        reader: SocketAddr,
+        tx: TxId,
+        after: Option<OrderNo>,
+    ) -> Result<Search<&[u8]>, Unread> {
         match self.access {
             Access::Here => {}
             Access::NotHere | Access::Unheard => return Err(self.refuse_read()),

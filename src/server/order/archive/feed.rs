@@ -9,6 +9,7 @@ use ordain_archive::{Batch, Exchange, Job, Link, Status};
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::restore::Roster;
 use ordain_types::{LocalTime, OrderNo, Span};
+use ordain_wire::transaction::TRANSACTION_MAX;
 
 use super::buffers::Buffers;
 
@@ -136,7 +137,8 @@ impl Feed {
         }
     }
 
-    /// Copies up to `most` transactions from the ledger into batches, for as long as one is free.
+    /// Copies up to `most` transactions from the ledger into batches, for as long as one is free. Long ones are
+    /// limited to about the bytes that so many short ones can have.
     #[inline(never)]
     fn take(&mut self, ledger: &Ledger, most: u64) {
         if self.next < ledger.retained_from().get() {
@@ -144,13 +146,18 @@ impl Feed {
             self.flush();
             self.next = ledger.retained_from().get();
         }
+        let mut bytes_left = most.saturating_mul(TRANSACTION_MAX as u64);
         for _ in 0..most {
             let Some(record) = ledger.record(OrderNo::new(self.next)) else { return };
             let Some(batch) = self.free.last_mut() else { return };
             batch.push_with(|room| record.encode(room).len());
             self.next += 1;
             if !batch.has_room() {
+                bytes_left = bytes_left.saturating_sub(batch.len() as u64);
                 self.flush();
+                if bytes_left == 0 {
+                    return;
+                }
             }
         }
     }

@@ -10,7 +10,7 @@ use ordain_types::{LocalTime, OrderNo, ServerId, Span, mutate};
 use ordain_wire::PAYLOAD_MAX;
 use ordain_wire::archive::{Fetch, Fetched};
 use ordain_wire::data::read::Cursor;
-use ordain_wire::transaction::{TRANSACTION_MAX, TransactionView};
+use ordain_wire::transaction::{LONG_TRANSACTION_MAX, TransactionView, order_of};
 
 use super::buffers::{Buffers, FETCH_BATCHES};
 
@@ -47,7 +47,7 @@ pub(super) struct Fetcher {
 impl Fetcher {
     pub(super) fn new(buffers: Buffers) -> Self {
         let free = (0..FETCH_BATCHES).map(|_| Batch::new(buffers.bytes)).collect();
-        Self { free, partial: Vec::with_capacity(TRANSACTION_MAX + PAYLOAD_MAX), ..Self::default() }
+        Self { free, partial: Vec::with_capacity(LONG_TRANSACTION_MAX + PAYLOAD_MAX), ..Self::default() }
     }
 
     pub(super) const fn ended(&self) -> Option<FetchEnd> {
@@ -94,6 +94,12 @@ impl Fetcher {
         } else if is_next {
             self.partial.extend_from_slice(reply.bytes);
             self.take_whole(&mut progress, link);
+            // R-LONG-ARCHIVE: a long transaction takes many bursts, most of all if datagrams are lost.
+            let has_more_of_next = order_of(&self.partial) == Some(OrderNo::new(progress.next));
+            mutate!(CountBytesAsProgress => let has_more_of_next = false);
+            if has_more_of_next {
+                progress.attempts = 0;
+            }
             self.due = self.due.max(now.plus(TIMEOUT));
         }
         let is_burst_over = answers_latest && reply.ends_burst;

@@ -40,13 +40,12 @@ use ordain_archive::chain::Mark;
 use ordain_archive::rules::gone::seen_by_readable;
 use ordain_archive::rules::reports::{Heard, Reports};
 use ordain_archive::rules::stall::{Pace, SYNC_AT_QUARTERS, Stall, is_majority_slow};
-use ordain_archive::{Chunk, Exchange, Job, Link, Status, View};
+use ordain_archive::{Exchange, Job, Link, Status, View, buffer_len};
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::replica::{Now, Sender};
 use ordain_protocol::restore::Roster;
 use ordain_types::{Incarnation, Instance, LocalTime, OrderNo, Reading, SERVERS_MAX, ServerId, Span, mutate};
 use ordain_wire::archive::{ArchiveMessage, ArchiveNeed, Health, Keeping};
-use ordain_wire::transaction::TRANSACTION_MAX;
 
 use self::backfill::Backfill;
 pub use self::buffers::Buffers;
@@ -71,7 +70,7 @@ const AT_ONCE: LocalTime = LocalTime::new(0);
 impl Buffers {
     /// With the late retries, and the index of the open files.
     pub(crate) const fn memory(self) -> usize {
-        let jobs = (self.jobs() - SEARCH_CHUNKS) * self.bytes + SEARCH_CHUNKS * Chunk::BYTES_MIN;
+        let jobs = (self.jobs() - SEARCH_CHUNKS) * buffer_len(self.bytes) + SEARCH_CHUNKS * buffer_len(0);
         jobs + LateRetries::bytes(self.count) + self.count * self.bytes + Roster::LEN_MAX
     }
 }
@@ -518,7 +517,7 @@ impl Order {
 }
 
 fn mark_of(ledger: &Ledger, order: OrderNo) -> Option<Mark> {
-    Mark::of(ledger.record(order)?.encode(&mut [0; TRANSACTION_MAX]))
+    ledger.record(order)?.with_encoded(Mark::of)
 }
 
 /// A sequence of which cursors need transactions that its backlog has freed.

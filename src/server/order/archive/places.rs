@@ -3,12 +3,13 @@
 //! A retry needs its place again when its session has recorded it, and whenever its client repeats it: after a lost
 //! answer, or to have a later landmark checked (R-LANDMARK). By then, other searches have reused the cache's chunk.
 //!
+//! **Why a digest** (R-LONG-ARCHIVE). A retry only compares the data, so a place need not hold it, however long it is.
 //! **Limits**: the latest [`PLACES_MAX`]. An older one is searched for again.
 
 use std::collections::VecDeque;
 
-use ordain_types::{Instance, OrderNo, TxId, mutate};
-use ordain_wire::transaction::TRANSACTION_MAX;
+use ordain_types::{Instance, NodeId, OrderNo, PARTICIPANTS_MAX, ParticipantSeq, Timestamp, TxId, mutate};
+use ordain_wire::transaction::TransactionView;
 
 const PLACES_MAX: usize = 128;
 
@@ -21,48 +22,81 @@ pub(super) struct Query {
     pub(super) after: OrderNo,
 }
 
-#[derive(Debug)]
-struct Place {
-    /// `None` while the buffer is unused.
-    query: Option<Query>,
-    /// Encoded as the archive gives it.
-    transaction: Vec<u8>,
+/// A digest of all that a sender has chosen. Two transactions with the same digest are copies of each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Contents(blake3::Hash);
+
+impl Contents {
+    pub(super) fn of(tx: TxId, participants: impl Iterator<Item = NodeId>, data: &[u8]) -> Self {
+        mutate!(CompareDataOfLateRetry => let data = &data[..data.len().min(ordain_types::DATA_MAX)]);
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&tx.bytes());
+        // The length shows where the data ends, and the participants begin.
+        hasher.update(&data.len().to_le_bytes());
+        hasher.update(data);
+        for id in participants {
+            hasher.update(&id.get().to_le_bytes());
+        }
+        Self(hasher.finalize())
+    }
 }
 
-/// The default has no buffers, and so remembers nothing.
+/// What a late retry needs to know of an archived transaction.
+#[derive(Clone, Debug)]
+pub(super) struct Place {
+    pub(super) order: OrderNo,
+    pub(super) ts: Timestamp,
+    pub(super) contents: Contents,
+    /// The first `count` are used.
+    parts: [(NodeId, ParticipantSeq); PARTICIPANTS_MAX],
+    count: usize,
+}
+
+impl Place {
+    fn of(transaction: &TransactionView<'_>) -> Self {
+        let mut parts = [Default::default(); PARTICIPANTS_MAX];
+        for (unused, part) in parts.iter_mut().zip(transaction.parts()) {
+            *unused = part;
+        }
+        let contents = Contents::of(transaction.tx, transaction.parts().map(|(id, _)| id), transaction.data);
+        Self { order: transaction.order, ts: transaction.ts, contents, parts, count: transaction.parts().len() }
+    }
+
+    /// Its participants and their sequence numbers.
+    pub(super) fn parts(&self) -> &[(NodeId, ParticipantSeq)] {
+        &self.parts[..self.count]
+    }
+}
+
+/// The default has no memory, and is for a server that never searches.
 #[derive(Debug, Default)]
 pub(super) struct FoundPlaces {
-    latest_first: VecDeque<Place>,
+    latest_first: VecDeque<(Query, Place)>,
 }
 
 impl FoundPlaces {
-    pub(super) const BYTES: usize = PLACES_MAX * (size_of::<Place>() + TRANSACTION_MAX);
+    pub(super) const BYTES: usize = PLACES_MAX * size_of::<(Query, Place)>();
 
     pub(super) fn with_buffers() -> Self {
-        let unused = |_| Place { query: None, transaction: Vec::with_capacity(TRANSACTION_MAX) };
-        Self { latest_first: (0..PLACES_MAX).map(unused).collect() }
+        Self { latest_first: VecDeque::with_capacity(PLACES_MAX) }
     }
 
-    /// The encoded transaction that this query has found.
-    pub(super) fn get(&self, query: Query) -> Option<&[u8]> {
+    /// What this query has found.
+    pub(super) fn get(&self, query: Query) -> Option<&Place> {
         mutate!(RememberFoundPlaces => return None);
-        let place = self.latest_first.iter().find(|place| place.query == Some(query))?;
-        Some(&place.transaction)
+        let (_, place) = self.latest_first.iter().find(|(known, _)| *known == query)?;
+        Some(place)
     }
 
-    /// Stores a result in the buffer of the oldest.
-    pub(super) fn remember(&mut self, query: Query, transaction: &[u8]) {
-        debug_assert!(transaction.len() <= TRANSACTION_MAX, "a search finds one transaction");
-        let Some(mut place) = self.latest_first.pop_back() else { return };
-        place.query = Some(query);
-        place.transaction.clear();
-        place.transaction.extend_from_slice(transaction);
-        self.latest_first.push_front(place);
+    /// Stores a result, in place of the oldest if need be.
+    pub(super) fn remember(&mut self, query: Query, transaction: &TransactionView<'_>) -> &Place {
+        self.latest_first.truncate(PLACES_MAX - 1);
+        self.latest_first.push_front((query, Place::of(transaction)));
+        let (_, place) = &self.latest_first[0];
+        place
     }
 
     pub(super) fn clear(&mut self) {
-        for place in &mut self.latest_first {
-            place.query = None;
-        }
+        self.latest_first.clear();
     }
 }

@@ -17,14 +17,14 @@ use ordain_archive::rules::late::{Action, Finding, InLedger, Match, judge_match,
 use ordain_protocol::ledger::{InSession, Ledger};
 use ordain_protocol::replica::{Now, Replica, Submission};
 use ordain_protocol::requests::in_flight::RequestKey;
-use ordain_types::{LocalTime, NodeId, OrderNo, Participants, Principal, Span, TxId, mutate};
+use ordain_types::{LocalTime, OrderNo, Principal, Span, TxId, mutate};
 use ordain_wire::answer::{AnswerHead, AnswerKind, put_parts};
 use ordain_wire::command::Declined;
 use ordain_wire::frame::Tail;
 use ordain_wire::transaction::TransactionView;
 
 use super::cache::{Cache, Search, Unread};
-use super::places::{FoundPlaces, Query};
+use super::places::{Contents, FoundPlaces, Place, Query};
 use crate::messages::RequestSlot;
 use crate::order::{Order, Out, Waiter, runs};
 
@@ -74,6 +74,7 @@ enum Stage {
 #[derive(Clone, Debug)]
 struct Waiting {
     slot: RequestSlot,
+    contents: Contents,
     waiter: Waiter,
     stage: Stage,
     /// The archive has no place for it up to this number.
@@ -86,21 +87,13 @@ struct Waiting {
 }
 
 impl Waiting {
-    fn has_transaction(&self, tx: TxId, participants: impl Iterator<Item = NodeId>, data: &[u8]) -> bool {
-        self.slot.tx == tx
-            && participants.eq(Participants::new(self.slot.payload()).iter())
-            && self.slot.run().0 == data
-    }
-
-    fn is_copy_of(&self, archived: &TransactionView<'_>) -> bool {
-        self.has_transaction(archived.tx, archived.parts().map(|(id, _)| id), archived.data)
+    fn is_copy_of(&self, archived: &Place) -> bool {
+        self.contents == archived.contents
     }
 
     /// Takes the address, token and deadline of a newer attempt, and keeps the progress that still holds.
     fn replace_by_repeat(&mut self, mut repeat: Self) {
-        let participants = Participants::new(repeat.slot.payload());
-        let (data, ..) = repeat.slot.run();
-        let is_same = self.has_transaction(repeat.slot.tx, participants.iter(), data);
+        let is_same = self.contents == repeat.contents;
         // Once its entry is delivered, the ledger's decision changes what the archive's transactions mean for it.
         if is_same && self.stage != Stage::Submitted {
             repeat.stage = self.stage;
@@ -164,10 +157,8 @@ impl LateRetries {
         if needs_entry {
             return false;
         }
-        let Some(Ok(Some((found, _)))) = self.found.get(retry.query()).map(TransactionView::split) else {
-            return false;
-        };
-        retry.is_copy_of(&found) && !retry.slot.request().is_in_order()
+        let Some(found) = self.found.get(retry.query()) else { return false };
+        retry.is_copy_of(found) && !retry.slot.request().is_in_order()
     }
 
     /// How many retries may wait for their turn. The rest of the queue is for those that need none.
@@ -266,7 +257,8 @@ impl Out {
         let Some(late) = &mut self.late else { return };
         let until = self.now.plus(WAIT_MAX);
         let slot = slot_with_only(submission, slot);
-        let new = Waiting { slot, waiter, stage, after, is_id_taken: false, until, entries: 0 };
+        let contents = Contents::of(request.tx, request.participants.iter(), submission.data);
+        let new = Waiting { slot, contents, waiter, stage, after, is_id_taken: false, until, entries: 0 };
         if let Some(known) = late.waiting.iter_mut().find(|retry| retry.key() == key) {
             known.replace_by_repeat(new);
             // If there is no quorum, the client is told so, and can try another server.
@@ -283,7 +275,7 @@ impl Out {
 
     /// Sends a retry the place that the archive has found, without histories, in as many replies as its participants
     /// take.
-    fn answer_from_archive(&mut self, retry: &Waiting, found: &TransactionView<'_>) {
+    fn answer_from_archive(&mut self, retry: &Waiting, found: &Place) {
         let instance = retry.slot.instance;
         let total = u8::try_from(found.parts().len()).unwrap_or(u8::MAX);
         let head = AnswerHead {
@@ -298,7 +290,7 @@ impl Out {
             // If no reply can be sent, the client asks again.
             let mut next = total;
             self.reply(retry.waiter, instance, 0, |body| {
-                let parts = found.parts().skip(first.into()).map(|(id, seq)| (id, seq, std::iter::empty()));
+                let parts = found.parts().iter().skip(first.into()).map(|&(id, seq)| (id, seq, std::iter::empty()));
                 next = put_parts(body, AnswerKind::Answer, &head, first..total, parts).unwrap_or(total);
             });
             first = next;
@@ -376,19 +368,16 @@ impl Order {
         let finding = match search {
             Search::Gone => Finding::Gone,
             Search::Absent { through } => Finding::Absent(through.max(retry.after)),
-            Search::Found(bytes) => {
-                let Ok(Some((found, _))) = TransactionView::split(bytes) else {
-                    return send_elsewhere(replica, retry, Unsettled::Gap, out);
-                };
+            Search::Found(found) => {
                 place = Some(found);
-                let is_same = retry.is_copy_of(&found);
+                let is_same = retry.is_copy_of(found);
                 judge_match(Match { order: found.order, is_same }, retry.slot.since, retry.slot.cut(), in_ledger)
             }
         };
         // An id may have been used several times. Each search finds one use, so the retry remembers a foreign one.
         retry.is_id_taken |= matches!(finding, Finding::Taken(_));
         match judge_retry(finding, in_ledger, retry.is_id_taken) {
-            Action::Answer => answer(replica, now, retry, &place.expect("only a place is answered"), out),
+            Action::Answer => answer(replica, now, retry, place.expect("only a place is answered"), out),
             Action::SearchAfter(order) => {
                 retry.after = order;
                 readers.cache().forget(tx);
@@ -402,7 +391,7 @@ impl Order {
 }
 
 /// The mutation `RetryAcrossHoles`: takes missing transactions for proof that the id is new.
-fn wrongly_ignore_holes(result: Result<Search<'_>, Unread>, in_ledger: InLedger) -> Result<Search<'_>, Unread> {
+fn wrongly_ignore_holes(result: Result<Search<&Place>, Unread>, in_ledger: InLedger) -> Result<Search<&Place>, Unread> {
     match result {
         Ok(Search::Gone) | Err(_) => Ok(Search::Absent { through: in_ledger.least_token }),
         Ok(search) => Ok(search),
@@ -411,20 +400,23 @@ fn wrongly_ignore_holes(result: Result<Search<'_>, Unread>, in_ledger: InLedger)
 
 /// Searches the archive, unless the result is remembered.
 fn search_once<'a>(
-    cache: &'a mut Cache,
+    cache: &mut Cache,
     found_places: &'a mut FoundPlaces,
     client: SocketAddr,
     query: Query,
-) -> Result<Search<'a>, Unread> {
+) -> Result<Search<&'a Place>, Unread> {
     // The borrow checker rejects `if let` here, since the other path changes `found_places`.
     if found_places.get(query).is_some() {
         return Ok(Search::Found(found_places.get(query).expect("it was just found")));
     }
-    let search = cache.find(client, query.tx, Some(query.after))?;
-    if let Search::Found(transaction) = search {
-        found_places.remember(query, transaction);
+    match cache.find(client, query.tx, Some(query.after))? {
+        Search::Found(bytes) => {
+            let Ok(Some((transaction, _))) = TransactionView::split(bytes) else { return Err(Unread::Elsewhere) };
+            Ok(Search::Found(found_places.remember(query, &transaction)))
+        }
+        Search::Absent { through } => Ok(Search::Absent { through }),
+        Search::Gone => Ok(Search::Gone),
     }
-    Ok(search)
 }
 
 /// Submits a retry that has no place up to `token`. Keeps it if the ledger may withhold its refusal.
@@ -512,13 +504,7 @@ fn submit(replica: &mut Replica<Waiter>, now: Now, retry: &Waiting, out: &mut Ou
 }
 
 /// Tells a retry its place, once its session remembers that.
-fn answer(
-    replica: &mut Replica<Waiter>,
-    now: Now,
-    retry: &mut Waiting,
-    place: &TransactionView<'_>,
-    out: &mut Out,
-) -> Progress {
+fn answer(replica: &mut Replica<Waiter>, now: Now, retry: &mut Waiting, place: &Place, out: &mut Out) -> Progress {
     match replica.confirm_place(now, retry.key(), place.order, &mut retry.entries) {
         Ok(true) => out.answer_from_archive(retry, place),
         Err(Declined::NotNow) => return Progress::Waits,

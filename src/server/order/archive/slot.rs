@@ -137,15 +137,14 @@ impl Slot {
     pub(super) fn copy_from_ledger(&mut self, ledger: &Ledger, first: Position, ask: Ask, now: LocalTime) {
         self.begin_read(ask, Purpose::Awaited);
         let mut chunk = self.take_queued(ledger).expect("a slot that may be reused has its chunk");
-        let bytes = &mut chunk.bytes;
-        bytes.clear();
+        chunk.bytes.clear();
         let mut next = first;
         // The ledger reads one page at a time. The loop ends with the room, or with the ledger's transactions.
         while next.first_in(ledger) == next.number {
             let page = ledger.read(next.lookup(), usize::MAX, |transaction| {
-                let fits = transaction.len() <= bytes.capacity() - bytes.len();
+                let fits = chunk.has_room();
                 if fits {
-                    bytes.extend_from_slice(transaction);
+                    chunk.bytes.extend_from_slice(transaction);
                 }
                 fits
             });

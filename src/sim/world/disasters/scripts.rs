@@ -5,7 +5,6 @@ use ordain_journal::memory::{Loss, Memory};
 use ordain_recovery::rules::install::{Intent, Receipt};
 use ordain_recovery::rules::{Point, Request, Running};
 use ordain_types::{Fix, Instance, Mutated, OrderNo, ServerSet, Span};
-use ordain_wire::transaction::TRANSACTION_MAX;
 
 use super::{Disasters, MS};
 use crate::check::{Broken, hold};
@@ -79,7 +78,7 @@ impl Disasters {
         let mut loose = Loose::default();
         for number in numbers {
             let record = self.first_server().roles.ledger().record(OrderNo::new(number)).unwrap();
-            loose.add(record.encode(&mut [0; TRANSACTION_MAX]), &Numbers::default());
+            record.with_encoded(|transaction| loose.add(transaction, &Numbers::default()));
         }
         loose.write(disk, instance, 1).unwrap();
     }
