@@ -72,8 +72,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
         let named = FLOODS.iter().zip(&by_flood).map(|((flood, _), runs)| ((*flood).to_owned(), spreads(runs)));
         metrics.insert(name.to_owned(), named.collect::<Map<_, _>>().into());
     }
-    metrics.insert("missed".to_owned(), json!(targets.missed()));
-    metrics.insert("targets".to_owned(), targets.into_value());
+    metrics.extend(targets.beside([]));
     Ok(Found { engine: "auto".to_owned(), waiting: "park", floor: json!({}), metrics })
 }
 
