@@ -6,10 +6,12 @@ use ordain::{
     ParticipantSeq, ServeError, Span, Timestamp,
 };
 
-use super::replica::{Disk, ONE, await_cursor, cursor, deposit, lacks_table, open, pass_retention, run, start_cluster};
 use crate::support::data::failure;
 use crate::support::data::{connect, registry_at, servers};
 use crate::support::load::{Load, assert_ordered_or_shed};
+use crate::support::replica::{
+    Disk, ONE, await_cursor, cursor, deposit, lacks_table, open, pass_retention, run, start_cluster,
+};
 use crate::support::{Cluster, tx_id, wait_for};
 
 fn add_cursor(cluster: &Cluster, name: &str) {

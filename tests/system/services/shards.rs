@@ -3,11 +3,11 @@ use ordain::{
     Call, CallError, Connector, Difference, Failure, NodeId, OutcomeError, ParticipantSeq, ServeError, Span, Timestamp,
 };
 
-use super::replica::{
-    Account, Disk, ONE, Returned, Running, TWO, await_cursor, deposit, open, pass_retention, run, start_cluster,
-};
 use crate::support::data::failure;
 use crate::support::data::{connect, servers};
+use crate::support::replica::{
+    Account, Disk, ONE, Returned, Running, TWO, await_cursor, deposit, open, pass_retention, run, start_cluster,
+};
 use crate::support::{Cluster, tx_id, wait_until};
 
 const BOTH: [NodeId; 2] = [ONE, TWO];

@@ -3,10 +3,10 @@ use std::sync::mpsc;
 
 use ordain::{CursorId, CursorOptions, NodeId, Span, Timestamp};
 
-use super::replica::{Disk, ONE, Running, TWO, await_cursor, cursor, deposit, open, run, start_cluster};
 use crate::support::data::{connect, registry_at};
 use crate::support::keys::expect;
 use crate::support::probes::{get, metrics_port, wait_check};
+use crate::support::replica::{Disk, ONE, Running, TWO, await_cursor, cursor, deposit, open, run, start_cluster};
 use crate::support::{Cluster, STEADY, free_ports, tx_id, wait_for, wait_until};
 
 const BOTH: [NodeId; 2] = [ONE, TWO];

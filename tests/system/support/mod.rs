@@ -14,6 +14,7 @@ pub(crate) mod outage;
 pub(crate) mod probes;
 mod raw_client;
 pub(crate) mod releases;
+pub(crate) mod replica;
 pub(crate) mod service_manager;
 pub(crate) mod survival;
 

@@ -12,8 +12,8 @@ use ordain::{
 use crate::support::data::{connect, registry_at, servers};
 use crate::support::{Cluster, STEADY, tx_id, wait_for, wait_until};
 
-pub(super) const ONE: NodeId = NodeId::new(1);
-pub(super) const TWO: NodeId = NodeId::new(2);
+pub(crate) const ONE: NodeId = NodeId::new(1);
+pub(crate) const TWO: NodeId = NodeId::new(2);
 
 #[derive(Clone, Debug, Default)]
 struct Committed {
@@ -26,15 +26,21 @@ struct Committed {
 
 /// What outlasts a replica.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Disk(Arc<Mutex<Committed>>);
+pub(crate) struct Disk(Arc<Mutex<Committed>>);
 
 impl Disk {
-    pub(super) fn copy(&self) -> Self {
+    pub(crate) fn copy(&self) -> Self {
         Self(Arc::new(Mutex::new(self.0.lock().unwrap().clone())))
     }
 
+    /// The bookmark and the votes of the last commit.
+    pub(crate) fn progress(&self) -> (String, String) {
+        let committed = self.0.lock().unwrap();
+        (committed.bookmark.clone(), committed.votes.clone())
+    }
+
     /// The balance, once so many calls are committed.
-    pub(super) fn balance_after(&self, calls: usize) -> i64 {
+    pub(crate) fn balance_after(&self, calls: usize) -> i64 {
         wait_for("the commits", || {
             let committed = self.0.lock().unwrap();
             (committed.records.len() == calls).then_some(committed.balance)
@@ -43,10 +49,10 @@ impl Disk {
 }
 
 #[derive(Debug)]
-pub(super) struct Account {
-    pub(super) balance: i64,
-    pub(super) is_full: bool,
-    pub(super) dies_after_commit: bool,
+pub(crate) struct Account {
+    pub(crate) balance: i64,
+    pub(crate) is_full: bool,
+    pub(crate) dies_after_commit: bool,
     before: i64,
     disk: Disk,
 }
@@ -94,35 +100,35 @@ impl Store for Account {
     }
 }
 
-pub(super) type Returned = Result<Vec<u8>, Failure>;
+pub(crate) type Returned = Result<Vec<u8>, Failure>;
 
 /// Adds the call's amount, and returns the balance.
-pub(super) fn deposit(account: &mut Account, call: &mut Call<'_>) -> Returned {
+pub(crate) fn deposit(account: &mut Account, call: &mut Call<'_>) -> Returned {
     account.balance += String::from_utf8_lossy(call.data).parse::<i64>().map_err(|_| "no amount")?;
     Ok(account.balance.to_string().into())
 }
 
-pub(super) fn lacks_table(_: &mut Account, _: &mut Call<'_>) -> Returned {
+pub(crate) fn lacks_table(_: &mut Account, _: &mut Call<'_>) -> Returned {
     Err("no such table".into())
 }
 
-pub(super) fn start_cluster() -> Cluster {
+pub(crate) fn start_cluster() -> Cluster {
     Cluster::start_with(1, &["ledger.profile=laptop", "ledger.retain_entries=1000", "archive.size=0", STEADY])
 }
 
-pub(super) fn open(cluster: &Cluster, service: NodeId, name: &str, disk: &Disk) -> Service<Account> {
+pub(crate) fn open(cluster: &Cluster, service: NodeId, name: &str, disk: &Disk) -> Service<Account> {
     let balance = disk.0.lock().unwrap().balance;
     let account = Account { balance, is_full: false, dies_after_commit: false, before: balance, disk: disk.clone() };
     Connector::from(servers(cluster, "local")).service(CursorId::new(Some(service), name).unwrap(), account).unwrap()
 }
 
 /// Dropping it ends the replica, which must not have stopped.
-pub(super) struct Running {
+pub(crate) struct Running {
     must_end: Arc<AtomicBool>,
     thread: Option<JoinHandle<Result<(), ServeError>>>,
 }
 
-pub(super) fn run(
+pub(crate) fn run(
     mut service: Service<Account>,
     mut function: impl FnMut(&mut Account, &mut Call<'_>) -> Returned + Send + 'static,
 ) -> Running {
@@ -138,7 +144,7 @@ pub(super) fn run(
 }
 
 impl Running {
-    pub(super) fn stopped(mut self) -> ServeError {
+    pub(crate) fn stopped(mut self) -> ServeError {
         let thread = self.thread.take().unwrap();
         wait_until("the replica to stop", || thread.is_finished());
         thread.join().unwrap().unwrap_err()
@@ -155,17 +161,17 @@ impl Drop for Running {
 }
 
 /// How far the first cursor of this name has come.
-pub(super) fn cursor(cluster: &Cluster, name: &str) -> Option<u64> {
+pub(crate) fn cursor(cluster: &Cluster, name: &str) -> Option<u64> {
     let cursors = registry_at(cluster, None).cursors_with_votes().unwrap();
     cursors.iter().find(|state| state.cursor.name() == name).map(|state| state.acked.get())
 }
 
-pub(super) fn await_cursor(cluster: &Cluster, name: &str, expected: Option<u64>) {
+pub(crate) fn await_cursor(cluster: &Cluster, name: &str, expected: Option<u64>) {
     wait_until(name, || cursor(cluster, name) == expected);
 }
 
 /// Pushes all ids, and all that no cursor keeps, out of the servers' memory.
-pub(super) fn pass_retention(cluster: &Cluster) {
+pub(crate) fn pass_retention(cluster: &Cluster) {
     let mut client = connect(cluster, "others");
     let ask = |number: u64| Ask {
         tx: tx_id(1_000_000 + number),
