@@ -263,7 +263,7 @@ mod tests {
     fn parse(kind: Kind, query: &str, lines: &[(&'static str, &str)]) -> Result<Transaction, Problem> {
         let mut headers = HeaderMap::new();
         for (name, value) in lines {
-            headers.append(*name, value.parse().unwrap());
+            headers.append(*name, hyper::header::HeaderValue::from_bytes(value.as_bytes()).unwrap());
         }
         Transaction::parse(kind, query, &headers, Vec::new(), &Seal::of("shop"))
     }

@@ -20,6 +20,7 @@
 
 mod data;
 mod faults;
+mod gateway;
 mod journal;
 mod load;
 mod long_data;
