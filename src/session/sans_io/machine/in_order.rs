@@ -26,6 +26,9 @@ const LAG: Span = Span::micros(500);
 /// A session that has used half of its numbers is replaced at its next failure. Without failures the rest last for
 /// ever.
 const HALF_OF_NUMBERS_USED: RequestNo = RequestNo::new(RequestNo::FIRST_IN_ORDER.get() + (1 << 55));
+/// The refusal that the client itself gives a request whose predecessor has no place.
+const OUT_OF_TURN: RefusalDetails =
+    RefusalDetails { refusal: Cause::OutOfTurn.refusal(), retry_after: Span::new(0), detail: Cause::OutOfTurn.detail() };
 
 /// Whether the session has assigned a number to this request. Until then the number is 0.
 #[inline(always)]
@@ -278,46 +281,73 @@ impl Machine {
         count
     }
 
-    /// Ends a request that has failed, and all behind it. Those may have a place only as long as all before them may.
+    /// Ends a request that has failed, and all later ones, since none can be ordered before its predecessor.
+    ///
+    /// Suppose that request 1 times out, 2 was sent, and 3 was never sent. Then 1 may have a place, and so may 2: both
+    /// end unanswered. But 3 has none, so it is refused as out of turn, like every request after it.
     #[cold]
-    pub(super) fn fail_from(&mut self, mut slot: u32, mut end: End<'_>, sink: &mut impl FnMut(Event<'_>)) {
-        if self.order.questions.is_some() {
-            // The head has failed already, whichever request is now given up or times out.
-            self.end_questions();
-            slot = self.age.first().unwrap_or(slot);
-            if !matches!(end, End::InstanceChanged(_)) {
-                end = End::Unanswered;
-            }
+    pub(super) fn fail_from(&mut self, slot: u32, end: End<'_>, sink: &mut impl FnMut(Event<'_>)) {
+        let (failed, end) =
+            if self.order.questions.is_some() { self.take_expired_head(slot, end) } else { (slot, end) };
+        self.stop_after_failure(failed);
+
+        let mut next = self.end_failed(failed, end, sink);
+        while let Some(follower) = next.filter(|follower| self.ends_like_predecessor(*follower, end)) {
+            next = self.end_failed(follower, end, sink);
         }
-        // No request is accepted until the program resumes.
+        while let Some(follower) = next {
+            next = self.end_failed(follower, End::Refused(OUT_OF_TURN), sink);
+        }
+
+        let is_idle = self.order.first_held.is_none() && self.credits.iter().all(Credits::is_empty);
+        debug_assert!(self.age.first().is_some() || is_idle, "requests that have ended hold no turn and no credit");
+    }
+
+    /// Returns the head and how it ends, if `slot` fails while the client asks which followers have expired. The head
+    /// has expired before that, and only its report was put off (`expired`). So the failure begins with the head.
+    fn take_expired_head<'a>(&mut self, slot: u32, end: End<'a>) -> (u32, End<'a>) {
+        self.end_questions();
+        let head = self.age.first().unwrap_or(slot);
+        match end {
+            // That voids every place, which the program must hear first.
+            End::InstanceChanged(_) => (head, end),
+            _ => (head, End::Unanswered),
+        }
+    }
+
+    /// Accepts no further request until the program resumes, and prepares the numbers for that.
+    fn stop_after_failure(&mut self, failed: u32) {
         self.order.is_stopped = true;
         mutate!(StopAtFailure => self.order.is_stopped = false);
-        // The first request after that must begin a new chain of numbers, since its predecessor may have no place.
+        // The next request must begin a new chain of numbers, since its predecessor may have no place.
         self.order.is_broken = true;
-        if self.pool.get(slot).request >= HALF_OF_NUMBERS_USED {
+        if self.pool.get(failed).request >= HALF_OF_NUMBERS_USED {
             // Each new chain skips numbers, so replace the session long before they run out.
             self.sessions.lost(ONLY_SESSION);
         }
-        loop {
-            let next = self.pool.ages.after(slot);
-            // With its last refusal, an unanswered request tells the program that it has expired.
-            let has_expired = self.pool.get(slot).expiry == Expiry::Expired && !matches!(end, End::InstanceChanged(_));
-            self.finish_one(slot, if has_expired { End::Unanswered } else { end }, OrderNo::default(), sink);
-            let Some(next) = next else { break };
-            let is_out_of_turn = match end {
-                End::Refused(_) => true,
-                End::Unanswered => self.pool.get(next).is_nowhere(),
-                _ => false,
-            };
-            if is_out_of_turn {
-                // This follower cannot get a place, and so none behind it can. Any other ends as its predecessor did.
-                let refusal = Cause::OutOfTurn.refusal();
-                let detail = Cause::OutOfTurn.detail();
-                end = End::Refused(RefusalDetails { refusal, retry_after: Span::default(), detail });
-            }
-            slot = next;
+    }
+
+    /// Whether a follower ends as its predecessor has. If not, it is certain to get no place.
+    fn ends_like_predecessor(&self, follower: u32, end_of_predecessor: End<'_>) -> bool {
+        match end_of_predecessor {
+            End::Refused(_) => false,
+            // The predecessor may have a place, and so may the follower if a server may have admitted it.
+            End::Unanswered => !self.pool.get(follower).is_nowhere(),
+            End::InstanceChanged(_) => true,
+            End::Ordered(_) => unreachable!("a request with a place has not failed"),
         }
-        let is_idle = self.order.first_held.is_none() && self.credits.iter().all(Credits::is_empty);
-        debug_assert!(self.age.first().is_some() || is_idle, "requests that have ended hold no turn and no credit");
+    }
+
+    /// Reports the end of one of the requests that fail together, and returns the next.
+    fn end_failed(&mut self, slot: u32, end: End<'_>, sink: &mut impl FnMut(Event<'_>)) -> Option<u32> {
+        let next = self.pool.ages.after(slot);
+        let end = match end {
+            End::InstanceChanged(_) => end,
+            // The servers have forgotten whether it has a place. Its last refusal tells the program so.
+            _ if self.pool.get(slot).expiry == Expiry::Expired => End::Unanswered,
+            _ => end,
+        };
+        self.finish_one(slot, end, OrderNo::default(), sink);
+        next
     }
 }
