@@ -3,7 +3,7 @@
 //! Each step stands alone: trouble in one is dealt with at once, and the next still runs.
 //!
 //! **Terms.** The *view* is what the server has last told this thread. A *spare* is a file that is not in use. The
-//! *head* is the open file for the ledger's transactions.
+//! *head* is the open file for the ledger's transactions, and the *feed* is the stream in which the ledger sends them.
 
 use ordain_types::Span;
 
@@ -23,46 +23,84 @@ const OPEN_MAX: Span = Span::secs(600);
 impl<F: Files> Store<F> {
     /// Takes the server's latest view, does the upkeep that is due, and returns the archive's status.
     pub(crate) fn exchange(&mut self, view: &View) -> Status {
-        let is_first_view = view.instance != self.view.instance || view.generation != self.view.generation;
-        if is_first_view {
+        let is_new_ledger = view.instance != self.view.instance || view.generation != self.view.generation;
+        if is_new_ledger {
             self.forget_history(view);
         }
         self.view = *view;
         self.history.peers.note(&view.peers, view.now);
-        let was_listed = self.history.is_listed;
-        let was_working = self.history.writing == Writing::Working;
 
-        self.attempt(Self::tend_head);
-        let is_listing_due = view.now >= self.history.list_at;
-        if is_listing_due {
-            let files = self.history.in_use.len() as u64;
-            self.history.list_at = view.now.plus(LIST_EVERY).plus(Span::new(files * LIST_PER_FILE.get()));
-            self.attempt(Self::list_directory);
+        if self.history.is_listed {
+            self.maintain_files();
+        } else if self.is_listing_due() {
+            self.load_files();
         }
         if !self.history.is_listed {
+            // The directory cannot be read. Nothing is stored or fetched until it is known which files there are.
             return self.status();
         }
-        self.attempt(Self::resume_writing);
-        self.take_spares_into_use();
-        self.attempt(Self::update_markers);
-        if is_listing_due {
-            self.attempt(Self::expire);
-            self.attempt(Self::check_one_file);
-        }
-        // After the first listing, or when writing works again, the ledger must pass on what the files lack.
-        let works_again = !was_working && self.history.writing == Writing::Working;
-        if !was_listed || works_again {
-            self.restart_feed();
-        }
-        if is_first_view {
-            // The ledger sends batches without a feed id until it has the first status. They count under the id in that
-            // status. If the listing has failed above, no feed has begun, and those batches are ignored.
+
+        if is_new_ledger {
+            // A new ledger sends batches without a feed id until it has the first status. They belong to the feed that
+            // `load_files` has just begun.
             self.history.feed.first_id = self.feed_id;
         }
         // A ledger that retains no transaction sends no batch, so the feed's position is advanced here.
         self.pass_empty_ledger();
         self.attempt(Self::poll_fetch);
         self.status()
+    }
+
+    /// Finds out which files there are, and asks the ledger for the transactions that they are missing.
+    fn load_files(&mut self) {
+        self.list_files();
+        if self.history.is_listed {
+            self.recover_files();
+            self.expire_and_check();
+            self.restart_feed();
+        }
+    }
+
+    /// The routine work on an archive that is loaded.
+    fn maintain_files(&mut self) {
+        let writing_before = self.history.writing;
+        self.attempt(Self::tend_head);
+        if self.is_listing_due() {
+            self.list_files();
+            self.recover_files();
+            self.expire_and_check();
+        } else {
+            self.recover_files();
+        }
+        if writing_before != Writing::Working && self.history.writing == Writing::Working {
+            // The ledger may still have what was not stored meanwhile.
+            self.restart_feed();
+        }
+    }
+
+    fn is_listing_due(&self) -> bool {
+        self.view.now >= self.history.list_at
+    }
+
+    /// Lists the directory, and sets the time of the next listing.
+    fn list_files(&mut self) {
+        let files = self.history.in_use.len() as u64;
+        self.history.list_at = self.view.now.plus(LIST_EVERY).plus(Span::new(files * LIST_PER_FILE.get()));
+        self.attempt(Self::list_directory);
+    }
+
+    /// Takes the disk and the spares back into use, as far as they allow it now. The disk comes first, since the other
+    /// steps write to it.
+    fn recover_files(&mut self) {
+        self.attempt(Self::resume_writing);
+        self.take_spares_into_use();
+        self.attempt(Self::update_markers);
+    }
+
+    /// Deletes the files that have expired, and verifies one of the others.
+    fn expire_and_check(&mut self) {
+        self.attempt(Self::expire);
+        self.attempt(Self::check_one_file);
     }
 
     /// Has all files listed and judged anew, because the ledger of `view` may have another history.
