@@ -48,6 +48,7 @@ impl Witness {
 
     /// It was asked in this revision, and has answered that it lacks these numbers.
     pub(crate) fn note_lack(&mut self, revision: Option<u64>, lacked: &Numbers) {
+        assert!(revision.is_some(), "a peer is asked only after it has reported a readable archive");
         // It may have got them since it has answered.
         if self.revision() == revision {
             self.denied = self.denied.with(lacked);
@@ -95,6 +96,13 @@ pub(crate) fn gone(peers: &[&Witness], asker: Asker, expired_through: u64, patie
             Evidence::Lacks(numbers) => gone = gone.shared_with(&numbers),
             Evidence::MayHaveAnything => gone = Numbers::default(),
         }
+    }
+    if asker == Asker::Cursor {
+        // A cursor that skips a transaction loses it for good, so it takes the word of every archive that is on.
+        let is_denied_by =
+            |peer: &&Witness| peer.archive == PeerArchive::Off || gone.without(&peer.lacked()).is_empty();
+        assert!(gone.is_empty() || !is_any_silent(peers), "nothing is gone for a cursor while an archive is silent");
+        debug_assert!(peers.iter().all(is_denied_by), "every archive lacks what is gone for a cursor");
     }
     gone
 }

@@ -72,6 +72,11 @@ pub(crate) struct Evidence {
 
 /// How much one archive has of what cursors need.
 pub(crate) const fn keeping(need: ArchiveNeed, evidence: Evidence) -> Keeping {
+    if let Some(seq) = evidence.first_lacking {
+        assert!(seq >= need.first_seq, "a number that the cursor has passed is not looked up");
+        let is_found_by_survey = matches!(evidence.presence, Presence::Held) && seq <= need.last_seq;
+        assert!(!is_found_by_survey, "a number that the survey has found is not looked up");
+    }
     match (evidence.presence, evidence.first_lacking) {
         // Only a number up to `last_seq` is lost. The ledger still has the later ones.
         (Presence::Gone, Some(seq)) if seq <= need.last_seq => Keeping::Lost,

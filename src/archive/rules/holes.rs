@@ -55,6 +55,8 @@ impl SharedHoles {
             // A hole does not end because a server stops, but a new one takes the present word of all.
             shared = shared.shared_with(&self.numbers);
         }
+        assert!(shared.last().is_none_or(|last| last < horizon.below), "what is still in memory is no hole");
+        assert!(shared.first().is_none_or(|first| first >= oldest), "what the settings have deleted is no hole");
         self.numbers = shared;
         &self.numbers
     }

@@ -160,7 +160,8 @@ pub enum Action {
 /// found that another transaction has taken the id.
 #[must_use]
 pub fn judge_retry(finding: Finding, ledger: InLedger, is_id_taken: bool) -> Action {
-    match finding {
+    debug_assert!(is_id_taken || !matches!(finding, Finding::Taken(_)), "a retry remembers that its id is taken");
+    let action = match finding {
         Finding::Gone | Finding::BeyondCut | Finding::AfterRefusal => Action::Submit,
         // Another attempt has been numbered meanwhile. The ledger's answer has the histories too.
         Finding::Same | Finding::Other(_) | Finding::Taken(_) if ledger.has_record => Action::Submit,
@@ -173,7 +174,13 @@ pub fn judge_retry(finding: Finding, ledger: InLedger, is_id_taken: bool) -> Act
         // A copy of the request has got a place before its token, or may have. A refusal would deny that.
         Finding::Absent(_) if matches!(ledger.session, InSession::Placed(_) | InSession::Forgotten) => Action::Submit,
         Finding::Absent(_) => Action::Refuse,
+    };
+    if let Action::SubmitWithToken(token) = action {
+        // With a later token the ledger numbers the request, so this is where an id could get a second place.
+        assert!(!is_id_taken, "a retry whose id is taken gets no later token");
+        assert!(token >= ledger.least_token, "the archive and the ledger together have seen all after the token");
     }
+    action
 }
 
 #[cfg(test)]

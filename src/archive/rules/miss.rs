@@ -38,6 +38,7 @@ pub fn judge_miss(lack: Lack) -> Miss {
     if lack.presence != Presence::Gone || lack.resumes <= lack.asked {
         return Miss::AskElsewhere;
     }
+    debug_assert!(lack.in_chunk.is_none_or(|first| lack.resumes <= first), "a page skips nothing that was read");
     if let Some(needed) = lack.needed_from.filter(|needed| lack.asked < *needed && *needed < lack.resumes) {
         // The evidence was enough for a number that no cursor needs. From here on it takes more.
         return Miss::GoneBefore(needed);

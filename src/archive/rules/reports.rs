@@ -135,10 +135,12 @@ impl Reports {
     }
 
     pub const fn note_joined(&mut self, now: LocalTime) {
+        assert!(!self.has_joined(), "the waits for the peers' reports begin only once");
         self.joined_at = Some(now);
     }
 
     pub const fn note(&mut self, server: ServerId, heard: Heard) {
+        debug_assert!(server.index() < self.servers, "only the reports of this cluster's servers count");
         self.heard[server.index()] = Some(heard);
     }
 
@@ -172,6 +174,8 @@ impl Reports {
     }
 
     pub const fn note_settled(&mut self, entries: u64) {
+        // A count that grew with the order would never be reached by the archives that wait for it.
+        assert!(!self.is_settled(), "a change of members is settled only once");
         self.settled = Some(entries);
     }
 
@@ -291,6 +295,7 @@ impl Reports {
     /// The last number up to which so many archives have synced what is relied on.
     #[must_use]
     pub fn synced(&self, reliance: Reliance, archives: usize) -> Option<OrderNo> {
+        assert!((1..=self.servers).contains(&archives), "a backlog relies on at least one archive, and at most all");
         let Reliance { first, backlog, seen } = reliance;
         let mut synced = [None; SERVERS_MAX];
         for server in self.readable() {

@@ -17,6 +17,7 @@ use super::reports::{Progress, Reports};
 pub const SYNC_AT_QUARTERS: usize = 2;
 /// It keeps up while there are fewer than these. The last quarter is for the requests in flight.
 const WAIT_AT_QUARTERS: usize = 3;
+const _: () = assert!(SYNC_AT_QUARTERS < WAIT_AT_QUARTERS, "an archive syncs before senders have to wait for it");
 
 impl Progress {
     /// Whether it catches up if senders wait. A server that is no writer may not even get the order.

@@ -137,9 +137,12 @@ impl Suspicions {
             Some(_) => return Confirmation::Missing,
             None => {
                 let Some(place) = self.free_place() else { return Confirmation::Missing };
+                assert!(place.is_none_or(|case| case.is_confirmed()), "a case that waits is never displaced");
                 *place = Some(fresh);
             }
         }
+        let cases_of_question = self.cases.iter().flatten().filter(|case| case.is_about(&new));
+        debug_assert_eq!(cases_of_question.count(), 1, "a reader has one case for each question");
         self.has_waiting = true;
         self.has_new = true;
         Confirmation::Awaited
@@ -187,6 +190,7 @@ impl Suspicions {
     /// is too old to read one. The peers must then have seen the entries that are `delivered` now.
     pub fn follow_barriers(&mut self, mut barriers: Option<&Barriers>, delivered: u64) -> bool {
         mutate!(ConfirmGoneBehindBarrier => barriers = None);
+        debug_assert_eq!(self.has_waiting, self.is_any_unconfirmed(), "the flag follows the cases");
         self.has_new = false;
         let mut awaits_barrier = false;
         for case in self.cases.iter_mut().flatten() {
@@ -218,7 +222,11 @@ impl Suspicions {
                 case.stage = Stage::Confirmed { entries, until: now.plus(KEPT_FOR) };
             }
         }
-        self.has_waiting = self.cases.iter().flatten().any(|case| !case.is_confirmed());
+        self.has_waiting = self.is_any_unconfirmed();
+    }
+
+    fn is_any_unconfirmed(&self) -> bool {
+        self.cases.iter().flatten().any(|case| !case.is_confirmed())
     }
 }
 
