@@ -72,6 +72,10 @@ pub enum Fix {
     JudgeRepeatBeforeSearch,
     /// A late retry whose refusal the ledger withholds goes on without a retransmission.
     ResumeAfterWithheldRefusal,
+    /// So does one that is left to the ledger after a search in vain.
+    ResumeAfterVainSearch,
+    /// If no archive can change a withheld refusal, a late retry is told at once.
+    TellWithheldRefusal,
     /// Subscribers and requests that wait for the archive ask for chunks in turn.
     AlternateReads,
     /// A peer's fetch is not served from the backlog of the whole order.
@@ -104,6 +108,8 @@ pub enum Fix {
     ReportOnlyInTouch,
     /// An older peer's archive is whole if it reaches as far as any that is, and not only as this server's.
     CompareOlderWithPeers,
+    /// An older peer is asked again for what it has lacked, if it may have got that without a change of its report.
+    AskOlderPeersAgain,
     /// The wait for a silent archive that may reach back further outlasts a restart.
     OutlastRestart,
     /// To a reader without a cursor, an archive that is turned off is empty.

@@ -329,7 +329,7 @@ impl Order {
                 // It would be refused as out of turn.
                 Progress::Waits
             } else if late.waiting[index].stage == Stage::Submitted {
-                await_delivery(&mut self.replica, &mut late.waiting[index])
+                await_delivery(&mut self.replica, now, &mut late.waiting[index], &mut self.out)
             } else {
                 self.settle(now, &mut late.waiting[index], &mut late.found)
             };
@@ -430,9 +430,29 @@ fn submit_with_token(
     // The retry keeps its client's token, by which a later search is judged.
     let mut slot = retry.slot.clone();
     slot.since = slot.since.max(Some(token));
+    submit_slot(replica, now, retry, &slot, out)
+}
+
+/// Leaves a retry to the ledger as it has come. Keeps it if the ledger may withhold its refusal.
+fn submit(replica: &mut Replica<Waiter>, now: Now, retry: &mut Waiting, out: &mut Out) -> Progress {
+    let slot = retry.slot.clone();
+    let progress = submit_slot(replica, now, retry, &slot, out);
+    mutate!(ResumeAfterVainSearch => let progress = Progress::Settled);
+    progress
+}
+
+/// Submits `slot` for a retry, which then stays in the queue until its client is sure to get a reply. A client that got
+/// none would take this server for silent, and avoid it, although it may be the only one with an archive.
+fn submit_slot(
+    replica: &mut Replica<Waiter>,
+    now: Now,
+    retry: &mut Waiting,
+    slot: &RequestSlot,
+    out: &mut Out,
+) -> Progress {
     // A copy that was in flight before has its own token, and its own way to the archive.
     let was_in_flight = replica.waiter(&retry.key()).is_some();
-    runs::submit(replica, now, &slot, retry.waiter, out);
+    runs::submit(replica, now, slot, retry.waiter, out);
     if was_in_flight || !may_be_withheld(replica, retry.key(), slot.tx) {
         return Progress::Settled;
     }
@@ -448,9 +468,8 @@ fn may_be_withheld(replica: &mut Replica<Waiter>, key: RequestKey, tx: TxId) -> 
     replica.waiter(&key).is_some() && replica.ledger().has_id(tx) && !key.request.is_in_order()
 }
 
-/// Waits until a retry's entry is delivered. If its refusal was withheld, begins the search that a retransmission
-/// would.
-fn await_delivery(replica: &mut Replica<Waiter>, retry: &mut Waiting) -> Progress {
+/// Waits until a retry's entry is delivered. If its refusal was withheld, does what a retransmission would cause.
+fn await_delivery(replica: &mut Replica<Waiter>, now: Now, retry: &mut Waiting, out: &mut Out) -> Progress {
     let key = retry.key();
     if replica.waiter(&key).is_some() {
         return Progress::Waits;
@@ -462,8 +481,9 @@ fn await_delivery(replica: &mut Replica<Waiter>, retry: &mut Waiting) -> Progres
     }
     let in_ledger = InLedger::of(replica.ledger(), key, retry.slot.tx, replica.mutation());
     let Some(after) = retry.slot.since.and_then(|token| search_after(token, in_ledger)) else {
-        // No archive can change the refusal, and the client's retransmission gets it.
-        return Progress::Settled;
+        mutate!(TellWithheldRefusal => return Progress::Settled);
+        // No archive can change the refusal, so the ledger repeats it from the session.
+        return submit(replica, now, retry, out);
     };
     retry.stage = Stage::SearchingAfterRefusal;
     retry.after = after;
@@ -498,11 +518,6 @@ fn send_elsewhere(replica: &mut Replica<Waiter>, retry: &Waiting, cause: Unsettl
     Progress::Settled
 }
 
-fn submit(replica: &mut Replica<Waiter>, now: Now, retry: &Waiting, out: &mut Out) -> Progress {
-    runs::submit(replica, now, &retry.slot, retry.waiter, out);
-    Progress::Settled
-}
-
 /// Tells a retry its place, once its session remembers that.
 fn answer(replica: &mut Replica<Waiter>, now: Now, retry: &mut Waiting, place: &Place, out: &mut Out) -> Progress {
     match replica.confirm_place(now, retry.key(), place.order, &mut retry.entries) {
@@ -520,7 +535,7 @@ fn answer(replica: &mut Replica<Waiter>, now: Now, retry: &mut Waiting, place: &
 }
 
 /// Refuses a retry whose id the archive has with other contents, once it is certain that no copy gets a number.
-fn refuse(replica: &mut Replica<Waiter>, now: Now, retry: &Waiting, out: &mut Out) -> Progress {
+fn refuse(replica: &mut Replica<Waiter>, now: Now, retry: &mut Waiting, out: &mut Out) -> Progress {
     // With a server before 0.1.2 as a member, the ledger ignores tokens, and could still number another copy. Putting
     // the archive's format in force keeps such servers out for good.
     match replica.require_archive_format(now) {

@@ -89,6 +89,43 @@ fn an_archived_id_with_other_data_is_refused_without_a_retransmission() {
     });
 }
 
+/// Retries a transaction whose id the ledger has without its record, and whose search ends at what is gone. A client
+/// that gets no reply takes the server for silent, and then asks it only once in a second.
+fn retry_across_what_is_gone(cluster: &mut Cluster, token: Option<RetryToken>) -> Result<(), Broken> {
+    let early_token = cluster.token();
+    let tx = cluster.new_tx();
+    cluster.attempt(tx, DATA, None).result.unwrap();
+    cluster.send(20);
+    let ledger = cluster.roles(A).ledger();
+    assert!(ledger.has_id(tx) && ledger.by_tx(tx).is_none());
+    if token.is_none() {
+        // After this late retry, A looks up first attempts too.
+        assert_window_exceeded(&cluster.attempt(tx, DATA, Some(early_token)));
+    }
+
+    let retry = cluster.attempt(tx, DATA, token);
+    assert_window_exceeded(&retry);
+    hold!(retry.timeouts == 0, "R-LATE", "the client finds a healthy server silent");
+    Ok(())
+}
+
+#[test]
+fn a_retry_whose_token_is_before_what_is_gone_is_refused_without_a_retransmission() {
+    for fix in [Fix::ResumeAfterVainSearch, Fix::TellWithheldRefusal] {
+        needs_fix(fix, "silent", Setup::of(&[SHORT; 3]), |cluster| {
+            let token = token_before_what_is_gone(cluster);
+            retry_across_what_is_gone(cluster, Some(token))
+        });
+    }
+}
+
+#[test]
+fn a_repeat_whose_place_is_gone_is_refused_without_a_retransmission() {
+    needs_fix(Fix::ResumeAfterWithheldRefusal, "silent", Setup::of(&[FULL; 3]), |cluster| {
+        retry_across_what_is_gone(cluster, None)
+    });
+}
+
 /// The disk is stalled while other transactions push the repeat's id out of the ledger.
 #[test]
 fn a_repeat_without_its_token_is_not_numbered_again_while_it_waits_for_the_disk() {
