@@ -1,5 +1,7 @@
 //! What all archives have last reported, this server's included, and what follows for a majority of them.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
 use ordain_types::{Incarnation, LocalTime, OrderNo, SERVERS_MAX, ServerId, ServerSet, Span, majority_of, mutate};
 use ordain_wire::archive::{ArchiveRedundancy, Health, Holding, Keeping, Report};
 
@@ -93,6 +95,9 @@ pub struct Reports {
     servers: usize,
     heard: [Option<Heard>; SERVERS_MAX],
     members: [Incarnation; SERVERS_MAX],
+    /// For each archive of a release without HOLDING: by how many numbers the backlogs begin before the end of its
+    /// newest hole, in total.
+    backlogs_before: [u64; SERVERS_MAX],
     writers: ServerSet,
     /// After so many entries, this server had delivered all that it has freed on the word of former members.
     settled: Option<u64>,
@@ -113,6 +118,7 @@ impl Reports {
             servers,
             heard: [None; SERVERS_MAX],
             members: Default::default(),
+            backlogs_before: [0; SERVERS_MAX],
             writers: ServerSet::all(servers),
             settled: None,
             joined_at: None,
@@ -154,6 +160,18 @@ impl Reports {
         // Incarnation 0 means that no member is known, which outdates no report.
         if member.get() != 0 && heard.is_some_and(|heard| heard.incarnation != member) {
             self.heard[server.index()] = None;
+        }
+    }
+
+    /// Notes the order numbers at which this server's backlogs begin.
+    pub fn note_backlogs(&mut self, starts: &(impl Iterator<Item = OrderNo> + Clone)) {
+        for (heard, before) in self.heard.iter().zip(&mut self.backlogs_before) {
+            if let Some(Heard { report, holding: None, .. }) = heard
+                && report.health.is_readable()
+            {
+                let distances = starts.clone().map(|start| report.from.get().saturating_sub(start.get()));
+                *before = distances.fold(0, u64::wrapping_add);
+            }
         }
     }
 
@@ -329,7 +347,7 @@ impl Reports {
         for server in ServerSet::all(self.servers) {
             if let Some(heard) = self.current(server) {
                 let is_informed = self.is_informed(heard.report.seen);
-                keepings[server.index()] = match self.holding(heard).keeping {
+                keepings[server.index()] = match self.holding(server, heard).keeping {
                     // Cursors may need more by now, of which the replaced host had one of the copies.
                     Keeping::Whole if !is_informed => Keeping::Fetching,
                     keeping => keeping,
@@ -349,7 +367,7 @@ impl Reports {
                 Some(heard @ Heard { report, .. }) if report.health.is_readable() => PeerArchive::Readable(Claim {
                     oldest: report.oldest,
                     seen: report.seen,
-                    holding: self.holding(heard),
+                    holding: self.holding(peer, heard),
                 }),
                 _ => PeerArchive::Silent,
             });
@@ -376,14 +394,24 @@ impl Reports {
         if judged_by_own == Keeping::Partial && has_all_there_is { Keeping::Whole } else { judged_by_own }
     }
 
+    /// R-GONE: a revision for an archive whose release sends none. It must change whenever the archive may have got a
+    /// transaction that it has lacked, so that it is asked again.
+    fn revision_of_older(&self, server: ServerId, report: Report) -> u64 {
+        // The report shows that the archive has filled its newest hole, or has got older transactions.
+        let shown = (report.from.get(), report.oldest.get());
+        // It does not show what has come into the other holes. That is from a backlog, which is freed afterwards, or
+        // from files that an operator has brought, or that a replaced host has had.
+        let causes = Some((self.backlogs_before[server.index()], self.members.map(Incarnation::get)));
+        mutate!(AskOlderPeersAgain => let causes = None);
+        BuildHasherDefault::<DefaultHasher>::default().hash_one((shown, causes))
+    }
+
     /// The HOLDING that a server has sent. An older release sends none, so one is estimated from its report.
-    fn holding(&self, heard: Heard) -> Holding {
+    fn holding(&self, server: ServerId, heard: Heard) -> Holding {
         let report = heard.report;
         heard.holding.unwrap_or_else(|| Holding {
             keeping: self.keeping_of_older(report),
-            // A revision must change when the archive fills its newest hole, or gets older transactions. `from` or
-            // `oldest` moves then, so the two are mixed into one word.
-            revision: report.from.get().rotate_left(32) ^ report.oldest.get(),
+            revision: self.revision_of_older(server, report),
             newest: if report.health == Health::Full { report.synced } else { OrderNo::new(u64::MAX) },
             members: 0,
             settled: 0,
@@ -464,6 +492,23 @@ mod tests {
             peers.note(server(2), whole);
             assert_eq!(peers.redundancy(), redundancy);
         }
+    }
+
+    #[test]
+    fn an_older_archive_is_asked_again_if_its_holes_may_have_been_filled() {
+        let revision = |backlog_start: u64, member: u64| {
+            let mut older = Heard { holding: None, ..report(Health::Working, 0, 0, (0, 0)) };
+            older.report.from = OrderNo::new(50);
+            let mut peers = Reports::new(server(0), 3);
+            peers.note(server(1), older);
+            peers.note_member(server(2), Incarnation::new(member));
+            peers.note_backlogs(&[OrderNo::new(5), OrderNo::new(backlog_start)].into_iter());
+            let Some(PeerArchive::Readable(claim)) = peers.archives()[1] else { panic!("it is readable") };
+            claim.holding.revision
+        };
+        assert_ne!(revision(20, 1), revision(60, 1), "a backlog has been freed across the hole");
+        assert_ne!(revision(60, 1), revision(60, 2), "a member has been replaced");
+        assert_eq!(revision(60, 1), revision(90, 1), "a backlog has been freed after the hole");
     }
 
     #[test]

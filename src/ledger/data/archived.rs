@@ -220,6 +220,14 @@ impl Ledger {
         })
     }
 
+    /// The order number at which each backlog begins, unless it is empty.
+    #[doc(hidden)]
+    pub fn backlog_starts(&self) -> impl Iterator<Item = OrderNo> + Clone {
+        let backlogs = &self.data.backlogs;
+        let heads = backlogs.all().iter().filter_map(|backlog| backlogs.head_after(backlog, backlog.row.acked));
+        heads.map(|(order, _)| order)
+    }
+
     /// Whether a cursor with a rule needs the archives.
     #[must_use]
     pub fn may_drop_from_archive(&self) -> bool {

@@ -3,10 +3,10 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use ordain_archive::{Files as _, Memory};
-use ordain_client::{CursorOptions, QueryError, Registry, RegistryError};
+use ordain_client::{CursorOptions, Options, QueryError, Registry, RegistryError};
 use ordain_protocol::ledger::DataLimits;
 use ordain_protocol::mutations::Mutation;
-use ordain_types::{Fix, OrderNo, ParticipantSeq, Span};
+use ordain_types::{Fix, NodeId, OrderNo, ParticipantSeq, Span};
 use ordain_wire::Features;
 use ordain_wire::archive::{ArchiveMessage, Health};
 use ordain_wire::client::ToClient;
@@ -527,6 +527,41 @@ fn the_first_cursor_is_not_refused_as_gone_by_a_server_without_reports() {
         });
         let is_sent_elsewhere = matches!(told, Err(RegistryError::Query(QueryError::NotMember(_))));
         hold!(is_sent_elsewhere, "R-GONE", "the operator is told {told:?}");
+        Ok(())
+    });
+}
+
+/// A runs a release without HOLDING. It tells B that it lacks a hole's numbers, and then stores some of them from a
+/// backlog. The hole still ends where it did, so A's report is as before. B's disk is stalled meanwhile.
+#[test]
+fn what_an_older_archive_has_stored_from_a_backlog_is_not_gone() {
+    let setup = Setup { first_speaks: Features::OF_0F955E9, ..Setup::of(&[AMPLE; 3]) };
+    needs_fix(Fix::AskOlderPeersAgain, "which A has", setup, |cluster| {
+        cluster.add_cursor(Some(PARTICIPANT));
+        let wanted = cluster.send(30);
+        let without_cursor: Vec<_> = (0..80).map(|_| cluster.new_tx()).collect();
+        cluster.call(move |connector| {
+            let mut client = connector.connect(Options::default()).unwrap();
+            for tx in without_cursor {
+                client.send(tx, &[NodeId::new(2)], DATA).unwrap();
+            }
+        });
+        let hole = cluster.delete_file(&[A, B, C], wanted);
+        assert!(*hole.end() > wanted);
+        cluster.run_until("B to ask its peers", |it| it.roles(B).archive_hole().is_some());
+
+        cluster.machines[B].is_disk_stalled = true;
+        cluster.send(150);
+        assert!(cluster.roles(B).ledger().left_to_archives().is_some());
+        cluster.delete_file(&[C], wanted);
+        cluster.run(SECOND);
+        assert!(cluster.archived(A).contains(&wanted) && !cluster.archived(B).contains(&wanted));
+        cluster.machines[B].is_disk_stalled = false;
+        cluster.run(2 * SECOND);
+
+        let told = cluster.read(B, wanted);
+        hold!(told == Told::Transaction, "R-GONE", "B says {told:?} of number {wanted}, which A has");
+        hold!(cluster.roles(B).archives_allow_stop(), "R-HELD", "B says that no server may be stopped");
         Ok(())
     });
 }
