@@ -27,8 +27,11 @@ const LAG: Span = Span::micros(500);
 /// ever.
 const HALF_OF_NUMBERS_USED: RequestNo = RequestNo::new(RequestNo::FIRST_IN_ORDER.get() + (1 << 55));
 /// The refusal that the client itself gives a request whose predecessor has no place.
-const OUT_OF_TURN: RefusalDetails =
-    RefusalDetails { refusal: Cause::OutOfTurn.refusal(), retry_after: Span::new(0), detail: Cause::OutOfTurn.detail() };
+const OUT_OF_TURN: RefusalDetails = RefusalDetails {
+    refusal: Cause::OutOfTurn.refusal(),
+    retry_after: Span::new(0),
+    detail: Cause::OutOfTurn.detail(),
+};
 
 /// Whether the session has assigned a number to this request. Until then the number is 0.
 #[inline(always)]
