@@ -91,7 +91,7 @@ fn an_archived_id_with_other_data_is_refused_without_a_retransmission() {
 
 /// Retries a transaction whose id the ledger has without its record, and whose search ends at what is gone. A client
 /// that gets no reply takes the server for silent, and then asks it only once in a second.
-fn retry_across_what_is_gone(cluster: &mut Cluster, token: Option<RetryToken>) -> Result<(), Broken> {
+fn retry_across_what_is_gone(cluster: &mut Testbed, token: Option<RetryToken>) -> Result<(), Broken> {
     let early_token = cluster.token();
     let tx = cluster.new_tx();
     cluster.attempt(tx, DATA, None).result.unwrap();
