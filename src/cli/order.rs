@@ -16,7 +16,7 @@ use ordain_client::tx_host::{
 };
 use ordain_client::{Connector, OutcomeError, seed};
 use ordain_os::clock;
-use ordain_types::{Cause, DATA_MAX, Instance, NodeId, PARTICIPANTS_MAX, Span, TxId};
+use ordain_types::{Cause, DATA_MAX, Instance, LONG_DATA_MAX, NodeId, PARTICIPANTS_MAX, Span, TxId};
 
 use crate::error::{Error, Status};
 use crate::flags::expected::Expected;
@@ -75,7 +75,8 @@ pub(crate) struct Request {
     /// reserved for tests
     #[arg(long, value_name = "ID,...", num_args = 1.., required = true, value_parser = participants_of)]
     participants: Vec<Ids>,
-    /// The transaction's data, up to 1,024 bytes. Its participants get it by subscription
+    /// The transaction's data, up to the servers' write.data_max: at most 64,000 bytes. Its participants get it by
+    /// subscription
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     data: Option<OsString>,
     /// Read the data from a file, or with `-` from standard input
@@ -129,7 +130,7 @@ fn data(args: &Request) -> Result<Vec<u8>, Error> {
     };
     // The input may be endless, so read only one byte too many.
     let mut data = Vec::new();
-    let most = DATA_MAX as u64 + 1;
+    let most = LONG_DATA_MAX as u64 + 1;
     let read = if is_stdin(path) {
         io::stdin().take(most).read_to_end(&mut data)
     } else {
@@ -139,10 +140,11 @@ fn data(args: &Request) -> Result<Vec<u8>, Error> {
         io::ErrorKind::NotFound => Error::usage(format!("--data-file {}: no such file", path.display())),
         _ => Error::file("--data-file", path, &cause),
     };
-    if read.map_err(unreadable)? > DATA_MAX {
+    if read.map_err(unreadable)? > LONG_DATA_MAX {
         let path = path.display();
         return Err(Error::usage(format!(
-            "--data-file {path}: too long; a transaction carries at most {DATA_MAX} bytes"
+            "--data-file {path}: too long; a transaction carries at most {LONG_DATA_MAX} bytes, which is the highest \
+             write.data_max"
         )));
     }
     Ok(data)
@@ -164,9 +166,11 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let timeout = request.timeout;
     let confirm_wait = confirm_wait(config.as_ref());
     let instance = request.instance();
-    // Report refusals at once: the user can decide whether to try again.
+    // Report refusals at once: the user can decide whether to try again. But long data is also refused for a moment in
+    // a healthy cluster, which puts it in force at the first such request.
+    let insist = data.len() > DATA_MAX;
     let options =
-        Options { in_flight_max: 1, instance, timeout, confirm_wait, insist: false, provisional, ..Options::default() };
+        Options { in_flight_max: 1, instance, timeout, confirm_wait, insist, provisional, ..Options::default() };
     let begun = clock::monotonic();
     let ask = Ask { tx, participants: &ids, depth: args.history, user: 0 };
     let (mut client, token) = match connect_and_send(&connector, options, request, &ask, &data) {

@@ -41,6 +41,7 @@ pub struct Connector {
     pub(super) warnings: Warnings,
     pub(super) is_in_order: bool,
     pub(super) reads_answer_runs: bool,
+    pub(super) reads_long_data: bool,
 }
 
 /// Why a list of servers cannot be used. The text says what to do.
@@ -125,7 +126,16 @@ impl Connector {
             warnings: Warnings::default(),
             is_in_order: false,
             reads_answer_runs: true,
+            reads_long_data: true,
         }
+    }
+
+    /// Makes readers and subscriptions end with an error before a transaction with more than 1,024 bytes of data, as
+    /// those of earlier releases do. This is for programs whose buffers have that size.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without_long_data(self) -> Self {
+        Self { reads_long_data: false, ..self }
     }
 
     /// Hands warnings to `handler`: that no server has answered for 10 s, and what closing gave up. It is called within

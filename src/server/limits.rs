@@ -41,7 +41,8 @@ mod tests {
         let page = page.replace(',', "");
         for (limit, value) in [
             ("participants of a transaction", PARTICIPANTS_MAX),
-            ("bytes of data", ordain_types::DATA_MAX),
+            ("bytes of data", ordain_types::LONG_DATA_MAX),
+            ("bytes of data in a piece", ordain_types::DATA_MAX),
             ("history depth", HISTORY_MAX),
             ("requests in flight in a session", ordain_types::WINDOW),
             ("registered participants", ordain_wire::command::REGISTERED_MAX),

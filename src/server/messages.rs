@@ -24,6 +24,7 @@ use ordain_wire::client::OpenedSession;
 use ordain_wire::data::backlog::Backlog;
 use ordain_wire::data::read::{Read, Subscribe};
 use ordain_wire::data::relay::Relay;
+use ordain_wire::data::send::SendView;
 use ordain_wire::frame::Tail;
 use ordain_wire::history::{History, Landmark};
 use ordain_wire::records::{Follow, Query};
@@ -110,6 +111,22 @@ pub enum Want {
     /// A place for one transaction, and a TIMING with it.
     #[doc(hidden)]
     TimedPlace,
+    /// A place for a transaction with long data. The slot has one piece of that.
+    #[doc(hidden)]
+    Piece,
+    /// The same, and a TIMING with it.
+    #[doc(hidden)]
+    TimedPiece,
+}
+
+/// A piece of long data.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Piece<'a> {
+    /// The length of the whole data.
+    pub(crate) total: usize,
+    /// Where `bytes` begin within the data.
+    pub(crate) offset: usize,
+    pub(crate) bytes: &'a [u8],
 }
 
 /// The datagram in which a request came, as far as `forbidden` depends on it (R-RIGHTS).
@@ -127,7 +144,10 @@ const SLOT_BYTES: usize = 1_384;
 /// Where in those bytes a timed request has its TIMED and its arrival. It has no tail, and one digest at most.
 const TIMED_AT: usize = SLOT_BYTES - 16;
 
-const _: () = assert!(4 * PARTICIPANTS_MAX + DATA_MAX + size_of::<u64>() <= TIMED_AT);
+/// Where a piece has its total and its offset. It has no tail and no digest.
+const PIECE_AT: usize = TIMED_AT - 2 * size_of::<usize>();
+
+const _: () = assert!(4 * PARTICIPANTS_MAX + DATA_MAX + size_of::<u64>() <= PIECE_AT);
 const _: () = assert!(Relay::LEN_MAX <= SLOT_BYTES && HEAD_LEN + Relay::LEN_MAX <= REPLY_MAX);
 const _: () = assert!(4 * PARTICIPANTS_MAX + DATA_MAX <= SLOT_BYTES && size_of::<RequestSlot>() <= 24 * 64);
 
@@ -234,7 +254,7 @@ impl RequestSlot {
     /// Marks a request without a tail as timed. Its datagram has reached this host at `arrived`.
     pub(crate) fn set_timed(&mut self, timed: Timed, arrived: LocalTime) {
         debug_assert_eq!(self.count, 1, "a timed request is a run of its own");
-        self.want = Want::TimedPlace;
+        self.want = if self.want == Want::Piece { Want::TimedPiece } else { Want::TimedPlace };
         self.bytes[TIMED_AT..].copy_from_slice([timed.echo, arrived.get()].map(u64::to_ne_bytes).as_flattened());
     }
 
@@ -277,6 +297,29 @@ impl RequestSlot {
         if !data.is_empty() {
             self.add_digests(data);
         }
+    }
+
+    /// Copies a piece of long data behind the participants.
+    pub(crate) fn set_piece(&mut self, send: &SendView<'_>) {
+        let end = usize::from(self.len) + send.bytes.len();
+        self.bytes[self.len.into()..end].copy_from_slice(send.bytes);
+        self.bytes[PIECE_AT..TIMED_AT]
+            .copy_from_slice([send.total, send.offset].map(usize::to_ne_bytes).as_flattened());
+        self.want = Want::Piece;
+        self.data_end = u16::try_from(end).expect("it fits a slot");
+        self.tail_end = self.data_end;
+    }
+
+    /// What [`RequestSlot::set_piece`] was given.
+    pub(crate) fn piece(&self) -> Piece<'_> {
+        debug_assert!(self.is_piece());
+        let (words, _) = self.bytes[PIECE_AT..].as_chunks();
+        let bytes = &self.bytes[self.len.into()..self.data_end.into()];
+        Piece { total: usize::from_ne_bytes(words[0]), offset: usize::from_ne_bytes(words[1]), bytes }
+    }
+
+    pub(crate) const fn is_piece(&self) -> bool {
+        matches!(self.want, Want::Piece | Want::TimedPiece)
     }
 
     /// Writes the digest of each request behind the tail, as far as they fit. `data` is that of the first request.

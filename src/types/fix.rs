@@ -14,6 +14,40 @@ pub enum Fix {
     KeepToken,
     /// A client that keeps its order takes no request after a failure, until its program resumes.
     StopAtFailure,
+    /// A retry of long data begins at a random piece.
+    RetryFromRandomPiece,
+    /// A client takes `data_too_long` for long data as the word of one server only.
+    DoubtDataTooLong,
+    /// The retry budget counts a long request's pieces.
+    BudgetPieces,
+    /// A long request that needs a second attempt is no evidence of a narrow path.
+    ForgiveLostPiece,
+    /// A client limits the bytes of long data that it has in flight at a server.
+    LimitLongDataInFlight,
+    /// A server keeps the pieces of long data from one attempt to the next.
+    KeepPiecesAcrossAttempts,
+    /// An upload that still grows does not yield its buffer.
+    ProtectGrowingUploads,
+    /// An upload yields its buffer once it has stopped growing.
+    ExpireUploads,
+    /// An upload yields its buffer once its request is settled, as through another server.
+    YieldSettledUploads,
+    /// One principal has only a share of the upload buffers.
+    ShareUploads,
+    /// The other pieces of a refused attempt take no buffer.
+    DropPiecesAfterRefusal,
+    /// A submitted upload keeps its buffer for the pieces that still come, but yields it at once.
+    KeepSubmittedUpload,
+    /// A submitted upload counts its pieces anew.
+    CountPiecesAnew,
+    /// A late retry keeps its long data while the archive is searched.
+    HoldUploadOfLateRetry,
+    /// A reader gets long transactions only if it announces that it reads them.
+    WithholdLongData,
+    /// Any other subscriber is refused only once it has all earlier transactions.
+    RefuseSubscriberOnlyAtLongData,
+    /// Any other reader is not refused for a range that it asks for in advance.
+    RefuseReaderOnlyAtLongData,
     /// A client falls back to shorter datagrams.
     ShortenDatagrams,
     /// A subscription keeps the shortest pages, if only those have got through.

@@ -37,6 +37,8 @@ impl Extras {
     /// Only in a client's datagram. In a server's, this flag requires encryption.
     const ANSWER_RUNS: u8 = 0x40;
     const AEGIS: u8 = 0x80;
+    /// No flag is left on the wire, so readers announce this in the body. The bit is that of a flag which is no extension.
+    const LONG_DATA: u8 = PROVES;
 
     /// What this release supports: PAD, SINCE, data, and the AES MAC if `has_aes`.
     #[must_use]
@@ -79,6 +81,21 @@ impl Extras {
     #[must_use]
     pub const fn reads_answer_runs(self) -> bool {
         self.0 & Self::ANSWER_RUNS != 0
+    }
+
+    /// These extensions of a reader, and [long data](super::data::reads_long). The result must not be sent.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_long_data(self) -> Self {
+        Self(self.0 | Self::LONG_DATA)
+    }
+
+    /// Whether [`Self::with_long_data`] has added long data.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub const fn reads_long_data(self) -> bool {
+        self.0 & Self::LONG_DATA != 0
     }
 
     /// Whether a body of this length should get the AES MAC.

@@ -168,6 +168,7 @@ fixed_message! {
         /// Which request; 0: all of the datagram.
         request: RequestNo,
         /// When to try again, us; 0: no advice. In `forbidden`: the low half of the packet number, if there was one.
+        /// In `data_too_long`: the most bytes that the cluster takes; 0 from a server without long data.
         retry_after_us: u32,
         /// The reason.
         reason: Refusal,
@@ -246,7 +247,7 @@ enum_with_text! {
         Unreadable = 8 => "the messages of the datagram cannot be read",
         /// The principal is a monitor. It also gets this for a query and for STOP, with request 0.
         Monitor = 10 => "a monitor's key can only read status; use a key from `ordain keygen --client`",
-        /// A SEND with more data than a transaction can carry.
+        /// A SEND with more data than a transaction can carry, or than one piece can.
         DataTooLong = 11 => "more data than a transaction can carry",
         /// A SEND whose bytes are missing, or end beyond its total.
         BadPiece = 13 => "a piece that is empty or ends beyond the data",

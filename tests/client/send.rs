@@ -52,12 +52,18 @@ fn retry_gets_the_same_place_and_other_data_is_refused() {
 fn too_much_data_is_refused_before_anything_is_sent() {
     let local = LocalCluster::start(1).unwrap();
     let mut client = Client::connect(cluster(&local), options()).unwrap();
-    let long = [7; DATA_MAX + 1];
+    let long = vec![7; 64_001];
     let sent = client.counters().machine.sent;
     let ask = Ask { tx: tx(1), participants: &NODES, depth: 0, user: 0 };
     for error in [client.send(tx(1), &NODES, &long).unwrap_err(), client.try_send(&ask, &long).unwrap_err()] {
-        assert!(matches!(error, SendError::DataTooLong { len: 1_025, .. }) && !error.may_mend(), "{error}");
-        assert_eq!(error.to_string(), "1025 bytes of data; a transaction carries at most 1024");
+        assert!(
+            matches!(error, SendError::DataTooLong { len: 64_001, max: 64_000, .. }) && !error.may_mend(),
+            "{error}"
+        );
+        assert_eq!(
+            error.to_string(),
+            "64001 bytes of data; a transaction carries at most 64000, which is the highest write.data_max"
+        );
     }
     let nobody = client.send(tx(1), &[], b"x").unwrap_err();
     assert!(matches!(nobody, SendError::Submit(SubmitError::Participants { got: 0, .. })), "{nobody}");

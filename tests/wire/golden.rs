@@ -472,7 +472,7 @@ fn send_with_invalid_content_names_its_fault() {
     let mut body = BodyWriter::new(&mut buf);
     SendView::new(request(&ids(&[7, 258])), b"abc").put(&mut body).unwrap();
     let fault = |change: fn(&mut Vec<u8>)| fault_in(body.bytes(), change);
-    assert_eq!(fault(|p| p[36..38].copy_from_slice(&1025_u16.to_le_bytes())), (41, Fault::DataTooLong));
+    assert_eq!(fault(|p| p[36..38].copy_from_slice(&64_001_u16.to_le_bytes())), (41, Fault::DataTooLong));
     assert_eq!(fault(|p| p[38] = 1), (41, Fault::BadPiece));
     assert_eq!(fault(|p| p[38..40].fill(0xff)), (41, Fault::BadPiece));
     assert_eq!(fault(|p| p.push(0)), (41, Fault::BadPiece));

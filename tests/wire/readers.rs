@@ -91,7 +91,9 @@ pub(crate) fn read_to_server(body: &[u8]) -> Result<usize, WireError> {
             }
             ToServer::Send(send) => {
                 assert!((1..=64).contains(&send.request.participants.len()));
-                assert!(send.offset + send.bytes.len() <= send.total && send.total <= 1024);
+                assert!(
+                    send.offset + send.bytes.len() <= send.total && send.total <= 64_000 && send.bytes.len() <= 1024
+                );
                 send.bytes.len()
             }
             ToServer::Open(open) => open.name.len(),

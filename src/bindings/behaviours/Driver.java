@@ -1,5 +1,8 @@
+import java.io.IOException;
+import java.nio.file.Files;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.List;
 import java.util.Locale;
 import java.util.Scanner;
 import java.util.UUID;
@@ -25,7 +28,7 @@ public final class Driver {
 
     private Driver() {}
 
-    public static void main(String[] args) {
+    public static void main(String[] args) throws IOException {
         config = new Config(args[0], Path.of(args[1]));
         for (Scanner lines = new Scanner(System.in); lines.hasNextLine();) {
             try {
@@ -37,7 +40,14 @@ public final class Driver {
         }
     }
 
-    private static Object run(String[] words) {
+    private static int save(List<Transaction> transactions, String folder) throws IOException {
+        for (Transaction transaction : transactions) {
+            Files.write(Path.of(folder, Long.toString(transaction.seq())), transaction.data());
+        }
+        return transactions.size();
+    }
+
+    private static Object run(String[] words) throws IOException {
         IntToLongFunction number = at -> Long.parseLong(words[at]);
         Supplier<Request> request =
                 () -> new Request(UUID.randomUUID(), new long[] {number.applyAsLong(1)}, new byte[200]);
@@ -47,6 +57,18 @@ public final class Driver {
             case "in-order" -> client = Client.connectInOrder(config.withTimeout(time.get()));
             case "resume" -> client.resume();
             case "send" -> client.send(request.get());
+            case "send-file" -> {
+                byte[] data = Files.readAllBytes(Path.of(words[2]));
+                client.send(UUID.randomUUID(), request.get().participants(), data);
+            }
+            case "save-next" -> {
+                return save(feed.nextBatch(1000, Duration.ofSeconds(50)).transactions(), words[1]);
+            }
+            case "save-query" -> {
+                try (Reader patient = Reader.open(config.withTimeout(Duration.ofSeconds(50)))) {
+                    return save(patient.participant(number.applyAsLong(1), number.applyAsLong(2), 1000), words[3]);
+                }
+            }
             case "token" -> {
                 return client.retryToken();
             }

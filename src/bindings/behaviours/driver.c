@@ -9,7 +9,7 @@
 #include <time.h>
 
 static ordain_config config;
-static ordain_options options = {.size = sizeof options, .flags = ORDAIN_FOLLOW_NAMES};
+static ordain_options options = {.size = sizeof options, .flags = ORDAIN_FOLLOW_NAMES | ORDAIN_LONG_DATA};
 static ordain_client *client;
 static ordain_subscription *feed;
 static ordain_reader *reader;
@@ -23,6 +23,29 @@ static int send_to(uint32_t participant, bool waits) {
     if (code || waits) return code ? code : ordain_send(client, &request, NULL, NULL);
     while ((code = ordain_submit(client, &request, NULL)) == ORDAIN_FULL && !ordain_poll(client, 10, NULL)) continue;
     return code;
+}
+
+static int send_file(uint32_t participant, const char *path) {
+    static char bytes[ORDAIN_LONG_DATA_MAX + 1];
+    FILE *file = fopen(path, "rb");
+    if (!file) abort();
+    ordain_request request = {.participants = &participant, .participant_count = 1, .data = bytes};
+    request.data_len = fread(bytes, 1, sizeof bytes, file);
+    fclose(file);
+    const int code = ordain_random_tx_id(&request.tx, NULL);
+    return code ? code : ordain_send(client, &request, NULL, NULL);
+}
+
+static void save(const ordain_batch *batch, const char *folder) {
+    for (size_t index = 0; index < batch->count; index++) {
+        const ordain_transaction *transaction = &batch->transactions[index];
+        char path[256];
+        snprintf(path, sizeof path, "%s/%llu", folder, (unsigned long long)transaction->seq);
+        FILE *file = fopen(path, "wb");
+        if (!file || fwrite(transaction->data, 1, transaction->data_len, file) != transaction->data_len) abort();
+        fclose(file);
+    }
+    sprintf(values, " %zu", batch->count);
 }
 
 static void *interrupt_soon(void *object) {
@@ -67,7 +90,7 @@ static ordain_error last_error;
 
 static int run(const char *line) {
     uint32_t id = 0, number;
-    char bookmark[ORDAIN_BOOKMARK_SIZE], name[33];
+    char bookmark[ORDAIN_BOOKMARK_SIZE], name[33], path[200];
     const ordain_batch *batch;
     int code = ORDAIN_OK;
     if (sscanf(line, "connect %u", &config.timeout_ms) == 1)
@@ -77,6 +100,11 @@ static int run(const char *line) {
         return ordain_connect_with(&config, &options, &client, NULL);
     }
     if (!strcmp(line, "resume\n")) return ordain_resume(client, NULL);
+    if (!strcmp(line, "short-data\n")) {
+        options.flags &= ~(size_t)ORDAIN_LONG_DATA;
+        return ORDAIN_OK;
+    }
+    if (sscanf(line, "send-file %u %199s", &id, path) == 2) return send_file(id, path);
     if (sscanf(line, "send %u", &id) == 1) return send_to(id, true);
     if (sscanf(line, "ack %127s", bookmark) == 1) return ordain_acknowledge(feed, bookmark, NULL);
     if (sscanf(line, "submit %u %u", &id, &number) == 2) {
@@ -108,6 +136,12 @@ static int run(const char *line) {
         code = ordain_subscribe_with(&config, &options, &id, strcmp(bookmark, "-") ? bookmark : NULL, &feed, NULL);
     } else if (sscanf(line, "cursor %u %32s", &id, name) == 2) {
         code = ordain_subscribe_at(&config, &options, &id, name, NULL, &feed, NULL);
+    } else if (sscanf(line, "save-next %199s", path) == 1) {
+        if (!(code = ordain_next_batch(feed, 1000, 50000, &batch, NULL))) save(batch, path);
+    } else if (sscanf(line, "save-query %u %u %199s", &id, &number, path) == 3) {
+        config.timeout_ms = 50000;
+        if (!reader && (code = ordain_reader_open_with(&config, &options, &reader, NULL))) return code;
+        if (!(code = ordain_query_participant(reader, id, number, 1000, &batch, NULL))) save(batch, path);
     } else if (sscanf(line, "next %u", &number) == 1) {
         code = ordain_next_batch(feed, 1000, number, &batch, NULL);
         if (!code) sprintf(values, " %zu %s", batch->count, batch->bookmark);

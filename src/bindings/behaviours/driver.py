@@ -3,13 +3,23 @@
 import contextlib
 import sys
 import threading
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from uuid import UUID, uuid4
 
 import ordain
 
 ADDRESS = (sys.argv[1], sys.argv[2])
 DATA = bytes(200)
+
+
+def save(transactions: Iterable[ordain.Transaction], folder: str) -> int:
+    count = 0
+    for transaction in transactions:
+        Path(folder, str(transaction.seq)).write_bytes(transaction.data)
+        count += 1
+    return count
 
 
 class Driver:
@@ -26,6 +36,13 @@ class Driver:
                 self.client.resume()
             case "send", to:
                 self.client.send(uuid4(), [int(to)], DATA)
+            case "send-file", to, path:
+                self.client.send(uuid4(), [int(to)], Path(path).read_bytes())
+            case "save-next", folder:
+                return save(self.feed.next_batch(timeout=50), folder)
+            case "save-query", to, first, folder:
+                with ordain.Reader(*ADDRESS, timeout=50) as reader:
+                    return save(reader.participant(int(to), int(first)), folder)
             case ["token"]:
                 return self.client.retry_token()
             case "retry", to, token, number:

@@ -6,8 +6,8 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use ordain::{
-    Ask, Bookmark, Client, Connector, CursorId, Identity, Interrupter, NodeId, Options, Reader, SendError, Span,
-    SubmitError, Subscription, TxId,
+    Ask, Batch, Bookmark, Client, Connector, CursorId, Identity, Interrupter, Lookup, NodeId, Options, ParticipantSeq,
+    Reader, SendError, Span, SubmitError, Subscription, TxId,
 };
 use ordain_binding::Result;
 
@@ -84,6 +84,13 @@ fn respond(to: NodeId, ticket: &str, word: &str) -> Result<String> {
     }
 }
 
+fn save(batch: &Batch, folder: &str) -> String {
+    for transaction in batch.iter() {
+        std::fs::write(format!("{folder}/{}", transaction.seq), transaction.data).expect("a folder");
+    }
+    batch.len().to_string()
+}
+
 impl Driver {
     fn client(&mut self) -> &mut Client {
         self.client.as_mut().expect("a client")
@@ -125,6 +132,16 @@ impl Driver {
             }
             ["resume"] => _ = self.client().resume(),
             ["send", to] => drop(self.client().send(TxId::random()?, &[id(to)], DATA)?),
+            ["send-file", to, path] => {
+                let data = std::fs::read(path).expect("a file");
+                self.client().send(TxId::random()?, &[id(to)], &data)?;
+            }
+            ["save-next", folder] => return Ok(save(&self.feed().next_batch(1_000, Span::secs(50))?, folder)),
+            ["save-query", of, first, folder] => {
+                let lookup = Lookup::Participant(id(of), ParticipantSeq::new(number(first).into()));
+                let (batch, _) = cluster()?.reader(Span::secs(50))?.read(lookup, 1_000)?;
+                return Ok(save(&batch, folder));
+            }
             ["token"] => return Ok(self.client().retry_token()?.to_string()),
             [verb @ ("retry" | "call"), to, token, last] => {
                 let tx = TxId::new(u128::from(number(last)).to_be_bytes());
@@ -166,11 +183,7 @@ impl Driver {
                     Some(reader) => reader,
                     none => none.insert(cluster()?.reader(Span::secs(1))?),
                 };
-                return Ok(reader
-                    .read(ordain::Lookup::Participant(id(of), Default::default()), 1_000)?
-                    .0
-                    .len()
-                    .to_string());
+                return Ok(reader.read(Lookup::Participant(id(of), Default::default()), 1_000)?.0.len().to_string());
             }
             ["ticket", to] => return Ok(self.client().send(TxId::random()?, &[id(to)], DATA)?.ticket().to_string()),
             ["respond", to, ticket, word] => return respond(id(to), ticket, word),

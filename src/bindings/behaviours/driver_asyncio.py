@@ -4,13 +4,22 @@ import asyncio
 import contextlib
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from pathlib import Path
 from uuid import UUID, uuid4
 
 import ordain
 
 ADDRESS = (sys.argv[1], sys.argv[2])
 DATA = bytes(200)
+
+
+def save(transactions: Iterable[ordain.Transaction], folder: str) -> int:
+    count = 0
+    for transaction in transactions:
+        Path(folder, str(transaction.seq)).write_bytes(transaction.data)
+        count += 1
+    return count
 
 
 class Driver:
@@ -27,6 +36,13 @@ class Driver:
                 self.client.resume()
             case "send", to:
                 await self.client.send(uuid4(), [int(to)], DATA)
+            case "send-file", to, path:
+                await self.client.send(uuid4(), [int(to)], await asyncio.to_thread(Path(path).read_bytes))
+            case "save-next", folder:
+                return save(await self.feed.next_batch(), folder)
+            case "save-query", to, first, folder:
+                async with ordain.AsyncReader(*ADDRESS, timeout=50) as reader:
+                    return save(await reader.participant(int(to), int(first)), folder)
             case ["token"]:
                 return await self.client.retry_token()
             case "retry", to, token, number:

@@ -9,6 +9,8 @@ The library's warnings go to its standard error.
 | in-order TIMEOUT_MS | opens a client that keeps its order | |
 | resume | | |
 | send P | sends 200 bytes to participant P | |
+| send-file P FILE | sends the bytes of FILE | |
+| short-data | only in C: leaves out ORDAIN_LONG_DATA from now on | |
 | token | | a retry token |
 | retry P TOKEN N | as `send`, with a token and the id whose last byte is N | the ticket |
 | call P TOKEN N | the same as a call | the result |
@@ -19,6 +21,8 @@ The library's warnings go to its standard error.
 | subscribe P BOOKMARK LIMIT_MS | `-` is the start; silence is an error after LIMIT_MS, unless that is 0 | |
 | cursor P NAME | subscribes from the start, at a named cursor | |
 | next MS | takes a batch | its length and bookmark |
+| save-next FOLDER | takes a batch, and writes each transaction's data to FOLDER/SEQ | its length |
+| save-query P FIRST FOLDER | the same from a reader | its length |
 | ack BOOKMARK | | |
 | loop MS | runs the manual's loop of a participant | |
 | close-feed | | |
@@ -32,6 +36,7 @@ The library's warnings go to its standard error.
 import contextlib
 import json
 import os
+import random
 import select
 import selectors
 import shutil
@@ -64,6 +69,11 @@ def cluster(servers: int) -> Iterator[dict[str, Any]]:
         yield json.loads(dev.stdout.readline())
 
 
+def run_ordain(words: str, folder: Path) -> None:
+    done = subprocess.run([os.environ["ORDAIN"], *words.split()], cwd=folder, capture_output=True, check=False)
+    assert done.returncode == 0, f"{words}: {done.stderr.decode()}"
+
+
 class Server(contextlib.ExitStack):
     """A cluster of one with a journal, whose disk can go back to a snapshot."""
 
@@ -78,9 +88,7 @@ class Server(contextlib.ExitStack):
         self._start()
 
     def _run(self, words: str) -> None:
-        command = [os.environ["ORDAIN"], *words.split()]
-        done = subprocess.run(command, cwd=self._folder, capture_output=True, check=False)
-        assert done.returncode == 0, f"{words}: {done.stderr.decode()}"
+        run_ordain(words, self._folder)
 
     def _start(self) -> None:
         command = [os.environ["ORDAIN"], "serve", "--config", "ordain.toml", "--id", "1"]
@@ -105,6 +113,35 @@ class Server(contextlib.ExitStack):
         self._run(f"restore state-1 --config ordain.toml --yes {parent} {flags}")
 
 
+class JournaledCluster(contextlib.ExitStack):
+    """Three servers with journals, which can all be killed at once."""
+
+    def __init__(self, number: int, *settings: str) -> None:
+        super().__init__()
+        self._folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
+        self._flags = [word for setting in settings for word in ("--set", setting)]
+        port = 9000 + 6 * number
+        self.key = str(self._folder / "app.key")
+        self.addresses = ",".join(f"127.0.0.1:{port + 2 * index + 1}" for index in range(3))
+        run_ordain(f"init . --servers 3 --journal --base-port {port}", self._folder)
+        run_ordain("keygen --client app app.key --config ordain.toml", self._folder)
+        self._processes: list[subprocess.Popen[bytes]] = []
+        self.start()
+
+    def start(self) -> None:
+        for server in (1, 2, 3):
+            command = [os.environ["ORDAIN"], "serve", "--config", "ordain.toml", "--id", str(server), *self._flags]
+            process = self.enter_context(subprocess.Popen(command, cwd=self._folder, stderr=subprocess.DEVNULL))
+            self.callback(process.kill)
+            self._processes.append(process)
+
+    def kill(self) -> None:
+        for process in self._processes:
+            process.kill()
+        while self._processes:
+            self._processes.pop().wait(PATIENCE)
+
+
 class Relay:
     """Forwards datagrams. Each server has an address at site 1 and at site 2, and only those of `site` work."""
 
@@ -112,6 +149,9 @@ class Relay:
         self.number = number
         self.dropped = 0
         self.site: int | None = 1
+        # The share of the other datagrams that is lost, in both directions.
+        self.loss = 0.0
+        self._random = random.Random(number)
         self._selector = selectors.DefaultSelector()
         for site in (1, 2):
             for server, address in enumerate(servers, 1):
@@ -134,7 +174,7 @@ class Relay:
             for key, _ in self._selector.select():
                 incoming, (site, outgoing, to) = key.data
                 datagram, source = incoming.recvfrom(65536)
-                if site != self.site:
+                if site != self.site or self._random.random() < self.loss:
                     self.dropped += 1
                     continue
                 if not outgoing and (key.fd, source) not in upstream:
@@ -221,6 +261,9 @@ class Case(contextlib.ExitStack):
         driver.ok("connect 3600000")
         driver.ok(f"subscribe {self.id} - 0")
         return driver
+
+    def folder(self) -> Path:
+        return Path(tempfile.mkdtemp(dir=self._folder))
 
     def register(self, *flags: str) -> None:
         self._participant("add", str(self.id), "--quota", "16KiB", *flags)

@@ -1,11 +1,17 @@
-"""What every client must do, in whichever language. Usage: `table.py LANGUAGE DRIVER...`, by `behaves` of common.sh."""
+"""What every client must do, in whichever language. Usage: `table.py LANGUAGE DRIVER...`, by `behaves` of common.sh.
 
+With ORDAIN_TEST_BEHAVIOURS, it tests only the rows whose names contain that text.
+"""
+
+import os
+import random
 import sys
 import traceback
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
-from harness import PORT, Case, Driver, Server, cluster, wait_for
+from harness import PORT, Case, Driver, JournaledCluster, Server, cluster, wait_for
 
 Row = Callable[[Case], None]
 TABLE: list[tuple[Row, tuple[str, ...]]] = []
@@ -262,6 +268,111 @@ def an_old_list_of_servers_is_reported(case: Case) -> None:
         wait_for("the warning", lambda driver=driver: "the cluster has 3 servers" in driver.log())  # type: ignore[misc]
 
 
+# At and around the length of a piece, some multiples of it, and the limit.
+SIZES = [boundary + step for boundary in (1024, 2048, 3072, 8192, 32_768, 63_488) for step in (-1, 0, 1)]
+SIZES += [0, 1, 63_999, 64_000]
+
+
+def data_of(size: int) -> bytes:
+    return random.Random(size).randbytes(size)
+
+
+def send_size(case: Case, size: int) -> str:
+    """The command that sends so many bytes."""
+    file = case.folder() / "data"
+    file.write_bytes(data_of(size))
+    return f"send-file {case.id} {file}"
+
+
+def check_saved(folder: Path, sizes: list[int]) -> None:
+    assert len(list(folder.iterdir())) == len(sizes)
+    for seq, size in enumerate(sizes, 1):
+        assert (folder / str(seq)).read_bytes() == data_of(size), f"transaction {seq}, of {size} bytes"
+
+
+def receives_intact(case: Case, driver: Driver, sizes: list[int]) -> None:
+    """Through the driver's subscription, and through a reader."""
+    pushed = case.folder()
+    queried = case.folder()
+    count = 0
+    while count < len(sizes):
+        count += int(driver.ok(f"save-next {pushed}")[0])
+    check_saved(pushed, sizes)
+    wait_for("all are read", lambda: query_on(case, driver, queried) >= len(sizes))
+    check_saved(queried, sizes)
+
+
+def query_on(case: Case, driver: Driver, folder: Path) -> int:
+    """Saves the transactions after those in `folder`, and returns how many it has then."""
+    saved = len(list(folder.iterdir()))
+    return saved + int(driver.ok(f"save-query {case.id} {saved + 1} {folder}")[0])
+
+
+@row()
+def long_data_arrives_intact_up_to_its_limit(case: Case) -> None:
+    driver = case.open()
+    driver.fails(send_size(case, 64_001), "data_too_long")
+    for size in SIZES:
+        driver.ok(send_size(case, size))
+    receives_intact(case, driver, SIZES)
+
+
+@row()
+def long_data_arrives_intact_when_datagrams_are_lost(case: Case) -> None:
+    driver = case.open()
+    case.relay.loss = 0.01
+    for size in 2 * SIZES:
+        driver.ok(send_size(case, size))
+    receives_intact(case, driver, 2 * SIZES)
+    assert case.relay.dropped > 0
+
+
+@row()
+def long_data_arrives_intact_through_a_kill_of_all_servers(case: Case) -> None:
+    servers = case.enter_context(JournaledCluster(case.id))
+    driver = case.start(servers.key, servers.addresses)
+    driver.ok("connect 3600000")
+    driver.ok(f"subscribe {case.id} - 0")
+    for size in SIZES:
+        driver.ok(send_size(case, size))
+    driver.tell(send_size(case, 64_000))
+    servers.kill()
+    servers.start()
+    assert driver.answer() == "ok"
+    for size in SIZES:
+        driver.ok(send_size(case, size))
+    receives_intact(case, driver, [*SIZES, 64_000, *SIZES])
+
+
+@row()
+def long_data_beyond_the_limit_of_the_cluster_is_refused(case: Case) -> None:
+    servers = case.enter_context(JournaledCluster(case.id, "write.data_max=3000"))
+    driver = case.start(servers.key, servers.addresses)
+    driver.ok("connect 3600000")
+    driver.ok(f"subscribe {case.id} - 0")
+    driver.ok(send_size(case, 3000))
+    for size in (3001, 64_000):
+        driver.fails(send_size(case, size), "data_too_long")
+    driver.ok(send_size(case, 1))
+    receives_intact(case, driver, [3000, 1])
+
+
+@row(not_for=("rust", "python", "asyncio", "java"))  # Only C programs size their buffers by the old limit.
+def long_data_needs_a_flag(case: Case) -> None:
+    sender = case.open()
+    sizes = [1024, 7, 1025]
+    for size in sizes:
+        sender.ok(send_size(case, size))
+    receives_intact(case, sender, sizes)
+    driver = case.start()
+    for command in ("short-data", "connect 3600000", f"subscribe {case.id} - 0"):
+        driver.ok(command)
+    driver.fails(send_size(case, 1025), "data_too_long")
+    receives_intact(case, driver, sizes[:2])
+    driver.fails("next 50000", "unsupported")
+    wait_for("the refusal", lambda: driver.ask(f"save-query {case.id} 3 {case.folder()}") == "error unsupported")
+
+
 class Past:
     """Transaction 1 is in the server's snapshot. `driver` has also sent and read 2 and 3."""
 
@@ -343,7 +454,8 @@ def main(language: str, program: list[str]) -> bool:
                 return False
         return True
 
-    checks = [check for check, not_for in TABLE if language not in not_for]
+    wanted = os.environ.get("ORDAIN_TEST_BEHAVIOURS", "")
+    checks = [check for check, not_for in TABLE if language not in not_for and wanted in check.__name__]
     with cluster(3) as own, cluster(1) as other, ThreadPoolExecutor(4) as pool:
         passed = sum(pool.map(passes, range(1, len(checks) + 1), checks))
     print(f"{language}: {passed} of {len(checks)} behaviours")

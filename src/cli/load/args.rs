@@ -6,7 +6,7 @@ use std::str::FromStr;
 use ordain_client::sans_io::Choice;
 use ordain_engine::path::Path;
 use ordain_os::net::Coalesce;
-use ordain_types::{DATA_MAX, NodeId, PARTICIPANTS_MAX, Span};
+use ordain_types::{LONG_DATA_MAX, NodeId, PARTICIPANTS_MAX, Span};
 use ordain_wire::data::votes::FIRST_SEQUENCE;
 use ordain_workload::load::workload::{BUILT_IN_MAX, Shape, Workload};
 use ordain_workload::load::{Arrival, Skew};
@@ -123,9 +123,9 @@ pub struct Args {
     /// How many earlier transactions each answer lists for each participant [default: 4, or 0 with a workload]
     #[arg(long, value_name = "H", value_parser = |text: &str| number(text, 0..=16_u8))]
     history: Option<u8>,
-    /// Bytes of data in each transaction, up to 1,024. Once a transaction has had data, servers of releases without
-    /// that feature cannot join [default: 0, or 256 with a workload]
-    #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 0..=DATA_MAX))]
+    /// Bytes of data in each transaction, up to the servers' write.data_max: at most 64,000. Once a transaction has had
+    /// data, or more than 1,024 bytes, servers of releases without that feature cannot join [default: 0, or 256 with a workload]
+    #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 0..=LONG_DATA_MAX))]
     data_bytes: Option<usize>,
     /// Have the transactions ordered in the order of sending. This uses one session, with as many requests in flight as
     /// all --clients would have. Afterwards, servers of releases without that feature cannot join

@@ -6,7 +6,7 @@ use std::fs::{self, File};
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use ordain_types::DATA_MAX;
+use ordain_types::LONG_DATA_MAX;
 
 use crate::error::Error;
 
@@ -37,11 +37,11 @@ fn lines(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
     let mut all = Vec::new();
     for (number, line) in (1_u64..).zip(text.split(|byte| *byte == b'\n')) {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
-        if line.len() > DATA_MAX {
+        if line.len() > LONG_DATA_MAX {
             let bytes = line.len();
             return Err(invalid(
                 path,
-                &format!("line {number} has {bytes} bytes; a transaction carries at most {DATA_MAX}"),
+                &format!("line {number} has {bytes} bytes; a transaction carries at most {LONG_DATA_MAX}"),
             ));
         }
         if !line.is_empty() {
@@ -61,9 +61,9 @@ fn files(dir: &Path) -> Result<Vec<Vec<u8>>, Error> {
     let mut all = Vec::new();
     let mut bytes = 0;
     for path in paths {
-        let data = read_up_to(&path, DATA_MAX + 1)?;
-        if data.len() > DATA_MAX {
-            return Err(invalid(&path, &format!("too long; a transaction carries at most {DATA_MAX} bytes")));
+        let data = read_up_to(&path, LONG_DATA_MAX + 1)?;
+        if data.len() > LONG_DATA_MAX {
+            return Err(invalid(&path, &format!("too long; a transaction carries at most {LONG_DATA_MAX} bytes")));
         }
         bytes += data.len();
         if bytes > BYTES_MAX {

@@ -373,7 +373,9 @@ fn remedy(refusal: &str) -> Option<&'static str> {
             Cause::Forbidden => {
                 "write.allowed does not let this key name these participants: see `ordain keygen --write`"
             }
-            Cause::DataTooLong => "lower --data-bytes, or shorten the data of --data-from",
+            Cause::DataTooLong => {
+                "raise write.data_max on all servers, lower --data-bytes, or shorten the data of --data-from"
+            }
             Cause::DataUnsupported => "upgrade all servers, or give --data-bytes 0",
             Cause::OutOfTurn => "with --in-order, all that are in flight behind a failure fail too",
             Cause::InOrderUnsupported => "upgrade all servers, or leave out --in-order",

@@ -49,6 +49,12 @@ pub enum OutcomeError {
     Declined(String),
 }
 
+/// Whether a replica has failed a call for the length of its result. The reason itself cannot give the fix, because
+/// replicas of all releases must store and pass on the same text.
+fn is_of_long_result(reason: &str) -> bool {
+    reason.starts_with("the result has ") && reason.ends_with(&format!(" bytes; at most {OUTCOME_MAX}"))
+}
+
 impl fmt::Display for OutcomeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -94,6 +100,11 @@ impl fmt::Display for OutcomeError {
             Self::Servers(count) => write!(f, "{count} servers: give the 1 to {SERVERS_MAX} addresses of a cluster"),
             Self::Name(error) => write!(f, "{error}"),
             Self::Io(error) => write!(f, "socket: {error}"),
+            Self::Failed(reason) if is_of_long_result(reason) => write!(
+                f,
+                "the participant failed to apply the transaction: {reason}. Let the service store what is longer and \
+                 return its key, and then get it by a fresh read of a replica's database"
+            ),
             Self::Failed(reason) => write!(f, "the participant failed to apply the transaction: {reason}"),
             Self::Expired => f.write_str(
                 "the service has finished this call before, but its result has expired; read the service's data to \

@@ -6,6 +6,11 @@ use std::{fmt, io};
 use ordain_types::{Instance, Refusal, ServerId};
 use ordain_wire::VERSION;
 use ordain_wire::auth::NameError;
+use ordain_wire::data::reads_long::VERSION_OF_LONG_DATA;
+
+/// What a reader is told that was opened without long data. Only a C program can open one.
+pub(crate) const NEEDS_LONG_DATA: &str = "the next transaction has more than 1024 bytes of data; to read it, size your \
+    buffers by ORDAIN_LONG_DATA_MAX, and set the flag ORDAIN_LONG_DATA";
 
 /// Why a query failed; each variant says what to do.
 pub enum QueryError {
@@ -65,6 +70,7 @@ impl fmt::Display for QueryError {
                     "the cluster began a new order (instance {instance}), or was restored: what was read before may be void"
                 )
             }
+            Self::Version { version: VERSION_OF_LONG_DATA, .. } => f.write_str(NEEDS_LONG_DATA),
             Self::Version { server, version } => {
                 write!(
                     f,

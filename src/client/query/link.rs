@@ -14,7 +14,8 @@ use ordain_types::{Instance, LocalTime, Principal, SERVERS_MAX, ServerId, Sessio
 use ordain_wire::address_validation::Challenge;
 use ordain_wire::auth::{NameError, principal_id};
 use ordain_wire::bulk::Extras;
-use ordain_wire::client::{Open, ToClientMessages, parse_to_client};
+use ordain_wire::client::{Open, ToClientMessages, parse_to_client, put_session};
+use ordain_wire::data::reads_long;
 use ordain_wire::encryption::Encryption;
 use ordain_wire::{BodyWriter, ClientEnvelope, Full, Opened, PAYLOAD_MAX, PAYLOAD_MIN};
 
@@ -45,6 +46,7 @@ pub(crate) struct Link {
     instance: Instance,
     /// The extensions that each server has announced last.
     offered: [Extras; SERVERS_MAX],
+    reads_long_data: bool,
 }
 
 /// The memory of a client that reads all that has arrived at once.
@@ -81,7 +83,19 @@ impl Link {
         let instance = Instance::NONE;
         let offered = Default::default();
         let refused_sends = RefusedSends::new(connector.warnings.clone());
-        Ok(Self { cluster, channel, buffer_bytes, session, principal, socket, names, refused_sends, instance, offered })
+        Ok(Self {
+            cluster,
+            channel,
+            buffer_bytes,
+            session,
+            principal,
+            socket,
+            names,
+            refused_sends,
+            instance,
+            offered,
+            reads_long_data: connector.reads_long_data,
+        })
     }
 
     /// From now on, only [`Self::receive_all`] may receive.
@@ -140,6 +154,25 @@ impl Link {
         self.instance = instance;
         let to = self.names.route(&mut self.cluster, server, clock::monotonic());
         self.send_to(server, to, instance, reply_max, write)
+    }
+
+    /// Like [`Self::send`], for messages that ask for transactions. It announces that those may be long.
+    pub(crate) fn send_reads(
+        &mut self,
+        server: ServerId,
+        instance: Instance,
+        reply_max: u16,
+        write: impl FnOnce(&mut BodyWriter<'_>) -> Result<(), Full>,
+    ) -> io::Result<()> {
+        let Self { session, reads_long_data, .. } = *self;
+        self.send(server, instance, reply_max, |body| {
+            if reads_long_data {
+                let mut in_force = session;
+                reads_long::put(body, &mut in_force)?;
+                put_session(body, &mut in_force, session)?;
+            }
+            write(body)
+        })
     }
 
     /// Seals and sends one datagram. A failure that a retry or another server may overcome is a loss, and no error.

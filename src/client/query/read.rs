@@ -2,7 +2,7 @@
 
 use ordain_types::{ParticipantSeq, Principal};
 use ordain_wire::records::{Lookup, Page};
-use ordain_wire::transaction::{self, TRANSACTION_MAX};
+use ordain_wire::transaction::{self, transaction_len};
 
 use super::error::QueryError;
 use super::reader::Reader;
@@ -30,7 +30,6 @@ impl Reader {
         let data = self.with_data.take().map(|read| read.data).unwrap_or_default();
         let page = page?;
         let mut bytes = Vec::new();
-        let mut buffer = [0; TRANSACTION_MAX];
         for record in &records {
             let (sender, data) = match data.get(&record.order) {
                 Some((sender, data)) => (*sender, data.as_slice()),
@@ -38,7 +37,9 @@ impl Reader {
             };
             let head = (record.order, record.ts, record.tx);
             let parts = record.parts.iter().copied();
-            bytes.extend_from_slice(transaction::write(&mut buffer, head, parts, sender, data));
+            let start = bytes.len();
+            bytes.resize(start + transaction_len(parts.len(), data.len()), 0);
+            transaction::write_any(&mut bytes[start..], head, parts, sender, data);
         }
         // The bookmark gets the last record's number in the sequence read. For a lookup by id, that is the whole order.
         let last = match lookup {

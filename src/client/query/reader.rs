@@ -408,6 +408,7 @@ impl Reader {
         while !self.range_read.is_done() {
             let now = clock::monotonic();
             let len_before = records.len();
+            let pieces_before = self.pieces_received();
             self.send_queries(now)?;
             let due = self.range_read.transfer.due().min(until);
             match self.receive(due, &mut |range_read, view| range_read.on_page(clock::monotonic(), view, records))? {
@@ -417,7 +418,7 @@ impl Reader {
                 Received::Refused(_) => break,
                 _ => {}
             }
-            if records.len() > len_before {
+            if records.len() > len_before || self.pieces_received() != pieces_before {
                 until = clock::monotonic().plus(self.server_timeout());
             } else if now >= until {
                 break;
@@ -434,12 +435,11 @@ impl Reader {
 
     /// Sends each QUERY, or the READ that stands for it, in one datagram.
     fn ask_for(&mut self, queries: &[Query]) -> Result<(), QueryError> {
-        let with_data = self.with_data.as_ref().filter(|_| !self.is_older);
-        Ok(self.link.send(self.server(), self.instance, PAGE_SIZES[self.page_size], |body| {
-            queries.iter().try_for_each(|query| match with_data {
-                Some(with_data) => with_data.read(*query).put(body),
-                None => query.put(body),
-            })
+        let Some(with_data) = self.with_data.as_ref().filter(|_| !self.is_older) else {
+            return self.send(|body| queries.iter().try_for_each(|query| query.put(body)));
+        };
+        Ok(self.link.send_reads(self.server(), self.instance, PAGE_SIZES[self.page_size], |body| {
+            queries.iter().try_for_each(|query| with_data.read(*query).put(body))
         })?)
     }
 
@@ -533,7 +533,8 @@ impl Reader {
                     match self.with_data.as_mut().map_or(Step::Ignore, |with_data| with_data.on_page(&page)) {
                         Step::Ignore => {}
                         Step::Continue(read) => {
-                            self.link.send(server, self.instance, PAGE_SIZES[self.page_size], |body| read.put(body))?;
+                            let reply_max = PAGE_SIZES[self.page_size];
+                            self.link.send_reads(server, self.instance, reply_max, |body| read.put(body))?;
                             heard = Received::Piece;
                         }
                         Step::Records(records) => {

@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use ordain_types::{OrderNo, Principal};
 use ordain_wire::data::read::{Read, Transactions};
 use ordain_wire::records::{Lookup, Page, Query, RECORDS_HEAD_LEN, RecordsWriter};
-use ordain_wire::transaction::{TRANSACTION_MAX, order_of};
+use ordain_wire::transaction::{LONG_TRANSACTION_MAX, order_of};
 
 use crate::subscription::batch::split;
 
 /// What has come of a transaction that is longer than a page.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 struct Begun {
     bytes: Vec<u8>,
     /// Its first page said that the transactions before it are gone.
@@ -80,11 +80,11 @@ impl WithData {
         }
         let Begun { mut bytes, gone_below } = if offset == 0 {
             Begun { bytes: Vec::new(), gone_below: page.gone_below }
-        } else if let Some(begun) = self.begun.get(&number)
+        } else if let Some(begun) = self.begun.get_mut(&number)
             && begun.bytes.len() == offset
-            && offset < TRANSACTION_MAX
+            && offset < LONG_TRANSACTION_MAX
         {
-            begun.clone()
+            std::mem::take(begun)
         } else {
             // The page does not continue the bytes that are held, so it is late or follows a loss.
             return Step::Ignore;
@@ -138,7 +138,7 @@ impl WithData {
 mod tests {
     use ordain_types::{NodeId, ParticipantSeq, Timestamp, TxId, updated};
     use ordain_wire::data::read::Cursor;
-    use ordain_wire::transaction;
+    use ordain_wire::transaction::{self, TRANSACTION_MAX};
 
     use super::*;
 

@@ -446,7 +446,7 @@ impl Subscription {
         let machine = &self.machine;
         let session = self.link.session;
         // A route that is down or a firewall's veto is a loss like any other.
-        drop(self.link.send(outgoing.server, machine.position().instance, reply_max, |body| {
+        drop(self.link.send_reads(outgoing.server, machine.position().instance, reply_max, |body| {
             machine.put(&outgoing.message, session, body)
         }));
     }

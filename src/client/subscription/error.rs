@@ -7,6 +7,9 @@ use ordain_types::{Cut, Instance, NodeId, OrderNo, ParticipantSeq, SERVERS_MAX, 
 use ordain_wire::VERSION;
 use ordain_wire::auth::NameError;
 use ordain_wire::data::cursor::CursorId;
+use ordain_wire::data::reads_long::VERSION_OF_LONG_DATA;
+
+use crate::query::error::NEEDS_LONG_DATA;
 
 /// Why a subscription cannot go on. Lost datagrams and failed servers are no errors: it waits for the cluster.
 ///
@@ -184,6 +187,7 @@ impl fmt::Display for SubscriptionError {
             ),
             Self::NoCursor(id) => write!(f, "there is no {id}: it was dropped, removed or never added; add it"),
             Self::Unsupported => write!(f, "the servers run a release without subscriptions; upgrade all of them"),
+            Self::Version(VERSION_OF_LONG_DATA) => f.write_str(NEEDS_LONG_DATA),
             Self::Version(version) => write!(
                 f,
                 "the servers use wire version {version}, this client {VERSION}; use the client of their release"

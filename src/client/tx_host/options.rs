@@ -76,7 +76,7 @@ pub struct Options {
     /// against the servers' `ledger.sessions_per_key` until the client ends or, if it was killed, until
     /// `ledger.session_ttl` has passed.
     ///
-    /// If the client sends data, it reserves 1 KiB for each of these requests.
+    /// If the client sends data, it reserves 1 KiB for each of these requests. Longer data takes its own length.
     pub in_flight_max: usize,
     /// Maximum number of participants of a transaction, 1 to 64. Memory is reserved for them. Default: 64.
     pub participants_max: usize,

@@ -13,8 +13,9 @@ impl Client {
     /// Orders a transaction together with its data, and returns its certain place within
     /// [`Options::timeout`](crate::Options::timeout). Its participants get the data from the servers, by subscription.
     ///
-    /// The data has at most 1,024 bytes. It is encrypted if the servers ask. Empty data works with servers of every
-    /// release. The place lists no preceding transactions; [`Client::try_send`] can ask for them.
+    /// The data has at most 64,000 bytes, or less if the servers' `write.data_max` is lower. It is encrypted if the
+    /// servers ask. Empty data works with servers of every release. The place lists no preceding transactions;
+    /// [`Client::try_send`] can ask for them.
     ///
     /// # Errors
     /// After some errors the transaction may still have been ordered: see [`SendError::is_undecided`].

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::{fmt, io};
 
 use ordain_session::sans_io::{Completion, Loss, RefusalDetails, SubmitError};
-use ordain_types::{Cause, Cut, DATA_MAX, Instance, NodeId, OrderNo};
+use ordain_types::{Cause, Cut, DATA_MAX, Instance, LONG_DATA_MAX, NodeId, OrderNo};
 use ordain_wire::client::Fault;
 
 use super::error::OrderError;
@@ -23,13 +23,15 @@ pub enum SendError {
     OrderBacklogged,
     /// The servers do not let this principal name these participants (`write.allowed`). Nothing was ordered.
     Forbidden,
-    /// The data is longer than 1,024 bytes. Nothing was ordered.
+    /// The data is longer than the servers' `write.data_max`, which is 1,024 to 64,000 bytes. Nothing was ordered.
     #[non_exhaustive]
     DataTooLong {
         /// The length of the data, in bytes.
         len: usize,
+        /// The limit that it exceeds, in bytes.
+        max: usize,
     },
-    /// A server runs a release that does not carry data. Nothing was ordered. Upgrade all servers.
+    /// A server runs a release that does not carry data, or long data. Nothing was ordered. Upgrade all servers.
     DataUnsupported,
     /// The client keeps its order, and an earlier transaction has failed. Nothing was ordered. Deal with that one, call
     /// [`Client::resume`](crate::Client::resume), and send this one again.
@@ -92,7 +94,13 @@ impl SendError {
     /// Checks the length of the data before it is copied.
     #[doc(hidden)]
     pub const fn check(data: &[u8]) -> Result<(), Self> {
-        if data.len() > DATA_MAX { Err(Self::DataTooLong { len: data.len() }) } else { Ok(()) }
+        Self::check_len(data.len())
+    }
+
+    /// The same for data that has yet to be read.
+    #[doc(hidden)]
+    pub const fn check_len(len: usize) -> Result<(), Self> {
+        if len > LONG_DATA_MAX { Err(Self::DataTooLong { len, max: LONG_DATA_MAX }) } else { Ok(()) }
     }
 
     /// The error for a request that was refused.
@@ -101,7 +109,11 @@ impl SendError {
             Cause::Backlogged(index) => request.participants.iter().nth(index.into()).map(Self::Backlogged),
             Cause::OrderBacklogged => Some(Self::OrderBacklogged),
             Cause::Forbidden => Some(Self::Forbidden),
-            Cause::DataTooLong => Some(Self::DataTooLong { len: request.data_len.into() }),
+            Cause::DataTooLong => {
+                // A server without long data names no limit.
+                let max = usize::from(request.data_max).max(DATA_MAX);
+                Some(Self::DataTooLong { len: request.data_len.into(), max })
+            }
             Cause::DataUnsupported => Some(Self::DataUnsupported),
             Cause::OutOfTurn => Some(Self::OutOfTurn),
             Cause::InOrderUnsupported => Some(Self::InOrderUnsupported),
@@ -158,30 +170,42 @@ impl SendError {
     }
 }
 
+/// A refusal does not say whether the backlog is full, or too small for this transaction.
+const QUOTA_FOR_LONG_DATA: &str = "Long data may also fill at most half of a quota: raise that with `ordain participant \
+    add --quota 256KiB`; `--quota none` then keeps the size";
+
 impl fmt::Display for SendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Backlogged(id) => write!(
                 f,
                 "participant {id} is backlogged: the transactions that it has not acknowledged fill its quota or \
-                 the servers' room; retry once it has caught up (see `ordain participant list`)"
+                 the servers' room; retry once it has caught up (see `ordain participant list`). {QUOTA_FOR_LONG_DATA}"
             ),
             Self::OrderBacklogged => write!(
                 f,
                 "the whole order is backlogged: the transactions that one of its cursors has not acknowledged fill its \
                  quota or the servers' room; retry once that has caught up or is removed (see \
-                 `ordain participant list`)"
+                 `ordain participant list`). {QUOTA_FOR_LONG_DATA}"
             ),
             Self::Forbidden => write!(
                 f,
                 "forbidden: this key may not name these participants; use another key, or add its principal to \
                  write.allowed on the servers"
             ),
-            Self::DataTooLong { len } => write!(f, "{len} bytes of data; a transaction carries at most {DATA_MAX}"),
+            Self::DataTooLong { len, max } if *len > LONG_DATA_MAX => write!(
+                f,
+                "{len} bytes of data; a transaction carries at most {max}, which is the highest write.data_max"
+            ),
+            Self::DataTooLong { len, max } => write!(
+                f,
+                "{len} bytes of data; in this cluster a transaction carries at most {max}. To send more, raise \
+                 write.data_max on all servers, up to {LONG_DATA_MAX}; they must all run release 0.1.5 or later"
+            ),
             Self::DataUnsupported => write!(
                 f,
-                "the cluster does not carry data yet: a server runs an older release; upgrade all servers, or send no \
-                 data"
+                "the cluster does not carry data yet, or none this long: a server runs an older release; upgrade all \
+                 servers, or send less data or none"
             ),
             Self::OutOfTurn => write!(
                 f,

@@ -7,11 +7,13 @@
 //! **Invariants**: no other request's pieces come between those of one request. All are stamped in one step, and
 //! nothing is admitted while entries wait to be stamped again.
 //! **Limits**: `write.data_max`, and what the ring of this server's stream holds beside its reserve (R-ROOM).
-use ordain_types::{DATA_MAX, LONG_DATA_MAX, OrderNo, mutate};
+use ordain_types::{Cause, DATA_MAX, LONG_DATA_MAX, OrderNo, Refusal, Span, mutate};
 use ordain_wire::Features;
 use ordain_wire::command::{Declined, LeadingPiece};
 
-use crate::interface::io::{Now, Request};
+use super::in_flight::RequestKey;
+use crate::interface::io::{Now, Outbox, Request};
+use crate::ledger::InSession;
 use crate::replica::Replica;
 
 impl<W: Copy> Replica<W> {
@@ -25,6 +27,38 @@ impl<W: Copy> Replica<W> {
     #[must_use]
     pub fn data_max(&self) -> usize {
         self.commands.data_max.min(self.streams.pieces_max() * DATA_MAX)
+    }
+
+    /// Refuses a request whose data of `len` bytes exceeds the limit, so that it needs no buffer. Returns whether it
+    /// has. Any other is judged when it is whole.
+    #[doc(hidden)]
+    pub fn refuse_upload_if_too_long(
+        &mut self,
+        key: RequestKey,
+        len: usize,
+        waiter: W,
+        out: &mut impl Outbox<W>,
+    ) -> bool {
+        if len <= self.data_max() || self.refuses_all_requests() || self.is_owed_outcome(key) {
+            return false;
+        }
+        // Another server may have another limit, so this is not final.
+        self.refuse(key, waiter, Cause::DataTooLong, Some(Span::default()), out);
+        true
+    }
+
+    /// R-UPLOAD-BUFFER: refuses a request as `overloaded`, because there is no buffer for its data.
+    #[doc(hidden)]
+    pub fn refuse_upload_for_now(&mut self, key: RequestKey, retry_after: Span, waiter: W, out: &mut impl Outbox<W>) {
+        if !self.is_owed_outcome(key) {
+            self.refuse(key, waiter, Refusal::Overloaded, Some(retry_after), out);
+        }
+    }
+
+    /// Whether a request is in flight here, or its session has settled it. Its pieces are then never refused.
+    fn is_owed_outcome(&mut self, key: RequestKey) -> bool {
+        self.in_flight.contains(&key)
+            || self.ledger.in_session(key.principal, key.session, key.request) != InSession::Open
     }
 
     /// Puts long data in force, which keeps older builds out for good. Succeeds once that is delivered here.

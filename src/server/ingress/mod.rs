@@ -3,7 +3,8 @@
 //! - `authenticate` checks each datagram: its MAC, its address (`address_validation`; meanwhile it waits in
 //!   `unvalidated`), and whether it is a copy (`connection`, or for older clients `duplicates`).
 //! - `heavy_hitters`, `backlog` and `query_quota` share the rings to `order` fairly among principals.
-//! - `reassembly` joins data that comes in pieces, and `runs` requests that follow each other.
+//! - `reassembly` joins short data that comes in pieces, and `runs` requests that follow each other.
+//! - `long_data` passes on the pieces of longer data, and notes which readers take it.
 //! - `timing` measures this role's part in a timed request.
 //! - `reply_packer` packs and seals replies, within the size that `path_mtu` knows for the client.
 //!
@@ -34,7 +35,7 @@ use ordain_stats::digest::Digest;
 use ordain_stats::file::Owner;
 use ordain_stats::metrics;
 use ordain_types::{
-    Instance, LocalTime, OrderNo, ParticipantSeq, Refusal, RequestNo, ServerId, SessionId, Span, Timestamp,
+    DATA_MAX, Instance, LocalTime, OrderNo, ParticipantSeq, Refusal, RequestNo, ServerId, SessionId, Span, Timestamp,
 };
 use ordain_wire::address_validation::Challenge;
 use ordain_wire::answer_run::AnswerRun;
@@ -56,6 +57,7 @@ use self::address_validation::{Addresses, Caller};
 use self::backlog::Backlog;
 use self::duplicates::Duplicates;
 use self::heavy_hitters::{HeavyHitters, RESERVE_ONE_IN};
+use self::long_data::to_reader;
 use self::path_mtu::PathMtus;
 use self::query_quota::QueryRing;
 use self::reassembly::Reassembly;
@@ -73,6 +75,7 @@ mod backlog;
 mod connection;
 mod duplicates;
 pub(crate) mod heavy_hitters;
+mod long_data;
 mod path_mtu;
 mod query_quota;
 mod reassembly;
@@ -382,8 +385,10 @@ impl Ingress {
                 ToServer::Query(query) => self.on_query(reply, source, since, Reading::Query(query)),
                 ToServer::Follow(follow) => self.on_query(reply, source, since, Reading::Follow(follow)),
                 ToServer::Backlog(backlog) => self.on_query(reply, source, since, Reading::Backlog(backlog)),
-                ToServer::Read(read) => self.on_query(reply, source, since, Reading::Read(read)),
-                ToServer::Subscribe(start) => self.on_query(reply, source, since, Reading::Subscribe(start)),
+                ToServer::Read(read) => self.on_query(to_reader(reply, body), source, since, Reading::Read(read)),
+                ToServer::Subscribe(start) => {
+                    self.on_query(to_reader(reply, body), source, since, Reading::Subscribe(start));
+                }
             }
         }
     }
@@ -424,27 +429,7 @@ impl Ingress {
         self.requests.push_weighted(
             #[inline(always)]
             |slot| {
-                slot.reply = reply;
-                if request.retry && source.limit.is_none_or(|limit| limit > SAFE_PAYLOAD) {
-                    // The first answer may have been lost because its datagram was too long.
-                    slot.reply.room = SAFE_PAYLOAD;
-                }
-                if request.retry {
-                    // A retry may be the first that this server hears of a client, and its answer may exceed what an
-                    // unvalidated address may be sent. So it may draw on a limited reserve that such addresses share.
-                    slot.reply.trust = reply.trust.max(Trust::Reserve);
-                }
-                slot.want = Want::Place;
-                slot.number = request.request.get();
-                slot.at = source.received_at;
-                slot.tx = request.tx;
-                slot.depth = request.depth;
-                slot.is_retry = request.retry;
-                slot.since = next.since();
-                slot.set_landmark(source.landmark);
-                slot.set_arrival(source.arrival);
-                slot.instance = source.instance;
-                slot.set_payload(request.participants.bytes());
+                set_request(slot, reply, request, next.since(), source);
                 slot.set_run(data, |space| {
                     // A request that asks for its timing goes alone: the slot keeps its times in the tail's space.
                     if next.is_at_request() && timed.is_none() {
@@ -466,6 +451,10 @@ impl Ingress {
     fn on_send(&mut self, reply: Reply, send: &SendView<'_>, next: &mut ToServerMessages<'_>, source: Source) {
         if send.is_whole() {
             self.on_request(reply, &send.request, send.bytes, next, source);
+            return;
+        }
+        if send.total > DATA_MAX {
+            self.on_long_piece(reply, send, next, source);
             return;
         }
         let mut reassembly = std::mem::take(&mut self.reassembly);
@@ -675,6 +664,38 @@ impl Ingress {
         packets.send_all(&mut send);
         reply_count
     }
+}
+
+/// Writes a request into a slot, without its data.
+#[inline(always)]
+fn set_request(
+    slot: &mut RequestSlot,
+    reply: Reply,
+    request: &RequestView<'_>,
+    since: Option<OrderNo>,
+    source: Source,
+) {
+    slot.reply = reply;
+    if request.retry && source.limit.is_none_or(|limit| limit > SAFE_PAYLOAD) {
+        // The first answer may have been lost because its datagram was too long.
+        slot.reply.room = SAFE_PAYLOAD;
+    }
+    if request.retry {
+        // A retry may be the first that this server hears of a client, and its answer may exceed what an unvalidated
+        // address may be sent. So it may draw on a limited reserve that such addresses share.
+        slot.reply.trust = reply.trust.max(Trust::Reserve);
+    }
+    slot.want = Want::Place;
+    slot.number = request.request.get();
+    slot.at = source.received_at;
+    slot.tx = request.tx;
+    slot.depth = request.depth;
+    slot.is_retry = request.retry;
+    slot.since = since;
+    slot.set_landmark(source.landmark);
+    slot.set_arrival(source.arrival);
+    slot.instance = source.instance;
+    slot.set_payload(request.participants.bytes());
 }
 
 /// Packs the message that `put` writes. This role's own replies name no instance and grant no credit.

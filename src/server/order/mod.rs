@@ -1,6 +1,7 @@
 //! The role `order`: runs the replica on the peer socket, to completion.
 //!
 //! - `requests` takes clients' requests; `runs` passes their transactions to the replica, if `access` allows them.
+//! - `uploads` joins the pieces of long data.
 //! - `outbox` takes the replica's output; `delivery_budget` limits how long one turn delivers.
 //! - `peer_queue` sends the datagrams to peers, or hands them to the thread `egress`.
 //! - `authenticate` and `anti_replay` check peers' datagrams; `duplicate_id` notices a second process with a member's id.
@@ -85,6 +86,7 @@ pub mod simulated;
 mod source_addresses;
 pub(super) mod spare_ledger;
 mod timing;
+pub(super) mod uploads;
 mod wait_timing;
 
 /// Maximum number of datagrams queued for the next turn. One PULL is answered with up to 64.
@@ -310,6 +312,7 @@ impl Order {
             journal: None,
             feed: None,
             late: None,
+            uploads: uploads::Uploads::new(),
             expects_repeats_until: LocalTime::default(),
             builder: None,
             guard: Guard::default(),

@@ -31,6 +31,7 @@ use super::delivery_budget::{CHECK_EVERY, DeliveryBudget};
 use super::simulated::Tap;
 use super::source_addresses::Sources;
 use super::timing::Timings;
+use super::uploads::Uploads;
 use super::wait_timing::Waits;
 use super::{OUT_MAX, Waiter, archive, egress, relay, spare_ledger};
 use crate::host::memory_check;
@@ -108,6 +109,7 @@ pub(super) struct Out {
     pub(super) feed: Option<Box<archive::feed::Feed>>,
     /// It exists if any server's archive is on.
     pub(super) late: Option<archive::retries::LateRetries>,
+    pub(super) uploads: Uploads,
     /// Until this time, even a first attempt is checked for being a late retry.
     pub(super) expects_repeats_until: LocalTime,
     pub(super) builder: Option<spare_ledger::LedgerBuilder>,
@@ -252,6 +254,11 @@ impl Outbox<Waiter> for Out {
                 self.metrics.write_forbidden.add(1);
                 // The check of the rights has stored the request's packet number just before it caused this call.
                 restrict_to_packet(&mut message, self.forbidden_packet);
+            }
+            Some(Cause::DataTooLong) => {
+                self.metrics.uploads_too_long.add(1);
+                // On the wire, a `data_too_long` has no delay, and carries the limit in that field.
+                message.retry_after_us = u32::try_from(self.uploads.data_max).unwrap_or(u32::MAX);
             }
             Some(Cause::DataUnsupported) => self.metrics.data_unsupported.add(1),
             _ => {}

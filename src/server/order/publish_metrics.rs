@@ -152,6 +152,7 @@ impl Order {
         metrics.responders.set(wide(self.out.relays.responders()));
         metrics.queries.set(read.queries);
         metrics.query_refused.set(read.refused + self.waiting_reads.refused);
+        metrics.long_reads_refused.set(self.readers.long_reads_refused());
         metrics.pages_followed.set(read.pages_followed);
         metrics.subscription_restarts.set(read.restarts);
         metrics.follower_silent.set(read.silent);

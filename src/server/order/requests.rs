@@ -10,6 +10,7 @@ use ordain_types::{Instance, RequestNo, Span, WINDOW};
 use ordain_wire::client::OpenedSession;
 use ordain_wire::since;
 
+use super::uploads::{self, Upload};
 use super::{Order, Out, Waiter, runs, wide};
 use crate::limits::LONGEST_ANSWER;
 use crate::messages::{Reply, RequestSlot, Want};
@@ -119,6 +120,7 @@ fn take(
         // These two have no refusal: a session expires anyway, and an asker repeats its question.
         Want::End => {}
         Want::Relay if !may_number => {}
+        Want::Piece | Want::TimedPiece => take_piece(replica, now, slot, waiter, may_number, out),
         _ if !may_number => refuse(replica, slot, waiter, out),
         Want::Open => open(replica, now, slot, waiter, payload_max, out),
         Want::Relay => out.on_relay(replica, now, slot.payload(), waiter),
@@ -126,12 +128,40 @@ fn take(
             let in_flight_before = if waiter.is_timed { begin_timing(replica, slot, out) } else { 0 };
             runs::submit(replica, now, slot, waiter, out);
             if waiter.is_timed {
-                // Only a request that was stamped adds to those in flight.
-                let is_stamped = replica.requests_in_flight() > in_flight_before;
-                out.timings.on_submitted(is_stamped.then(|| replica.hlc()));
+                note_timed_submission(replica, in_flight_before, out);
             }
         }
     }
+}
+
+/// Handles a piece of long data, and submits its request if that is whole now.
+#[inline(never)]
+fn take_piece(
+    replica: &mut Replica<Waiter>,
+    now: Now,
+    piece: &RequestSlot,
+    waiter: Waiter,
+    may_number: bool,
+    out: &mut Out,
+) {
+    let Some(Upload { slot, data }) = uploads::take_piece(replica, now, piece, waiter, out) else { return };
+    if !may_number {
+        refuse(replica, &slot, waiter, out);
+        return;
+    }
+    let waiter = Waiter { is_timed: slot.want == Want::TimedPiece, ..waiter };
+    let in_flight_before = if waiter.is_timed { begin_timing(replica, &slot, out) } else { 0 };
+    runs::submit_long(replica, now, &slot, &data, waiter, out);
+    if waiter.is_timed {
+        note_timed_submission(replica, in_flight_before, out);
+    }
+}
+
+#[cold]
+fn note_timed_submission(replica: &Replica<Waiter>, in_flight_before: usize, out: &mut Out) {
+    // Only a request that was stamped adds to those in flight.
+    let is_stamped = replica.requests_in_flight() > in_flight_before;
+    out.timings.on_submitted(is_stamped.then(|| replica.hlc()));
 }
 
 /// Begins to follow a timed request. Returns how many requests are in flight before it.

@@ -41,11 +41,8 @@ impl Order {
 /// Submits all requests of a slot, in as few parts as their rights and the replica allow.
 #[inline(always)]
 pub(super) fn submit(replica: &mut Replica<Waiter>, now: Now, slot: &RequestSlot, waiter: Waiter, out: &mut Out) {
-    let RequestSlot { reply: Reply { principal, session, .. }, tx, depth, instance, is_retry, .. } = *slot;
-    let participants = Participants::new(slot.payload());
-    let request = Request { principal, session, request: slot.request(), tx, participants, depth, instance, is_retry };
     let (data, mut tail, digests) = slot.run();
-    let mut head = Submission::new(request, slot.since, data);
+    let mut head = Submission::new(first_request(slot), slot.since, data);
     head.digests = digests;
     loop {
         let taken = submit_part(replica, now, slot, &head, tail.clone(), waiter, out);
@@ -60,6 +57,27 @@ pub(super) fn submit(replica: &mut Replica<Waiter>, now: Now, slot: &RequestSlot
         head.request.participants = next.participants;
         head.data = next.data;
     }
+}
+
+/// Submits a request with long data, which belongs to no run. `slot` has one of its pieces.
+#[inline(never)]
+pub(super) fn submit_long(
+    replica: &mut Replica<Waiter>,
+    now: Now,
+    slot: &RequestSlot,
+    data: &[u8],
+    waiter: Waiter,
+    out: &mut Out,
+) {
+    let head = Submission::new(first_request(slot), slot.since, data);
+    submit_part(replica, now, slot, &head, Tail::default(), waiter, out);
+}
+
+#[inline(always)]
+fn first_request(slot: &RequestSlot) -> Request<'_> {
+    let RequestSlot { reply: Reply { principal, session, .. }, tx, depth, instance, is_retry, .. } = *slot;
+    let participants = Participants::new(slot.payload());
+    Request { principal, session, request: slot.request(), tx, participants, depth, instance, is_retry }
 }
 
 /// Submits the head, with as much of the tail as needs no check of its own. Or else the head alone is dropped, refused,

@@ -183,6 +183,12 @@ impl Roles {
         self.order.archive_reads()
     }
 
+    /// The metrics of the role `order`.
+    #[must_use]
+    pub fn metrics(&self) -> &ordain_stats::metrics::Order {
+        &self.order.out.metrics
+    }
+
     /// The tap, if it has this type.
     pub fn tap<T: Tap>(&mut self) -> Option<&mut T> {
         (self.order.out.tap.as_deref_mut()? as &mut dyn Any).downcast_mut()

@@ -433,6 +433,7 @@ impl<'a> Plan<'a> {
             + journal_buffer
             + queries::READERS_BYTES
             + order::relay::Relays::BYTES
+            + order::uploads::Uploads::BYTES
             + self.egress().map_or(0, |_| order::egress::BYTES)
             + self.archive_buffers().map_or(0, |buffers| buffers.memory() + ordain_archive::Dir::MEMORY);
         let stats = self.stats_file().memory();

@@ -14,10 +14,13 @@
 //! **Large answers** would overflow this client's socket long before a server is full. The kernel would drop them, and
 //! a retry may find the record expired. So each server has a share of the socket's buffer, and gets no request while
 //! its outstanding large answers fill that share.
+//! **Long data** would overflow the server's socket in the same way, since a credit counts requests. One lost piece
+//! wastes a whole attempt. So a server gets no request while it has [`LONG_BYTES_MAX`] of this client's long data
+//! (R-LONG-RETRY).
 //! **Invariants.** No other limit applies to a server that sends no credit, such as one of an older release.
 //! **Not here**: which server a request goes to (`retries`).
 
-use ordain_types::{LocalTime, Span};
+use ordain_types::{LocalTime, Span, mutate};
 use ordain_wire::Notice;
 use ordain_wire::answer::{ANSWER_HEAD_LEN, part_len};
 
@@ -30,6 +33,8 @@ const FLOOR: u32 = 64;
 const NO_LIMIT: u32 = u32::MAX;
 /// Answers up to this length are not counted: the limit on requests in flight bounds them well enough.
 const SMALL: usize = 256;
+/// About what a server queues for one sender without refusing a piece: eight of the longest requests.
+const LONG_BYTES_MAX: usize = 512_000;
 
 /// The bytes of the socket's buffer that the answer to a request needs.
 #[inline]
@@ -45,6 +50,8 @@ pub(super) struct Credits {
     /// The bytes that their answers need, and this server's share of the socket's buffer.
     answers: usize,
     answers_max: usize,
+    /// The bytes of their long data.
+    long_bytes: usize,
     /// The latest credit, plus the bandwidth-delay product; `None` if the server sends no credit.
     credit: Option<u32>,
     /// When that credit arrived.
@@ -66,6 +73,7 @@ impl Credits {
             answers: 0,
             // One answer is always allowed.
             answers_max: answers_max.max(1),
+            long_bytes: 0,
             credit: None,
             updated: LocalTime::default(),
             limit: NO_LIMIT,
@@ -104,9 +112,27 @@ impl Credits {
         self.answers += answer_bytes;
     }
 
+    /// A request that is counted here has this many bytes of long data.
+    #[inline]
+    pub(super) const fn add_long_data(&mut self, len: usize) {
+        self.long_bytes += len;
+    }
+
+    #[inline]
+    pub(super) const fn remove_long_data(&mut self, len: usize) {
+        self.long_bytes -= len;
+    }
+
+    /// Whether the bytes in flight, in either direction, allow no further request.
+    #[inline]
+    fn is_out_of_bytes(&self) -> bool {
+        mutate!(LimitLongDataInFlight => return self.answers >= self.answers_max);
+        self.answers >= self.answers_max || self.long_bytes >= LONG_BYTES_MAX
+    }
+
     /// How many requests may certainly join those in flight, if no answer needs more than `answer_bytes`.
     pub(super) fn room(&self, answer_bytes: u16) -> usize {
-        if self.answers >= self.answers_max {
+        if self.is_out_of_bytes() {
             return 0;
         }
         let by_bytes = (self.answers_max - self.answers).checked_div(answer_bytes.into()).unwrap_or(usize::MAX);
@@ -168,7 +194,7 @@ impl Credits {
 
     /// When one more request may be sent, unless a datagram changes that; [`LocalTime::NEVER`] means after an answer.
     pub(super) fn opens_at(&self) -> LocalTime {
-        if self.answers >= self.answers_max {
+        if self.is_out_of_bytes() {
             return LocalTime::NEVER;
         }
         // The default time means at once. A server that sends no credit sets no other limit.

@@ -8,10 +8,11 @@
 
 use ordain_types::prefetch::prefetch_bytes;
 use ordain_types::{
-    DATA_MAX, Instance, LocalTime, NodeId, OrderNo, RequestNo, SERVERS_MAX, ServerId, ServerSet, TxId, prefetch,
+    DATA_MAX, Instance, LocalTime, NodeId, OrderNo, RequestNo, SERVERS_MAX, ServerId, ServerSet, TxId, mutate, prefetch,
 };
 
 use super::credits::answer_bytes;
+use super::long_data::LongData;
 use super::provisional::Provisional;
 use super::types::{Ask, RefusalDetails};
 use crate::retry_token::RetryToken;
@@ -192,6 +193,10 @@ pub(super) struct InFlight {
     /// The length of its data, and how much of that the attempt being written has sent in pieces.
     pub(super) data_len: u16,
     pub(super) data_sent: u16,
+    /// Where in the data that attempt has begun. From the end, it goes on at the first byte.
+    pub(super) data_start: u16,
+    /// The limit on data that the last refusal `data_too_long` has named; 0 if it has named none.
+    pub(super) data_max: u16,
     /// Whether any attempt went in pieces.
     pub(super) was_cut: bool,
     /// Its deadline may leave no time for a further retry (`path_mtu`).
@@ -259,6 +264,39 @@ impl InFlight {
             queue: Queue::Out,
             ..Self::default()
         }
+    }
+
+    #[inline(always)]
+    pub(super) const fn has_long_data(&self) -> bool {
+        self.data_len as usize > DATA_MAX
+    }
+
+    /// The length of its data if that is long, and otherwise 0.
+    #[inline(always)]
+    pub(super) const fn long_len(&self) -> usize {
+        if self.has_long_data() { self.data_len as usize } else { 0 }
+    }
+
+    /// How many ordinary requests an attempt counts as in the retry budget: one for each full-sized piece.
+    #[inline(always)]
+    pub(super) fn pieces(&self) -> u32 {
+        mutate!(BudgetPieces => return 1);
+        u32::try_from(self.long_len().div_ceil(DATA_MAX)).map_or(1, |pieces| pieces.max(1))
+    }
+
+    /// Whether it has needed no more attempts than ordinary loss explains. That is two for long data, since one of its
+    /// many datagrams is often lost.
+    pub(super) fn has_needed_few_attempts(&self) -> bool {
+        mutate!(ForgiveLostPiece => return self.attempts <= 1);
+        self.attempts <= if self.has_long_data() { 2 } else { 1 }
+    }
+
+    /// The next bytes of its data that the attempt being written must send in a row.
+    pub(super) fn unsent_data(&self) -> std::ops::Range<usize> {
+        let len = usize::from(self.data_len);
+        let start = usize::from(self.data_start);
+        let next = start + usize::from(self.data_sent);
+        if next < len { next..len } else { next - len..start }
     }
 
     /// Servers that may have admitted an attempt: they were asked, and are not known to have refused every attempt.
@@ -353,6 +391,7 @@ pub(super) struct Pool {
     /// See [`Pool::data_at`]. Allocated for the first request with data. The kernel maps each page on its first
     /// write, and the slot freed last is used first, so only the most requests ever in flight take memory.
     data: Box<[u8]>,
+    long_data: LongData,
     tokens: Box<[RetryToken]>,
     /// By server: the packet in which the latest attempt began. Only valid for servers that were asked more than once.
     repeated_in: Box<[[u32; SERVERS_MAX]]>,
@@ -369,6 +408,7 @@ impl Pool {
             participants: (0..capacity * stride).map(|_| 0).collect(),
             stride,
             data: Box::default(),
+            long_data: LongData::default(),
             tokens: vec![RetryToken::new(Instance::NONE, OrderNo::default()); capacity].into(),
             repeated_in: vec![[0; SERVERS_MAX]; capacity].into(),
             free: (0..slot(capacity)).rev().collect(),
@@ -418,6 +458,19 @@ impl Pool {
         self.get_mut(slot).data_len = u16::try_from(data.len()).expect("at most DATA_MAX");
     }
 
+    /// Copies data that is longer. [`Pool::release_long_data`] must precede the release of the slot.
+    pub(super) fn set_long_data(&mut self, slot: u32, data: &[u8]) {
+        self.long_data.set(index(slot), data);
+        self.get_mut(slot).data_len = u16::try_from(data.len()).expect("at most LONG_DATA_MAX");
+    }
+
+    #[inline]
+    pub(super) fn release_long_data(&mut self, slot: u32) {
+        if self.get(slot).has_long_data() {
+            self.long_data.release(index(slot));
+        }
+    }
+
     pub(super) fn set_token(&mut self, slot: u32, token: RetryToken) {
         self.tokens[index(slot)] = token;
         let flight = self.get_mut(slot);
@@ -442,6 +495,10 @@ impl Pool {
     /// The data of a request that has some.
     pub(super) fn data(&self, slot: u32) -> &[u8] {
         let len = usize::from(self.get(slot).data_len);
+        if len > DATA_MAX {
+            std::hint::cold_path();
+            return self.long_data.get(index(slot));
+        }
         &self.data[self.data_at(slot, len)..][..len]
     }
 

@@ -48,6 +48,7 @@ mod connection;
 mod credits;
 mod in_flight;
 mod latest_order;
+mod long_data;
 pub(crate) mod machine;
 #[doc(hidden)]
 pub mod path_mtu;

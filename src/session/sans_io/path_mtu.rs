@@ -14,6 +14,8 @@
 //! size on the paths that they took drops to that of their last attempt. A large answer is lost in the same way, so the
 //! second retry asks for it in the smallest datagrams. Small ones can be too long together, so the third retry of any
 //! does the same, as does one that may be the last before the deadline, or that the others wait for.
+//! **Long data** takes so many datagrams that ordinary loss often hits one. So only its third attempt is evidence
+//! (R-LONG-RETRY).
 //! **A sender that keeps its order** retries only its oldest request, alone, and all that it sends behind a loss is
 //! wasted. So both sizes drop to the smallest as soon as a follower is lost a second time.
 //! **What the kernel knows** of a path, from its device or from ICMP, is a ceiling for both directions.
@@ -143,8 +145,8 @@ pub(super) struct PathMtu {
 impl PathMtu {
     /// Records the reply, from any server, to a request with data that took this path.
     pub(super) fn on_data_arrived(&mut self, flight: &InFlight, now: LocalTime) {
-        if flight.attempts <= 1 {
-            // Data of this length gets through at the first attempt, so the earlier losses had another cause.
+        if flight.has_needed_few_attempts() {
+            // Data of this length gets through, so the earlier losses had another cause.
             if flight.data_len >= self.round_len {
                 self.rounds = 0;
             }

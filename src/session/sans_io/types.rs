@@ -258,6 +258,9 @@ pub struct Completion<'a> {
     pub participants: Participants<'a>,
     /// The length of its data.
     pub data_len: u16,
+    /// After `data_too_long`: the most that the cluster takes, or 0 if its release has no long data.
+    #[doc(hidden)]
+    pub data_max: u16,
     /// The server first asked.
     pub server: ServerId,
     /// The instance known when it ended.

@@ -343,6 +343,18 @@ with_counters! {
         late_retries_answered: Counter, "";
         /// Late retries that were dropped because too many waited for the archive.
         late_retries_dropped: Counter, "";
+        /// Pieces of long data that clients have sent.
+        upload_pieces: Counter, "";
+        /// Requests with long data of which all pieces have come.
+        uploads_completed: Counter, "";
+        /// Attempts with long data that found no free buffer, and were refused as `overloaded`.
+        uploads_refused: Counter, "";
+        /// Attempts that were refused as `data_too_long`, because their data exceeds `write.data_max`.
+        uploads_too_long: Counter, "";
+        /// Unfinished uploads whose buffers went to others, after a lost piece or a client's failover.
+        uploads_abandoned: Counter, "";
+        /// How often a reader that does not support long data was refused at a long transaction. Upgrade its client.
+        long_reads_refused: Counter, "";
         /// 1 for each of the listed cursors that archives relieve.
         backlog_archived: Gauge of BACKLOGS, "";
         /// Services at which a call has waited for 10 s, while no replica has moved its cursor.

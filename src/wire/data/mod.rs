@@ -4,6 +4,8 @@ pub mod backlog;
 pub mod cursor;
 pub mod read;
 #[doc(hidden)]
+pub mod reads_long;
+#[doc(hidden)]
 pub mod relay;
 pub mod send;
 #[doc(hidden)]

@@ -4,7 +4,7 @@
 //!
 //! **Replay**: as for a REQUEST. A piece alone has no effect.
 
-use ordain_types::{DATA_MAX, PARTICIPANTS_MAX};
+use ordain_types::{DATA_MAX, LONG_DATA_MAX, PARTICIPANTS_MAX};
 
 use crate::bytes::{BodyWriter, Full, HEAD_LEN};
 use crate::client::{Fault, REQUEST_HEAD_LEN, RequestFault, RequestView, SESSION_LEN};
@@ -18,7 +18,7 @@ const COUNT_AT: usize = 26;
 const _: () = {
     let head = 2 * SESSION_LEN + HEAD_LEN + REQUEST_HEAD_LEN + 4 * PARTICIPANTS_MAX + PIECE_HEAD_LEN;
     let head = head + crate::aegis::NONCE_LEN;
-    assert!(head + DATA_MAX <= body_max(PAYLOAD_DEFAULT), "any SEND fits an Ethernet packet whole");
+    assert!(head + DATA_MAX <= body_max(PAYLOAD_DEFAULT), "any short SEND or piece fits an Ethernet packet");
     assert!(head + DATA_MAX.div_ceil(6) <= body_max(PAYLOAD_MIN), "and any path in six pieces");
 };
 
@@ -59,10 +59,10 @@ impl<'a> SendView<'a> {
         self.request.len() + PIECE_HEAD_LEN + self.bytes.len()
     }
 
-    /// Cuts it into pieces whose payloads have at most `room` bytes, but at least one byte of data each. If it is no
-    /// longer than that, it is the only piece.
+    /// Cuts it into pieces whose payloads have at most `room` bytes, with 1 to [`DATA_MAX`] bytes of data each. If it is
+    /// no longer than that, it is the only piece.
     pub fn pieces(self, room: usize) -> impl Iterator<Item = Self> {
-        let step = room.saturating_sub(self.request.len() + PIECE_HEAD_LEN).max(1);
+        let step = room.saturating_sub(self.request.len() + PIECE_HEAD_LEN).clamp(1, DATA_MAX);
         // A request without data still needs one piece.
         (0..self.bytes.len().max(1)).step_by(step).map(move |start| {
             let bytes = &self.bytes[start..self.bytes.len().min(start.saturating_add(step))];
@@ -96,7 +96,7 @@ impl<'a> SendView<'a> {
         };
         let total = usize::from(u16::from_le_bytes([total_low, total_high]));
         let offset = usize::from(u16::from_le_bytes([offset_low, offset_high]));
-        if total > DATA_MAX {
+        if total > LONG_DATA_MAX || bytes.len() > DATA_MAX {
             return fail(Fault::DataTooLong);
         }
         if offset + bytes.len() > total || (bytes.is_empty() && total > 0) {

@@ -1,7 +1,7 @@
 //! The ids and the data of a load's transactions. The data follows from the id, so none has to be remembered.
 use std::sync::Arc;
 
-use ordain_types::{DATA_MAX, TxId};
+use ordain_types::{LONG_DATA_MAX, TxId};
 
 /// The bytes between two copies of the id. Every piece of the data on any path has one.
 const STRIDE: usize = 128;
@@ -44,7 +44,7 @@ impl Default for Data {
 impl Data {
     pub(super) fn new(bytes: usize) -> Self {
         let mut random = fastrand::Rng::with_seed(0);
-        Self::Made((0..bytes.min(DATA_MAX)).map(|_| random.u8(..)).collect())
+        Self::Made((0..bytes.min(LONG_DATA_MAX)).map(|_| random.u8(..)).collect())
     }
 
     #[inline]

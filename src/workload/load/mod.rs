@@ -66,7 +66,7 @@ use ordain_os::clock;
 use ordain_os::net::refusal::{LastRefusal, RefusedSend};
 use ordain_os::net::{Coalesce, Socket, SocketOptions};
 use ordain_os::route::Fragments;
-use ordain_types::{DATA_MAX, Instance, LocalTime, NodeId, SERVERS_MAX, ServerId, Span, Timestamp};
+use ordain_types::{Instance, LONG_DATA_MAX, LocalTime, NodeId, SERVERS_MAX, ServerId, Span, Timestamp};
 use ordain_wire::auth::NameError;
 pub use report::HELD_BACK;
 
@@ -357,7 +357,7 @@ impl Generator {
         &self.conditions
     }
 
-    /// Sends this many bytes of data with each transaction from now on, at most [`DATA_MAX`].
+    /// Sends this many bytes of data with each transaction from now on, at most [`LONG_DATA_MAX`].
     pub fn send_data(&mut self, bytes: usize) {
         self.data = Data::new(bytes);
     }
@@ -365,10 +365,10 @@ impl Generator {
     /// Sends these pieces of data from now on, one with each transaction, and begins again after the last.
     ///
     /// # Panics
-    /// If there is none, or one is longer than [`DATA_MAX`]. The caller must check this.
+    /// If there is none, or one is longer than [`LONG_DATA_MAX`]. The caller must check this.
     #[doc(hidden)]
     pub fn send_in_turn(&mut self, all: Vec<Vec<u8>>) {
-        assert!(!all.is_empty() && all.iter().all(|data| data.len() <= DATA_MAX), "the data was checked");
+        assert!(!all.is_empty() && all.iter().all(|data| data.len() <= LONG_DATA_MAX), "the data was checked");
         self.data = Data::Given(all.into());
     }
 

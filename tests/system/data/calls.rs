@@ -116,6 +116,24 @@ fn failures_are_undone_and_results_outlast_caller_and_replica() {
 }
 
 #[test]
+fn a_replica_gets_long_data_and_the_error_for_a_long_result_names_fresh_reads() {
+    let cluster = Cluster::start_with(3, &[STEADY, "write.data_max=64000"]);
+    let mut client = connect(&cluster, "alice");
+    let last_kib: Function = |_, call| Ok(call.data[call.data.len() - 1_024..].to_vec());
+    let store = with_replica(&cluster, ONE, Counter::default(), last_kib, || {
+        for (number, len) in [(1, 1_025), (2, 64_000)] {
+            let data = crate::support::data::data_of(number, len);
+            assert_eq!(client.call(tx_id(number), &[ONE], &data).unwrap(), data[len - 1_024..]);
+        }
+    });
+    let echo: Function = |_, call| Ok(call.data.to_vec());
+    with_replica(&cluster, ONE, store, echo, || {
+        let said = client.call(tx_id(3), &[ONE], &[7; 2_000]).unwrap_err().to_string();
+        assert!(said.contains("2000 bytes; at most 1024") && said.contains("fresh read"), "{said}");
+    });
+}
+
+#[test]
 fn pipelined_calls_get_their_own_results_and_few_need_a_question() {
     let cluster = Cluster::start_with(1, &[SMALL, STEADY]);
     let options = Options { timeout: LONG, in_flight_max: 64, ..Options::default() };

@@ -7,6 +7,7 @@ mod cursors;
 pub(crate) mod in_order;
 mod limits;
 mod load;
+mod long_clients;
 mod order_command;
 mod outcomes;
 mod send;

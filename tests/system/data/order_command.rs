@@ -46,8 +46,8 @@ fn a_pasted_retry_has_the_same_bytes() {
 #[test]
 fn bad_data_is_a_usage_error_without_a_server() {
     let cluster = Cluster::prepare(1, &[]);
-    order(&cluster, &["--data", &"x".repeat(1_025)], b"").expect(2, "--data: 1025 bytes of data");
-    order(&cluster, &["--data-file", "-"], &[0; 1_025]).expect(2, "at most 1024 bytes");
+    order(&cluster, &["--data", &"x".repeat(64_001)], b"").expect(2, "--data: 64001 bytes of data");
+    order(&cluster, &["--data-file", "-"], &vec![0; 64_001]).expect(2, "at most 64000 bytes");
     order(&cluster, &["--data-file", "/dev/zero"], b"").expect(2, "--data-file /dev/zero: too long");
     let absent = cluster.file("absent");
     order(&cluster, &["--data-file", absent.to_str().unwrap()], b"").expect(2, "absent: no such file");

@@ -21,6 +21,7 @@ extern "C" {
 
 #define ORDAIN_PARTICIPANTS_MAX 64
 #define ORDAIN_DATA_MAX 1024
+#define ORDAIN_LONG_DATA_MAX 64000 /* with the flag ORDAIN_LONG_DATA */
 #define ORDAIN_HISTORY_MAX 16
 #define ORDAIN_BOOKMARK_SIZE 128 /* holds any bookmark, with its final zero */
 
@@ -94,11 +95,16 @@ typedef struct ordain_config {
  * sessions, so ask for the descriptor again. Requests in flight stay the parent's. A subscription ignores this flag. */
 #define ORDAIN_REOPEN_AFTER_FORK 8u
 
+/* Let the data that you send and receive exceed ORDAIN_DATA_MAX, up to ORDAIN_LONG_DATA_MAX and the servers'
+ * write.data_max. Without it, sending more is ORDAIN_DATA_TOO_LONG, and a subscription or reader gives
+ * ORDAIN_UNSUPPORTED when its next transaction has more. */
+#define ORDAIN_LONG_DATA 16u
+
 /* Set all to zero, then `size`, then what you need. Later releases add fields at the end; an older library answers
  * ORDAIN_UNSUPPORTED if you set one of those. NULL for the options means the defaults. */
 typedef struct ordain_options {
     size_t size; /* sizeof(ordain_options) */
-    size_t flags; /* any of the four above, or 0 */
+    size_t flags; /* any of the five above, or 0 */
     /* Gets the warnings: that no server has answered for 10 s, and what closing gave up. It is called within the
      * object's calls, and may do nothing to the object but interrupt it. NULL: they go to standard error. */
     void (*on_warning)(void *context, const char *text);

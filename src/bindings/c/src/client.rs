@@ -4,10 +4,10 @@ use std::ffi::{CString, c_char, c_int};
 use std::ptr::null;
 
 use ordain_binding::ordain::types::{DATA_MAX, PARTICIPANTS_MAX};
-use ordain_binding::ordain::{Client, Place, Sent, Span, Ticket, TxId, WaitFor};
+use ordain_binding::ordain::{Client, Place, SendError, Sent, Span, Ticket, TxId, WaitFor};
 use ordain_binding::{Code, Error, Request, Result, drive};
 
-use crate::config::{COptions, Config, read_settings};
+use crate::config::{COptions, Config, Settings, read_settings};
 use crate::object::{Object, Returns};
 use crate::outcomes::{CTicket, participants_of, write_ticket};
 use crate::{CError, Earlier, Out, Part, Wait, optional_c_str, report, required, set_to_null, slice, utf8};
@@ -27,16 +27,20 @@ pub struct CRequest {
 impl CRequest {
     /// Checks the lengths first, because a slice of an absurd length must not even exist.
     #[inline]
-    unsafe fn read(&self) -> Result<Request<'_>> {
+    unsafe fn read(&self, takes_long_data: bool) -> Result<Request<'_>> {
         let count = self.participant_count;
         let len = self.data_len;
         if count > PARTICIPANTS_MAX {
             return Err(Error::argument(format_args!("{count} participants; allowed: 1 to {PARTICIPANTS_MAX}")));
         }
-        if len > DATA_MAX {
-            let text = format_args!("{len} bytes of data; a transaction carries at most {DATA_MAX}");
+        if len > DATA_MAX && !takes_long_data {
+            let text = format_args!(
+                "{len} bytes of data; a transaction carries at most {DATA_MAX}, unless the client has the flag \
+                 ORDAIN_LONG_DATA"
+            );
             return Err(Error::new(Code::DataTooLong, text));
         }
+        SendError::check_len(len)?;
         // SAFETY: the caller's promise.
         let participants = unsafe { slice(self.participants, count, "request.participants") }?;
         // SAFETY: the caller's promise.
@@ -86,6 +90,7 @@ pub struct Returned {
     token: CString,
     /// The results that `ordain_drain` has left to be collected.
     drained: VecDeque<Sent>,
+    takes_long_data: bool,
 }
 
 /// A request's place, and a call's result.
@@ -138,7 +143,11 @@ impl Returned {
     }
 }
 
-impl Returns for Returned {}
+impl Returns for Returned {
+    fn new(settings: &Settings) -> Self {
+        Self { takes_long_data: settings.takes_long_data, ..Self::default() }
+    }
+}
 
 type CClient = Object<Client, Returned>;
 
@@ -221,9 +230,10 @@ pub unsafe extern "C" fn ordain_send(
     report(error, || {
         let place = place.map(|place| place.write(null()));
         let client = required(client, "client")?;
-        // SAFETY: the caller's promise.
-        let request = unsafe { required(request, "request")?.read() }?;
+        let request = required(request, "request")?;
         client.waiting(|client, returned| {
+            // SAFETY: the caller's promise.
+            let request = unsafe { request.read(returned.takes_long_data) }?;
             let ordered = request.send(client)?;
             if let Some(place) = place {
                 *place = returned.keep_place(&ordered);
@@ -241,8 +251,10 @@ pub unsafe extern "C" fn ordain_submit(
 ) -> c_int {
     report(error, || {
         let request = required(request, "request")?;
-        // SAFETY: the caller's promise.
-        required(client, "client")?.with(|client, _| unsafe { request.read() }?.submit(client, request.user))
+        required(client, "client")?.with(|client, returned| {
+            // SAFETY: the caller's promise.
+            unsafe { request.read(returned.takes_long_data) }?.submit(client, request.user)
+        })
     })
 }
 
@@ -258,9 +270,9 @@ pub unsafe extern "C" fn ordain_call(
         let client = required(client, "client")?;
         let request = required(request, "request")?;
         let user = request.user;
-        // SAFETY: the caller's promise.
-        let request = unsafe { request.read() }?;
         client.waiting(|client, returned| {
+            // SAFETY: the caller's promise.
+            let request = unsafe { request.read(returned.takes_long_data) }?;
             let sent = request.call(client)?;
             // A failure goes into `error`, and leaves no result.
             let answer = ended(sent)?;
@@ -278,9 +290,11 @@ pub unsafe extern "C" fn ordain_submit_call(
 ) -> c_int {
     report(error, || {
         let request = required(request, "request")?;
-        // SAFETY: the caller's promise.
-        let call = Request { wait_for: WaitFor::Result, ..unsafe { request.read() }? };
-        required(client, "client")?.with(|client, _| call.submit(client, request.user))
+        required(client, "client")?.with(|client, returned| {
+            // SAFETY: the caller's promise.
+            let call = Request { wait_for: WaitFor::Result, ..unsafe { request.read(returned.takes_long_data) }? };
+            call.submit(client, request.user)
+        })
     })
 }
 

@@ -31,6 +31,7 @@ const FOLLOW_NAMES: usize = 1;
 const IN_ORDER: usize = 2;
 const LONG_OUTCOMES: usize = 4;
 const REOPEN_AFTER_FORK: usize = 8;
+const LONG_DATA: usize = 16;
 /// A larger size is not that of a later release, but was never set.
 const SIZE_MAX: usize = 4_096;
 
@@ -54,7 +55,7 @@ impl COptions {
             known.as_mut_ptr().cast::<u8>().copy_from(prefix.as_ptr(), prefix.len());
             known.assume_init()
         };
-        let unknown_flags = known.flags & !(FOLLOW_NAMES | IN_ORDER | LONG_OUTCOMES | REOPEN_AFTER_FORK);
+        let unknown_flags = known.flags & !(FOLLOW_NAMES | IN_ORDER | LONG_OUTCOMES | REOPEN_AFTER_FORK | LONG_DATA);
         if unknown_flags != 0 || unknown.iter().any(|byte| *byte != 0) {
             let text = "an option is set that this libordain does not have; set it to zero, or upgrade the library";
             return Err(Error::new(Code::Unsupported, text));
@@ -67,6 +68,7 @@ pub(crate) struct Settings {
     pub(crate) connector: Connector,
     pub(crate) client: Options,
     pub(crate) silence_limit: Option<Span>,
+    pub(crate) takes_long_data: bool,
     pub(crate) takes_long_outcomes: bool,
     pub(crate) reopens_after_fork: bool,
 }
@@ -86,6 +88,11 @@ pub(crate) unsafe fn read_settings(config: Option<&Config>, options: *const COpt
     if options.flags & IN_ORDER != 0 {
         connector = connector.in_order();
     }
+    // Programs size their buffers by ORDAIN_DATA_MAX, so none may be handed more unasked.
+    let takes_long_data = options.flags & LONG_DATA != 0;
+    if !takes_long_data {
+        connector = connector.without_long_data();
+    }
     if let Some(handler) = options.on_warning {
         // The closure must be `Send`, which a pointer is not.
         let context = options.context.expose_provenance();
@@ -100,5 +107,12 @@ pub(crate) unsafe fn read_settings(config: Option<&Config>, options: *const COpt
     let silence_limit = (limit_ns > 0).then_some(Span::new(limit_ns));
     let takes_long_outcomes = options.flags & LONG_OUTCOMES != 0;
     let reopens_after_fork = options.flags & REOPEN_AFTER_FORK != 0;
-    Ok(Settings { connector, client: client.into(), silence_limit, takes_long_outcomes, reopens_after_fork })
+    Ok(Settings {
+        connector,
+        client: client.into(),
+        silence_limit,
+        takes_long_data,
+        takes_long_outcomes,
+        reopens_after_fork,
+    })
 }

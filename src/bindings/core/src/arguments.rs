@@ -35,7 +35,7 @@ pub struct Request<'a> {
     pub tx: TxId,
     /// 1 to 64 distinct ids.
     pub participants: &'a [u32],
-    /// Up to 1,024 bytes.
+    /// Up to the servers' `write.data_max`, which is at most 64,000 bytes.
     pub data: &'a [u8],
     /// How many predecessors the place lists for each participant, 0 to 16.
     pub history: u32,

@@ -153,7 +153,7 @@ public final class Client implements AutoCloseable {
         return instance;
     }
 
-    /** Orders a transaction with up to 1,024 bytes of data, and waits for its place. */
+    /** Orders a transaction with up to 64,000 bytes of data, and waits for its place. */
     public Place send(UUID tx, long[] participants, byte[] data) {
         return send(new Request(tx, participants, data));
     }
@@ -469,8 +469,9 @@ public final class Client implements AutoCloseable {
         synchronized (state) {
             try {
                 requireOpen();
-                if (queued.remaining() < Codec.REQUEST_MAX) {
-                    queued = ByteBuffer.allocate(2 * queued.capacity()).put(queued.flip());
+                int needed = Codec.REQUEST_MAX + request.data().length;
+                if (queued.remaining() < needed) {
+                    queued = ByteBuffer.allocate(2 * queued.capacity() + needed).put(queued.flip());
                 }
                 isFirst = queued.position() == Long.BYTES;
                 int flags = (resumes ? RESUMES : 0) | waitFor.flag;

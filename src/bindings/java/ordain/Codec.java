@@ -16,8 +16,10 @@ import java.util.concurrent.TimeUnit;
 
 /** The bytes that cross to and from the native library. Its {@code codec.rs} is the other side. */
 final class Codec {
-    /** No request is longer. */
-    static final int REQUEST_MAX = 2048;
+    /** No request is longer, without its data. */
+    static final int REQUEST_MAX = 1024;
+    /** The most data that any cluster takes. */
+    static final int DATA_MAX = 64_000;
 
     private Codec() {}
 

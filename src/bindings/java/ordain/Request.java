@@ -11,7 +11,7 @@ import java.util.UUID;
  *
  * @param tx its id; random, so that no other client can order it first
  * @param participants 1 to 64 distinct ids, each from 0 to 4,294,967,295
- * @param data up to 1,024 bytes
+ * @param data up to the servers' {@code write.data_max}, which is at most 64,000 bytes
  * @param history how many predecessors the place lists for each participant, 0 to 16
  * @param retryToken from {@link Client#retryToken} before its first attempt, or empty
  */
@@ -24,8 +24,9 @@ public record Request(UUID tx, long[] participants, byte[] data, int history, St
         OrdainException.within("history", history, 0, 16);
         OrdainException.within(
                 "length of retryToken", Objects.requireNonNull(retryToken, "retryToken").length(), 0, 64);
-        if (Objects.requireNonNull(data, "data").length > 1024) {
-            String text = data.length + " bytes of data; a transaction carries at most 1024";
+        if (Objects.requireNonNull(data, "data").length > Codec.DATA_MAX) {
+            String text = data.length + " bytes of data; a transaction carries at most " + Codec.DATA_MAX
+                    + ", which is the highest write.data_max";
             throw new OrdainException(ErrorCode.DATA_TOO_LONG, text, false, false);
         }
     }

@@ -111,7 +111,7 @@ public final class ClientTest {
         }
         invalid("participant is 4294967296", () -> Subscription.open(CONFIG, 1L << 32, Position.START));
         invalid("twice", () -> client.send(tx, ids(1, 1), NONE));
-        fails(ErrorCode.DATA_TOO_LONG, "1025", () -> client.send(tx, ids(1), new byte[1025]));
+        fails(ErrorCode.DATA_TOO_LONG, "64001", () -> client.send(tx, ids(1), new byte[64_001]));
         invalid("history is 17", () -> client.order(tx, ids(1), 17));
         invalid("retry token", () -> client.sendAsync(new Request(tx, ids(1), NONE).withRetryToken("soon")).join());
         invalid("seq is -1", () -> new Position(0, -1));

@@ -113,7 +113,7 @@ def test_cancelled_and_unsent_transactions_are_logged(cluster, caplog):
     run(main())
 
 
-@pytest.mark.parametrize("bad", [bytes(1025), b"other data"], ids=["at the client", "at the servers"])
+@pytest.mark.parametrize("bad", [bytes(64_001), b"other data"], ids=["at the client", "at the servers"])
 def test_tasks_in_order_never_pass_a_failure(cluster, bad):
     ids = [uuid4() for _ in range(600)]
 

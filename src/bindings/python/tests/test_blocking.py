@@ -170,7 +170,7 @@ def test_each_bad_argument_is_named(cluster):
         (invalid, "twice", lambda: client.submit(tx, [1, 1])),
         (TypeError, "data must be bytes", lambda: client.send(tx, [1], "text")),
         (TypeError, "data must be bytes", lambda: client.send(tx, [1], 5)),
-        (invalid, "at most 1024", lambda: client.send(tx, [1], bytes(1025))),
+        (invalid, "at most 64000", lambda: client.send(tx, [1], bytes(64_001))),
         (invalid, "history 17", lambda: client.order(tx, [1], history=17)),
         (invalid, "retry token", lambda: client.send(tx, [1], retry_token="soon")),
         (invalid, "timeout -1", lambda: client.poll(-1)),

@@ -18,7 +18,7 @@ use ordain_archive::rules::miss::{Lack, Miss, judge_miss};
 use ordain_archive::rules::reports::Access;
 use ordain_archive::rules::suspicions::{Confirmation, Sought, Suspicion, Suspicions};
 use ordain_archive::{Ask, Asker, Chunk, Found, Job};
-use ordain_protocol::ledger::Ledger;
+use ordain_protocol::ledger::{Encoded, Ledger};
 use ordain_protocol::replica::Replica;
 use ordain_types::{LocalTime, OrderNo, Span, TxId, mutate};
 use ordain_wire::archive::SequenceStart;
@@ -181,21 +181,21 @@ impl Cache {
         (self.access.may_any_be_on() || ledger.has_archive_format()) && ledger.is_past_retention(lookup)
     }
 
-    /// Like [`Ledger::read`], but goes on into the archive. What the page skips is gone.
+    /// Like [`Ledger::read_encoded`], but goes on into the archive. What the page skips is gone.
     pub(crate) fn read(
         &mut self,
         ledger: &Ledger,
         reader: SocketAddr,
         lookup: Lookup,
         most: usize,
-        mut each: impl FnMut(&[u8]) -> bool,
+        mut each: impl FnMut(Encoded<'_>) -> bool,
     ) -> Result<Page, Unread> {
         if self.is_concerned(ledger, lookup)
-            && let Some(page) = self.read_for_client(ledger, reader, lookup, most, &mut each)?
+            && let Some(page) = self.read_for_client(ledger, reader, lookup, most, &mut |whole| each(whole.into()))?
         {
             return Ok(page);
         }
-        Ok(ledger.read(lookup, most, each))
+        Ok(ledger.read_encoded(lookup, most, each))
     }
 
     /// Reads the whole order from `number` on, for a peer's archive. To a peer, the page's `gone_below` says only that

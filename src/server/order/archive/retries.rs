@@ -26,6 +26,7 @@ use ordain_wire::transaction::TransactionView;
 use super::cache::{Cache, Search, Unread};
 use super::places::{Contents, FoundPlaces, Place, Query};
 use crate::messages::RequestSlot;
+use crate::order::uploads::LongData;
 use crate::order::{Order, Out, Waiter, runs};
 
 const PER_CHUNK: usize = 32;
@@ -75,6 +76,8 @@ enum Stage {
 struct Waiting {
     slot: RequestSlot,
     contents: Contents,
+    /// Its data, if that is too long for the slot. The upload's buffer is held until the retry leaves the queue.
+    long_data: Option<LongData>,
     waiter: Waiter,
     stage: Stage,
     /// The archive has no place for it up to this number.
@@ -87,6 +90,14 @@ struct Waiting {
 }
 
 impl Waiting {
+    /// Submits it as `slot` has it, which may differ from its own in the token.
+    fn submit_as(&self, slot: &RequestSlot, replica: &mut Replica<Waiter>, now: Now, out: &mut Out) {
+        match &self.long_data {
+            Some(data) => runs::submit_long(replica, now, slot, data, self.waiter, out),
+            None => runs::submit(replica, now, slot, self.waiter, out),
+        }
+    }
+
     fn is_copy_of(&self, archived: &Place) -> bool {
         self.contents == archived.contents
     }
@@ -256,9 +267,10 @@ impl Out {
         // `late` is taken out only while `answer_late_retries` runs, and callers let no request wait then.
         let Some(late) = &mut self.late else { return };
         let until = self.now.plus(WAIT_MAX);
-        let slot = slot_with_only(submission, slot);
+        let long_data = self.uploads.hold(slot);
+        let slot = if slot.is_piece() { slot.clone() } else { slot_with_only(submission, slot) };
         let contents = Contents::of(request.tx, request.participants.iter(), submission.data);
-        let new = Waiting { slot, contents, waiter, stage, after, is_id_taken: false, until, entries: 0 };
+        let new = Waiting { slot, contents, long_data, waiter, stage, after, is_id_taken: false, until, entries: 0 };
         if let Some(known) = late.waiting.iter_mut().find(|retry| retry.key() == key) {
             known.replace_by_repeat(new);
             // If there is no quorum, the client is told so, and can try another server.
@@ -452,7 +464,7 @@ fn submit_slot(
 ) -> Progress {
     // A copy that was in flight before has its own token, and its own way to the archive.
     let was_in_flight = replica.waiter(&retry.key()).is_some();
-    runs::submit(replica, now, slot, retry.waiter, out);
+    retry.submit_as(slot, replica, now, out);
     if was_in_flight || !may_be_withheld(replica, retry.key(), slot.tx) {
         return Progress::Settled;
     }

@@ -118,7 +118,7 @@ pub(super) struct Archived {
     pub(super) is_forbidden: bool,
 }
 
-/// What `see` makes of the first transaction of a lookup; `None` if that is gone.
+/// What `see` makes of the first transaction of a lookup, without its data; `None` if that is gone.
 fn inspect_first<T>(
     cache: &mut Cache,
     source: Source<'_>,
@@ -127,8 +127,8 @@ fn inspect_first<T>(
     see: impl Fn(&TransactionView<'_>) -> T,
 ) -> Result<Option<T>, Unread> {
     let mut seen = None;
-    let page = cache.read(source.ledger, slot.reply.address, lookup, 1, |bytes| {
-        seen = TransactionView::split(bytes).ok().flatten().map(|(transaction, _)| see(&transaction));
+    let page = cache.read(source.ledger, slot.reply.address, lookup, 1, |encoded| {
+        seen = TransactionView::without_data(encoded.start()).ok().flatten().map(|transaction| see(&transaction));
         // One is enough.
         false
     })?;

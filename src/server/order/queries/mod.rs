@@ -5,6 +5,7 @@
 //! - `archived` lets a request wait for the archive.
 //! - `backup` serves an operator who reads the whole ledger.
 //! - `history` answers the readers of an ancestor, and those that have seen what this order lacks.
+//! - `older_readers` decides when a reader that does not take long transactions is refused.
 //! - `past_the_end` tells a reader whose position was never given from one that is ahead of this server.
 //!
 //! **Why here.** The ledger has one owner and so needs no lock. Readers are served after the protocol's work in a turn,
@@ -29,6 +30,7 @@ use ordain_wire::records::{Follow, Lookup};
 
 use self::archived::Parked;
 use self::backup::Backups;
+use self::older_readers::OlderReaders;
 use self::pages::{CUTS_MAX, Pager};
 use self::past_the_end::PastTheEnd;
 use self::subscriber::{Key, Subscriber};
@@ -46,6 +48,7 @@ use crate::rights::denials::{Denials, Why};
 mod archived;
 mod backup;
 mod history;
+mod older_readers;
 mod pages;
 mod past_the_end;
 mod subscriber;
@@ -60,7 +63,8 @@ pub const PAGES_A_TURN: usize = 4;
 /// A subscriber that is silent for this long is dropped.
 pub const SILENCE_MAX: Span = Span::secs(5);
 /// Memory for subscribers.
-pub(crate) const READERS_BYTES: usize = Table::BYTES + PastTheEnd::BYTES + Parked::BYTES + PAGE_MAX;
+pub(crate) const READERS_BYTES: usize =
+    Table::BYTES + PastTheEnd::BYTES + Parked::BYTES + OlderReaders::BYTES + PAGE_MAX;
 /// How soon to check again for space in the ring to ingress.
 const RETRY_AFTER: Span = Span::micros(50);
 /// From this many entries per [`PERIOD`] on, delayed acknowledgements come within a few milliseconds.
@@ -251,6 +255,11 @@ impl Readers {
         self.table.retain(|subscriber| allowed.permits(subscriber.reply.principal, subscriber.lookup, ledger));
     }
 
+    /// How often a reader was refused at a long transaction.
+    pub(crate) const fn long_reads_refused(&self) -> u64 {
+        self.pager.long_reads_refused
+    }
+
     pub(crate) fn subscribers(&self) -> usize {
         self.table.slots_used()
     }
@@ -413,7 +422,7 @@ impl Readers {
             Reading::Query(query) => self.pager.answer_query(source, link, reply, &query),
             Reading::Read(read) => self.pager.answer_read(source, link, reply, &read),
             Reading::Follow(follow) => return self.follow(source, link, reply, &follow, now),
-            Reading::Subscribe(subscribe) => return self.subscribe(source, link, reply, &subscribe, now),
+            Reading::Subscribe(subscribe) => return self.subscribe(source, link, slot, &subscribe, now),
             Reading::Backup(request) => return self.take_backup(link, slot, request, now),
             // Its reply leaves out or declines each participant that the principal may not read.
             Reading::Backlog(backlog) => {
@@ -445,10 +454,11 @@ impl Readers {
         &mut self,
         source: Source<'_>,
         link: usize,
-        reply: Reply,
+        slot: &QuerySlot,
         message: &Subscribe,
         now: LocalTime,
     ) -> Result<(), Refused> {
+        let reply = slot.reply;
         if reply.trust != Trust::Proved {
             // It may be a replay, so it gets one page, and neither starts nor ends a subscription.
             if !message.cancel {
@@ -465,8 +475,15 @@ impl Readers {
             // The subscriber has restarted since it sent this.
             return Ok(());
         }
-        let new = (!message.cancel).then(|| Subscriber::after_subscribe(known, source, link, reply, message, now));
-        self.replace(row, new)
+        if message.cancel {
+            return self.replace(row, None);
+        }
+        let mut new = Subscriber::after_subscribe(known, source, link, reply, message, now);
+        if let Some(seen) = slot.seen {
+            // A subscriber asks from its newest page on, while it still repairs the gaps before that.
+            new.lacks_from = new.lacks_from.min(seen.seq.get().saturating_add(1));
+        }
+        self.replace(row, Some(new))
     }
 
     /// Replaces the subscription in `row`. Without a row this adds one, and without `new` it removes one.

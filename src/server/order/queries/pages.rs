@@ -5,10 +5,8 @@
 //! one participant's sequence numbers. `link` is the index of the reader's ingress.
 //!
 //! **Invariants**: a page fits its reader's path. The caller has checked that the ring has space.
-use std::net::SocketAddr;
-
-use ordain_protocol::ledger::{Filled, Ledger, put_record};
-use ordain_types::{Instance, PARTICIPANTS_MAX, updated};
+use ordain_protocol::ledger::{Encoded, Filled, Ledger, put_record};
+use ordain_types::{Instance, PARTICIPANTS_MAX, mutate, updated};
 use ordain_wire::aegis::NONCE_LEN;
 use ordain_wire::backup::BackupRows;
 use ordain_wire::bytes::HEAD_LEN;
@@ -19,6 +17,7 @@ use ordain_wire::records::{Lookup, Page, Query, RECORD_HEAD_LEN, RECORD_PART_LEN
 use ordain_wire::transaction::{TransactionView, order_of, transaction_len};
 use ordain_wire::{BodyWriter, PAYLOAD_MIN, body_max};
 
+use super::older_readers::{OlderReaders, UPGRADE};
 use super::past_the_end::PastTheEnd;
 use super::{PAGE_SLOTS, ReaderLink, Source};
 use crate::messages::{Reply, Trust};
@@ -42,6 +41,14 @@ pub(super) fn end_of(ledger: &Ledger, lookup: Lookup) -> u64 {
     }
 }
 
+/// Why a page of transactions was not sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Unsent {
+    Unread(Unread),
+    /// Its first transaction is long, and the reader does not take those.
+    LongData,
+}
+
 /// The links with the ingresses, and what it takes to fill them.
 #[derive(Debug)]
 pub(super) struct Pager {
@@ -52,13 +59,17 @@ pub(super) struct Pager {
     pub(super) cache: Cache,
     /// A subscriber waits for the archive.
     pub(super) has_blocked: bool,
+    older_readers: OlderReaders,
+    pub(super) long_reads_refused: u64,
 }
 
 impl Pager {
     pub(super) fn new(links: Vec<ReaderLink>, page_max: usize) -> Self {
         let bytes = vec![0; page_max].into();
         let past_the_end = PastTheEnd::new();
-        Self { links, bytes, past_the_end, cache: Cache::default(), has_blocked: false }
+        let older_readers = OlderReaders::new();
+        let cache = Cache::default();
+        Self { links, bytes, past_the_end, cache, has_blocked: false, older_readers, long_reads_refused: 0 }
     }
 
     pub(super) fn has_room(&mut self, link: usize, pages: usize) -> bool {
@@ -178,8 +189,8 @@ impl Pager {
             // The part at which the page became full, if it did.
             let mut full_at_part = None;
             let mut first_part = part;
-            let page = self.cache.read(source.ledger, to.address, query.lookup, query.limit.into(), |bytes| {
-                let Ok(Some((transaction, _))) = TransactionView::split(bytes) else {
+            let page = self.cache.read(source.ledger, to.address, query.lookup, query.limit.into(), |encoded| {
+                let Ok(Some(transaction)) = TransactionView::without_data(encoded.start()) else {
                     // Skipping a transaction that cannot be parsed would leave a gap. So the page ends before it, as if
                     // it were full.
                     full_at_part = Some(0);
@@ -213,8 +224,20 @@ impl Pager {
     }
 
     pub(super) fn answer_read(&mut self, source: Source<'_>, link: usize, to: Reply, read: &Read) {
-        // If the archive cannot serve it now, the reader asks again.
-        let _ = self.send_page(source, link, to, read, None);
+        match self.send_page(source, link, to, read, None) {
+            Ok(_) if to.extras.reads_long_data() => {}
+            Ok(_) => self.older_readers.note_served(to.session, read.query.id),
+            // If the archive cannot serve it now, the reader asks again.
+            Err(Unsent::Unread(_)) => {}
+            Err(Unsent::LongData) if self.older_readers.asks_in_advance(to.session, read.query.id) => {}
+            Err(Unsent::LongData) => self.refuse_long_data(source, link, to),
+        }
+    }
+
+    /// Tells a reader that it must be upgraded to read on.
+    pub(super) fn refuse_long_data(&mut self, source: Source<'_>, link: usize, to: Reply) {
+        self.long_reads_refused += 1;
+        self.refuse(source, link, to, &UPGRADE);
     }
 
     /// Builds a page of transactions in the ring's slot, and sends it. Returns its head. `spent_before` is the credit,
@@ -226,14 +249,14 @@ impl Pager {
         to: Reply,
         read: &Read,
         spent_before: Option<u64>,
-    ) -> Result<Transactions<'static>, Unread> {
+    ) -> Result<Transactions<'static>, Unsent> {
         let page_max = self.page_max(&to);
         let Self { links, cache, past_the_end, .. } = self;
         let pushed = links[link].sheets.try_push_with(|slot| {
             let message = &mut slot.bytes[..page_max];
             // The transactions go first, behind the space for the heads, which depend on how much has fitted.
             let (mut head, transactions_len) =
-                fill(cache, source.ledger, to.address, read, &mut message[HEAD_LEN + Transactions::HEAD_LEN..])?;
+                fill(cache, source.ledger, &to, read, &mut message[HEAD_LEN + Transactions::HEAD_LEN..])?;
             let credit_cost = if transactions_len == 0 { 0 } else { transactions_len as u64 + PAGE_CHARGE };
             head.spent = spent_before.map_or(0, |before| before.saturating_add(credit_cost));
             let head = with_serving_state(head, source, &to, past_the_end);
@@ -247,7 +270,7 @@ impl Pager {
         });
         debug_assert!(pushed.is_ok(), "the caller checked for space");
         // The outer error is a full ring. Should that happen, it counts as a page that is not ready yet.
-        pushed.unwrap_or(Err(Unread::Pending))
+        pushed.unwrap_or(Err(Unsent::Unread(Unread::Pending)))
     }
 
     /// Sends a page without transactions, which only gives a position.
@@ -266,10 +289,10 @@ impl Pager {
 fn fill(
     cache: &mut Cache,
     ledger: &Ledger,
-    reader: SocketAddr,
+    reader: &Reply,
     read: &Read,
     space: &mut [u8],
-) -> Result<(Transactions<'static>, usize), Unread> {
+) -> Result<(Transactions<'static>, usize), Unsent> {
     let Read { query: Query { id, limit, lookup }, offset, .. } = *read;
     // As many of the shortest transactions as fit, and two more: the first and the last may be there only in part.
     let transactions_max = usize::from(limit).min(space.len() / transaction_len(1, 0) + 2);
@@ -278,22 +301,30 @@ fn fill(
     let mut first_offset = 0;
     let mut next_offset = 0;
     let mut last_order = 0;
-    let page = cache.read(ledger, reader, lookup, transactions_max, |whole| {
-        last_order = order_of(whole).unwrap_or_default().get();
+    let mut ends_at_long_data = false;
+    let page = cache.read(ledger, reader.address, lookup, transactions_max, |whole| {
+        if !may_get(reader, &whole) {
+            ends_at_long_data = true;
+            return false;
+        }
+        last_order = order_of(whole.start()).unwrap_or_default().get();
         // The reader's offset applies only to the page's first transaction, and only if it lies within that.
         let start = if len == 0 && usize::from(offset) < whole.len() { offset } else { 0 };
-        let rest = &whole[usize::from(start)..];
-        let copied = rest.len().min(space.len() - len);
-        space[len..len + copied].copy_from_slice(&rest[..copied]);
+        let copied = whole.copy_to(start.into(), &mut space[len..]);
         len += copied;
         // `start` is 0 for all but the first transaction.
         first_offset += start;
-        let has_fitted = copied == rest.len();
+        let has_fitted = usize::from(start) + copied == whole.len();
         if !has_fitted {
             next_offset = start + u16::try_from(copied).unwrap_or(0);
         }
         has_fitted
-    })?;
+    });
+    let page = page.map_err(Unsent::Unread)?;
+    // A page that skips transactions is worth sending even if it is empty, because it says where the sequence goes on.
+    if ends_at_long_data && len == 0 && !page.gone_below {
+        return Err(Unsent::LongData);
+    }
     if page.gone_below && first_offset > 0 {
         // The transaction that `offset` refers to is gone, so the page must begin with a whole one.
         return fill(cache, ledger, reader, &Read::new(read.query, 0), space);
@@ -306,6 +337,13 @@ fn fill(
     // pages, and the reader must not join the bytes of two transactions.
     let end = if matches!(lookup, Lookup::Tx(_)) { last_order } else { end_of(ledger, lookup) };
     Ok((updated!(Transactions::default(), id, more, gone_below, from, next, end), len))
+}
+
+/// R-READS-LONG: whether a reader may be sent this encoded transaction.
+#[inline(always)]
+fn may_get(reader: &Reply, transaction: &Encoded<'_>) -> bool {
+    mutate!(WithholdLongData => return true);
+    reader.extras.reads_long_data() || !transaction.is_long()
 }
 
 /// Adds what a page says about this server.

@@ -11,7 +11,7 @@ use ordain_types::{Instance, LocalTime, Principal, SessionId, Span, mutate, upda
 use ordain_wire::data::read::{Cursor, Read, Subscribe, TAIL_PROBES, Transactions};
 use ordain_wire::records::{Follow, Lookup, Page, Query};
 
-use super::pages::{Pager, end_of};
+use super::pages::{Pager, Unsent, end_of};
 use super::{ELSEWHERE, SILENCE_MAX, Source};
 use crate::messages::{Reply, Trust};
 use crate::order::archive::cache::Unread;
@@ -73,6 +73,8 @@ pub(super) struct Subscriber {
     kind: Kind,
     /// Where the next page begins.
     next: Cursor,
+    /// The first number that it lacks, by its latest message. Pages from there to `next` are in flight, or lost.
+    pub(super) lacks_from: u64,
     /// Where the credit ends: a record's number for a FOLLOW, and a total of bytes for a SUBSCRIBE.
     credit_limit: u64,
     /// It is sent a page even if nothing is new.
@@ -98,6 +100,7 @@ impl Subscriber {
             expires: now.plus(SILENCE_MAX),
             kind,
             next: Cursor::default(),
+            lacks_from: 0,
             credit_limit: 0,
             awaits_reply: true,
             sent: LocalTime::default(),
@@ -111,6 +114,7 @@ impl Subscriber {
     /// Goes on from `from`, or from where `known` is if that is further: the pages in between are in flight.
     fn resume(mut self, known: Option<&Self>, from: Cursor) -> Self {
         self.next = from.max(Cursor::new(1, 0));
+        self.lacks_from = self.next.number;
         if let Some(known) = known {
             self.next = self.next.max(known.next);
             self.sent = known.sent;
@@ -320,13 +324,25 @@ impl Subscriber {
                     self.set_pace(from, &page, now);
                     return Kind::Transactions { spent: page.spent, probes_done: 0 };
                 }
-                Err(Unread::Elsewhere) => {
+                Err(Unsent::LongData) => {
+                    // Nothing more can be sent, so the credit ends here. Each renewal leads to this point again.
+                    self.credit_limit = spent;
+                    let has_all_before = self.lacks_from >= from.number;
+                    mutate!(RefuseSubscriberOnlyAtLongData => let has_all_before = true);
+                    if has_all_before {
+                        pager.refuse_long_data(source, self.link, self.reply);
+                        // An empty page would tell the subscriber that it is served well after all.
+                        return Kind::Transactions { spent, probes_done: TAIL_PROBES.len() };
+                    }
+                    // The empty page shows the subscriber if earlier ones were lost, and makes it ask again.
+                }
+                Err(Unsent::Unread(Unread::Elsewhere)) => {
                     // This makes the subscriber turn to another server.
                     empty_page.stalled = true;
                     empty_page.more = false;
                     self.block(pager, Unread::Elsewhere, now);
                 }
-                Err(Unread::Pending) => {
+                Err(Unsent::Unread(Unread::Pending)) => {
                     empty_page.more = true;
                     self.block(pager, Unread::Pending, now);
                     // No reply is owed, so nothing is sent until the archive has read the chunk.

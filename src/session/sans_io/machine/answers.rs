@@ -15,10 +15,12 @@ use crate::sans_io::in_flight::{InFlight, Queue};
 use crate::sans_io::types::{End, Event};
 
 /// Whether this is the whole and certain answer to a request that has had only its first attempt, and no other reply.
+/// One with long data is not usual, because a run does not free that.
 #[inline(always)]
 fn is_usual(flight: &InFlight, view: &AnswerView<'_>) -> bool {
     let is_untouched = flight.attempts == 1 && !flight.has_token && flight.assembly.is_none() && flight.early.is_none();
-    is_untouched && !view.head().provisional && view.is_whole() && view.total() == flight.participants
+    let is_whole_and_certain = !view.head().provisional && view.is_whole() && view.total() == flight.participants;
+    is_untouched && is_whole_and_certain && !flight.has_long_data()
 }
 
 /// Requests that lie side by side in the lists, and were answered together. All were sent to `server` at `sent`, and
@@ -227,6 +229,8 @@ impl Machine {
                 self.measure(now, server, slot);
             }
             self.count_answers(now, server, slot, 1);
+            // That has counted the first piece.
+            self.budget.answered(self.pool.get(slot).pieces() - 1);
         }
         // A second provisional answer is not reported, so its parts need not be joined.
         if view.is_whole() || (head.provisional && was_provisional) {

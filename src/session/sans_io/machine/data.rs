@@ -3,12 +3,14 @@
 //! **Pieces.** Data that does not fit an empty datagram goes in pieces. The request stays first in its server's queue
 //! until its last piece is written. Its first piece already counts as an attempt that the server may admit, because the
 //! server may have the rest from an earlier one.
+//! **Long data** always goes in pieces, which the server keeps across attempts (R-UPLOAD). A retry sends them all, but
+//! begins at a random one. Otherwise a path that drops the end of each burst would never complete the data.
 //! **Older servers.** One that cannot read SEND refuses the whole datagram. It names no request, but repeats the session
 //! of the envelope. So unless a server is known to read SEND, each goes there alone, with a *label* in place of that
 //! session. The refusal then belongs to one request, and the usual rules say whether it proves anything (`refusals`).
 //! **Not here**: the memory for the data (`in_flight`), and the size of datagrams (`path_mtu`).
 
-use ordain_types::{Cause, DATA_MAX, LocalTime, ServerId, SessionId, Timestamp};
+use ordain_types::{Cause, DATA_MAX, LONG_DATA_MAX, LocalTime, ServerId, SessionId, Timestamp, mutate};
 use ordain_wire::BodyWriter;
 use ordain_wire::bytes::Full;
 use ordain_wire::client::Refused;
@@ -27,7 +29,7 @@ impl Machine {
     /// As [`Machine::submit_with`].
     ///
     /// # Panics
-    /// If the data is longer than [`DATA_MAX`].
+    /// If the data is longer than [`LONG_DATA_MAX`].
     #[inline]
     pub fn send(
         &mut self,
@@ -36,25 +38,53 @@ impl Machine {
         data: &[u8],
         token: Option<RetryToken>,
     ) -> Result<Handle, SubmitError> {
-        assert!(data.len() <= DATA_MAX, "{} bytes of data", data.len());
+        assert!(data.len() <= LONG_DATA_MAX, "{} bytes of data", data.len());
         let handle = match token {
             Some(token) => self.submit_with(now, ask, token),
             None => self.submit(now, ask),
         }?;
-        if !data.is_empty() {
+        if data.len() > DATA_MAX {
+            self.set_long_data(handle.slot, data);
+        } else if !data.is_empty() {
             self.pool.set_data(handle.slot, data);
         }
         Ok(handle)
     }
 
-    /// Writes a request with the data that this attempt has yet to send, or with a piece of that if `may_cut`. Returns
-    /// how many bytes of data it wrote.
+    /// Gives a request that was just submitted its long data, and counts that at its server.
+    #[cold]
+    pub(super) fn set_long_data(&mut self, slot: u32, data: &[u8]) {
+        self.pool.set_long_data(slot, data);
+        let flight = self.pool.get(slot);
+        if flight.queue.is_at_server() {
+            self.credits[flight.asked.index()].add_long_data(data.len());
+        }
+    }
+
+    /// Chooses the piece with which the next attempt of a request with long data begins.
+    #[cold]
+    pub(super) fn choose_first_piece(&mut self, slot: u32) {
+        mutate!(RetryFromRandomPiece => return);
+        let flight = self.pool.get_mut(slot);
+        let pieces = usize::from(flight.data_len).div_ceil(DATA_MAX);
+        let start = self.random.usize(0..pieces) * DATA_MAX;
+        flight.data_start = u16::try_from(start).expect("it lies within the data");
+    }
+
+    /// Whether the next request for this server has long data.
+    #[inline(always)]
+    pub(super) fn next_has_long_data(&self, server: ServerId) -> bool {
+        self.out[server.index()].first().is_some_and(|slot| self.pool.get(slot).has_long_data())
+    }
+
+    /// Writes a request with the data that this attempt has yet to send, or with the next piece of that. A piece is
+    /// shortened to fit only if `may_cut`. Returns how many bytes of data it wrote.
     pub(super) fn put_send(&self, slot: u32, may_cut: bool, body: &mut BodyWriter<'_>) -> Result<usize, Full> {
         let data = self.pool.data(slot);
-        let offset = usize::from(self.pool.get(slot).data_sent);
+        let unsent = self.pool.get(slot).unsent_data();
         let mut rest = SendView::new(self.request(slot), data);
-        rest.offset = offset;
-        rest.bytes = &data[offset..];
+        rest.offset = unsent.start;
+        rest.bytes = &data[unsent];
         let room = if may_cut { body.room() } else { rest.payload_len() };
         let piece = rest.pieces(room).next().unwrap_or(rest);
         piece.put(body)?;

@@ -628,6 +628,7 @@ impl Machine {
         flight.queue = queue;
         let server_index = flight.asked.index();
         let answer_bytes = flight.answer_bytes;
+        let long_len = flight.long_len();
         let Some((links, list)) = self.list(queue, server_index) else { return };
         links.push_back(list, slot);
         if let Queue::Wait(level) = queue {
@@ -635,6 +636,7 @@ impl Machine {
         }
         if queue.is_at_server() {
             self.credits[server_index].enter(answer_bytes);
+            self.credits[server_index].add_long_data(long_len);
         }
     }
 
@@ -645,11 +647,13 @@ impl Machine {
         let queue = std::mem::take(&mut flight.queue);
         let server_index = flight.asked.index();
         let answer_bytes = flight.answer_bytes;
+        let long_len = flight.long_len();
         // A held request is in no list, but may be noted as the first that is held.
         let Some((links, list)) = self.list(queue, server_index) else { return self.unhold(slot) };
         links.remove(list, slot);
         if queue.is_at_server() {
             self.credits[server_index].leave(answer_bytes);
+            self.credits[server_index].remove_long_data(long_len);
         }
     }
 
@@ -684,6 +688,7 @@ impl Machine {
         if let Some(kept) = flight.early.and_then(|early| early.kept) {
             self.store.release(kept);
         }
+        self.pool.release_long_data(slot);
         self.pool.release(slot);
         // A request that waits for a session, or for its turn, may have no number to free.
         if queue != Queue::Sessionless && request.get() != 0 {
@@ -723,6 +728,7 @@ impl Machine {
             depth: flight.depth,
             participants: Participants::new(self.pool.participants(slot)),
             data_len: flight.data_len,
+            data_max: flight.data_max,
             server: flight.first,
             instance: self.instance,
             submitted: flight.submitted,

@@ -60,13 +60,17 @@ impl Machine {
     pub(super) fn note_urgency(&mut self, slot: u32, server: ServerId, now: LocalTime) {
         let next_retry = now.plus(self.attempt_timeout(server, 1));
         let flight = self.pool.get_mut(slot);
-        flight.is_urgent =
-            self.budget.is_free_for(slot) || next_retry.since(flight.submitted).get() >= self.config.timeout.get() / 2;
+        // Long data soon drains the budget, and in the smallest datagrams it is likelier to lose one.
+        let do_others_wait = self.budget.is_free_for(slot) && !flight.has_long_data();
+        flight.is_urgent = do_others_wait || next_retry.since(flight.submitted).get() >= self.config.timeout.get() / 2;
     }
 
     /// Records a retry because a live server did not answer: the datagram may have been too long in either direction.
     pub(super) fn suspect_size(&mut self, slot: u32, now: LocalTime) {
         let flight = self.pool.get(slot);
+        if flight.has_long_data() && flight.has_needed_few_attempts() {
+            return;
+        }
         let health = &self.health[flight.asked.index()];
         let mtu = &mut self.mtu[flight.asked.index()];
         // Only a sender that keeps its order sets `was_held`. It wastes all that it sends behind a loss, so a second

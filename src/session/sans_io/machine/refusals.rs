@@ -115,6 +115,17 @@ impl Machine {
             forbidden_packet = Some(refused.retry_after_us);
             refused.retry_after_us = 0;
         }
+        let mut data_max = 0;
+        if cause == Some(Cause::DataTooLong) {
+            // `data_too_long` names the cluster's limit there.
+            data_max = u16::try_from(refused.retry_after_us).unwrap_or(u16::MAX);
+            refused.retry_after_us = 0;
+            // R-TOO-LONG: a server without long data calls this final. But this client sends nothing that is too long
+            // for every server, so another may have ordered the request.
+            let is_final = false;
+            mutate!(DoubtDataTooLong => let is_final = refused.is_final);
+            refused.is_final = is_final;
+        }
         let refused = &refused;
         let verdict = to_verdict(refused);
         // This comes before the look-up, because a server that stalls refuses requests that have long ended.
@@ -139,6 +150,7 @@ impl Machine {
         }
         let flight = self.pool.get_mut(slot);
         flight.last_refusal = Some(verdict);
+        flight.data_max = data_max;
         flight.has_met_gap |= verdict.is_at_gap();
         mutate!(AwaitArchivesAtGap => flight.has_met_gap = false);
         if refused.reason == Refusal::WindowExceeded {
@@ -289,7 +301,7 @@ impl Machine {
     /// ones.
     fn cluster_lacks_feature(&self, server: ServerId, refused: &Refused) -> bool {
         match Cause::of(refused.reason, refused.detail) {
-            Some(Cause::InOrderUnsupported) => true,
+            Some(Cause::InOrderUnsupported | Cause::DataTooLong) => true,
             Some(Cause::DataUnsupported) => {
                 let reads_data = |server| self.auth.has_read_data(server);
                 // A server that reads data itself refuses for the cluster. An older one does so only if no server is
@@ -351,8 +363,13 @@ impl Machine {
         // `from` may run an older release, and be excluded from a cluster that does have the feature. But if `from` has
         // announced support for data (`has_read_data`), its `DataUnsupported` speaks for the whole cluster.
         let cause = Cause::of(verdict.refusal, verdict.detail);
-        let is_older = cause == Some(Cause::InOrderUnsupported)
-            || (cause == Some(Cause::DataUnsupported) && !self.auth.has_read_data(from));
+        let is_older = match cause {
+            Some(Cause::InOrderUnsupported) => true,
+            Some(Cause::DataUnsupported) => !self.auth.has_read_data(from),
+            // A server that knows long data names the cluster's limit.
+            Some(Cause::DataTooLong) => flight.data_max == 0,
+            _ => false,
+        };
         if !is_older && !verdict.is_of_unavailable_server() {
             return None;
         }

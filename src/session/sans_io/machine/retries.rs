@@ -272,24 +272,25 @@ impl Machine {
     /// Chooses the server for the retry of an unanswered request, and pays for it. Fails with the time to check again.
     fn retry_target(&mut self, slot: u32, now: LocalTime) -> Result<ServerId, LocalTime> {
         let asked = self.pool.get(slot).asked;
+        let pieces = self.pool.get(slot).pieces();
         let target = match self.plan_retry(slot, now) {
             Retry::Wait(until) => return Err(until),
             Retry::Repeat { is_free } => {
                 if !is_free {
-                    self.budget.pay(now, slot, HERE)?;
+                    self.budget.pay(now, slot, pieces * HERE)?;
                 }
                 // `count_retry` below limits the retries to a server that may be silent. This server is alive.
                 return Ok(asked);
             }
             Retry::Probe(probed) => {
-                self.budget.pay(now, slot, ELSEWHERE)?;
+                self.budget.pay(now, slot, pieces * ELSEWHERE)?;
                 self.schedule_next_probe(probed, now);
                 probed
             }
             Retry::FailOver(target) => target,
             Retry::Ordinary(target) => {
                 let price = if target == asked { HERE } else { ELSEWHERE };
-                self.budget.pay(now, slot, price)?;
+                self.budget.pay(now, slot, pieces * price)?;
                 target
             }
         };
@@ -370,6 +371,9 @@ impl Machine {
         if flight.asked != server {
             flight.asked = server;
             flight.attempts_here = 0;
+        }
+        if flight.has_long_data() {
+            self.choose_first_piece(slot);
         }
         self.enqueue(slot, Queue::Out);
     }

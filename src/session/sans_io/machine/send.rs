@@ -67,7 +67,8 @@ impl Machine {
         } else {
             envelope_session = self.put_requests(now, server, OVERHEAD + framing.nonce_len, &mut body);
             // The kernel batches only datagrams of equal length, so pad this one if the server can read padding.
-            if framing.offered.reads_pad() && self.has_more_for_batch(server) {
+            // The pieces of long data have equal lengths already.
+            if framing.offered.reads_pad() && self.has_more_for_batch(server) && !self.next_has_long_data(server) {
                 pad(&mut body, body_max(framing.payload));
             }
         }
@@ -232,8 +233,8 @@ impl Machine {
             }
             let is_complete = self.pool.get_mut(slot).note_written(server, bytes);
             if !is_complete {
-                // The rest of its data goes into the next datagram.
-                break;
+                // The next piece goes into this datagram too, if it fits whole.
+                continue;
             }
             self.note_sent(slot, now, timeout, server, body.len() + overhead);
             requests_left -= 1;
@@ -375,6 +376,7 @@ impl Machine {
             }
             let fits = match flight.data_len {
                 0 => put_unrolled(self.request(slot), body),
+                _ if flight.has_long_data() => false,
                 _ => reads_data && SendView::new(self.request(slot), self.pool.data(slot)).put(body).is_ok(),
             };
             if !fits {

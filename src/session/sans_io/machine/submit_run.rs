@@ -4,7 +4,7 @@
 //! **Invariant**: the machine ends up as if each request had been submitted by itself.
 //! **Not here**: the head, which is submitted as usual (`mod`); writing a run into a datagram (`send`).
 
-use ordain_types::{DATA_MAX, RequestNo};
+use ordain_types::{DATA_MAX, LONG_DATA_MAX, RequestNo};
 
 use super::Machine;
 use crate::sans_io::credits::answer_bytes;
@@ -43,12 +43,17 @@ impl OpenRun<'_> {
     pub fn push(&mut self, ask: &Ask<'_>, data: &[u8]) -> Handle {
         let InFlight { depth, submitted, first, .. } = *self.machine.pool.get(self.last);
         let participants = ask.participants.len();
-        let is_valid = (1..=self.machine.config.participants_max).contains(&participants) && data.len() <= DATA_MAX;
+        let is_valid =
+            (1..=self.machine.config.participants_max).contains(&participants) && data.len() <= LONG_DATA_MAX;
         assert!(self.has_room() && ask.depth == depth && is_valid, "the request cannot join the run");
         let machine = &mut *self.machine;
         let flight = InFlight::unsent(ask, self.session, self.next, first, submitted);
         let slot = machine.pool.take(&flight, ask.participants).expect("the room counts free slots");
-        if !data.is_empty() {
+        if data.len() > DATA_MAX {
+            machine.set_long_data(slot, data);
+            // The room was counted without its bytes, so it is the last of the run.
+            self.room = 1;
+        } else if !data.is_empty() {
             machine.pool.set_data(slot, data);
         }
         machine.sessions.occupy(self.session, self.next, slot);

@@ -29,7 +29,7 @@ const SEEDS: u64 = 3;
 type Script = fn(&mut Testbed) -> Result<(), Broken>;
 
 /// Asserts that a script passes, and that without the fix it fails with these words.
-fn needs_fix(fix: Fix, words: &str, setup: Setup, script: Script) {
+pub(super) fn needs_fix(fix: Fix, words: &str, setup: Setup, script: Script) {
     assert_needed(Mutated::new(fix), Mutation::NONE, words, setup, script);
 }
 

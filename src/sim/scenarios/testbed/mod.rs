@@ -94,7 +94,7 @@ impl Transit {
         matches!(self.from, Endpoint::User(index, _) if index == user)
     }
 
-    fn body(&self) -> &[u8] {
+    pub(super) fn body(&self) -> &[u8] {
         self.bytes.get(ENVELOPE_LEN..self.bytes.len() - TAG_LEN).unwrap_or_default()
     }
 

@@ -147,7 +147,7 @@ class AsyncClient(PerProcess):
         history: int = 0,
         retry_token: str | None = None,
     ) -> Place:
-        """Orders a transaction with up to 1,024 bytes of data, and returns its place."""
+        """Orders a transaction with up to 64,000 bytes of data, and returns its place."""
         place: Place = await self._submit(tx, participants, data, history, retry_token, WaitFor.PLACE)
         return place
 

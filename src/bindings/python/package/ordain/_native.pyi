@@ -129,7 +129,7 @@ class Client:
         history: int | None = None,
         retry_token: str | None = None,
     ) -> Place:
-        """Orders a transaction with up to 1,024 bytes of data, and waits for its place."""
+        """Orders a transaction with up to 64,000 bytes of data, and waits for its place."""
     def call(
         self, tx: UUID, participants: Iterable[int], data: Data | None = None, *, retry_token: str | None = None
     ) -> bytes:

@@ -1,4 +1,6 @@
 //! Scenarios in which the library's clients and readers call whole servers (S277, S278).
+mod uploads;
+
 use ordain_client::QueryError;
 use ordain_protocol::ledger::DataLimits;
 use ordain_protocol::mutations::{Mutation, RemovedRule};

@@ -1,0 +1,42 @@
+//! Passes the pieces of long data to `order`, and notes which readers take long transactions.
+//!
+//! **Not here**: joining the pieces (`order::uploads`), and ending pages before long data (`order::queries`).
+use ordain_types::Refusal;
+use ordain_wire::client::ToServerMessages;
+use ordain_wire::data::reads_long;
+use ordain_wire::data::send::SendView;
+
+use super::{Ingress, Source, set_request, timing};
+use crate::messages::Reply;
+
+impl Ingress {
+    /// R-UPLOAD: passes a piece of long data to `order`, since no slot holds the whole.
+    #[inline(never)]
+    pub(super) fn on_long_piece(
+        &mut self,
+        reply: Reply,
+        piece: &SendView<'_>,
+        next: &mut ToServerMessages<'_>,
+        source: Source,
+    ) {
+        let timed = next.take_timed();
+        if self.room_for_tail(source.is_heavy).is_none() {
+            self.refuse(reply, piece.request.request, Refusal::Overloaded, 0);
+            return;
+        }
+        let pushed = self.requests.push_with(|slot| {
+            set_request(slot, reply, &piece.request, next.since(), source);
+            slot.set_piece(piece);
+            if let Some(timed) = timed {
+                timing::mark(slot, timed, self.stamp);
+            }
+        });
+        debug_assert!(pushed.is_ok(), "the ring has a free slot");
+    }
+}
+
+/// Where the pages go for a reader of whole transactions, whose datagram has this body.
+#[inline(never)]
+pub(super) fn to_reader(reply: Reply, body: &[u8]) -> Reply {
+    if reads_long::is_in(body) { Reply { extras: reply.extras.with_long_data(), ..reply } } else { reply }
+}

@@ -1,0 +1,121 @@
+//! Joins the pieces of long data that ingress passes on, and says when a request is whole (R-UPLOAD).
+//!
+//! - `buffers` holds the data, and decides which upload yields to a newcomer.
+//! - `coverage` tracks the bytes that have come.
+//!
+//! **Why here.** The ring from ingress has no slot for the whole data, and the replica needs it in one slice.
+//! **Invariant**: a piece that is refused is dropped, so its attempt is not admitted here (R-REFUSAL).
+//! **Not here**: short data in pieces (`ingress::reassembly`); what becomes of the whole request (`runs`).
+use std::collections::VecDeque;
+
+use ordain_protocol::ledger::InSession;
+use ordain_protocol::replica::{Now, Replica};
+use ordain_protocol::requests::in_flight::RequestKey;
+use ordain_types::{DATA_MAX, LocalTime, Span, mutate};
+
+pub(in crate::order) use self::buffers::LongData;
+use self::buffers::{BUFFERS, Buffers, Contents, UploadId};
+use super::{Out, Waiter};
+use crate::messages::{Arrival, RequestSlot};
+
+mod buffers;
+mod coverage;
+
+/// How long a client that finds no buffer is told to wait. Its attempt's other pieces are dropped for as long.
+const RETRY_AFTER: Span = Span::millis(5);
+
+/// An attempt that was just refused. Its other pieces can complete nothing, so they must not take a buffer that has
+/// become free meanwhile. They need no further refusal either.
+#[derive(Clone, Copy, Debug)]
+struct RefusedAttempt {
+    id: UploadId,
+    is_retry: bool,
+    until: LocalTime,
+}
+
+#[derive(Debug)]
+pub(crate) struct Uploads {
+    buffers: Buffers,
+    /// The latest [`BUFFERS`], oldest first.
+    refused: VecDeque<RefusedAttempt>,
+    /// The replica's limit on data when the last piece came, for the refusal `data_too_long` to name.
+    pub(super) data_max: usize,
+}
+
+impl Uploads {
+    pub(crate) const BYTES: usize = Buffers::BYTES + BUFFERS * size_of::<RefusedAttempt>();
+
+    pub(super) fn new() -> Self {
+        Self { buffers: Buffers::new(), refused: VecDeque::with_capacity(BUFFERS), data_max: DATA_MAX }
+    }
+
+    /// Keeps the data of a request that is being submitted, if that is long. `slot` has its last piece.
+    pub(super) fn hold(&mut self, slot: &RequestSlot) -> Option<LongData> {
+        if slot.is_piece() { self.buffers.hold(UploadId::of(slot)) } else { None }
+    }
+
+    fn is_of_refused_attempt(&self, now: LocalTime, id: UploadId, is_retry: bool) -> bool {
+        mutate!(DropPiecesAfterRefusal => return false);
+        self.refused.iter().any(|attempt| attempt.id == id && attempt.is_retry == is_retry && now < attempt.until)
+    }
+
+    fn note_refusal(&mut self, now: LocalTime, id: UploadId, is_retry: bool) {
+        if self.refused.len() == BUFFERS {
+            self.refused.pop_front();
+        }
+        self.refused.push_back(RefusedAttempt { id, is_retry, until: now.plus(RETRY_AFTER) });
+    }
+}
+
+/// A request with all of its long data.
+pub(super) struct Upload {
+    /// The slot of its last piece, with what the other pieces have said of the request.
+    pub(super) slot: RequestSlot,
+    pub(super) data: LongData,
+}
+
+/// Takes a piece. Returns its request if that is whole now.
+pub(super) fn take_piece(
+    replica: &mut Replica<Waiter>,
+    now: Now,
+    slot: &RequestSlot,
+    waiter: Waiter,
+    out: &mut Out,
+) -> Option<Upload> {
+    out.metrics.upload_pieces.add(1);
+    out.uploads.data_max = replica.data_max();
+    let id = UploadId::of(slot);
+    if out.uploads.buffers.find(id).is_none() {
+        begin(replica, now, slot, waiter, out);
+    }
+    let whole = out.uploads.buffers.find(id)?.add(now.local, slot)?;
+    out.metrics.uploads_completed.add(1);
+    let mut slot = slot.clone();
+    slot.is_retry = whole.is_retry;
+    slot.set_arrival(Arrival { is_overtaken: whole.is_overtaken, ..slot.arrival() });
+    Some(Upload { slot, data: whole.data })
+}
+
+/// Finds a buffer for the request of a piece, or refuses it.
+fn begin(replica: &mut Replica<Waiter>, now: Now, slot: &RequestSlot, waiter: Waiter, out: &mut Out) {
+    let id = UploadId::of(slot);
+    if out.uploads.is_of_refused_attempt(now.local, id, slot.is_retry) {
+        return;
+    }
+    let is_too_long = replica.refuse_upload_if_too_long(id.key, slot.piece().total, waiter, out);
+    if is_too_long {
+        out.uploads.note_refusal(now.local, id, slot.is_retry);
+        return;
+    }
+    let ledger = replica.ledger();
+    let is_settled = |key: RequestKey| ledger.in_session(key.principal, key.session, key.request) != InSession::Open;
+    match out.uploads.buffers.assign(now.local, id, is_settled) {
+        Some(Contents::Nothing | Contents::Submitted) => {}
+        Some(Contents::Unfinished) => out.metrics.uploads_abandoned.add(1),
+        None => {
+            out.metrics.uploads_refused.add(1);
+            out.uploads.note_refusal(now.local, id, slot.is_retry);
+            replica.refuse_upload_for_now(id.key, RETRY_AFTER, waiter, out);
+        }
+    }
+}

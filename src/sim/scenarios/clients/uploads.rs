@@ -1,0 +1,462 @@
+//! Long data between users and servers: uploads and their buffers, retries, and readers that cannot take it
+//! (R-UPLOAD, R-UPLOAD-BUFFER, R-TOO-LONG, R-LONG-RETRY, R-READS-LONG).
+//!
+//! A script sets its situation up with `assert!`, which must hold with the mutation too. It judges with `hold!`.
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use ordain_client::{Ask, Bookmark, Choice, Client, Connector, Options, QueryError, Reader, SendError, SubmitError};
+use ordain_protocol::ledger::DataLimits;
+use ordain_types::{Cause, DATA_MAX, Fix, LONG_DATA_MAX, OrderNo, SessionId, Span, TxId};
+use ordain_wire::auth::principal_id;
+use ordain_wire::bulk::{Extras, Seal};
+use ordain_wire::client::{Refused, ToClient, ToServer, parse_to_server};
+use ordain_wire::data::reads_long::VERSION_OF_LONG_DATA;
+use ordain_wire::data::send::SendView;
+use ordain_wire::records::Lookup;
+use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Notice};
+
+use crate::check::{Broken, hold};
+use crate::cluster::{Cluster, MS, Transit, identity};
+use crate::scenarios::archives::needs_fix;
+use crate::scenarios::testbed::users::{End, PARTICIPANT, Task, read_to_end, subscribe};
+use crate::scenarios::testbed::{OFF, SECOND, Setup, Testbed, id};
+use crate::script::{A, B};
+use crate::world::datagrams::Endpoint;
+
+const ONE_SERVER: Setup = setup(&[OFF]);
+const THREE_SERVERS: Setup = setup(&[OFF; 3]);
+/// The buffers of a server, and how many of them one principal may have.
+const BUFFERS: usize = 32;
+const SHARE: usize = 8;
+const TWO_PIECES: usize = 2 * DATA_MAX;
+
+type Results = Vec<Result<u64, SendError>>;
+
+const fn setup(archives: &'static [Option<u64>]) -> Setup {
+    Setup { retain_entries: 1_024, data: DataLimits::new(2 << 20, 1 << 20), ..Setup::of(archives) }
+}
+
+fn data_of(tx: TxId, len: usize) -> Vec<u8> {
+    let mut random = fastrand::Rng::with_seed(tx.bytes()[0].into());
+    std::iter::repeat_with(|| random.u8(..)).take(len).collect()
+}
+
+/// A client that prefers the first server, and outlasts any script.
+fn connect(connector: &Connector) -> Client {
+    connector.connect(Options { timeout: Span::secs(60), choice: Choice::Server(id(A)), ..Options::default() }).unwrap()
+}
+
+/// Submits all these transactions as soon as the client takes them, and waits for their results.
+fn send_together(client: &mut Client, ids: &[TxId], len: usize) -> Results {
+    let mut results = Results::new();
+    let mut unsent = ids.iter().copied().peekable();
+    while results.len() < ids.len() {
+        while let Some(&tx) = unsent.peek() {
+            match client.try_send(&Ask { tx, participants: &[PARTICIPANT], depth: 0, user: 0 }, &data_of(tx, len)) {
+                Ok(_) => drop(unsent.next()),
+                Err(SendError::Submit(SubmitError::Full)) => break,
+                Err(error) => panic!("{error}"),
+            }
+        }
+        client.poll(Span::secs(1)).unwrap();
+        while let Some(sent) = client.next_sent() {
+            results.push(sent.result.map(|place| place.order.get()));
+        }
+    }
+    results
+}
+
+impl Transit {
+    /// Its SENDs, each with its session.
+    fn sends(&self) -> impl Iterator<Item = (SessionId, SendView<'_>)> {
+        let is_for_server = matches!(self.to, Endpoint::ForClients(_));
+        let parsed = parse_to_server(self.body(), SessionId::default()).ok().filter(|_| is_for_server);
+        parsed.into_iter().flatten().filter_map(|(session, message)| match message {
+            ToServer::Send(send) => Some((session, send)),
+            _ => None,
+        })
+    }
+
+    fn has_piece(&self, is_wanted: impl Fn(&SendView<'_>) -> bool) -> bool {
+        self.sends().any(|(_, send)| is_wanted(&send))
+    }
+
+    fn has_last_piece(&self) -> bool {
+        self.has_piece(|piece| piece.offset + piece.bytes.len() == piece.total)
+    }
+}
+
+impl Testbed {
+    fn turn_long_data_on(&mut self) {
+        for server in 0..self.settings.servers {
+            self.roles(server).allow_data(LONG_DATA_MAX);
+        }
+        self.send_long(1, TWO_PIECES);
+    }
+
+    fn new_ids(&mut self, count: usize) -> Vec<TxId> {
+        (0..count).map(|_| self.new_tx()).collect()
+    }
+
+    /// Has a new process send so many transactions at once.
+    fn begin_uploads(&mut self, count: usize, len: usize) -> Task<Results> {
+        let ids = self.new_ids(count);
+        self.spawn(move |connector| send_together(&mut connect(connector), &ids, len))
+    }
+
+    fn send_long(&mut self, count: usize, len: usize) {
+        let uploads = self.begin_uploads(count, len);
+        self.finish([&uploads]);
+    }
+
+    /// Begins uploads whose last pieces never arrive, and waits until the others have.
+    fn begin_stuck_uploads(&mut self, count: usize) -> Task<Results> {
+        let uploads = self.begin_uploads(count, TWO_PIECES);
+        let user = uploads.user;
+        self.lose(move |datagram| datagram.is_from_user(user) && datagram.has_last_piece());
+        self.run_until("the first attempts", |it| it.lost.len() >= count);
+        self.run(MS);
+        uploads
+    }
+
+    /// Heals the network, and waits until all these uploads have their places.
+    fn finish<const COUNT: usize>(&mut self, uploads: [&Task<Results>; COUNT]) {
+        self.heal();
+        for upload in uploads {
+            for result in self.join(upload) {
+                result.unwrap();
+            }
+        }
+    }
+
+    /// Loses the second piece of every first attempt.
+    fn lose_a_piece_of_first_attempts(&mut self) {
+        self.lose(|datagram| datagram.has_piece(|piece| !piece.request.retry && piece.offset == DATA_MAX));
+    }
+
+    /// Loses the first datagram that brings a user a part of this transaction.
+    fn lose_page_once(&mut self, number: u64) {
+        let was_lost = Cell::new(false);
+        self.lose(move |datagram| {
+            let has_it = datagram.tells(|message| {
+                matches!(message, ToClient::Transactions(page) if (page.from.number..page.next.number).contains(&number))
+            });
+            has_it && !was_lost.replace(true)
+        });
+    }
+
+    /// The data that a reader gets for a transaction.
+    fn read_data(&mut self, tx: TxId) -> Vec<u8> {
+        self.call(move |connector| {
+            let (batch, _) = connector.reader(Span::secs(5)).unwrap().read(Lookup::Tx(tx), 1).unwrap();
+            batch.iter().flat_map(|transaction| transaction.data).copied().collect()
+        })
+    }
+}
+
+fn only_the_start_of_each_attempt_arrives(cluster: &mut Testbed) -> Result<(), Broken> {
+    const LEN: usize = 12 * DATA_MAX;
+    cluster.turn_long_data_on();
+    let tx = cluster.new_tx();
+    let upload = cluster.spawn(move |connector| send_together(&mut connect(connector), &[tx], LEN));
+    let bytes_sent = Cell::new(0);
+    cluster.lose(move |datagram| {
+        let earlier_in_attempt = bytes_sent.get() % LEN;
+        let bytes: usize = datagram.sends().map(|(_, piece)| piece.bytes.len()).sum();
+        bytes_sent.set(bytes_sent.get() + bytes);
+        bytes > 0 && earlier_in_attempt >= LEN / 3
+    });
+    cluster.run(20 * SECOND);
+    let is_ordered = upload.is_done();
+    cluster.finish([&upload]);
+    hold!(is_ordered, "R-UPLOAD", "the data never became whole");
+    assert!(cluster.read_data(tx) == data_of(tx, LEN));
+    Ok(())
+}
+
+#[test]
+fn a_path_that_drops_the_end_of_each_burst() {
+    for fix in [Fix::RetryFromRandomPiece, Fix::KeepPiecesAcrossAttempts] {
+        needs_fix(fix, "never became whole", ONE_SERVER, only_the_start_of_each_attempt_arrives);
+    }
+}
+
+/// Each retry completes its data before its last pieces arrive.
+fn retries_complete_early(cluster: &mut Testbed) -> Result<(), Broken> {
+    const COUNT: usize = 2 * SHARE;
+    cluster.turn_long_data_on();
+    let completed_before = cluster.roles(A).metrics().uploads_completed.get();
+    cluster.lose_a_piece_of_first_attempts();
+    let ids = cluster.new_ids(COUNT);
+    cluster.call(move |connector| {
+        let mut client = connect(connector);
+        for tx in ids {
+            client.send(tx, &[PARTICIPANT], &data_of(tx, 16 * DATA_MAX)).unwrap();
+        }
+    });
+    assert_eq!(cluster.lost.len(), COUNT);
+    let metrics = cluster.roles(A).metrics();
+    let submissions = metrics.uploads_completed.get() - completed_before;
+    hold!(submissions == COUNT as u64, "R-UPLOAD", "{submissions} submissions of {COUNT} requests");
+    hold!(metrics.uploads_abandoned.get() == 0, "R-UPLOAD-BUFFER", "late pieces have occupied a buffer");
+    Ok(())
+}
+
+#[test]
+fn pieces_complete_no_more_than_one_submission() {
+    needs_fix(Fix::CountPiecesAnew, "submissions of", ONE_SERVER, retries_complete_early);
+}
+
+#[test]
+fn late_pieces_occupy_no_new_buffer() {
+    needs_fix(Fix::KeepSubmittedUpload, "occupied a buffer", ONE_SERVER, retries_complete_early);
+}
+
+/// A newcomer finds all buffers of its principal taken by uploads that have just grown, and then grow no more.
+fn newcomer_behind_stuck_uploads(cluster: &mut Testbed) -> Result<(), Broken> {
+    cluster.turn_long_data_on();
+    let stuck = cluster.begin_stuck_uploads(SHARE);
+    let newcomer = cluster.begin_uploads(1, 16 * DATA_MAX);
+    cluster.run(3 * MS);
+    let refusals = cluster.roles(A).metrics().uploads_refused.get();
+    cluster.run(900 * MS);
+    let displaced = cluster.roles(A).metrics().uploads_abandoned.get();
+    cluster.run(2 * SECOND);
+    let is_served = newcomer.is_done();
+    cluster.finish([&stuck, &newcomer]);
+    hold!(displaced == 0, "R-UPLOAD-BUFFER", "an upload was displaced within a second");
+    hold!(refusals == 1, "R-UPLOAD-BUFFER", "{refusals} pieces of one attempt have asked for a buffer");
+    hold!(is_served, "R-UPLOAD-BUFFER", "uploads that do not grow keep the newcomer out");
+    Ok(())
+}
+
+#[test]
+fn slow_senders_do_not_displace_each_other() {
+    needs_fix(Fix::ProtectGrowingUploads, "displaced", ONE_SERVER, newcomer_behind_stuck_uploads);
+}
+
+#[test]
+fn an_upload_that_has_stopped_yields_its_buffer() {
+    needs_fix(Fix::ExpireUploads, "keep the newcomer out", ONE_SERVER, newcomer_behind_stuck_uploads);
+}
+
+#[test]
+fn the_rest_of_a_refused_attempt_asks_for_no_buffer() {
+    needs_fix(Fix::DropPiecesAfterRefusal, "asked for a buffer", ONE_SERVER, newcomer_behind_stuck_uploads);
+}
+
+#[test]
+fn one_principal_cannot_take_all_buffers() {
+    needs_fix(Fix::ShareUploads, "had to wait", ONE_SERVER, |cluster| {
+        cluster.turn_long_data_on();
+        let greedy = cluster.begin_stuck_uploads(BUFFERS);
+        cluster.client_name = "modest";
+        let modest = cluster.begin_uploads(1, TWO_PIECES);
+        cluster.run(500 * MS);
+        let is_served = modest.is_done();
+        cluster.finish([&greedy, &modest]);
+        hold!(is_served, "R-UPLOAD-BUFFER", "another principal had to wait");
+        Ok(())
+    });
+}
+
+#[test]
+fn an_upload_that_another_server_has_ordered_yields_its_buffer() {
+    needs_fix(Fix::YieldSettledUploads, "was refused", THREE_SERVERS, |cluster| {
+        cluster.turn_long_data_on();
+        let failing_over = cluster.begin_uploads(SHARE, TWO_PIECES);
+        cluster.lose(|datagram| datagram.is_of_server(A) && datagram.has_last_piece());
+        let began = cluster.now;
+        cluster.run_until("the failover", |_| failing_over.is_done());
+        cluster.finish([&failing_over]);
+        cluster.run(100 * MS);
+        assert!(cluster.now - began < SECOND);
+        cluster.send_long(1, TWO_PIECES);
+        hold!(cluster.roles(A).metrics().uploads_refused.get() == 0, "R-UPLOAD-BUFFER", "the next upload was refused");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_late_retry_keeps_its_data_while_other_uploads_pass() {
+    const LEN: usize = 5 * DATA_MAX + 1;
+    let setup = Setup { retain_entries: 128, ..setup(&[Some(4 << 20)]) };
+    needs_fix(Fix::HoldUploadOfLateRetry, "other data", setup, |cluster| {
+        cluster.turn_long_data_on();
+        let token = cluster.token();
+        cluster.send(150);
+        cluster.machines[A].is_disk_stalled = true;
+        let tx = cluster.new_tx();
+        let retry =
+            cluster.spawn(move |connector| connect(connector).send_with(token, tx, &[PARTICIPANT], &data_of(tx, LEN)));
+        cluster.run(10 * MS);
+        // No further attempt can make up for data that the server has lost.
+        let user = retry.user;
+        cluster.lose(move |datagram| datagram.is_from_user(user));
+        let others = cluster.begin_uploads(2 * SHARE, LEN);
+        assert!(cluster.join(&others).iter().all(Result::is_ok) && !retry.is_done());
+        cluster.machines[A].is_disk_stalled = false;
+        cluster.join(&retry).unwrap();
+        hold!(cluster.read_data(tx) == data_of(tx, LEN), "R-UPLOAD-BUFFER", "the retry was ordered with other data");
+        Ok(())
+    });
+}
+
+/// Replies to a piece as a server before 0.1.5 does.
+fn refuse_as_older_server(cluster: &mut Testbed, datagram: &Transit) {
+    let (session, piece) = datagram.sends().next().expect("it has a piece");
+    let cause = Cause::DataTooLong;
+    let request = piece.request.request;
+    let refused =
+        Refused { request, retry_after_us: 0, reason: cause.refusal(), is_final: true, detail: cause.detail() };
+    let mut bytes = [0; 128];
+    let mut body = BodyWriter::new(&mut bytes[ENVELOPE_LEN..]);
+    refused.put(&mut body).unwrap();
+    let body_len = body.len();
+    let principal = principal_id(cluster.client_name).unwrap();
+    let envelope = ClientEnvelope { instance: cluster.settings.remembered, principal, session };
+    let key = ordain_client::Cluster::new(Vec::new(), &identity(cluster.client_name)).key;
+    let seal = Seal { key: &key, aes: None, offer: Extras::offer(false) };
+    let len = seal.for_client(&mut bytes, &envelope, Notice::default(), body_len);
+    Cluster::send(cluster, datagram.to, datagram.from.address(), &Rc::from(&bytes[..len]));
+}
+
+#[test]
+fn an_older_servers_refusal_of_long_data_is_not_final() {
+    needs_fix(Fix::DoubtDataTooLong, "was told", THREE_SERVERS, |cluster| {
+        cluster.turn_long_data_on();
+        let upload = cluster.begin_uploads(1, TWO_PIECES);
+        let is_retry_at_b = |datagram: &Transit| datagram.is_of_server(B) && datagram.has_piece(|_| true);
+        let is_answer = |message: &ToClient<'_>| matches!(message, ToClient::Answer(_) | ToClient::Answers(_));
+        cluster.lose(move |datagram| is_retry_at_b(datagram) || datagram.tells(is_answer));
+        cluster.run_until("the failover", |it| it.lost.iter().any(is_retry_at_b));
+        assert_eq!(cluster.roles(A).ledger().last_order().get(), 2, "the first server has ordered it");
+        let retry = std::mem::take(&mut cluster.lost).into_iter().find(is_retry_at_b).unwrap();
+        refuse_as_older_server(cluster, &retry);
+        cluster.run(MS);
+        cluster.heal();
+        let results = cluster.join(&upload);
+        hold!(matches!(results[..], [Ok(2)]), "R-TOO-LONG", "it has a place, but its sender was told {results:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn data_above_the_limit_is_refused_at_its_first_piece_with_that_limit() {
+    let mut cluster = Testbed::formed(THREE_SERVERS, 0, Default::default());
+    for limit in [DATA_MAX, 3_000] {
+        cluster.roles(A).allow_data(limit);
+        cluster.lose(|datagram| datagram.has_piece(|piece| piece.offset > 0));
+        let upload = cluster.begin_uploads(1, limit + 1);
+        let results = cluster.join(&upload);
+        let [Err(error @ SendError::DataTooLong { len, max, .. })] = &results[..] else { panic!("{results:?}") };
+        assert_eq!((*len, *max), (limit + 1, limit));
+        let text = error.to_string();
+        assert!(text.contains(&format!("at most {limit}.")) && text.contains("write.data_max"), "{text}");
+    }
+    assert_eq!(cluster.roles(A).metrics().uploads_too_long.get(), 2);
+}
+
+/// No piece of a flood of the longest data arrives.
+fn flood_into_a_dead_path(cluster: &mut Testbed) -> Result<(), Broken> {
+    cluster.turn_long_data_on();
+    let flood = cluster.begin_uploads(12, LONG_DATA_MAX);
+    cluster.lose(|datagram| datagram.has_piece(|_| true));
+    cluster.run(120 * MS);
+    let pieces = || cluster.lost.iter().flat_map(Transit::sends).map(|(_, piece)| piece);
+    let begun = pieces().map(|piece| piece.request.tx).collect::<BTreeSet<_>>().len();
+    let retried_bytes: usize = pieces().filter(|piece| piece.request.retry).map(|piece| piece.bytes.len()).sum();
+    let retries = retried_bytes / LONG_DATA_MAX;
+    cluster.finish([&flood]);
+    hold!(begun == 8, "R-LONG-RETRY", "{begun} of the longest requests are in flight");
+    // The first budget pays for one, and one is free in every 50 ms.
+    hold!((1..=4).contains(&retries), "R-LONG-RETRY", "{retries} retries of the longest data");
+    Ok(())
+}
+
+#[test]
+fn retries_of_long_data_are_charged_by_their_pieces() {
+    needs_fix(Fix::BudgetPieces, "retries of the longest", ONE_SERVER, flood_into_a_dead_path);
+}
+
+#[test]
+fn a_client_limits_the_long_data_that_it_has_in_flight() {
+    needs_fix(Fix::LimitLongDataInFlight, "are in flight", ONE_SERVER, flood_into_a_dead_path);
+}
+
+#[test]
+fn a_lost_piece_does_not_shrink_the_datagrams() {
+    const SHORT: usize = 200;
+    needs_fix(Fix::ForgiveLostPiece, "have shrunk", ONE_SERVER, |cluster| {
+        cluster.turn_long_data_on();
+        cluster.lose_a_piece_of_first_attempts();
+        let long_ids = cluster.new_ids(4);
+        let short_ids = cluster.new_ids(16);
+        cluster.call(move |connector| {
+            let mut client = connect(connector);
+            for tx in long_ids {
+                client.send(tx, &[PARTICIPANT], &data_of(tx, 4 * DATA_MAX)).unwrap();
+            }
+            assert!(send_together(&mut client, &short_ids, SHORT).iter().all(Result::is_ok));
+        });
+        let with_short_data = cluster.arrived.iter().filter(|datagram| datagram.has_piece(|send| send.total == SHORT));
+        let longest = with_short_data.map(|datagram| datagram.bytes.len()).max().unwrap();
+        hold!(longest > 1_232, "R-LONG-RETRY", "the datagrams have shrunk to {longest} bytes");
+        Ok(())
+    });
+}
+
+/// Orders short transactions up to this number, and then long ones.
+fn order_short_then_long(cluster: &mut Testbed, last_short: usize) {
+    cluster.send(last_short);
+    cluster.turn_long_data_on();
+    cluster.send_long(100, DATA_MAX + 1);
+}
+
+fn older_subscriber(cluster: &mut Testbed) -> Result<(), Broken> {
+    order_short_then_long(cluster, 3);
+    cluster.lose_page_once(3);
+    let (end, last) = cluster.call(|connector| {
+        let mut subscription = subscribe(&connector.clone().without_long_data(), A, Bookmark::START);
+        let end = read_to_end(&mut subscription, Span::secs(5));
+        (end, subscription.position().seq.get())
+    });
+    assert_eq!(cluster.lost.len(), 1);
+    hold!(last <= 3, "R-READS-LONG", "it was sent long transactions");
+    hold!(last == 3, "R-READS-LONG", "it was refused after transaction {last}");
+    assert!(matches!(&end, End::Error(text) if text.contains("more than 1024 bytes")), "{end:?}");
+    assert_eq!(cluster.follow(A, Bookmark::START, Span::secs(1)), End::SilenceAfter(104));
+    Ok(())
+}
+
+#[test]
+fn an_older_subscriber_gets_all_before_a_long_transaction() {
+    needs_fix(Fix::WithholdLongData, "was sent long", ONE_SERVER, older_subscriber);
+    needs_fix(Fix::RefuseSubscriberOnlyAtLongData, "was refused after", ONE_SERVER, older_subscriber);
+}
+
+/// Reads the order until there is an error. Returns that, and the last number before it.
+fn read_until_refused(mut reader: Reader) -> (QueryError, u64) {
+    let mut next = 1;
+    loop {
+        match reader.read(Lookup::Order(OrderNo::new(next)), 1_000) {
+            Ok((_, page)) => next = page.next,
+            Err(error) => return (error, next - 1),
+        }
+    }
+}
+
+#[test]
+fn an_older_reader_gets_all_before_a_long_transaction() {
+    needs_fix(Fix::RefuseReaderOnlyAtLongData, "was refused after", ONE_SERVER, |cluster| {
+        order_short_then_long(cluster, 100);
+        cluster.lose_page_once(98);
+        let (error, last) = cluster
+            .call(|connector| read_until_refused(connector.clone().without_long_data().reader(Span::secs(5)).unwrap()));
+        assert!(matches!(error, QueryError::Version { version: VERSION_OF_LONG_DATA, .. }), "{error}");
+        hold!(last == 100, "R-READS-LONG", "it was refused after transaction {last}");
+        Ok(())
+    });
+}

@@ -1,0 +1,132 @@
+//! Long data from clients to readers and commands, and what the clients of past releases see of it.
+use std::process::{Command, Output};
+
+use ordain::{Ask, Bookmark, Connector, NodeId, Options, SendError, Span, SubmitError};
+
+use crate::support::data::{assert_holds, connect, data_of, send, servers};
+use crate::support::releases::{self, THIRD};
+use crate::support::{Cluster, STEADY, UNLIMITED, ordain, tx_id, wait_for, wait_until};
+
+const LONG_DATA: &str = "write.data_max=64000";
+const ONE: NodeId = NodeId::new(1);
+/// At and around the length of a piece, some multiples of it, and the limit.
+const SIZES: [usize; 12] = [1_024, 1_025, 0, 2_047, 2_048, 2_049, 8_192, 63_488, 63_489, 1, 63_999, 64_000];
+
+fn run(mut command: Command, cluster: &Cluster, words: &str) -> Output {
+    command.args(words.split(' ')).arg("--config").arg(cluster.config()).output().unwrap()
+}
+
+/// Checks that a subscription gets the transactions 1, 2, .., with data of these lengths.
+fn assert_pushed(cluster: &Cluster, lens: &[usize]) {
+    let mut feed = Connector::from(servers(cluster, "local")).subscribe(Some(ONE), Bookmark::START).unwrap();
+    let mut count = 0;
+    wait_until("all transactions to be pushed", || {
+        for transaction in feed.next_batch(100, Span::secs(1)).unwrap().iter() {
+            let number = count as u64 + 1;
+            assert!(transaction.tx == tx_id(number) && transaction.data == data_of(number, lens[count]), "{number}");
+            count += 1;
+        }
+        count == lens.len()
+    });
+}
+
+#[test]
+fn every_size_reaches_readers_and_subscribers_in_clear_and_encrypted() {
+    for encryption in ["encryption=off", "encryption=required"] {
+        let cluster = Cluster::start_with(3, &[STEADY, LONG_DATA, encryption]);
+        let mut client = connect(&cluster, "billing");
+        for (number, len) in (1..).zip(SIZES) {
+            let participants = if number % 2 == 0 { 64 } else { 1 };
+            assert_eq!(send(&mut client, number, participants, len).unwrap().order.get(), number);
+        }
+        assert_eq!(send(&mut client, 12, 64, 64_000).unwrap().order.get(), 12, "a repeat gets the same place");
+        for id in cluster.ids() {
+            assert_holds(&cluster, id, &SIZES);
+        }
+        assert_pushed(&cluster, &SIZES);
+    }
+}
+
+#[test]
+fn many_sizes_in_flight_keep_their_senders_order_on_the_narrowest_path() {
+    let cluster = Cluster::start_with(3, &[STEADY, LONG_DATA]);
+    let mut narrow = servers(&cluster, "billing");
+    narrow.payload_max = ordain::wire::PAYLOAD_MIN;
+    let options = Options { timeout: Span::secs(120), ..Options::default() };
+    let mut client = Connector::from(narrow).in_order().connect(options).unwrap();
+    let lens = SIZES.repeat(4);
+    for (number, len) in (1..).zip(&lens) {
+        let ask = Ask { tx: tx_id(number), participants: &[ONE], depth: 0, user: 0 };
+        while let Err(error) = client.try_send(&ask, &data_of(number, *len)) {
+            assert!(matches!(error, SendError::Submit(SubmitError::Full)), "{error}");
+            client.poll(Span::millis(10)).unwrap();
+        }
+    }
+    let results = client.drain(Span::secs(120));
+    assert!(results.len() == lens.len() && results.iter().all(|sent| sent.result.is_ok()), "{results:?}");
+    assert_pushed(&cluster, &lens);
+}
+
+#[test]
+fn commands_send_and_show_long_data_and_name_the_limit() {
+    let cluster = Cluster::start_with(1, &[STEADY, UNLIMITED, "write.data_max=8000"]);
+    let order =
+        |len| run(ordain(), &cluster, &format!("order --participants 1 --timeout 60s --data {}", "x".repeat(len)));
+    assert!(order(8_000).status.success());
+    let refused = wait_for("a decided refusal", || Some(order(8_001)).filter(|it| it.status.code() == Some(1)));
+    let said = String::from_utf8(refused.stderr).unwrap();
+    assert!(said.contains("at most 8000") && said.contains("write.data_max"), "{said}");
+    let shown = run(ordain(), &cluster, "query stream --from 1");
+    assert!(String::from_utf8(shown.stdout).unwrap().contains(&format!("\"{}\"", "x".repeat(8_000))));
+    let load = run(ordain(), &cluster, "load --rate 100 --duration 500ms --warmup 0s --timeout 60s --data-bytes 8000");
+    assert!(load.status.success(), "{load:?}");
+    let shown = String::from_utf8(run(ordain(), &cluster, "query stream --from 2").stdout).unwrap();
+    assert!(shown.lines().count() > 10 && shown.lines().all(|line| line.len() > 8_000));
+}
+
+#[ignore = "needs a past release"]
+#[test]
+fn an_older_reader_gets_all_earlier_transactions_and_is_told_to_upgrade_with_each_release() {
+    releases::each_since(THIRD, |release| {
+        let cluster = Cluster::start_with(3, &[STEADY, UNLIMITED, LONG_DATA]);
+        let mut client = connect(&cluster, "billing");
+        let lens = [[1_024; 100], [1_025; 100]].concat();
+        for (number, len) in (1..).zip(&lens) {
+            send(&mut client, number, 1, *len).unwrap();
+        }
+        for id in cluster.ids() {
+            assert_holds(&cluster, id, &lens);
+        }
+        let address = |id| cluster.client_address(id).to_string();
+        let addresses = cluster.ids().map(address).collect::<Vec<_>>().join(",");
+        for words in ["query stream --from 1", "query stream --from 1 --follow"] {
+            let mut query = release();
+            query.args(words.split(' ')).args(["--servers", &addresses, "--key"]).arg(cluster.key_file("audit"));
+            let output = query.output().unwrap();
+            let said = String::from_utf8_lossy(&output.stderr);
+            assert!(!output.status.success() && said.contains("version 2"), "{words}: {said}");
+            assert_eq!(String::from_utf8(output.stdout).unwrap().lines().count(), 100, "{words}");
+        }
+    });
+}
+
+#[ignore = "needs a past release"]
+#[test]
+fn older_servers_refuse_long_data_with_their_limit_with_each_release() {
+    releases::each_since(THIRD, |release| {
+        let mut cluster = Cluster::prepare_by(release(), 3, &[STEADY]);
+        for id in cluster.ids() {
+            cluster.spawn_by(release(), id, &[]);
+        }
+        let mut client =
+            wait_for("a session", || ordain::Client::connect(servers(&cluster, "billing"), Options::default()).ok());
+        wait_until("a place", || send(&mut client, 1, 1, 1_024).is_ok());
+        // If an attempt was repeated, its refusal proves nothing. Another transaction is tried then.
+        let mut number = 1;
+        let error = wait_for("a decided refusal", || {
+            number += 1;
+            Some(send(&mut client, number, 1, 5_000).unwrap_err()).filter(|error| !error.is_undecided())
+        });
+        assert!(matches!(error, SendError::DataTooLong { len: 5_000, max: 1_024, .. }), "{error}");
+    });
+}
