@@ -111,6 +111,10 @@ fn restore(cluster: &mut Cluster, instance: &str) {
 #[test]
 fn a_real_rollback_is_reported_and_raises_the_alarm() {
     let Past { mut cluster, gateways, last, after_kept, after_last, .. } = past();
+    // These have seen the lost numbers, so a subscription that they have kept would raise the alarm by itself.
+    for gateway in &gateways {
+        gateway.signal("-STOP");
+    }
     while_stopped(&mut cluster, PUT_BACK);
     // This gateway knows nothing of the past, and has another secret. Only the caller's texts can show the rollback.
     let unaware = Gateway::start_with(&cluster, "shop", &format!("another-secret-altogether\n{SECRET}"), &[PATIENT]);
@@ -119,8 +123,9 @@ fn a_real_rollback_is_reported_and_raises_the_alarm() {
     }
     assert_eq!(alarm(&cluster), 0);
     assert_eq!(unaware.insist(&last).expect(410, "rolled_back")["order"], 2);
-    wait_until("the alarm", || alarm(&cluster) >= 2);
+    wait_until("the alarm", || alarm(&cluster) == 2);
 
+    gateways[0].signal("-CONT");
     let acknowledging =
         Request::read(&json!({"participant": 7, "cursor": "a", "after": after_last, "ack": after_last}));
     for gateway in [&unaware, &gateways[0]] {

@@ -1,13 +1,15 @@
 //! Sends and calls: each is ordered once, whichever gateway takes it, and each error has its status.
+use std::collections::BTreeMap;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ordain::{Failure, Identity};
+use ordain::{Call, Failure, Identity};
 use ordain_types::LONG_DATA_MAX;
 use serde_json::json;
 
 use super::harness::{Gateway, PATIENT, Request, SECRET, run, start_cluster};
 use crate::support::data::data_of;
-use crate::support::replica::{self, Disk, ONE, TWO, deposit, lacks_table, pass_retention};
+use crate::support::replica::{self, Account, Disk, ONE, TWO, deposit, lacks_table, pass_retention};
 use crate::support::{Cluster, wait_for};
 
 #[test]
@@ -34,6 +36,51 @@ fn a_send_gets_one_place_and_is_read_back_with_the_same_fields() {
 
     gateway.insist(&send.with_body("other data")).expect(422, "tx_differs");
     assert_eq!(gateway.insist(&Request::send("7", "next", &token)).order(), 2, "a token serves many requests");
+}
+
+#[test]
+fn long_data_is_ordered_and_read_back_in_bounded_answers() {
+    let cluster = start_cluster(&["write.data_max=64000"]);
+    let gateway = Gateway::start(&cluster);
+    let token = gateway.token();
+    let send =
+        |number: u64| Request::send("7", &format!("key-{number}"), &token).with_body(data_of(number, LONG_DATA_MAX));
+    let mut concurrent: Vec<_> = (0..40).map(|number| gateway.begin(&send(number))).collect();
+    let mut sent = BTreeMap::new();
+    for (number, connection) in (0..).zip(&mut concurrent) {
+        let first = connection.answer();
+        let order = gateway.insist(&send(number)).order();
+        assert!(first.status == 429 || first.order() == order, "{first:?}");
+        sent.insert(order, STANDARD.encode(data_of(number, LONG_DATA_MAX)));
+    }
+
+    let mut read = BTreeMap::new();
+    let mut bookmark = json!("");
+    while read.len() < sent.len() {
+        let answer = gateway.insist(&Request::read(&json!({"participant": 7, "after": bookmark})));
+        assert!(answer.body.len() < 1 << 20, "{} bytes", answer.body.len());
+        let batch = answer.json();
+        for transaction in batch["transactions"].as_array().unwrap() {
+            read.insert(transaction["order"].as_u64().unwrap(), transaction["data"].as_str().unwrap().to_owned());
+        }
+        bookmark = batch["bookmark"].clone();
+    }
+    assert!(read.len() == 40 && read == sent);
+
+    let measure = |_: &mut Account, call: &mut Call<'_>| Ok(call.data.len().to_string().into());
+    let _replica = replica::run(replica::open(&cluster, ONE, "a", &Disk::default()), measure);
+    assert_eq!(gateway.insist(&Request::call("1", "long", &"x".repeat(LONG_DATA_MAX))).text(), "64000");
+}
+
+#[test]
+fn data_that_is_too_long_for_the_cluster_gets_413() {
+    let cluster = start_cluster(&["write.data_max=1024"]);
+    let gateway = Gateway::start(&cluster);
+    let send = Request::send("7", "long", &gateway.token());
+    for len in [1_025, LONG_DATA_MAX] {
+        gateway.insist(&send.clone().with_body(vec![1; len])).expect(413, "data_too_long");
+    }
+    assert_eq!(gateway.order("7", "short"), 1);
 }
 
 #[test]
