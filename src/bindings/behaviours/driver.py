@@ -38,8 +38,6 @@ class Driver:
                 self.client.send(uuid4(), [int(to)], DATA)
             case "send-file", to, path:
                 self.client.send(uuid4(), [int(to)], Path(path).read_bytes())
-            case "save-next", folder:
-                return save(self.feed.next_batch(timeout=50), folder)
             case "save-query", to, first, folder:
                 with ordain.Reader(*ADDRESS, timeout=50) as reader:
                     return save(reader.participant(int(to), int(first)), folder)
@@ -69,6 +67,8 @@ class Driver:
             case "next", ms:
                 batch = self.feed.next_batch(timeout=int(ms) / 1000)
                 return f"{len(batch)} {batch.bookmark}"
+            case "save-next", folder:
+                return save(self.feed.next_batch(timeout=50), folder)
             case "ack", bookmark:
                 self.feed.ack(bookmark)
             case "loop", ms:

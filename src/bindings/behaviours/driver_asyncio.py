@@ -38,8 +38,6 @@ class Driver:
                 await self.client.send(uuid4(), [int(to)], DATA)
             case "send-file", to, path:
                 await self.client.send(uuid4(), [int(to)], await asyncio.to_thread(Path(path).read_bytes))
-            case "save-next", folder:
-                return save(await self.feed.next_batch(), folder)
             case "save-query", to, first, folder:
                 async with ordain.AsyncReader(*ADDRESS, timeout=50) as reader:
                     return save(await reader.participant(int(to), int(first)), folder)
@@ -69,6 +67,8 @@ class Driver:
                     batch = await asyncio.wait_for(self.feed.next_batch(), int(ms) / 1000)
                     return f"{len(batch)} {batch.bookmark}"
                 return "0 -"
+            case "save-next", folder:
+                return save(await self.feed.next_batch(), folder)
             case "ack", bookmark:
                 self.feed.ack(bookmark)
             case "loop", ms:
