@@ -158,7 +158,7 @@ impl Buffers {
 
     /// The data of a request that has just become whole.
     pub(super) fn hold(&mut self, id: UploadId) -> Option<LongData> {
-        mutate!(HoldUploadOfLateRetry => return None);
+        mutate!(HoldUploadOfLateRetry => return Some(Arc::new(vec![0; id.total])));
         self.find(id).map(|buffer| Arc::clone(&buffer.data))
     }
 

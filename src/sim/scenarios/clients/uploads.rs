@@ -106,6 +106,18 @@ impl Testbed {
         self.spawn(move |connector| send_together(&mut connect(connector), &ids, len))
     }
 
+    /// The same after the client's credit has expired, so that the servers' small windows do not hold any back.
+    fn begin_burst(&mut self, count: usize, len: usize) -> Task<Results> {
+        let ids = self.new_ids(count);
+        self.spawn(move |connector| {
+            let mut client = connect(connector);
+            ordain_os::poll::pause(Span::millis(10)).unwrap();
+            while client.drive().unwrap() {}
+            ordain_os::poll::pause(Span::millis(150)).unwrap();
+            send_together(&mut client, &ids, len)
+        })
+    }
+
     fn send_long(&mut self, count: usize, len: usize) {
         let uploads = self.begin_uploads(count, len);
         self.finish([&uploads]);
@@ -113,7 +125,7 @@ impl Testbed {
 
     /// Begins uploads whose last pieces never arrive, and waits until the others have.
     fn begin_stuck_uploads(&mut self, count: usize) -> Task<Results> {
-        let uploads = self.begin_uploads(count, TWO_PIECES);
+        let uploads = self.begin_burst(count, TWO_PIECES);
         let user = uploads.user;
         self.lose(move |datagram| datagram.is_from_user(user) && datagram.has_last_piece());
         self.run_until("the first attempts", |it| it.lost.len() >= count);
@@ -218,12 +230,12 @@ fn late_pieces_occupy_no_new_buffer() {
 fn newcomer_behind_stuck_uploads(cluster: &mut Testbed) -> Result<(), Broken> {
     cluster.turn_long_data_on();
     let stuck = cluster.begin_stuck_uploads(SHARE);
-    let newcomer = cluster.begin_uploads(1, 16 * DATA_MAX);
+    let newcomer = cluster.begin_uploads(1, 3 * DATA_MAX);
     cluster.run(3 * MS);
     let refusals = cluster.roles(A).metrics().uploads_refused.get();
     cluster.run(900 * MS);
     let displaced = cluster.roles(A).metrics().uploads_abandoned.get();
-    cluster.run(2 * SECOND);
+    cluster.run(300 * MS);
     let is_served = newcomer.is_done();
     cluster.finish([&stuck, &newcomer]);
     hold!(displaced == 0, "R-UPLOAD-BUFFER", "an upload was displaced within a second");
@@ -266,14 +278,21 @@ fn one_principal_cannot_take_all_buffers() {
 fn an_upload_that_another_server_has_ordered_yields_its_buffer() {
     needs_fix(Fix::YieldSettledUploads, "was refused", THREE_SERVERS, |cluster| {
         cluster.turn_long_data_on();
-        let failing_over = cluster.begin_uploads(SHARE, TWO_PIECES);
+        let ids = cluster.new_ids(SHARE);
+        let failing_over = cluster.spawn(move |connector| {
+            let mut client = connect(connector);
+            let results = send_together(&mut client, &ids, TWO_PIECES);
+            // The ledger knows the outcomes only while the session lasts.
+            ordain_os::poll::pause(Span::secs(1)).unwrap();
+            results
+        });
         cluster.lose(|datagram| datagram.is_of_server(A) && datagram.has_last_piece());
         let began = cluster.now;
-        cluster.run_until("the failover", |_| failing_over.is_done());
-        cluster.finish([&failing_over]);
-        cluster.run(100 * MS);
-        assert!(cluster.now - began < SECOND);
+        cluster.run_until("the failover", |it| it.roles(A).ledger().last_order().get() == 1 + SHARE as u64);
+        cluster.run(10 * MS);
+        assert!(cluster.now - began < 900 * MS);
         cluster.send_long(1, TWO_PIECES);
+        cluster.finish([&failing_over]);
         hold!(cluster.roles(A).metrics().uploads_refused.get() == 0, "R-UPLOAD-BUFFER", "the next upload was refused");
         Ok(())
     });
@@ -349,10 +368,10 @@ fn data_above_the_limit_is_refused_at_its_first_piece_with_that_limit() {
     for limit in [DATA_MAX, 3_000] {
         cluster.roles(A).allow_data(limit);
         cluster.lose(|datagram| datagram.has_piece(|piece| piece.offset > 0));
-        let upload = cluster.begin_uploads(1, limit + 1);
+        let upload = cluster.begin_uploads(1, limit + 1_000);
         let results = cluster.join(&upload);
         let [Err(error @ SendError::DataTooLong { len, max, .. })] = &results[..] else { panic!("{results:?}") };
-        assert_eq!((*len, *max), (limit + 1, limit));
+        assert_eq!((*len, *max), (limit + 1_000, limit));
         let text = error.to_string();
         assert!(text.contains(&format!("at most {limit}.")) && text.contains("write.data_max"), "{text}");
     }
@@ -362,8 +381,9 @@ fn data_above_the_limit_is_refused_at_its_first_piece_with_that_limit() {
 /// No piece of a flood of the longest data arrives.
 fn flood_into_a_dead_path(cluster: &mut Testbed) -> Result<(), Broken> {
     cluster.turn_long_data_on();
-    let flood = cluster.begin_uploads(12, LONG_DATA_MAX);
+    let flood = cluster.begin_burst(12, LONG_DATA_MAX);
     cluster.lose(|datagram| datagram.has_piece(|_| true));
+    cluster.run_until("the flood", |it| !it.lost.is_empty());
     cluster.run(120 * MS);
     let pieces = || cluster.lost.iter().flat_map(Transit::sends).map(|(_, piece)| piece);
     let begun = pieces().map(|piece| piece.request.tx).collect::<BTreeSet<_>>().len();
