@@ -524,6 +524,9 @@ impl SnapshotLoader {
         // `Row::Data` is such a row, and follows `Row::Required`, which therefore must not advance the stage.
         if !matches!(row, Row::Required(_)) {
             self.stage = stage;
+        } else if self.stage != Stage::Head {
+            // The limits of data depend on the required features, so those must not change afterwards.
+            return Err(SnapshotError::OutOfTurn);
         }
         self.load(ledger, &head, row)
     }

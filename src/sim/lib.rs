@@ -241,9 +241,10 @@
 //! | S342 | one writer floods a server with long data | R-LONG | `scenarios` |
 //! | S343 | long data comes while a member runs an older release | R-LONG, R-REQUIRE | `scenarios`, `mutations` |
 //! | S344 | the pieces of two servers interleave, or a server dies between two pieces | R-JOIN | `protocol::ledger`, `mutations` |
-//! | S345 | servers install an epoch before and after a piece | R-JOIN | `scenarios`, `mutations` |
+//! | S345 | epochs are installed between two pieces | R-JOIN | `scenarios`, `mutations` |
 //! | S346 | a snapshot or a successor begins between two pieces | R-JOIN | `protocol::ledger`, `mutations` |
 //! | S347 | long data meets a small quota, or a small `retain_data` | R-FIT | `protocol::ledger`, `mutations` |
+//! | S348 | the longest data goes over a link of 100 Mbit/s, after a quiet time | R-BURST | `timed` |
 
 use std::fmt;
 
@@ -512,6 +513,14 @@ pub struct Tally {
     pub with_data: u64,
     /// Entries with data that got a number.
     pub entries_with_data: u64,
+    /// Schedules whose senders have long data.
+    pub with_long_data: u64,
+    /// Entries with long data that got a number.
+    pub entries_with_long_data: u64,
+    /// Long requests of which a stream's cut has left only the first pieces.
+    pub long_data_cut: u64,
+    /// Snapshots and checkpoints that were loaded with pieces in a join buffer.
+    pub snapshots_amid_pieces: u64,
     /// Times that new limits of data came into force.
     pub data_limits: u64,
     /// Participants added or removed, and quotas changed.
@@ -625,6 +634,7 @@ impl Tally {
             backlogs_waited archive_holes archives_unreadable archives_full archives_short gone_checked
             hosts_replaced hosts_replaced_in_need archive_stalls shared_holes
             with_data entries_with_data data_limits registrations acks backlogged read read_past_retention kept_out
+            with_long_data entries_with_long_data long_data_cut snapshots_amid_pieces
             different_memory memory_refused refusals calls places without_place undecided failovers client_restarts
             outcomes lost_tickets
             acks_confirmed gaps_reported operator_calls revocations clock_references provisional corrected steps

@@ -61,6 +61,16 @@ enum Mutant {
 }
 
 impl Mutant {
+    fn is_about_long_data(self) -> bool {
+        use RemovedRule::{
+            DropForOversized, EpochEmptiesJoins, FirstPieceAppends, LongDataUnrequired, OneJoinBuffer, RestampAsShort,
+            RetainTooLittle, SnapshotWithoutJoins,
+        };
+        let of_pieces = [RestampAsShort, LongDataUnrequired, OneJoinBuffer, FirstPieceAppends, EpochEmptiesJoins];
+        let of_ledger = [SnapshotWithoutJoins, DropForOversized, RetainTooLittle];
+        of_pieces.into_iter().chain(of_ledger).any(|rule| self == Self::RemovedRule(rule))
+    }
+
     /// Whether `world` is worth playing: it has what `check` needs to catch this mutant.
     fn may_show_in(self, world: &World, check: &str) -> bool {
         match self {
@@ -76,6 +86,7 @@ impl Mutant {
             Self::RemovedRule(RemovedRule::ForgetAccepted | RemovedRule::AddUpBallots) => world.has_rival_ballots(),
             Self::RemovedRule(RemovedRule::ReplayPastGap) => world.has_gaps(),
             Self::RemovedRule(RemovedRule::DeliverWholeRuns) => world.has_bursts(),
+            _ if self.is_about_long_data() => world.has_long_data(),
             Self::Fix(Fix::ShortenDatagrams) => world.has_narrow_path(),
             Self::RemovedRule(RemovedRule::IgnoreTurn) | Self::Fix(Fix::StopAtFailure) => world.has_senders_in_order(),
             Self::Fix(Fix::ResetRate) => world.synchronizes_clocks(),
@@ -116,7 +127,8 @@ fn is_caught(mutant: Mutant, faults: Faults, schedules_max: usize, check: &str, 
     let removes = |rule| mutant == Mutant::RemovedRule(rule);
     let has_data = matches!(check, "I14" | "I15" | "I16" | "I17" | "I18" | "I22" | "I31" | "I32" | "I38")
         || removes(RemovedRule::IgnoreQuota)
-        || removes(RemovedRule::RetryAcrossHoles);
+        || removes(RemovedRule::RetryAcrossHoles)
+        || mutant.is_about_long_data();
     let has_data = has_data || matches!(check, "I33" | "I39" | "I40" | "I41") || mutant == Mutant::Fix(Fix::AskAgain);
     let mode = if removes(RemovedRule::WithholdCorrections) { Mode::Deadline } else { Mode::Quorum };
     let schedules = (0..1_000_000).map(|index| {
@@ -241,6 +253,14 @@ caught! {
     s102_an_older_build_let_in: AdmitWithoutData, All, 500, "I16", "older build";
     s103_a_late_duplicate_of_a_remove: RemoveUnseen, All, 500, "I15", "has the backlogs";
     s104_quotas_ignored: IgnoreQuota, All, 100, "assertion", "backlog of participant";
+    s340_a_continuation_stamped_again_as_short_data: RestampAsShort, All, 200, "I14", "no client has sent";
+    s343_pieces_before_long_data_is_in_force: LongDataUnrequired, All, 50, "I16", "older build";
+    s344_one_join_buffer_for_all_servers: OneJoinBuffer, All, 200, "I7", "numbers";
+    s344_a_first_piece_that_resets_nothing: FirstPieceAppends, All, 400, "I7", "numbers";
+    s345_join_buffers_emptied_by_an_epoch_change: EpochEmptiesJoins, All, 400, "I7", "numbers";
+    s346_a_snapshot_without_the_join_buffers: SnapshotWithoutJoins, All, 1_000, "I7", "numbers";
+    s347_a_transaction_beyond_half_a_quota: DropForOversized, All, 200, "I7", "numbers";
+    s347_retention_too_short_for_long_data: RetainTooLittle, All, 50, "I15", "has the limits";
     s190_a_backlog_kept_for_the_fastest_cursor: KeepForFastest, All, 300, "I31", "has not kept";
     s191_a_cursor_dropped_before_its_time: DropEarly, All, 300, "I32", "has dropped";
     s261_a_backlog_left_to_one_archive: TrustOneArchive, All, 100, "I38", "archives have";

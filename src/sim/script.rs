@@ -13,7 +13,9 @@ use ordain_protocol::replica::{
     Sender, Settings, Stamps, Submission, To,
 };
 use ordain_protocol::requests::in_flight::RequestKey;
-use ordain_types::{Instance, LocalTime, OrderNo, Principal, RequestNo, ServerId, SessionId, Span, Timestamp, TxId};
+use ordain_types::{
+    DATA_MAX, Instance, LocalTime, OrderNo, Principal, RequestNo, ServerId, SessionId, Span, Timestamp, TxId,
+};
 use ordain_wire::frame::{FrameView, IdShare, Tail, TailEntry};
 use ordain_wire::header::{Header, Held};
 use ordain_wire::peer::{PeerMessage, SETTINGS_MAX, Terms, messages};
@@ -236,8 +238,11 @@ pub(super) struct Sim {
     pub(super) since: Option<OrderNo>,
     /// The data of requests from now on.
     pub(super) data: Vec<u8>,
-    /// The participant that they name.
+    /// The `write.data_max` of new processes.
+    pub(super) data_max: usize,
+    /// The participant that they name, and their principal.
     pub(super) participant: u32,
+    pub(super) principal: u64,
     /// The limits of data that new processes reserve memory for.
     pub(super) data_limits: Option<DataLimits>,
     /// The journal of new processes.
@@ -306,7 +311,9 @@ impl Sim {
             has_flow: false,
             since: None,
             data: Vec::new(),
+            data_max: DATA_MAX,
             participant: 1,
+            principal: 1,
             data_limits: None,
             journal: Options::default(),
             disks: vec![Disk::default(); servers],
@@ -400,6 +407,7 @@ impl Sim {
         if let Some(limits) = self.data_limits {
             replica.reserve_data(limits);
         }
+        replica.allow_data(self.data_max);
         replica.set_journal(self.journal);
         replica
     }
@@ -495,8 +503,14 @@ impl Sim {
         let tail = Tail::new(&tail[..len], run.len() - 1);
         let since = self.since;
         let data = self.data.clone();
+        let principal = Principal::new(self.principal);
+        let session = SessionId { created: Timestamp::new(900), nonce: 6 + self.principal };
         self.with(server, |replica, now, output| {
-            let head = Submission::new(Request { participants, ..Self::request(tx, request) }, since, &data);
+            let head = Submission::new(
+                Request { principal, session, participants, ..Self::request(tx, request) },
+                since,
+                &data,
+            );
             taken = replica.submit(now, &head, tail, waiter, output);
         });
         1 + taken

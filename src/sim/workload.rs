@@ -72,6 +72,10 @@ pub(super) struct Workload {
     pub(super) meets_older: bool,
     /// Whether a server has run that does not support data.
     pub(super) may_lack_data: bool,
+    /// The same for long data.
+    pub(super) may_lack_long_data: bool,
+    /// The least data that any server has admitted at most.
+    pub(super) lowest_data_max: Option<usize>,
     /// The changes of participants that were asked for.
     pub(super) changes: Vec<(CursorId, Change)>,
     /// The clients that have ever lacked the right to write.

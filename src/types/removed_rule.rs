@@ -217,6 +217,10 @@ pub enum RemovedRule {
     ChargeAsShort,
     /// R-LONG: pieces are stamped before long data is in force (S343).
     LongDataUnrequired,
+    /// R-BURST: promises get no more time while long data may be queued before them (S348).
+    SuspectBehindPieces,
+    /// R-BURST: pieces are pulled while they may still be queued at their writer (S348).
+    PullQueuedPieces,
     /// R-JOIN: all servers share one buffer (S344).
     OneJoinBuffer,
     /// R-JOIN: a first piece does not reset its buffer (S344).

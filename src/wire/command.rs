@@ -34,7 +34,7 @@ use ordain_types::{
 
 use crate::Features;
 use crate::data::cursor::CursorId;
-use crate::frame::{EntryView, Purpose};
+use crate::frame::{COUNT_AT, Entries, EntryView, FRAME_HEAD_LEN, Purpose};
 use crate::snapshot::CELL;
 use crate::transaction::TRANSACTION_MAX;
 
@@ -209,6 +209,18 @@ impl LeadingPiece {
             tx: TxId::new((self.total as u128).to_le_bytes()),
             participants: Participants::default(),
         }
+    }
+
+    /// The piece with which a validated frame begins, if any.
+    #[inline(always)]
+    #[must_use]
+    pub fn at_start_of(frame: &[u8]) -> Option<Self> {
+        // Nearly every frame begins with a transaction, which has participants.
+        if frame.get(FRAME_HEAD_LEN + COUNT_AT) != Some(&0) {
+            return None;
+        }
+        core::hint::cold_path();
+        Self::of(&Entries::of(frame).next()?)
     }
 
     /// The piece that an entry carries; `None` if it is another entry, or invalid.

@@ -33,9 +33,9 @@ pub(crate) fn read(body: &[u8]) -> bool {
 /// A subscriber puts these bytes together from pages.
 fn read_transaction(bytes: &[u8]) -> bool {
     let Ok(Some((view, rest))) = TransactionView::split(bytes) else { return false };
-    let buf = &mut [0; TRANSACTION_MAX];
+    let buf = &mut vec![0; bytes.len()];
     let head = (view.order, view.ts, view.tx);
-    let again = transaction::write(buf, head, view.parts(), view.sender.unwrap_or_default(), view.data);
+    let again = transaction::write_any(buf, head, view.parts(), view.sender.unwrap_or_default(), view.data);
     assert_eq!([again, rest].concat(), bytes);
     true
 }

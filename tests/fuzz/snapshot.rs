@@ -2,8 +2,11 @@
 
 use ordain_protocol::ledger::{Command, DataLimits, Entry, Ledger, Limits, SnapshotError, SnapshotLoader};
 use ordain_types::{
-    HISTORY_MAX, Instance, NodeId, OrderNo, ParticipantSeq, Participants, Principal, RequestNo, Span, Timestamp, TxId,
+    DATA_MAX, HISTORY_MAX, Instance, NodeId, OrderNo, ParticipantSeq, Participants, Principal, RequestNo, Span,
+    Timestamp, TxId,
 };
+use ordain_wire::Features;
+use ordain_wire::command::LeadingPiece;
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::frame::IdShare;
 use ordain_wire::records::Lookup;
@@ -96,6 +99,20 @@ fn with_cursors(mut rows: Vec<Row>) -> Vec<Row> {
     rows
 }
 
+/// Adds a record with long data, and the first piece of another.
+fn with_long_data(ledger: &mut Ledger) -> Vec<Row> {
+    let ts = ledger.time();
+    ledger.require(ts, Features::RELEASE_0_1_5);
+    let ids = ids(&[2]);
+    let participants = Participants::new(&ids);
+    let request = RequestNo::new(1);
+    let tx = TxId::new([10; 16]);
+    let entry = Entry { ts, principal: Principal::new(9), session: session(1, 2), request, tx, participants };
+    ledger.deliver_data(&entry, IdShare::ALL, &[7; 1_200]);
+    ledger.deliver_piece(ts, LeadingPiece { server: server(1), offset: 0, total: DATA_MAX + 1 }, &[8; 9]);
+    rows_of(ledger)
+}
+
 /// A ledger after each step of a short life, which has every kind of its rows.
 pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let mut ledger = Ledger::new(LIMITS);
@@ -124,6 +141,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     seeds.push(with_cursors(rows_of(&mut ledger)));
     ledger.succeed(Instance::new(5), true);
     seeds.push(rows_of(&mut ledger));
+    seeds.push(with_long_data(&mut ledger));
     // The first record has left only its id.
     let mut with_id = seeds[1].clone();
     if let [Row::Head(head), first, ..] = &mut with_id[..] {

@@ -344,6 +344,10 @@ struct Summary {
     runs_split_by_credit: u64,
     with_data: u64,
     entries_with_data: u64,
+    with_long_data: u64,
+    entries_with_long_data: u64,
+    long_data_cut: u64,
+    snapshots_amid_pieces: u64,
     data_limits: u64,
     registrations: u64,
     acks: u64,
@@ -479,6 +483,10 @@ fn summary(report: &Report, seed: u64, ms: u64) -> Summary {
         runs_split_by_credit: tally.runs_split_by_credit,
         with_data: tally.with_data,
         entries_with_data: tally.entries_with_data,
+        with_long_data: tally.with_long_data,
+        entries_with_long_data: tally.entries_with_long_data,
+        long_data_cut: tally.long_data_cut,
+        snapshots_amid_pieces: tally.snapshots_amid_pieces,
         data_limits: tally.data_limits,
         registrations: tally.registrations,
         acks: tally.acks,
@@ -558,6 +566,7 @@ fn text(summary: &Summary, campaign: &Campaign) -> String {
     } = summary;
     let Summary { cursors, cursor_acks, cursors_dropped, with_archives, archive_faults, late_retries, .. } = summary;
     let Summary { entries_with_data, registrations, acks, backlogged, read, read_past_retention, .. } = summary;
+    let Summary { with_long_data, entries_with_long_data, long_data_cut, snapshots_amid_pieces, .. } = summary;
     let Summary { calls, places, without_place, undecided, failovers, client_restarts, operator_calls, .. } = summary;
     let Summary { archive_holes, archives_unreadable, archives_full, archives_short, hosts_replaced, .. } = summary;
     let Summary { archive_stalls, shared_holes, .. } = summary;
@@ -584,6 +593,8 @@ fn text(summary: &Summary, campaign: &Campaign) -> String {
          calls         {calls:>12}   of clients: {places} got a place, {without_place} none, {undecided} undecided\n\
          failovers     {failovers:>12}   of clients; {client_restarts} restarts, {operator_calls} calls of registries and readers\n\
          with data     {entries_with_data:>12}   {registrations} changes of participants, {acks} acks, {backlogged} backlogged\n\
+         long data     {entries_with_long_data:>12}   in {with_long_data} schedules; {long_data_cut} cuts and \
+         {snapshots_amid_pieces} snapshots amid the pieces\n\
          cursors       {cursors:>12}   with names; {cursor_acks} acks, {cursors_dropped} dropped by their rules\n\
          archives      {with_archives:>12}   schedules; {archive_faults} faults, {late_retries} late retries answered\n\
          with holes    {archive_holes:>12}   archives; {archives_unreadable} unreadable, {archives_full} full, {archives_short} short, \

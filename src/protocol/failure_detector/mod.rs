@@ -11,8 +11,10 @@
 //! |---|---|
 //! | `sampling`, `clock_steps` | samples delays while the clocks are trusted, and keeps D up to date |
 //! | [`timeout`], [`quantile`], [`histogram`] | the arithmetic of D |
+//! | `bursts` | prolongs the wait for promises that are queued behind long data |
 //! | [`deadline_misses`] | counts the entries that D alone would have misordered |
 
+mod bursts;
 mod clock_steps;
 pub mod deadline_misses;
 pub mod histogram;
@@ -22,6 +24,7 @@ pub mod timeout;
 
 use ordain_types::{FrameNo, LocalTime, SERVERS_MAX, ServerId, ServerSet, Span, Timestamp, mutate};
 
+use self::bursts::Bursts;
 use super::configuration::Configuration;
 use super::interface::events::Waited;
 use super::interface::io::Now;
@@ -164,6 +167,7 @@ pub(crate) struct FailureDetector {
     read_until: LocalTime,
     /// How long a majority may be out of touch; `None` if servers are never suspected.
     quorum_timeout: Option<Span>,
+    pub(crate) bursts: Bursts,
 }
 
 impl FailureDetector {
@@ -465,7 +469,9 @@ impl FailureDetector {
         // The writer is not to blame for the time before prompt promises were expected (R-QUIET), nor for the time
         // before an epoch change or a stall of this process restarted its timeouts.
         let counts_from = expected_since.max(self.watched_since[awaited.id.server.index()]);
-        begins.min().map_or(LocalTime::NEVER, |begin| begin.max(counts_from).plus(timeouts.promise()))
+        let Some(awaited_since) = begins.min().map(|begin| begin.max(counts_from)) else { return LocalTime::NEVER };
+        mutate!(SuspectBehindPieces in timeouts.settings.mutation() => return awaited_since.plus(timeouts.promise()));
+        self.bursts.timeout_begins(awaited_since).plus(timeouts.promise())
     }
 
     /// The local time from which an entry with timestamp `ts`, which arrived at `accepted`, waits for promises.

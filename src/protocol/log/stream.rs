@@ -588,6 +588,15 @@ impl Stream {
         self.repair.on_known(last.min(furthest), self.len(), now, omega);
     }
 
+    /// R-BURST: whether the missing frames may still be queued at their writer. They are no more than a batch, and no
+    /// later frame has overtaken them.
+    pub(crate) fn may_be_queued(&self) -> bool {
+        let len = self.len().get();
+        let known = self.repair.known().get();
+        let is_overtaken = || (len + 2..=known).any(|number| self.early.get(FrameNo::new(number)).is_some());
+        self.fin.is_none() && known <= len + PULL_MAX && !is_overtaken()
+    }
+
     /// The highest plausible frame number: no server can be more than one full ring ahead of what all servers hold. A
     /// higher number is a bug or a lie, and must neither be pulled for ever nor mask a true promise.
     fn last_plausible_frame(&self) -> u64 {

@@ -2,6 +2,7 @@
 //!
 //! **Invariants**: a server acknowledges only frames that it holds without a gap.
 use ordain_types::{OrderNo, ServerId, Span, Timestamp, mutate};
+use ordain_wire::command::LeadingPiece;
 use ordain_wire::frame::{EntryView, FrameView};
 
 use crate::interface::events::Event;
@@ -92,6 +93,9 @@ impl<W: Copy> Replica<W> {
             return None;
         }
         let arrival = self.delays.arrival(now, from, stamps, frame, stream);
+        if let Some(piece) = LeadingPiece::at_start_of(frame.bytes()) {
+            self.state.failure_detector.bursts.on_piece(now.local, piece.total, self.settings.servers - 1);
+        }
         // R-QUIET: usually only the author waits for the acknowledgement. But a server that relayed the frame waits
         // too, and so does the author of any entry held here that comes after the frame's first in the order.
         let precedes_known_entry = || frame.first_ts() <= self.streams.max_ts();

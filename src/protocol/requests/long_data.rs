@@ -91,6 +91,9 @@ impl<W: Copy> Replica<W> {
 
     /// Stamps a leading piece. Returns false if there is no room for it.
     pub(crate) fn stamp_piece(&mut self, now: Now, piece: LeadingPiece, bytes: &[u8]) -> bool {
+        // R-BURST: peers look for a piece only at the start of a frame.
+        self.streams.close_frame(now.local);
+        self.state.failure_detector.bursts.on_piece(now.local, piece.total, self.settings.servers - 1);
         // A piece gets no number, so its retry token says only that R-ONCE stays in force.
         let since = self.since_field(now, self.ledger.last_order());
         let ts = self.hlc.stamp(self.capped_clock(now));

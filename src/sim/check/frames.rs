@@ -7,7 +7,7 @@ use ordain_types::{FrameNo, ServerId};
 use ordain_wire::frame::{EntryView, FRAME_HEAD_LEN, FrameView, Since, head_of, id_share};
 
 use super::{Broken, Checks, Frame, Stamped, index};
-use crate::model::data::is_command;
+use crate::model::data::{is_command, requires_long_data};
 use crate::model::{Body, Key};
 
 fn entries_of(frame: &FrameView<'_>) -> Vec<Stamped> {
@@ -22,6 +22,7 @@ fn entries_of(frame: &FrameView<'_>) -> Vec<Stamped> {
             leaves: id_share(bytes).byte(),
             since: Since::at(bytes, offset),
             is_in_tail: index_in_run > 0,
+            is_continuation: EntryView::is_continuation_at(bytes, offset),
             ts: entry.ts.get(),
             frame: frame.number().get(),
             key: Key { principal: entry.principal.get(), session: entry.session, request: entry.request.get() },
@@ -74,6 +75,7 @@ impl Checks {
                         server + 1
                     );
                     self.has_stamped_data |= !entry.body.data.is_empty() || is_command(&entry.key);
+                    self.has_required_long_data |= requires_long_data(&entry.key);
                     row.entries.push(entry);
                 }
                 row.frames.push(Frame { bytes: frame.bytes().into(), first_ts: first });

@@ -45,6 +45,7 @@ mod data;
 mod frames;
 pub(crate) mod idempotency;
 pub(crate) mod in_order;
+mod long_data;
 mod paxos;
 pub(crate) mod provisional;
 mod recovery;
@@ -68,6 +69,8 @@ struct Stamped {
     leaves: u8,
     since: Option<Since>,
     is_in_tail: bool,
+    /// Its data is the last piece of long data, until it is placed in the order. Then it has the whole.
+    is_continuation: bool,
     ts: u64,
     frame: u64,
     key: Key,
@@ -154,6 +157,8 @@ pub(super) struct Checks {
     data_states: Vec<Data>,
     /// Whether any server has stamped data or a command.
     pub(super) has_stamped_data: bool,
+    /// Whether any server has stamped the command that puts long data in force.
+    pub(super) has_required_long_data: bool,
     pub(super) has_archives: bool,
     /// Prefix hash by order number.
     hashes: Vec<u64>,
@@ -186,6 +191,7 @@ impl Checks {
             model: Model::new(limits),
             data_states: Vec::new(),
             has_stamped_data: false,
+            has_required_long_data: false,
             has_archives: false,
             hashes: Vec::new(),
             views: Default::default(),
@@ -462,6 +468,7 @@ impl Checks {
         if self.views[server].installed > 0 && self.is_within_run(server) {
             self.model.tally.runs_split_by_snapshots += 1;
         }
+        self.count_snapshot_amid_pieces(server);
         Ok(())
     }
 
@@ -549,6 +556,7 @@ impl Checks {
 
     /// Appends the next entry of a row to the common order, and delivers it to the reference ledger.
     fn extend_order(&mut self, row: usize, workload: &Workload) -> Result<(), Broken> {
+        self.join_pieces(row)?;
         let entry = &self.rows[row].entries[self.rows[row].placed];
         let ts = entry.ts;
         let owner = self.rows[row].id.server.index();

@@ -5,7 +5,7 @@
 //! **Not here**: real-time order, which is asserted where numbers are given (`check`).
 use ordain_protocol::replica::{Finality, Refused};
 use ordain_protocol::requests::in_flight::RequestKey;
-use ordain_types::{Cause, Refusal};
+use ordain_types::{Cause, DATA_MAX, Refusal};
 
 use super::{Broken, Checks};
 use crate::model::{Key, is_in_order};
@@ -123,7 +123,12 @@ impl Checks {
             Refusal::SessionsFull => !refused.is_final && self.model.was_refused(&key, body.tx, why, 0),
             Refusal::SessionUnknown => refused.is_final && self.model.has_ended(&key),
             _ if Cause::of(why, refused.detail) == Some(Cause::DataUnsupported) => {
-                workload.may_lack_data && !body.data.is_empty() && !refused.is_final
+                let may_be_unsupported = workload.may_lack_data && !body.data.is_empty()
+                    || workload.may_lack_long_data && body.data.len() > DATA_MAX;
+                may_be_unsupported && !refused.is_final
+            }
+            _ if Cause::of(why, refused.detail) == Some(Cause::DataTooLong) => {
+                workload.lowest_data_max.is_some_and(|lowest| body.data.len() > lowest) && !refused.is_final
             }
             _ => may_be_forbidden && Cause::of(why, refused.detail) == Some(Cause::Forbidden),
         };

@@ -1,4 +1,5 @@
-//! Data and registered participants in the reference ledger (R-DATA, R-BACKLOG, R-CURSOR, R-DROP, R-ARCHIVED).
+//! Data and registered participants in the reference ledger (R-DATA, R-BACKLOG, R-CURSOR, R-DROP, R-ARCHIVED,
+//! R-JOIN, R-FIT).
 //!
 //! A backlog here is only its cursors' positions in its participant's sequence: the model never drops a transaction.
 use std::collections::BTreeMap;
@@ -17,6 +18,9 @@ const QUOTA_MIN: u64 = 16 << 10;
 /// `retain_data` and `backlog` while no server has offered any.
 const LEAST: [u64; 2] = [4 << 10, QUOTA_MIN];
 
+/// The least `retain_data` once long data is in force.
+const RETAINED_WITH_LONG_DATA: u64 = 2 << 20;
+
 const SECOND: u64 = 1_000_000_000;
 /// In place of a cell, it marks a change about a number before the backlog.
 const BEFORE: u64 = 1 << 63;
@@ -32,6 +36,7 @@ mod kind {
     pub(super) const HEALTH: u64 = 7;
     pub(super) const ARCHIVED: u64 = 8;
     pub(super) const PLACE: u64 = 9;
+    pub(super) const PIECE: u64 = 11;
 }
 
 /// The part of a sequence that follows one of its numbers.
@@ -125,6 +130,7 @@ pub(crate) struct Data {
     /// The archive's format is in force, and archives relieve the backlogs.
     pub(crate) is_extended: bool,
     is_archiving: bool,
+    pub(crate) has_long_data: bool,
     /// The timestamp of the last entry that has shown service, and the outages so far.
     served_at: u64,
     paused: u64,
@@ -225,6 +231,16 @@ pub(crate) const fn is_command(key: &Key) -> bool {
     key.request == 0 && key.session.created.get() == u64::MAX && !is_requirement(key)
 }
 
+/// Whether it carries a leading piece of long data.
+pub(crate) const fn is_piece(key: &Key) -> bool {
+    is_command(key) && kind_of(key) == kind::PIECE
+}
+
+/// Whether it puts long data in force.
+pub(crate) fn requires_long_data(key: &Key) -> bool {
+    is_requirement(key) && subject(key) & 1 << 27 != 0
+}
+
 /// Whether it puts a feature in force.
 pub(super) const fn is_requirement(key: &Key) -> bool {
     key.request == 0 && key.session.created.get() == u64::MAX && kind_of(key) == kind::REQUIRE
@@ -292,13 +308,31 @@ impl Model {
 
     /// Puts the smallest offers in force.
     pub(super) fn apply_offers(&mut self) {
-        let limits = [0, 1].map(|at| self.data.offers.iter().flatten().map(|it| it[at]).min().unwrap_or(LEAST[at]));
+        let mut limits = [0, 1].map(|at| self.data.offers.iter().flatten().map(|it| it[at]).min().unwrap_or(LEAST[at]));
+        if self.data.has_long_data {
+            limits[0] = limits[0].max(RETAINED_WITH_LONG_DATA);
+        }
         self.tally.data_limits += u64::from(self.data.limits != Some(limits));
         self.data.limits = Some(limits);
         self.drop_records();
     }
 
+    /// The body of a continuation of this server, with the data of the pieces before it.
+    pub(crate) fn join(&mut self, server: usize, last: &Body) -> Body {
+        let data = [&std::mem::take(&mut self.pieces[server])[..], &last.data].concat();
+        Body { data: data.into(), ..last.clone() }
+    }
+
     pub(super) fn command(&mut self, key: &Key, body: &Body) {
+        if is_piece(key) {
+            // In place of a principal, a piece has its offset.
+            let pieces = &mut self.pieces[subject(key) as usize];
+            if key.principal == 0 {
+                pieces.clear();
+            }
+            pieces.extend_from_slice(&body.data);
+            return;
+        }
         let tx = body.tx;
         if kind_of(key) == kind::OFFER {
             // In place of a principal, an offer has a bit for each server whose own offer no longer counts.
@@ -340,8 +374,15 @@ impl Model {
         }
     }
 
-    /// Puts the archive's format in force, if the command requires it. The model depends on no other feature.
+    /// Puts long data or the archive's format in force, if the command requires it. The model depends on no other
+    /// feature.
     pub(super) fn require(&mut self, key: &Key) {
+        if requires_long_data(key) {
+            self.data.has_long_data = true;
+            if self.data.limits.is_some() {
+                self.apply_offers();
+            }
+        }
         let data = &mut self.data;
         let extends = ordain_wire::command::required_by(key.session).is_some_and(|it| it.has(Features::RELEASE_0_1_2));
         if !extends || data.is_extended {
@@ -621,7 +662,12 @@ impl Model {
         let now = self.time - self.data.paused;
         let bytes = body.backlog_bytes();
         let participants = (0..).zip(&body.participants).map(|(at, id)| (Some(*id), Cause::Backlogged(at)));
-        for (participant, cause) in participants.chain([(None, Cause::OrderBacklogged)]) {
+        let backlogs: Vec<_> = participants.chain([(None, Cause::OrderBacklogged)]).collect();
+        let is_too_small = |participant| self.data.registered.get(participant).is_some_and(|it| 2 * bytes > it.quota);
+        if let Some((_, cause)) = backlogs.iter().find(|(participant, _)| is_too_small(participant)) {
+            return Some(Expected::Backlogged(*cause));
+        }
+        for (participant, cause) in backlogs {
             let Some(held) = self.data.registered.get_mut(&participant).filter(|it| it.used + bytes > it.quota) else {
                 continue;
             };

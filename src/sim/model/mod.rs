@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use ordain_protocol::ledger::{Entry, Limits};
-use ordain_types::{Cause, Refusal, SessionId, Timestamp, TxId, WINDOW};
+use ordain_types::{Cause, DATA_MAX, Refusal, SERVERS_MAX, SessionId, Timestamp, TxId, WINDOW};
 
 use self::data::Data;
 use super::Tally;
@@ -115,6 +115,8 @@ pub(super) struct Model {
     /// How many entries it has seen.
     pub(crate) delivered: u64,
     pub(super) data: Data,
+    /// By server: the leading pieces of its newest long request.
+    pieces: [Vec<u8>; SERVERS_MAX],
     /// What has happened in the order.
     pub(super) tally: Tally,
     sessions: BTreeMap<(u64, SessionId), Session>,
@@ -140,6 +142,7 @@ impl Model {
             time: 0,
             delivered: 0,
             data: Data::default(),
+            pieces: Default::default(),
             tally: Tally::default(),
             sessions: BTreeMap::new(),
             records: Vec::new(),
@@ -481,6 +484,7 @@ impl Model {
         self.by_tx.insert(body.tx.bytes(), order);
         let sender = (!body.data.is_empty()).then_some(principal);
         self.tally.entries_with_data += u64::from(sender.is_some());
+        self.tally.entries_with_long_data += u64::from(body.data.len() > DATA_MAX);
         self.records.push(Record { ts, body: body.clone(), sender, seqs });
         self.drop_records();
         order

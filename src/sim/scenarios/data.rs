@@ -15,6 +15,7 @@ use ordain_wire::transaction::TransactionView;
 use super::durable::{all, among, ask, is_answered};
 use crate::script::{A, B, C, Datagram, Sim};
 
+mod long;
 mod voters;
 
 /// The participant that every request of a script names.

@@ -13,6 +13,7 @@ mod distances;
 mod failover;
 mod idle;
 mod lagging;
+mod long_data;
 mod pace;
 mod rejoin;
 mod retransmit;
@@ -31,6 +32,9 @@ struct Timed {
     delay: Vec<Vec<Option<u64>>>,
     /// By sender and receiver: longer datagrams are silently dropped.
     longest: Vec<Vec<usize>>,
+    /// How long each server's link takes to send a byte, and until when it is busy. Zero: no time at all.
+    ns_per_byte: u64,
+    sending_until: Vec<u64>,
     /// This percentage of the datagrams is lost. As many are duplicated, and as many are late.
     fault_percent: u32,
     random: fastrand::Rng,
@@ -67,6 +71,8 @@ impl Timed {
             now: 0,
             delay: vec![vec![Some(delay); servers]; servers],
             longest: vec![vec![usize::MAX; servers]; servers],
+            ns_per_byte: 0,
+            sending_until: vec![0; servers],
             fault_percent: 0,
             random: fastrand::Rng::with_seed(1),
             flying: BTreeMap::new(),
@@ -96,8 +102,13 @@ impl Timed {
 
     /// Puts sent datagrams in flight, and records answers.
     fn collect(&mut self) {
-        for datagram in std::mem::take(&mut self.sim.queue) {
+        let mut queue = std::mem::take(&mut self.sim.queue);
+        if self.ns_per_byte > 0 {
+            queue = long_data::in_batches(queue);
+        }
+        for datagram in queue {
             self.sent += 1;
+            let leaves_at = self.send_on_link(&datagram);
             let Some(delay) = self.delay[datagram.from][datagram.to] else { continue };
             if datagram.body.len() + ordain_wire::OVERHEAD > self.longest[datagram.from][datagram.to] {
                 continue;
@@ -110,7 +121,7 @@ impl Timed {
                 continue;
             }
             let copies = if is_twice { 2 } else { 1 };
-            let arrival = (self.now + delay).next_multiple_of(self.every[datagram.to].max(1));
+            let arrival = (leaves_at + delay).next_multiple_of(self.every[datagram.to].max(1));
             for datagram in std::iter::repeat_n(datagram, copies) {
                 self.count += 1;
                 self.flying.insert((self.runs_at(datagram.to, arrival), self.count), datagram);
@@ -123,6 +134,16 @@ impl Timed {
             let (since, server) = self.asked[waiter as usize];
             self.took.push((server, self.now - since));
         }
+    }
+
+    /// Queues a datagram on its sender's link, and returns when it has left.
+    fn send_on_link(&mut self, datagram: &Datagram) -> u64 {
+        /// The bytes of UDP, IP and Ethernet, with its preamble and gap.
+        const FRAMING: usize = 66;
+        let bytes = (datagram.body.len() + ordain_wire::OVERHEAD + FRAMING) as u64;
+        let until = &mut self.sending_until[datagram.from];
+        *until = self.now.max(*until) + bytes * self.ns_per_byte;
+        *until
     }
 
     /// The first time from `at` on at which a server runs.

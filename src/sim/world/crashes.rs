@@ -157,6 +157,10 @@ impl World {
         if self.checks.ordered() > 0 {
             self.conditions.configure(&mut settings);
         }
+        if self.checks.has_required_long_data {
+            // An older release would be kept out, so its operator upgrades it.
+            self.conditions.releases.upgrade(me);
+        }
         settings.speaks = settings.speaks.and(self.conditions.releases.restart(me, seed));
         if self.draw_downgrade() {
             settings.speaks = settings.speaks.without(Features::DATA);

@@ -11,6 +11,7 @@ use ordain_wire::Features;
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::frame::LONG_FRAME_MAX;
 
+use self::long::LongData;
 use super::memory::Memory;
 use super::servers::Server;
 use super::users::load_replicas;
@@ -19,6 +20,8 @@ use crate::check::{Broken, hold};
 use crate::workload::Workload;
 use crate::world::crashes::Exit;
 use crate::{Faults, Schedule};
+
+mod long;
 
 const SALT: u64 = 0x6461_7461_0012;
 /// The participants with lower ids have subscribers, and get registered.
@@ -31,6 +34,7 @@ pub(super) struct DataUse {
     /// The time within which the requests begin.
     span_ns: u64,
     pub(super) memory: Memory,
+    pub(super) long: Option<LongData>,
     /// The reader that waits at each server.
     readers: [Option<WaitingReader>; SERVERS_MAX],
 }
@@ -73,7 +77,8 @@ impl DataUse {
         }
         workload.add_data(&mut random, WATCHED);
         load_replicas(schedule, workload, span_ns);
-        Self { random, span_ns, memory: Memory::draw(schedule), readers: Default::default() }
+        let long = LongData::draw(schedule, settings);
+        Self { random, span_ns, memory: Memory::draw(schedule), long, readers: Default::default() }
     }
 
     /// The servers that begin as a build without data, a bit each.
@@ -102,6 +107,7 @@ impl World {
         }
         self.begin_replicas();
         self.begin_archives();
+        self.begin_long_data();
         // Data is refused until the upgrade, so the operator must have begun when the time for recovery starts to count.
         let upgrade_at = random.u64(0..2 * span_ns).min(self.distances.faults_end());
         self.enqueue(upgrade_at, Event::Upgrade);
@@ -179,6 +185,9 @@ impl World {
             let knows_cursors = server.replica.sender().supports(Features::CURSORS);
             let is_behind = !knows_cursors && self.checks.model.data.named_at.is_some();
             hold!(!is_behind, "I16", "cursors have names, and server {} takes part as an older build", at + 1);
+            let knows_long_data = server.replica.sender().supports(Features::RELEASE_0_1_5);
+            let is_behind = !knows_long_data && self.checks.model.data.has_long_data;
+            hold!(!is_behind, "I16", "long data is in force, and server {} takes part as an older build", at + 1);
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 //!
 //! Each process offers its own limits. Some hosts have no memory beyond that until the faults end. In some schedules
 //! servers begin as a build without profiles, which puts its own offer in force.
-use ordain_protocol::ledger::{DataLimits, Limits};
+use ordain_protocol::ledger::{DataLimits, Ledger, Limits};
 use ordain_types::{SERVERS_MAX, ServerId, ServerSet};
 use ordain_wire::Features;
 
@@ -44,6 +44,11 @@ impl Memory {
     }
 }
 
+/// What an offer counts as in a ledger (R-FIT).
+fn counted(offer: DataLimits, ledger: &Ledger) -> DataLimits {
+    if ledger.has_long_data() { offer.with(DataLimits::new(2 << 20, 0), usize::max) } else { offer }
+}
+
 impl World {
     /// Whether a build without profiles may put more in force than a host has that is short of memory.
     #[cfg(test)]
@@ -63,11 +68,13 @@ impl World {
         let backlog_kib =
             if self.production.is_some() { 128 } else { [20, 40, 64, 64, 64, 300][data.random.usize(0..6)] };
         let offer = DataLimits::new(retain_data, backlog_kib * KIB);
+        let offer = data.long.as_ref().map_or(offer, |long| long.raise(offer));
         let Memory { offers, most, .. } = &mut data.memory;
         offers[server] = offer;
         most[server] = most[server].with(offer, usize::max);
         self.tally.different_memory |= u64::from(offer != offers[0]);
         self.servers[server].replica.reserve_data(offer);
+        self.allow_long_data(server);
     }
 
     fn allocated(&self, server: usize) -> Allocated {
@@ -111,7 +118,7 @@ impl World {
         let Some(limits) = replica.ledger().data_limits() else { return Ok(()) };
         for id in memory.always_up {
             // Neither limit may exceed the largest that this server has ever offered.
-            let most = memory.most[id.index()];
+            let most = counted(memory.most[id.index()], replica.ledger());
             hold!(most.with(limits, usize::max) == most, "I17", "{limits:?} are in force; server {id} offers {most:?}");
         }
         Ok(())
@@ -132,7 +139,7 @@ impl World {
     pub(super) fn are_data_limits_settled(&self) -> bool {
         let ledger = self.servers[0].replica.ledger();
         let (Some(data), Some(limits)) = (&self.data, ledger.data_limits()) else { return true };
-        let offers = &data.memory.offers[..self.servers.len()];
+        let offers = &data.memory.offers.map(|offer| counted(offer, ledger))[..self.servers.len()];
         let least = offers.iter().fold(offers[0], |least, offer| least.with(*offer, usize::min));
         let most = offers.iter().fold(offers[0], |most, offer| most.with(*offer, usize::max));
         let is_in_use = ledger.data_retained() > least.retain_data && limits.retain_data <= most.retain_data;

@@ -466,6 +466,7 @@ impl World {
         self.tally.entries = self.checks.model.last() - self.checks.model.origin;
         self.tally.epochs = self.checks.epochs();
         self.tally.add(&self.checks.runs());
+        self.tally.long_data_cut = self.checks.cuts_amid_pieces();
         self.tally.add(&self.checks.model.tally);
         self.tally.recovery_ns = self.healed_at.map_or(0, |at| self.now - at);
         self.tally.instances = u64::from(self.checks.instances);

@@ -67,6 +67,7 @@ pub fn too_rare(tally: &Tally) -> Option<String> {
         ("archives with holes", tally.archive_holes, 80),
         ("stalls of all archives", tally.archive_stalls, 40),
         ("reports of a hole in all archives", tally.shared_holes, 10),
+        ("transactions with long data", tally.entries_with_long_data, 150),
         ("late retries", tally.late_retries, 250),
         ("replaced hosts", tally.hosts_replaced, 75),
         ("hosts replaced while a cursor needed the archives", tally.hosts_replaced_in_need, 30),

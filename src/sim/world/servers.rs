@@ -214,11 +214,16 @@ impl World {
             self.sessions_full_at = Some(self.now);
         }
         self.tally.refusals += self.output.refusals.len() as u64;
+        let is_cut_short = self.cut_burst(server, &mut sent);
         for (to, bytes) in sent.drain(..) {
             self.send_if_readable(server, to, bytes)?;
         }
         // The host gets its buffer back, which saves an allocation in each step.
         self.servers[server].host.sent = sent;
-        self.leave_if_free(server, now, next_turn_at.is_none())
+        self.leave_if_free(server, now, next_turn_at.is_none())?;
+        if is_cut_short {
+            self.silence(server);
+        }
+        Ok(())
     }
 }

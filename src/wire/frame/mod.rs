@@ -87,7 +87,7 @@ pub(super) const DATA: u8 = 8;
 /// Bytes of an entry before its participants.
 pub const ENTRY_HEAD_LEN: usize = 56;
 /// Where an entry has the number of its participants, and its flags.
-const COUNT_AT: usize = 52;
+pub(super) const COUNT_AT: usize = 52;
 pub(super) const FLAGS_AT: usize = 53;
 /// The largest valid timestamp, in the year 2262. However wrong a peer's clock is, a server that has accepted its
 /// frame can keep stamping without overflow.

@@ -13,7 +13,7 @@ use ordain_wire::snapshot::{ROW_MAX, rows};
 use ordain_wire::transaction::TransactionView;
 
 use super::*;
-use crate::{Command, DataLimits, Limits, Overtaken, Snapshot, SnapshotLoader};
+use crate::{Command, DataLimits, Limits, Overtaken, Snapshot, SnapshotError, SnapshotLoader};
 
 const ID: NodeId = NodeId::new(1);
 const LIMITS: Limits = Limits {
@@ -224,6 +224,24 @@ fn s347_the_longest_data_is_retained_whatever_the_servers_offer() {
 #[should_panic = "retained data would be overwritten"]
 fn s347_without_its_rule_a_small_ring_stops_the_server() {
     deliver(&mut new_ledger(Some(RemovedRule::RetainTooLittle)), &steps(0, 1, LONG_DATA_MAX));
+}
+
+#[test]
+fn a_snapshot_cannot_require_long_data_after_its_limits() {
+    let mut source = new_ledger(None);
+    let snapshot = source.begin_snapshot();
+    let mut all = Vec::new();
+    source
+        .tell(&snapshot, 0, u64::MAX, |row| {
+            all.push(*row);
+            true
+        })
+        .unwrap();
+    let [head, required @ Row::Required(_), limits @ Row::Data(_), ..] = all[..] else { panic!("{all:?}") };
+    let mut ledger = Ledger::new(LIMITS);
+    let mut loader = SnapshotLoader::new();
+    let loaded = [head, limits, required].map(|row| loader.row(&mut ledger, &row));
+    assert_eq!(loaded, [Ok(()), Ok(()), Err(SnapshotError::OutOfTurn)]);
 }
 
 #[test]

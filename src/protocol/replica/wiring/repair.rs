@@ -62,7 +62,7 @@ impl<W: Copy> Replica<W> {
     pub(crate) fn poll_nacks(&mut self, now: Now, out: &mut impl Outbox<W>) -> LocalTime {
         let mut next = LocalTime::NEVER;
         for row in 0..self.streams.live().len() {
-            let Some(due) = self.streams[row].pull_due() else { continue };
+            let Some(due) = self.pull_due(row) else { continue };
             if due <= now.local {
                 self.pull(now, row, out);
                 if self.state.configuration.is_none() {
@@ -71,9 +71,21 @@ impl<W: Copy> Replica<W> {
                 }
             }
             self.cap_pull_backoff(now, row);
-            next = next.min(self.streams[row].pull_due().unwrap_or(LocalTime::NEVER));
+            next = next.min(self.pull_due(row).unwrap_or(LocalTime::NEVER));
         }
         next.min(self.poll_ask(now, out))
+    }
+
+    /// When to pull the missing frames of a stream, if there are any. R-BURST: those that may be queued behind long
+    /// data get more time, unless an epoch change needs them.
+    #[inline]
+    fn pull_due(&self, row: usize) -> Option<LocalTime> {
+        let stream = &self.streams[row];
+        let due = stream.pull_due()?;
+        mutate!(PullQueuedPieces in self.settings.mutation() => return Some(due));
+        let later = self.state.failure_detector.bursts.timeout_begins(due);
+        let waits = later > due && !self.is_changing() && stream.may_be_queued();
+        Some(if waits { later } else { due })
     }
 
     /// Caps the backoff of a stream's PULLs, so that one slow reply does not delay the next repair for long.

@@ -53,6 +53,8 @@ pub(crate) struct Deletions {
     pub(super) is_spoilt: bool,
     /// `archive.size`.
     size: u64,
+    /// The longest record that it may get, if that is long data.
+    pub(super) longest_record: u64,
     /// The files that this process has written.
     written: BTreeSet<(u64, u32)>,
     written_at: BTreeMap<(u64, u32), Timestamp>,
@@ -200,7 +202,8 @@ impl Deletions {
         let older = names.iter().filter(is_older).find(|other| !self.attempted.contains(other));
         hold!(older.is_none(), "I43", "{name} is deleted for {reason:?} before {older:?}");
 
-        let file_size = (self.size / 32).max(4 << 10);
+        // A file must hold one record, with 2 KiB for its header and index.
+        let file_size = (self.size / 32).max(4 << 10).max(self.longest_record + (2 << 10));
         if reason == Reason::Size {
             // Four files may be open, and the room of two more is kept free.
             let has_room = files.bytes() + 6 * file_size <= self.size;

@@ -220,8 +220,10 @@ impl World {
         let servers_come_back = self.schedule.faults.come_back();
         let is_new = servers_come_back && !self.is_production() && random.u32(0..8) == 0;
         let awaits_filling = small_archives == 0 && servers_come_back && random.u32(0..4) == 0;
+        // A small archive holds 6 to 16 files, which long data makes larger.
+        let file_size = (self.longest_record() + (2 << 10)).max(4 << 10);
         let archive = |index| Archive {
-            size: if index < small_archives { random.u64(24..64) << 10 } else { AMPLE },
+            size: if index < small_archives { random.u64(24..64) * file_size / 4 } else { AMPLE },
             slowest_ns: [50_000, 500_000, 500_000, 10_000_000][random.usize(0..4)],
             is_off: is_new && random.bool(),
             ..Archive::default()
@@ -267,6 +269,7 @@ impl World {
 
     /// Gives a server's new process its archive, unless that is off for this one start, or its build has no archives.
     pub(super) fn start_archive(&mut self, roles: &mut Roles, speaks: Features) {
+        let longest_record = self.longest_record();
         let Some(Archives { by_server, random, timeout, stall_limit, .. }) = &mut self.archives else { return };
         roles.set_stall_limit(*stall_limit);
         let server = roles.sender().server.index();
@@ -282,6 +285,7 @@ impl World {
             let mut worker = start(roles, archive.disk.clone(), archive.size, random);
             worker.set_patience(*timeout);
             archive.disk.deletions().note_start(archive.size);
+            archive.disk.deletions().longest_record = longest_record;
             archive.worker = Some(worker);
         }
         archive.is_off = false;

@@ -98,9 +98,14 @@ impl Releases {
     pub(crate) fn restart(&mut self, server: ServerId, seed: u64) -> Features {
         let may_come_back = self.of(server) == OF_84588E9 || self.of(server).has(Features::RELEASE_0_1_2);
         if !may_come_back || seed.is_multiple_of(3) {
-            self.builds[server.index()] = Features::ALL;
+            self.upgrade(server);
         }
         self.of(server)
+    }
+
+    /// Gives a server's next process the present build.
+    pub(crate) fn upgrade(&mut self, server: ServerId) {
+        self.builds[server.index()] = Features::ALL;
     }
 
     /// Fails if `body` has a message that the build of `server` cannot read. HELD from a sender that has never heard

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ordain_client::{
     Ask, Choice, Client, Handle, Options, OrderError, Place, Proof, Provisional, SendError, Sent, SubmitError,
 };
-use ordain_types::{NodeId, ServerId, Span, TxId};
+use ordain_types::{DATA_MAX, NodeId, ServerId, Span, TxId};
 use ordain_wire::Features;
 use ordain_wire::client::ToServer;
 use ordain_wire::data::send::SendView;
@@ -425,7 +425,9 @@ impl World {
                 match error {
                     // A backlog may stay full to the end of the schedule.
                     SendError::Backlogged(_) | SendError::OrderBacklogged => true,
-                    SendError::DataUnsupported | SendError::OutOfTurn => false,
+                    // A server may stay an older release, too.
+                    SendError::DataUnsupported => self.workload.asks[call.ask].body.data.len() > DATA_MAX,
+                    SendError::OutOfTurn => false,
                     _ => !error.may_mend(),
                 }
             }

@@ -5,7 +5,7 @@
 use std::rc::Rc;
 
 use ordain_keys::Identity;
-use ordain_types::{RequestNo, TxId};
+use ordain_types::{DATA_MAX, RequestNo, TxId};
 use ordain_wire::auth::ClusterKey;
 use ordain_wire::client::RequestView;
 use ordain_wire::data::send::SendView;
@@ -22,7 +22,9 @@ pub(super) const PORT: u16 = 1;
 impl World {
     /// Now and then, sends a twin of this request to two servers.
     pub(super) fn maybe_send_twin(&mut self, envelope: ClientEnvelope, mut key: Key, real: &Attempt) {
-        if self.healed_at.is_some() || !chance(&mut self.rng, self.workload.odd_ppm) {
+        // Released clients have no long data.
+        if self.healed_at.is_some() || real.body.data.len() > DATA_MAX || !chance(&mut self.rng, self.workload.odd_ppm)
+        {
             return;
         }
         let mut twin = Attempt { port: PORT, since: None, ..real.clone() };
