@@ -114,7 +114,6 @@ impl<'a, F: Files> Segment<'a, F> {
     /// at least `more` bytes follow it.
     fn read_through(&mut self, offset: u32, last: usize, more: usize, into: &mut Vec<u8>) -> Result<(), Fault> {
         self.read_records(offset, last + more + SHORT_RECORD_MAX, into)?;
-        mutate!(ReadRestOfLongRecord => return Ok(()));
         match into.get(last..).and_then(format::record_len) {
             Some(len) if last + len > into.len() => self.read_records(offset, last + len, into),
             _ => Ok(()),
@@ -241,6 +240,7 @@ impl<'a, F: Files> Segment<'a, F> {
         for group in close.flat_map(|group| group.chunks(64)) {
             let last = group[group.len() - 1] - group[0];
             self.read_through(group[0], last as usize, 0, buf)?;
+            mutate!(ReadRestOfLongRecord => buf.truncate(last as usize + SHORT_RECORD_MAX));
             for offset in group {
                 let bytes = buf.get((offset - group[0]) as usize..).unwrap_or_default();
                 let Sound { encoded, transaction, .. } =

@@ -124,3 +124,11 @@ fn no_record_of_format_2_has_the_checksum_of_format_1() {
         assert_eq!(format::unseal(name.salt, HEADER_LEN, record).is_some(), passes);
     }
 }
+
+/// Written by the first release with long data.
+#[test]
+fn format_2_stays_as_it_is() {
+    let files = Memory::default();
+    let name = put_long_file(&files, mostly_long, 70);
+    assert_eq!(xxhash_rust::xxh3::xxh3_64(&bytes_of(&files, name)), 15_718_975_408_836_883_027);
+}

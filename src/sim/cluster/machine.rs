@@ -6,7 +6,7 @@ use ordain_keys::keyring::Keyring;
 use ordain_os::simulated::Host;
 use ordain_protocol::replica::Settings;
 use ordain_server::order::simulated::Roles;
-use ordain_types::{Span, Timestamp};
+use ordain_types::{LONG_DATA_MAX, Span, Timestamp};
 use ordain_wire::Features;
 use ordain_wire::auth::ClusterKey;
 
@@ -103,6 +103,7 @@ impl Machine {
         let tap = StepOutput { journal_room: JOURNAL_ROOM, slice: SLICE, ..StepOutput::default() };
         let mut roles = Box::new(Roles::new(&mut host, (settings, clock), peers, access, options.ring_slots, tap));
         roles.reserve_data(options.data);
+        roles.allow_data(LONG_DATA_MAX);
         let archive = self.archive_size.map(|size| self.start_archive(&mut roles, size, options, rng.u64(..)));
 
         let mut writer = None;

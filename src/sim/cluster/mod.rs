@@ -33,7 +33,7 @@ use ordain_types::{LocalTime, Reading, ServerId, Timestamp};
 use ordain_wire::auth::ClusterKey;
 
 pub(crate) use self::machine::{Machine, Server};
-pub(crate) use self::options::{Options, draw_settings};
+pub(crate) use self::options::{LONG_DATA_MOST, Options, draw_settings, enlarge_rings};
 pub(crate) use self::order::{Ordered, needless};
 pub(crate) use self::user::{Crashed, Process, Step, UserHost};
 use crate::Tally;

@@ -50,3 +50,11 @@ pub(crate) fn draw_settings(rng: &mut fastrand::Rng, schedule: &Schedule) -> Set
     let drawn = crate::world::draw_settings(rng, schedule);
     Settings { insurance: Insurance::Fixed(Span::millis(20)), beat: Span::millis(10), ..drawn }
 }
+
+/// The longest data in random schedules. It fits half of the smallest quota.
+pub(crate) const LONG_DATA_MOST: usize = 6_869;
+
+/// Gives each stream a ring that admits [`LONG_DATA_MOST`].
+pub(crate) fn enlarge_rings(settings: &mut Settings) {
+    settings.frames = settings.frames.max(2 * settings.servers * (48 << 10));
+}

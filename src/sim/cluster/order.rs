@@ -55,6 +55,12 @@ impl Cluster {
             if let Some(known) = self.order.get(position).map(Ordered::landmark) {
                 let own = landmark_of(&record);
                 hold!(own == known, "I7", "server {} has {own:?} for {known:?}", index + 1);
+                hold!(
+                    record.data() == self.order[position].data,
+                    "I14",
+                    "server {} has other data in {own:?}",
+                    index + 1
+                );
             } else {
                 self.order.push(Ordered {
                     order: record.order(),

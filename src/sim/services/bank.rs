@@ -32,22 +32,34 @@ pub(super) struct Transfer {
     pub(super) amount: i8,
     /// Its shards commit together, and each passes a verdict to the next.
     pub(super) has_verdicts: bool,
+    /// The length of a text that only has to arrive intact.
+    pub(super) memo_len: usize,
+}
+
+fn memo(tx: TxId, len: usize) -> Vec<u8> {
+    // A period of 15 bytes makes all pieces of long data differ.
+    tx.bytes().into_iter().skip(1).cycle().take(len).collect()
 }
 
 impl Transfer {
-    pub(super) const fn data(&self) -> [u8; 3] {
-        [self.kind as u8, self.amount.to_le_bytes()[0], self.has_verdicts as u8]
+    pub(super) fn data(&self) -> Vec<u8> {
+        let mut data = vec![self.kind as u8, self.amount.to_le_bytes()[0], self.has_verdicts.into()];
+        data.extend(memo(self.tx, self.memo_len));
+        data
     }
 
     pub(super) fn read(tx: TxId, shards: impl Iterator<Item = NodeId>, data: &[u8]) -> Self {
         let kinds =
             [Kind::Sound, Kind::Malformed, Kind::ClosedAccount, Kind::BreaksConstraint, Kind::Poison, Kind::Unwanted];
+        let memo_len = data[3..].len();
+        assert!(data[3..] == memo(tx, memo_len), "the memo of {tx} has changed on its way");
         Self {
             tx,
             shards: shards.collect(),
             kind: kinds[usize::from(data[0])],
             amount: i8::from_le_bytes([data[1]]),
             has_verdicts: data[2] == 1,
+            memo_len,
         }
     }
 

@@ -5,7 +5,7 @@ use ordain_client::{
     Ask, CallError, CallFailed, Client, Connector, FailCallError, Options, OutcomeError, WaitFor, split_results,
 };
 use ordain_os::poll;
-use ordain_types::{NodeId, ParticipantSeq, Span, TxId};
+use ordain_types::{DATA_MAX, NodeId, ParticipantSeq, Span, TxId};
 
 use super::bank::{DECLINED, Kind, Outcome, Transfer};
 use super::coverage::Tried;
@@ -23,6 +23,7 @@ pub(super) fn deposit(rng: &mut fastrand::Rng, shard: NodeId) -> Transfer {
         // The first shard pays the amount, so a negative one adds to its balance.
         amount: -1,
         has_verdicts: false,
+        memo_len: 0,
     }
 }
 
@@ -44,7 +45,10 @@ fn draw_transfer(plan: &Plan, shards: Vec<NodeId>, rng: &mut fastrand::Rng) -> T
     };
     let has_verdicts = plan.coupling == Coupling::Together && shards.len() > 1 && rng.bool();
     let tx = TxId::new(rng.u128(..).to_le_bytes());
-    Transfer { tx, shards, kind, amount: rng.i8(-50..80), has_verdicts }
+    // Longer or more memos would fill the backlog of a replica that is away.
+    let is_long = plan.has_long_data && rng.u32(0..4) == 0;
+    let memo_len = if is_long { rng.usize(DATA_MAX..3 * DATA_MAX) } else { 0 };
+    Transfer { tx, shards, kind, amount: rng.i8(-50..80), has_verdicts, memo_len }
 }
 
 /// The transfers of several callers who call at the same time, mostly to the same shards, so that windows come about.

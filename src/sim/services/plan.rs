@@ -76,6 +76,8 @@ pub(super) struct Plan {
     pub(super) has_journals: bool,
     /// The servers have archives even if they retain all records.
     pub(super) always_archives: bool,
+    /// Some transfers have a memo that makes their data long.
+    pub(super) has_long_data: bool,
 }
 
 pub(super) fn pick<T: Copy>(rng: &mut fastrand::Rng, choices: &[T]) -> T {
@@ -109,6 +111,7 @@ impl Plan {
             encryption: Encryption::Off,
             has_journals: true,
             always_archives: false,
+            has_long_data: fastrand::Rng::with_seed(!rng.get_seed()).u32(0..4) == 0,
         };
         match trouble {
             Trouble::None => {

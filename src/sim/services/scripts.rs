@@ -43,6 +43,7 @@ pub(super) const fn calm_plan(replicas: usize) -> Plan {
         encryption: Encryption::Off,
         has_journals: true,
         always_archives: false,
+        has_long_data: false,
     }
 }
 

@@ -9,7 +9,7 @@ use super::log::CallId;
 use super::plan::{Plan, Retention};
 use super::world::World;
 use crate::check::Broken;
-use crate::cluster::{Cluster, MS, Options, Ordered, draw_settings, needless};
+use crate::cluster::{Cluster, MS, Options, Ordered, draw_settings, enlarge_rings, needless};
 use crate::net::{Network, OUTSIDE};
 use crate::{Faults, Schedule, operator};
 
@@ -47,6 +47,9 @@ pub(super) fn draw_cluster(schedule: &Schedule, plan: &Plan, mut rng: fastrand::
         sessions_per_key: 1_024,
         ..settings.limits
     };
+    if plan.has_long_data {
+        enlarge_rings(&mut settings);
+    }
     let drawn = Options::draw(&mut rng);
     let mut options = Options { encryption: plan.encryption, has_journals: plan.has_journals, ..drawn };
     if !plan.has_archives() {

@@ -205,15 +205,15 @@ impl Cache {
         ledger: &Ledger,
         number: u64,
         most: usize,
-        each: &mut dyn FnMut(&[u8]) -> bool,
+        each: &mut dyn FnMut(Encoded<'_>) -> bool,
     ) -> Result<Page, Unread> {
         let position = Position { participant: None, number: number.max(1) };
         // This is the first number from `position` on that is not past retention.
         let first_in_ledger = position.first_for(Asker::Peer, ledger);
         if first_in_ledger == position.number {
-            return Ok(ledger.read(position.lookup(), most, each));
+            return Ok(ledger.read_encoded(position.lookup(), most, each));
         }
-        let page = self.read_archived(ledger, position, Recipient::Peer, most, each)?;
+        let page = self.read_archived(ledger, position, Recipient::Peer, most, &mut |whole| each(whole.into()))?;
         // If the archive has nothing for it, an empty page sends the peer on to where the ledger begins.
         Ok(page.unwrap_or(Page { more: true, gone_below: true, from: first_in_ledger, next: first_in_ledger }))
     }

@@ -6,6 +6,7 @@
 //! **Terms.** A *burst* is the datagrams that answer one FETCH. A `Cursor` here is an order number and a byte offset in
 //! that transaction.
 
+use ordain_protocol::ledger::Encoded;
 use ordain_protocol::replica::{Outbox as _, To};
 use ordain_protocol::transport::path_mtu::BASE_MTU;
 use ordain_types::{LocalTime, ServerId, Span};
@@ -113,12 +114,12 @@ impl Order {
         let mut len = 0;
         let mut offset = from.offset;
         // `fill` returns whether the transaction has fitted to its end. If not, `offset` is where it goes on.
-        let mut fill = |transaction: &[u8]| {
-            let rest = transaction.get(usize::from(offset)..).unwrap_or_default();
-            let count = rest.len().min(bytes.len() - len);
-            bytes[len..len + count].copy_from_slice(&rest[..count]);
+        let mut fill = |transaction: Encoded<'_>| {
+            // The offset is the peer's, and may be of another history's transaction.
+            let start = usize::from(offset).min(transaction.len());
+            let count = transaction.copy_to(start, &mut bytes[len..]);
             len += count;
-            let is_complete = count == rest.len();
+            let is_complete = start + count == transaction.len();
             offset = if is_complete { 0 } else { offset + u16::try_from(count).unwrap_or(0) };
             is_complete
         };

@@ -42,7 +42,7 @@ impl Position {
 
     /// The first number from here on that the ledger has, or will give.
     pub(super) fn first_in(self, ledger: &Ledger) -> u64 {
-        ledger.read(self.lookup(), 1, |_| false).from
+        ledger.read_encoded(self.lookup(), 1, |_| false).from
     }
 
     /// The same, as far as it counts for this asker. A peer is not served from the backlog of the whole order: it would

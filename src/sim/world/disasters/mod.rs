@@ -74,6 +74,8 @@ pub(crate) struct Disasters {
     applied: Vec<Landmark>,
     /// How many more calls the senders may make.
     calls_left: u32,
+    /// Some of those have long data.
+    has_long_data: bool,
     is_healed: bool,
     tally: Tally,
 }
@@ -107,6 +109,7 @@ impl Disasters {
             has_branches: false,
             applied: Vec::new(),
             calls_left: 0,
+            has_long_data: false,
             is_healed: false,
             tally: Tally::default(),
             rng,
@@ -121,12 +124,15 @@ impl Disasters {
     pub(crate) fn play(&mut self) -> Result<Tally, Broken> {
         for _ in 0..self.rng.u32(1..=3) {
             self.run_until("every journal to be current", |it| it.cluster.is_ready())?;
+            self.maybe_begin_long_data();
             self.order_some()?;
             let snapshot = Snapshot {
                 journals: self.cluster.backups(),
                 archives: self.cluster.machines.iter().map(|machine| machine.disk.files.synced()).collect(),
                 delivered: self.cluster.order.len(),
             };
+            // If it begins here, a restore replays it onto a backup that does not have it in force.
+            self.maybe_begin_long_data();
             self.order_some()?;
             self.strike(snapshot)?;
         }
@@ -139,6 +145,10 @@ impl Disasters {
         self.await_whole_archives()?;
         let Tally { restores, lossless_restores, rollbacks, losses_told, .. } = self.tally;
         Ok(Tally { restores, lossless_restores, rollbacks, losses_told, ..Tally::default() })
+    }
+
+    fn maybe_begin_long_data(&mut self) {
+        self.has_long_data |= self.rng.u32(0..4) == 0;
     }
 
     fn await_whole_archives(&mut self) -> Result<(), Broken> {
@@ -264,12 +274,15 @@ mod tests {
     fn s170_no_position_gets_two_transactions_unless_the_client_is_told() {
         let mut all = Tally::default();
         let mut with_archives = 0;
+        let mut with_long_data = 0;
         for seed in 0..60 {
             let mut disasters = disasters(seed, Mutation::NONE);
             all.add(&disasters.play().unwrap_or_else(|broken| panic!("seed {seed}: {broken:?}")));
             with_archives += disasters.restores_with_archives;
+            with_long_data += u32::from(disasters.cluster.ledger().is_some_and(|ledger| ledger.has_long_data()));
         }
         assert!(with_archives >= 5, "{with_archives}");
+        assert!(with_long_data >= 15, "{with_long_data}");
         let counts = [all.restores - all.lossless_restores, all.lossless_restores, all.rollbacks, all.losses_told];
         assert!(counts.iter().all(|count| *count >= 10), "{counts:?}");
     }

@@ -10,7 +10,7 @@ use ordain_wire::history::Landmark;
 
 use super::{Disasters, REGISTERED, sequence};
 use crate::check::{Broken, hold};
-use crate::cluster::{Machine, Ordered, Server, draw_settings};
+use crate::cluster::{Machine, Ordered, Server, draw_settings, enlarge_rings};
 use crate::operator::StateDir;
 use crate::world::archives::disk::read_all;
 use crate::{Mode, Schedule};
@@ -18,7 +18,8 @@ use crate::{Mode, Schedule};
 /// The settings for so many servers. The others depend only on the seed, so a restore keeps them.
 pub(super) fn settings_of(schedule: &Schedule, servers: usize) -> Settings {
     let schedule = Schedule { mode: Mode::Quorum, servers, ..*schedule };
-    let drawn = draw_settings(&mut fastrand::Rng::with_seed(schedule.seed), &schedule);
+    let mut drawn = draw_settings(&mut fastrand::Rng::with_seed(schedule.seed), &schedule);
+    enlarge_rings(&mut drawn);
     Settings { limits: Limits { retain_entries: 256, retain_parts: 512, ..drawn.limits }, ..drawn }
 }
 

@@ -7,12 +7,12 @@ use ordain_client::{
     Ask, Bookmark, Client, Options, OrderError, RetryToken, SendError, Sent, SubmitError, Subscription,
     SubscriptionError,
 };
-use ordain_types::{NodeId, OrderNo, Span, TxId};
+use ordain_types::{DATA_MAX, NodeId, OrderNo, Span, TxId};
 use ordain_wire::history::Landmark;
 
 use super::{Disasters, Order, REGISTERED, sequence};
 use crate::check::{Broken, hold};
-use crate::cluster::{BOOT_NS, MS, UserHost, WAKE_NS};
+use crate::cluster::{BOOT_NS, LONG_DATA_MOST, MS, UserHost, WAKE_NS};
 
 const IDS: [NodeId; 2] = [REGISTERED, NodeId::new(2)];
 
@@ -186,13 +186,20 @@ impl Disasters {
         Ok(0)
     }
 
+    /// A new id. Its first bytes decide the [`content`].
+    fn draw_id(&mut self) -> TxId {
+        let mut bytes = self.rng.u128(..).to_le_bytes();
+        bytes[2] = u8::from(self.has_long_data && bytes[2] < 50);
+        TxId::new(bytes)
+    }
+
     /// Makes one call at most: a new one with or without a token, or a retry. Returns how long it sleeps.
     fn step_sender(&mut self, sender: &mut Sender) -> Result<u64, Broken> {
         let options = Options { in_flight_max: 4, timeout: Span::secs(3_600), ..Options::default() };
         let client = sender
             .client
             .get_or_insert_with(|| self.cluster.connector("user").client(options).expect("the options are valid"));
-        let new = TxId::new(self.rng.u128(..).to_le_bytes());
+        let new = self.draw_id();
         let call = match self.rng.u32(0..4) {
             _ if self.calls_left == 0 => None,
             0 => self.rng.choice(&sender.saved).map(|(tx, (token, _))| (*tx, Some(*token))),
@@ -281,8 +288,10 @@ impl Disasters {
 
 /// A transaction's participants and data. Some span two pages.
 fn content(tx: TxId) -> (&'static [NodeId], Vec<u8>) {
-    let [who, long, ..] = tx.bytes();
+    let [who, size, is_long, ..] = tx.bytes();
     let participants = [&IDS[..1], &IDS[1..], &IDS[..]][usize::from(who % 3)];
-    let repeats = [0, 1, 2, 40][usize::from(long % 4)];
-    (participants, tx.bytes().repeat(repeats))
+    let lens = if is_long == 1 { [DATA_MAX + 1, 2 * DATA_MAX, 4_000, LONG_DATA_MOST] } else { [0, 16, 32, 640] };
+    // A period of 15 bytes makes all pieces differ.
+    let data = tx.bytes().into_iter().skip(1).cycle().take(lens[usize::from(size % 4)]).collect();
+    (participants, data)
 }
