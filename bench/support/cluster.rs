@@ -62,12 +62,17 @@ pub(crate) fn start_on(wan: &Wan, program: &Path, settings: &[(&str, &str)]) -> 
 /// Starts a server on each of these hosts, which are numbered from 1.
 pub(crate) fn start_on_hosts(hosts: &[Host], settings: &[(&str, &str)]) -> Result<Cluster, Failure> {
     let mut cluster = prepare(ordain(), hosts.len().try_into()?, settings)?.at(Host::address);
+    spawn_on_hosts(&mut cluster, hosts);
+    cluster.try_ready(START_STOP_MAX)?;
+    Ok(cluster)
+}
+
+/// Starts each server on the host of its id, and does not wait until they are ready.
+pub(crate) fn spawn_on_hosts(cluster: &mut Cluster, hosts: &[Host]) {
     // A server ends with the thread that has started it, so no thread of its own can enter the host for it.
     cluster.spawn_all_by(|id| {
         let mut nsenter = process::command("nsenter");
         nsenter.arg(format!("--net={}", hosts[usize::from(id) - 1].path())).arg(ordain());
         nsenter
     });
-    cluster.try_ready(START_STOP_MAX)?;
-    Ok(cluster)
 }

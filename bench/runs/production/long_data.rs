@@ -10,6 +10,7 @@ use std::io::{self, Write as _};
 use std::path::Path;
 
 use ordain::types::Span;
+use ordain_support::hosts::Host;
 use ordain_support::network_namespace::{self, Links};
 use serde_json::{Map, json};
 
@@ -18,7 +19,7 @@ use super::{TMPFS, TURN_MS};
 use crate::runs::journal::still_writes;
 use crate::support::cluster::{Cluster, WAIT_MAX};
 use crate::support::metrics::{Metrics, count, spread, spreads};
-use crate::support::rig::{Job, Report, within};
+use crate::support::rig::{Job, Report, SERVERS, within};
 use crate::support::targets::{Target, Targets};
 use crate::support::{Args, Failure, Found};
 
@@ -148,17 +149,18 @@ fn floods(args: &Args, name: &str, network: Network) -> Result<[Vec<Metrics>; 3]
     Ok(by_flood)
 }
 
-/// Starts servers behind slow links. This thread's network becomes their router, and that of the clients.
-fn behind_slow_links() -> Result<Site, Failure> {
-    Links::make().map_err(|why| format!("it needs root, iproute2 and nftables: {why}"))?;
-    let site = Site::production_on_hosts(Path::new(TMPFS))?;
-    let shape =
-        |device: &str| network_namespace::run("sh", &["-ec", &format!("tc qdisc add dev {device} {SLOW_LINK}")]);
-    for id in site.cluster.ids() {
-        site.cluster.within(id, || shape("eth0"))?;
-        shape(&format!("v{id}"))?;
+/// Makes three hosts behind slow links. This thread's network becomes their router, and that of the clients.
+fn slow_hosts() -> Result<Vec<Host>, Failure> {
+    let links = Links::make().map_err(|why| format!("it needs root, iproute2 and nftables: {why}"))?;
+    let shape = |device: &str| format!("tc qdisc add dev {device} {SLOW_LINK}");
+    let mut hosts = Vec::new();
+    for id in SERVERS {
+        let host = Host::make(&links, id, 1)?;
+        host.sh(&shape("eth0"))?;
+        network_namespace::run("sh", &["-ec", &shape(&format!("v{id}"))])?;
+        hosts.push(host);
     }
-    Ok(site)
+    Ok(hosts)
 }
 
 /// The sum of a metric over all servers.
@@ -169,10 +171,11 @@ fn total(cluster: &Cluster, name: &str) -> Result<u64, Failure> {
 
 /// What a light client gets, while a flood has transactions of `flood_bytes`.
 fn light_client(network: Network, flood_bytes: Option<u64>, seconds: u64) -> Result<Metrics, Failure> {
-    let site = match network {
-        Network::Loopback => Site::production(Path::new(TMPFS))?,
-        Network::Slow => behind_slow_links()?,
+    let hosts = match network {
+        Network::Loopback => Vec::new(),
+        Network::Slow => slow_hosts()?,
     };
+    let site = Site::production_on_hosts(&hosts, Path::new(TMPFS))?;
     let cluster = &site.cluster;
     within(WAIT_MAX, "all servers to be members", || cluster.is_whole())?;
 

@@ -3,12 +3,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use ordain::{Client, Connector, Identity, Options};
+use ordain_support::cluster::START_STOP_MAX;
+use ordain_support::hosts::Host;
 use tempfile::TempDir;
 
 use super::{Case, SENDS};
 use crate::runs::bindings::output;
 use crate::runs::journal::scratch;
-use crate::support::cluster::{Cluster, WAIT_MAX};
+use crate::support::cluster::{Cluster, spawn_on_hosts};
 use crate::support::{self, Failure, process};
 
 /// The name of the clients' key.
@@ -26,25 +28,19 @@ impl Site {
         Self::start(support::ordain(), is_today, Case { is_on_disk: true, ..SENDS }, disk)
     }
 
-    /// The same, with a host for each server. The calling thread's network becomes their router.
-    pub(super) fn production_on_hosts(disk: &Path) -> Result<Self, Failure> {
+    /// The same, with a server on each of these hosts, which are numbered from 1.
+    pub(super) fn production_on_hosts(hosts: &[Host], disk: &Path) -> Result<Self, Failure> {
         let is_today = true;
-        Self::start_placed(support::ordain(), is_today, Case { is_on_disk: true, ..SENDS }, disk, Cluster::on_hosts)
+        Self::start_on(hosts, support::ordain(), is_today, Case { is_on_disk: true, ..SENDS }, disk)
     }
 
     /// Starts the servers, with their journals under `journals`, and waits until they are ready.
     pub(super) fn start(ordain: &Path, is_today: bool, case: Case, journals: &Path) -> Result<Self, Failure> {
-        Self::start_placed(ordain, is_today, case, journals, |on_loopback| on_loopback)
+        Self::start_on(&[], ordain, is_today, case, journals)
     }
 
-    /// The same. `place` may move the servers to other hosts before they start.
-    fn start_placed(
-        ordain: &Path,
-        is_today: bool,
-        case: Case,
-        journals: &Path,
-        place: fn(Cluster) -> Cluster,
-    ) -> Result<Self, Failure> {
+    /// The same, with a server on each of `hosts`. Without any, the servers use the loopback.
+    fn start_on(hosts: &[Host], ordain: &Path, is_today: bool, case: Case, journals: &Path) -> Result<Self, Failure> {
         let dir = if case.is_on_disk { scratch(journals)? } else { tempfile::tempdir()? };
         let journals = scratch(journals)?;
         let journal_dir = format!("journal.dir={}", journals.path().join("{id}").display());
@@ -58,7 +54,9 @@ impl Site {
 
         let production = if case.is_production { "--production" } else { "" };
         site.ordain(&format!("init . --base-port {} {production}", site.cluster.first_port()))?;
-        site.cluster = place(site.cluster);
+        if !hosts.is_empty() {
+            site.cluster = site.cluster.at(Host::address);
+        }
         let rights = "--write all --read all --act all";
         site.ordain(&format!("keygen --config ordain.toml --client {PRINCIPAL} {rights} app.key"))?;
         if case.is_production {
@@ -66,8 +64,12 @@ impl Site {
                 site.ordain(&format!("new-instance --config ordain.toml --id {id} --set {journal_dir}"))?;
             }
         }
-        site.cluster.spawn_all();
-        site.cluster.try_ready(WAIT_MAX)?;
+        if hosts.is_empty() {
+            site.cluster.spawn_all();
+        } else {
+            spawn_on_hosts(&mut site.cluster, hosts);
+        }
+        site.cluster.try_ready(START_STOP_MAX)?;
         Ok(site)
     }
 
