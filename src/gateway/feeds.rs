@@ -13,7 +13,7 @@ use std::os::fd::AsFd as _;
 use ordain_client::error_codes::{Code, Error};
 use ordain_client::{Batch, Bookmark, Connector, Subscription, SubscriptionError};
 use ordain_os::clock;
-use ordain_types::{LocalTime, Span};
+use ordain_types::{Instance, LocalTime, Span};
 use ordain_wire::data::cursor::CursorId;
 
 use crate::limits::{SUBSCRIPTION_BYTES_MAX, SUBSCRIPTION_IDLE_MAX, SUBSCRIPTIONS_MAX};
@@ -132,6 +132,16 @@ impl Feeds {
 
     /// Answers a read, which must have been admitted.
     pub(crate) async fn read(&self, read: &Read) -> Result<Batch, Problem> {
+        let Some(ack) = read.ack.filter(|ack| may_be_from_before_restore(*ack, read.after)) else {
+            return self.serve(read).await;
+        };
+        // A subscription that opens after a restore would take such a bookmark for another cluster's. One that opens at
+        // the bookmark has the servers judge it.
+        self.serve(&Read { after: ack, limit: 1, wait: NO_WAIT, ..*read }).await?;
+        self.serve(&Read { ack: None, ..*read }).await
+    }
+
+    async fn serve(&self, read: &Read) -> Result<Batch, Problem> {
         let mut feed = self.feed_for(read).map_err(Error::from)?;
         let _in_use = InUse::begin(&self.in_use);
         if let Some(ack) = read.ack {
@@ -212,6 +222,13 @@ impl Feeds {
     }
 }
 
+/// Whether the reader may have read on through a restore, while its commits are still before it.
+fn may_be_from_before_restore(ack: Bookmark, after: Bookmark) -> bool {
+    let ack = ack.position();
+    let after = after.position();
+    ack.instance != Instance::NONE && ack.instance != after.instance && ack.seq <= after.seq
+}
+
 fn why_unserved(subscription: &Subscription) -> Problem {
     if subscription.server().is_some() {
         let detail = "the servers that answer have no quorum, or have not come as far as the bookmark; repeat the \
@@ -227,7 +244,7 @@ fn why_unserved(subscription: &Subscription) -> Problem {
 #[cfg(test)]
 mod tests {
     use ordain_client::Position;
-    use ordain_types::{Instance, NodeId, ParticipantSeq};
+    use ordain_types::{NodeId, ParticipantSeq};
 
     use super::*;
 

@@ -1,5 +1,7 @@
 //! Parses requests. Whatever is unknown, repeated or out of range is an error that names its fix.
 
+use std::str::FromStr;
+
 use hyper::HeaderMap;
 use ordain_client::{Bookmark, FreshWait, Position, RetryToken, WaitFor};
 use ordain_types::{NodeId, PARTICIPANTS_MAX, Span, TxId};
@@ -169,17 +171,17 @@ struct ReadBody {
     after: Option<String>,
     cursor: Option<String>,
     ack: Option<String>,
-    limit: Option<usize>,
-    wait_ms: Option<u64>,
+    limit: Option<Value>,
+    wait_ms: Option<Value>,
 }
 
 impl Read {
     pub(crate) fn parse(body: &[u8]) -> Result<Self, Problem> {
         let body: ReadBody = object(body)?;
-        let participant = match body.participant.as_u64().map(u32::try_from) {
-            Some(Ok(id)) => Some(NodeId::new(id)),
+        let participant = match integer(&body.participant) {
+            Some(id) => Some(NodeId::new(id)),
             None if body.participant == "all" => None,
-            _ => {
+            None => {
                 let most = u32::MAX;
                 return Err(Problem::invalid(format_args!(
                     "`participant` must be a number from 0 to {most}, or \"all\""
@@ -190,15 +192,15 @@ impl Read {
         let cursor = cursor.map_err(|error| Problem::invalid(format_args!("`cursor`: {error}")))?;
         let after = bookmark("after", &body.after.unwrap_or_default())?;
         let ack = body.ack.map(|text| bookmark("ack", &text)).transpose()?;
-        let limit = body.limit.unwrap_or(READ_MAX);
-        if !(1..=READ_MAX).contains(&limit) {
-            return Err(Problem::invalid(format_args!("`limit` must be from 1 to {READ_MAX}")));
-        }
+        let limit = body.limit.as_ref().map_or(Some(READ_MAX), integer);
+        let Some(limit) = limit.filter(|limit| (1..=READ_MAX).contains(limit)) else {
+            return Err(Problem::invalid(format_args!("`limit` must be an integer from 1 to {READ_MAX}")));
+        };
         let wait_ms_max = WAIT_MAX.get() / Span::millis(1).get();
-        let wait_ms = body.wait_ms.unwrap_or(wait_ms_max);
-        if wait_ms > wait_ms_max {
-            return Err(Problem::invalid(format_args!("`wait_ms` must be from 0 to {wait_ms_max}")));
-        }
+        let wait_ms = body.wait_ms.as_ref().map_or(Some(wait_ms_max), integer);
+        let Some(wait_ms) = wait_ms.filter(|wait_ms| *wait_ms <= wait_ms_max) else {
+            return Err(Problem::invalid(format_args!("`wait_ms` must be an integer from 0 to {wait_ms_max}")));
+        };
         Ok(Self { cursor, after, ack, limit, wait: Span::millis(wait_ms) })
     }
 }
@@ -215,7 +217,7 @@ pub(crate) struct Fresh {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct FreshBody {
-    participant: u32,
+    participant: Value,
     bookmark: String,
     votes: String,
     target: Option<String>,
@@ -224,7 +226,9 @@ struct FreshBody {
 impl Fresh {
     pub(crate) fn parse(body: &[u8], seal: &Seal) -> Result<Self, Problem> {
         let body: FreshBody = object(body)?;
-        let service = NodeId::new(body.participant);
+        let Some(service) = integer(&body.participant).map(NodeId::new) else {
+            return Err(Problem::invalid(format_args!("`participant` must be a number from 0 to {}", u32::MAX)));
+        };
         let bookmark = bookmark("bookmark", &body.bookmark)?;
         // The votes matter only after a restore, which is too late to find out that a program sends the wrong text.
         if !FreshWait::can_read_votes(&body.votes) {
@@ -249,6 +253,12 @@ fn object<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
         return Err(Problem::invalid("the body must be a JSON object; /openapi.json lists its fields"));
     }
     serde_json::from_slice(body).map_err(|error| Problem::invalid(format_args!("the body is invalid: {error}")))
+}
+
+/// An integer below 2^53. In JSON Schema, 7.0 is one too, and some languages write every number in that way.
+fn integer<T: FromStr>(value: &Value) -> Option<T> {
+    // A float without a fraction prints as an integer. The addition turns -0 into 0.
+    (value.as_f64()? + 0.0).to_string().parse().ok()
 }
 
 /// A bookmark has a check, so one that was changed or invented never reaches the servers.
@@ -328,11 +338,14 @@ mod tests {
         let read = Read::parse(br#"{"participant": "all", "after": "", "cursor": null}"#).unwrap();
         assert_eq!((read.cursor, read.after, read.ack), (CursorId::unnamed(None), Bookmark::START, None));
         assert_eq!((read.limit, read.wait), (READ_MAX, WAIT_MAX));
+        let read = Read::parse(br#"{"participant": 7.0, "limit": 1e2, "wait_ms": -0.0}"#).unwrap();
+        assert_eq!((read.cursor, read.limit, read.wait), (CursorId::unnamed(Some(NodeId::new(7))), 100, Span::new(0)));
         for (body, words) in [
             ("", "JSON object"),
             ("[7, null, null, null, null, null]", "JSON object"),
             ("{}", "missing field `participant`"),
             (r#"{"participant": "7"}"#, "must be a number"),
+            (r#"{"participant": 7.5}"#, "must be a number"),
             (r#"{"participant": 4294967296}"#, "must be a number"),
             (r#"{"participant": 7, "afer": ""}"#, "unknown field `afer`"),
             (r#"{"participant": 7, "after": "b1-0000000000000001-p7-5-00000000"}"#, "`after`: this is not a bookmark"),
