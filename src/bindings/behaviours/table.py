@@ -63,7 +63,7 @@ def silence_is_an_error_on_request_and_the_feed_goes_on(case: Case) -> None:
     wait_for("it is served", lambda: driver.ask("next 1000").startswith("ok 1 "))
 
 
-@row()
+@row(not_for=("http",))  # Nothing is open between requests.
 def close_is_bounded_and_says_what_it_gave_up(case: Case) -> None:
     driver = case.open()
     case.relay.site = None
@@ -71,7 +71,7 @@ def close_is_bounded_and_says_what_it_gave_up(case: Case) -> None:
     assert driver.ok("close-client") == ["3"]
 
 
-@row()
+@row(not_for=("http",))  # Nothing is open between requests.
 def close_waits_for_what_is_in_flight_and_leaves_no_thread(case: Case) -> None:
     driver = case.open()
     driver.ok(f"submit {case.id} 100")
@@ -81,7 +81,7 @@ def close_waits_for_what_is_in_flight_and_leaves_no_thread(case: Case) -> None:
     wait_for("no thread is left", lambda: not driver.has_library_threads())
 
 
-@row()
+@row(not_for=("http",))  # A sender keeps its order by waiting for each answer.
 def a_client_in_order_stops_at_a_failure_until_it_resumes(case: Case) -> None:
     driver = case.start()
     driver.ok("in-order 50000")
@@ -95,7 +95,7 @@ def a_client_in_order_stops_at_a_failure_until_it_resumes(case: Case) -> None:
     wait_for("three have a place", lambda: driver.ask(f"query {case.id}") == "ok 3")
 
 
-@row()
+@row(not_for=("http",))  # The program's HTTP client does that.
 def another_thread_ends_a_wait(case: Case) -> None:
     driver = case.open()
     driver.fails("stop-next", "closed", "interrupted")
@@ -130,6 +130,10 @@ def names_may_be_missing_while_a_majority_resolves(case: Case) -> None:
     case.name([1], servers=(2, 3))
     driver = case.open()
     is_served(case, driver, 1)
+
+
+@row(not_for=("http",))  # A gateway starts, and answers 503 until more names resolve.
+def names_of_only_a_minority_are_an_error(case: Case) -> None:
     case.name([1], servers=(3,))
     case.start().fails("connect 1000", "invalid_argument")
 
@@ -141,14 +145,14 @@ def ack_is_repeated_while_the_feed_is_idle(case: Case) -> None:
     wait_for("it is in force", case.acked)
 
 
-@row(not_for=("c", "rust"))  # Their blocking subscriptions have no thread.
+@row(not_for=("c", "rust", "http"))  # Blocking subscriptions have no thread, and a gateway stops after 10 s.
 def ack_is_repeated_while_the_program_makes_no_call(case: Case) -> None:
     lose_an_ack(case)
     case.relay.site = 1
     wait_for("it is in force", case.acked)
 
 
-@row()
+@row(not_for=("http",))  # Nothing is open between requests.
 def ack_is_repeated_at_close(case: Case) -> None:
     driver = lose_an_ack(case)
     dropped = case.relay.dropped
@@ -159,7 +163,7 @@ def ack_is_repeated_at_close(case: Case) -> None:
     wait_for("it is in force", case.acked)
 
 
-@row()
+@row(not_for=("http",))  # Nothing is open between requests.
 def ack_that_close_gives_up_is_reported(case: Case) -> None:
     driver = lose_an_ack(case)
     assert driver.ask("close-feed") == "error timeout" or "acknowledg" in driver.log()
@@ -216,7 +220,7 @@ def cursor_moves_with_acks_and_its_removal_is_an_error(case: Case) -> None:
     driver.fails("loop 600000", "gone")
 
 
-@row()
+@row(not_for=("http",))  # No route waits for an outcome without a call.
 def outcome_comes_after_an_outage_and_from_a_responder_that_starts_late(case: Case) -> None:
     asker = case.start()
     asker.ok("connect 60000")
@@ -247,7 +251,7 @@ def call_says_what_it_waits_for_and_a_new_caller_gets_the_same_result(case: Case
     wait_for("the same result", lambda: first.ask(f"call {case.id} {token} {number}") == "ok paid")
 
 
-@row()
+@row(not_for=("http",))  # No error says that a transaction has no place.
 def an_undecided_transaction_is_never_called_not_ordered(case: Case) -> None:
     driver = case.start()
     wait_for("a session", lambda: driver.ask("in-order 1000").startswith("ok"))
@@ -394,7 +398,8 @@ class Past:
             if number == 1:
                 with self.server.stopped():
                     self.server.snapshot()
-        self.instance = self.tokens[0].split("-")[0]
+        # A gateway's tokens have a prefix.
+        self.instance = self.tokens[0].removeprefix("t1-").split("-")[0]
 
     def open(self, bookmark: str) -> Driver:
         driver = self.case.start(self.server.key, self.server.address)
