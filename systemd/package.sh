@@ -37,6 +37,7 @@ put() { install -D -m "${3:-644}" "$1" "$root/$2"; }
 put "$binary" usr/bin/ordain 755
 strip --remove-section=.comment "$root/usr/bin/ordain"
 put systemd/ordain@.service usr/lib/systemd/system/ordain@.service
+put systemd/ordain-gateway@.service usr/lib/systemd/system/ordain-gateway@.service
 put systemd/ordain-tune.service usr/lib/systemd/system/ordain-tune.service
 mkdir "$root/usr/lib/systemd/system/multi-user.target.wants"
 ln -s ../ordain-tune.service "$root/usr/lib/systemd/system/multi-user.target.wants/"

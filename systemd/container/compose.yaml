@@ -34,6 +34,14 @@ services:
     <<: *server
     command: [serve, --id, "3"]
     ports: ["127.0.0.1:7105:7101/udp"]
+  # Needs app.key and app.secret; docs/operate/containers.md has the commands that make them.
+  gateway:
+    <<: *container
+    command: [gateway, --key, /etc/ordain/app.key, --secret-file, /etc/ordain/app.secret, --listen, "0.0.0.0:7080"]
+    profiles: [gateway]
+    volumes: ["config:/etc/ordain:ro"]
+    ports: ["127.0.0.1:7080:7080"]
+    restart: on-failure
   cli:
     <<: *container
     build:

@@ -1,6 +1,7 @@
 """Does with the image what Docker and Compose would, in namespaces of its own. `run.sh image` starts it."""
 
 import json
+import urllib.request
 
 import yaml
 from runc import ENTRYPOINT, GROUP, MANIFESTS, USER, WORK, Container, names, play, start_network, wait_for
@@ -17,6 +18,7 @@ def dev():
 def compose():
     services = yaml.safe_load((MANIFESTS / "compose.yaml").read_text())["services"]
     cli = services.pop("cli")
+    gateway = services.pop("gateway")
 
     def run(*args):
         return Container(list(args), cli["environment"], cli["volumes"]).output()
@@ -32,6 +34,24 @@ def compose():
         )
     assert json.loads(run("order", "--participants", "4200000001", "--timeout", "60s", "--json"))["order"] == 1
     run("keygen", "--client", "app", "/etc/ordain/app.key")
+    run("keygen", "/etc/ordain/app.secret")
+    send_through(Container(gateway["command"], gateway["environment"], gateway["volumes"]))
+
+
+def send_through(gateway):
+    gateway.wait_log("listening on", "out")
+    wait_for("the gateway to be ready", lambda: gateway.get(7080, "/ready") == 200)
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    headers = {"Authorization": f"Bearer {(WORK / 'config/app.secret').read_text().strip()}"}
+
+    def request(path, body=None):
+        with opener.open(urllib.request.Request(f"http://{gateway.address}:7080{path}", body, headers)) as answer:
+            return answer.read().decode()
+
+    headers |= {"Idempotency-Key": "first", "Ordain-Retry-Token": request("/v1/retry-token")}
+    assert json.loads(request("/v1/send?participants=4200000001", b"hello"))["order"] == 2
+    gateway.process.terminate()
+    gateway.output()
 
 
 image = json.loads((WORK / "image.json").read_text())["OCIv1"]["config"]

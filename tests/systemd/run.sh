@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the package on three hosts with a real systemd; has them order, lose a server, change keys, upgrade, reboot,
-# restart all at once, and be rid of it. Before that, it runs the README's commands on three such hosts.
+# restart all at once, and be rid of it. One also runs a gateway. First, it runs the README's commands on such hosts.
 # The hosts are containers in network namespaces of their own. Needs root, and Debian's systemd-container and mmdebstrap.
 #   run.sh PROGRAM      the ordain to package, such as target/debug/ordain
 # Where it cannot run it says why, and fails if ORDAIN_TEST_REQUIRED is set. ORDAIN_TEST_RATE: requests a second.
@@ -16,8 +16,8 @@ cannot() {
   exit 0
 }
 [ "$(id -u)" = 0 ] || cannot "it needs root"
-for tool in systemd-nspawn mmdebstrap ip nsenter dpkg-deb python3; do
-  command -v "$tool" >/dev/null || cannot "there is no $tool: apt-get install systemd-container mmdebstrap iproute2 python3"
+for tool in systemd-nspawn mmdebstrap ip nsenter dpkg-deb python3 curl; do
+  command -v "$tool" >/dev/null || cannot "there is no $tool: apt-get install systemd-container mmdebstrap iproute2 python3 curl"
 done
 unshare --net --mount true 2>/dev/null || cannot "namespaces cannot be made here"
 
@@ -56,7 +56,7 @@ say() { echo "systemd test: $*"; }
 fail() {
   echo "systemd test: FAILED: $*" >&2
   for host in 1 2 3; do
-    if [ -n "${leader[$host]:-}" ]; then on "$host" journalctl --no-pager -n 15 -u 'ordain@*' >&2 || true; fi
+    if [ -n "${leader[$host]:-}" ]; then on "$host" journalctl --no-pager -n 15 -u 'ordain*@*' >&2 || true; fi
   done
   exit 1
 }
@@ -180,12 +180,14 @@ grep -q 'ordain init' "$work/install-1" || fail "the installation does not say w
 on 1 systemctl is-active --quiet ordain-buffers.service || fail "the unit for socket buffers fails in a container"
 on 1 systemctl show --property=Wants sysinit.target | grep ordain-buffers >/dev/null || fail "no buffers at boot"
 [ -z "$(on 1 systemctl list-units --plain --no-legend 'ordain@*')" ] || fail "the installation started a server"
-on 1 systemd-analyze verify --man=no ordain@1.service ordain-tune.service ordain-buffers.service 2>"$work/verify" ||
-  fail "$(cat "$work/verify")"
+on 1 systemd-analyze verify --man=no ordain@1.service ordain-tune.service ordain-buffers.service \
+  ordain-gateway@shop.service 2>"$work/verify" || fail "$(cat "$work/verify")"
 [ ! -s "$work/verify" ] || fail "systemd-analyze verify: $(cat "$work/verify")"
 # The rating counts adjtimex three times as a way to set the clock. Without CAP_SYS_TIME, the call can only read.
 on 1 systemd-analyze security --no-pager --offline=true --threshold=21 /usr/lib/systemd/system/ordain@.service \
   >"$work/security" 2>&1 || fail "$(tail -1 "$work/security")"
+on 1 systemd-analyze security --no-pager --offline=true --threshold=16 /usr/lib/systemd/system/ordain-gateway@.service \
+  >"$work/security" 2>&1 || fail "the gateway: $(tail -1 "$work/security")"
 
 # ---- what goes wrong is logged, with its fix ----
 told() {
@@ -237,6 +239,48 @@ is_member() {
     on "$1" systemctl show -P StatusText "ordain@$1" | grep -q '^orders: member'
 }
 for host in 1 2 3; do until_true 60 "server $host is a member" is_member $host; done
+
+# ---- a gateway, as docs/develop/http.md installs it ----
+gateway_page() {
+  awk -v fence='```'"$1" '/^## / { here = $0 == "## Run a gateway" }
+    /^```/ { inside = here && $0 == fence; next } inside' docs/develop/http.md
+}
+gateway_says() { on 3 journalctl -u ordain-gateway@shop -o cat | grep -e "$1" >/dev/null; }
+gateway_pid() { on 3 systemctl show -P MainPID ordain-gateway@shop; }
+gateway_orders() {
+  local curl=(ip netns exec "$tag-3" curl --silent --fail --noproxy '*') url=http://127.0.0.1:7080/v1 token
+  curl+=(-H "Authorization: Bearer $(cat "$work/3/root/etc/ordain/shop.secret")")
+  token=$("${curl[@]}" "$url/retry-token") &&
+    "${curl[@]}" "$url/send?participants=4200000004" -d '' -H "Idempotency-Key: $(now)" -H "Ordain-Retry-Token: $token"
+}
+on 3 systemctl start ordain-gateway@shop 2>/dev/null && fail "a gateway started without its files"
+until_true 60 "the gateway's log names the missing key" gateway_says /etc/ordain/shop.key
+on 3 systemctl stop ordain-gateway@shop
+typed 3 "set -e; $(gateway_page sh)"
+until_true 60 "the gateway orders" gateway_orders
+was=$(gateway_pid)
+on 3 grep -q '^CapBnd:.0*$' "/proc/$was/status" || fail "the gateway can gain capabilities"
+user=$(on 3 stat -c %u "/proc/$was")
+if [ "$user" = 0 ] || [ "$user" = "$(on 3 id -u ordain)" ]; then fail "the gateway has no user of its own"; fi
+on 3 systemctl kill -s KILL --kill-who=main ordain-gateway@shop
+is_other_gateway() { [ "$(gateway_pid)" != "$was" ] && gateway_orders; }
+until_true 60 "the gateway is back after SIGKILL" is_other_gateway
+on 3 systemctl stop ordain-gateway@shop
+[ "$(on 3 systemctl show -P Result ordain-gateway@shop)" = success ] || fail "the gateway does not stop cleanly"
+chmod 644 "$work/3/root/etc/ordain/shop.secret"
+on 3 systemctl start ordain-gateway@shop 2>/dev/null && fail "a gateway started with a secret that all can read"
+until_true 60 "the gateway's log has the fix" gateway_says 'chmod 600'
+on 3 systemctl stop ordain-gateway@shop
+chmod 600 "$work/3/root/etc/ordain/shop.secret"
+# An application's host has no configuration, only the list of servers.
+gateway_page ini >"$work/3/root/etc/ordain/shop.env"
+on 3 mv /etc/ordain/ordain.toml /root/
+on 3 systemctl start ordain-gateway@shop || fail "the gateway does not start from a list of servers"
+on 3 mv /root/ordain.toml /etc/ordain/
+until_true 60 "the gateway orders with a list of servers" gateway_orders
+say "the manual's commands install a gateway that orders"
+# A client with the old key would keep the change of the cluster key from ending.
+on 3 systemctl stop ordain-gateway@shop
 
 # ---- a cleaner removes the state directory ----
 on 2 mv /var/lib/ordain/state-2 /var/lib/ordain/gone
@@ -330,11 +374,17 @@ end_load "removed the old key"
 on 1 ordain status --check --set key=cluster.key.previous | grep -q 'yet to reach the key file here$' ||
   fail "the servers still have the old key"
 
+# The cluster key has changed, so the gateway needs a new key too.
+on 3 sh -c 'rm /etc/ordain/shop.key && ordain keygen --client shop /etc/ordain/shop.key' >/dev/null 2>&1
+on 3 systemctl start ordain-gateway@shop
+until_true 60 "the gateway orders with its new key" gateway_orders
+
 # ---- upgraded under load ----
 begin_load 6
 before="$(pid 1) $(pid 2) $(pid 3)"
 for host in 1 2 3; do install $host "$new" >"$work/upgrade-$host" 2>&1 || fail "$(cat "$work/upgrade-$host")"; done
 [ "$before" = "$(pid 1) $(pid 2) $(pid 3)" ] || fail "the upgrade restarted a server"
+grep -q "systemctl restart ordain-gateway@shop.service" "$work/upgrade-3" || fail "the upgrade overlooks the gateway"
 grep -q "systemctl restart ordain@1.service" "$work/upgrade-1" || fail "the upgrade does not say how to go on"
 for host in 1 2 3; do
   until_true 60 "a server may be stopped" on $host ordain status --check
@@ -425,11 +475,14 @@ on 2 ordain tune revert >"$work/revert" 2>&1 || fail "$(cat "$work/revert")"
 on 2 test ! -e $unit -a ! -e "${unit%/*}/51-af-xdp.conf" || fail "tune revert left a drop-in"
 
 # ---- removed ----
+until_true 60 "the gateway has followed the cluster into the new order" gateway_orders
 on 3 dpkg --purge ordain >"$work/purge" 2>&1 || fail "$(cat "$work/purge")"
 for left in /etc/ordain /var/lib/ordain /var/lib/ordain-tune /usr/bin/ordain /usr/share/ordain \
   /usr/lib/systemd/system/sysinit.target.wants/ordain-buffers.service; do
   on 3 test ! -e $left || fail "purging leaves $left"
 done
+[ "$(gateway_pid)" = 0 ] || fail "purging leaves the gateway running"
+[ -z "$(on 3 find /etc/systemd/system -name 'ordain-gateway@*')" ] || fail "purging leaves the gateway enabled"
 [ -n "$(on 3 find /var/lib -path '/var/lib/ordain-purged.*' -name '*.journal')" ] || fail "purging deleted the saved state"
 on 3 getent passwd ordain >/dev/null && fail "purging leaves the user ordain"
 client order --config "$etc/ordain.toml" --participants 4200000001,4200000002 >/dev/null || fail "the others do not go on without host 3"
