@@ -879,3 +879,125 @@ tests:
       - {series: 'up{job="ordain",namespace="ordain",instance="a"}', values: "_x5 1x10"}
     alert_rule_test:
       - {eval_time: 10m, alertname: OrdainNotScraped}
+
+  - name: a gateway that has never answered is not taken for a server
+    interval: 1m
+    input_series:
+      - {series: 'up{job="ordain",instance="a"}', values: "1x10"}
+      - {series: 'up{job="ordain-gateway",instance="g"}', values: "0x10"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname!="OrdainGatewayDown",alertstate="firing"}', eval_time: 8m}
+    alert_rule_test:
+      - eval_time: 8m
+        alertname: OrdainGatewayDown
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain-gateway, instance: g}
+            exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewaydown
+              summary: The gateway at g cannot be scraped.
+              description: Check its log, and start it. A gateway stores nothing, so a restart is safe.
+
+  - name: a gateway in a job of any name is known once it has answered
+    interval: 1m
+    input_series:
+      - {series: 'up{job="ordain",instance="a"}', values: "1x10"}
+      - {series: 'up{job="ordain",instance="g"}', values: "1x3 0x6"}
+      - {series: 'ordain_gateway_connections{job="ordain",instance="g"}', values: "1x3 stale"}
+      - {series: 'up{job="api-gateway",instance="unrelated"}', values: "0x10"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname!="OrdainGatewayDown",alertstate="firing"}', eval_time: 8m}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: OrdainGatewayDown}
+      - eval_time: 8m
+        alertname: OrdainGatewayDown
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, instance: g}
+            exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewaydown
+              summary: The gateway at g cannot be scraped.
+              description: Check its log, and start it. A gateway stores nothing, so a restart is safe.
+
+  - name: gateways that fail, refuse or deny requests, beside one with declines and a short burst of errors
+    interval: 1m
+    input_series:
+      - series: 'ordain_gateway_requests_total{job="ordain-gateway",instance="fails",route="send",status="200"}'
+        values: "0+900x10"
+      - series: 'ordain_gateway_requests_total{job="ordain-gateway",instance="fails",route="call",status="503"}'
+        values: "0+100x10"
+      - series: 'ordain_gateway_requests_total{job="ordain-gateway",instance="fails",route="metrics",status="200"}'
+        values: "0+9000x10"
+      - series: 'ordain_gateway_requests_total{job="ordain-gateway",instance="refuses",route="send",status="200"}'
+        values: "0+900x10"
+      - series: 'ordain_gateway_requests_total{job="ordain-gateway",instance="refuses",route="send",status="429"}'
+        values: "0+100x10"
+      - series: 'ordain_gateway_requests_total{job="ordain-gateway",instance="denies",route="read",status="401"}'
+        values: "0+1x10"
+      - series: 'ordain_gateway_requests_total{job="ordain-gateway",instance="well",route="call",status="200"}'
+        values: "0+900x10"
+      - series: 'ordain_gateway_requests_total{job="ordain-gateway",instance="well",route="call",status="422"}'
+        values: "0+900x10"
+      - series: 'ordain_gateway_requests_total{job="ordain-gateway",instance="well",route="call",status="429"}'
+        values: "0+9x10"
+      - series: 'ordain_gateway_requests_total{job="ordain-gateway",instance="well",route="call",status="503"}'
+        values: "0x4 900x5"
+      - series: 'ordain_gateway_requests_total{job="ordain-gateway",instance="well",route="call",status="401"}'
+        values: "0x4 3x5"
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: OrdainGatewayFails
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ordain-gateway, instance: fails}
+            exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewayfails
+              summary: The gateway at fails fails more than 5 % of its requests.
+              description: The label `code` of its requests names the cause. Begin with `ordain status`.
+      - eval_time: 7m
+        alertname: OrdainGatewayRefuses
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain-gateway, instance: refuses}
+            exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewayrefuses
+              summary: The gateway at refuses refuses more than 5 % of its requests.
+              description: The label `code` of its requests says whether the gateway or the cluster is full.
+      - eval_time: 7m
+        alertname: OrdainGatewayDenies
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain-gateway, instance: denies}
+            exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewaydenies
+              summary: The gateway at denies keeps denying requests.
+              description: A program has the wrong secret, or the gateway's key is missing a right.
+      - eval_time: 9m
+        alertname: OrdainGatewayFails
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ordain-gateway, instance: fails}
+            exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewayfails
+              summary: The gateway at fails fails more than 5 % of its requests.
+              description: The label `code` of its requests names the cause. Begin with `ordain status`.
+
+  - name: a gateway nears its limit of connections, and later that of requests
+    interval: 1m
+    input_series:
+      - {series: 'ordain_gateway_connections{job="ordain-gateway",instance="g"}', values: "3500x3 100x8"}
+      - {series: 'ordain_gateway_connections_max{job="ordain-gateway",instance="g"}', values: "4096x12"}
+      - {series: 'ordain_gateway_requests_in_flight{job="ordain-gateway",instance="g"}', values: "10x7 900x4"}
+      - {series: 'ordain_gateway_requests_in_flight_max{job="ordain-gateway",instance="g"}', values: "1024x12"}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: OrdainGatewayNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain-gateway, instance: g}
+            exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewaynearlimit
+              summary: The gateway at g is near its limit of connections or requests.
+              description: Add a gateway, or find the program that holds them.
+      - {eval_time: 6m, alertname: OrdainGatewayNearLimit}
+      - eval_time: 11m
+        alertname: OrdainGatewayNearLimit
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain-gateway, instance: g}
+            exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewaynearlimit
+              summary: The gateway at g is near its limit of connections or requests.
+              description: Add a gateway, or find the program that holds them.

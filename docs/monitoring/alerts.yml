@@ -6,11 +6,16 @@
 groups:
   - name: ordain
     rules:
+      - record: ordain:gateway_up
+        # `up` of Ordain's gateways, which are found in the same way as the servers below.
+        expr: |
+          up{job=~"ordain.*gateway.*"}
+          or (up and on (job, cluster, namespace, pod, instance) last_over_time(ordain_gateway_connections[1d]))
       - record: ordain:up
         # `up` of Ordain's servers: the targets of a job named after it, and any other that has shown its metrics.
         # The address alone does not identify a target, since another pod may get it after a server has gone.
         expr: |
-          up{job=~"ordain.*"}
+          (up{job=~"ordain.*"} unless ordain:gateway_up)
           or (up and on (job, cluster, namespace, pod, instance) last_over_time(ordain_orders[1d]))
       - alert: OrdainDoesNotOrder
         expr: max by (job, cluster, namespace) (ordain_orders) == 0
@@ -528,3 +533,60 @@ groups:
           summary: The key file of server {{ $labels.server }} is invalid or out of date.
           description: Its log says why. Copy the newest key file there, and reload.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainkeyfilerefused
+      - alert: OrdainGatewayDown
+        expr: ordain:gateway_up == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The gateway at {{ $labels.instance }} cannot be scraped.
+          description: Check its log, and start it. A gateway stores nothing, so a restart is safe.
+          runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewaydown
+      - alert: OrdainGatewayFails
+        # Probes of /ready count too, since they show an outage even while no program makes requests.
+        expr: |
+          sum by (job, cluster, namespace, instance) (rate(ordain_gateway_requests_total{status=~"5.."}[3m]))
+            > 0.05 * sum by (job, cluster, namespace, instance) (
+              rate(ordain_gateway_requests_total{route!~"live|metrics|openapi|unknown"}[3m])
+            )
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: The gateway at {{ $labels.instance }} fails more than 5 % of its requests.
+          description: The label `code` of its requests names the cause. Begin with `ordain status`.
+          runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewayfails
+      - alert: OrdainGatewayRefuses
+        expr: |
+          sum by (job, cluster, namespace, instance) (rate(ordain_gateway_requests_total{status=~"429"}[3m]))
+            > 0.05 * sum by (job, cluster, namespace, instance) (
+              rate(ordain_gateway_requests_total{route!~"live|metrics|openapi|unknown"}[3m])
+            )
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: The gateway at {{ $labels.instance }} refuses more than 5 % of its requests.
+          description: The label `code` of its requests says whether the gateway or the cluster is full.
+          runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewayrefuses
+      - alert: OrdainGatewayDenies
+        expr: |
+          sum by (job, cluster, namespace, instance) (rate(ordain_gateway_requests_total{status=~"401|403"}[3m])) > 0
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: The gateway at {{ $labels.instance }} keeps denying requests.
+          description: A program has the wrong secret, or the gateway's key is missing a right.
+          runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewaydenies
+      - alert: OrdainGatewayNearLimit
+        expr: |
+          ordain_gateway_connections / ordain_gateway_connections_max >= 0.8
+            or ordain_gateway_requests_in_flight / ordain_gateway_requests_in_flight_max >= 0.8
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The gateway at {{ $labels.instance }} is near its limit of connections or requests.
+          description: Add a gateway, or find the program that holds them.
+          runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewaynearlimit

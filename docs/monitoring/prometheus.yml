@@ -6,7 +6,12 @@ global:
   evaluation_interval: 5s
 rule_files:
   - alerts.yml
+# If you run gateways, uncomment their job, and list their addresses.
 scrape_configs:
+  # - job_name: ordain-gateway
+  #   static_configs:
+  #     - targets: ["127.0.0.1:7080"]
+  #       labels: {cluster: production}
   - job_name: ordain
     static_configs:
       - targets: ["127.0.0.1:9464", "127.0.0.1:9465", "127.0.0.1:9466"]

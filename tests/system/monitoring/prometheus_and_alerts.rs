@@ -175,11 +175,13 @@ fn choices(prometheus: &Prometheus, name: &str) -> Value {
     prometheus.ask(&format!("label/{name}/values?match[]="), &for_cluster(selector, "production")).unwrap()
 }
 
-/// The metrics that the alerts read, and that a server neither shows nor describes.
+/// The metrics that the alerts read, and that a server neither shows nor describes. Those of gateways are checked by
+/// `src/bindings/http/tests/test_monitoring.py`.
 fn unknown_metrics(page: &str) -> BTreeSet<&'static str> {
     let words = ALERTS.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
     let is_known = |name: &str| page.contains(&format!("# TYPE {name} "));
-    words.filter(|word| word.starts_with("ordain_") && !is_known(word)).collect()
+    let is_of_server = |name: &str| name.starts_with("ordain_") && !name.starts_with("ordain_gateway_");
+    words.filter(|word| is_of_server(word) && !is_known(word)).collect()
 }
 
 #[ignore = "long"]
