@@ -11,7 +11,7 @@ use runs::production::{client, long_data};
 use runs::stages;
 use support::{Args, Failure, Measure, floor};
 
-const BENCHMARKS: [(&str, Measure, &str); 19] = [
+const BENCHMARKS: [(&str, Measure, &str); 20] = [
     ("bindings", runs::bindings::run, "the clients in C, Python and Java, beside Rust's"),
     ("bounds", runs::bounds::run, "fails if a bound on speed or processor time is missed, beside a baseline (as root)"),
     ("calls", runs::calls::run, "calls beside sends, from Rust and Python"),
@@ -21,6 +21,7 @@ const BENCHMARKS: [(&str, Measure, &str); 19] = [
     ("crossing", runs::crossing::run, "the paper's crossing point: Ordain against ordering among the participants"),
     ("archive", runs::archive::run, "what the archive costs, and how fast it is read"),
     ("figures", runs::figures::run, "measures all published figures, and writes them into the README and the manual"),
+    ("gateway", runs::gateway::run, "sends over HTTP, beside etcd's HTTP interface and the library"),
     ("journal", runs::journal::run, "what the journal costs, beside etcd, and how fast it is read"),
     ("long_data", long_data::run, "8 KB against 1 KiB, and a light client beside a flood of 64,000 bytes (as root)"),
     ("networks", runs::networks::run, "distance, loss and a slow server on an emulated network (as root)"),

@@ -14,6 +14,7 @@ pub(super) mod corosync;
 pub(super) mod crash;
 pub(super) mod crossing;
 pub(super) mod figures;
+pub(super) mod gateway;
 pub(super) mod journal;
 pub(super) mod networks;
 pub(super) mod overload;

@@ -73,7 +73,7 @@ pub(crate) fn measure(dir: &Path, rate: u32, duration: Span) -> Result<Metrics, 
 }
 
 /// The members, and the leader's client port.
-fn start(dir: &Path) -> Result<(Vec<Process>, u16), Failure> {
+pub(crate) fn start(dir: &Path) -> Result<(Vec<Process>, u16), Failure> {
     let n = u16::from(SERVERS);
     let ports = Ports::reserve()?;
     let base = ports.first();
