@@ -251,12 +251,16 @@ gateway_orders() {
   local curl=(ip netns exec "$tag-3" curl --silent --fail --noproxy '*') url=http://127.0.0.1:7080/v1 token
   curl+=(-H "Authorization: Bearer $(cat "$work/3/root/etc/ordain/shop.secret")")
   token=$("${curl[@]}" "$url/retry-token") &&
-    "${curl[@]}" "$url/send?participants=4200000004" -d '' -H "Idempotency-Key: $(now)" -H "Ordain-Retry-Token: $token"
+    "${curl[@]}" "$url/send?participants=12" -d '' -H "Idempotency-Key: $(now)" -H "Ordain-Retry-Token: $token"
 }
 on 3 systemctl start ordain-gateway@shop 2>/dev/null && fail "a gateway started without its files"
 until_true 60 "the gateway's log names the missing key" gateway_says /etc/ordain/shop.key
 on 3 systemctl stop ordain-gateway@shop
 typed 3 "set -e; $(gateway_page sh)"
+for host in 1 2; do
+  cp -p "$work/3/root/etc/ordain/ordain.toml" "$work/$host/root/etc/ordain/"
+  on $host systemctl reload 'ordain@*' || fail "host $host does not reload the gateway's rights"
+done
 until_true 60 "the gateway orders" gateway_orders
 was=$(gateway_pid)
 on 3 grep -q '^CapBnd:.0*$' "/proc/$was/status" || fail "the gateway can gain capabilities"
