@@ -365,7 +365,7 @@ def long_data_beyond_the_limit_of_the_cluster_is_refused(case: Case) -> None:
     receives_intact(case, driver, [3000, 1])
 
 
-@row(not_for=("rust", "python", "asyncio", "java"))  # Only C programs size their buffers by the old limit.
+@row(not_for=("rust", "python", "asyncio", "java", "http"))  # Only C programs size their buffers by the old limit.
 def long_data_needs_a_flag(case: Case) -> None:
     sender = case.open()
     sizes = [1024, 7, 1025]
