@@ -21,7 +21,7 @@ use ordain_protocol::transport::anti_replay::{Arrival, ReplayCheck};
 use ordain_stats::file::Owner;
 use ordain_types::{LocalTime, SERVERS_MAX, Span, Timestamp};
 use ordain_wire::encryption::Encryption;
-use ordain_wire::{OVERHEAD, PAYLOAD_MAX};
+use ordain_wire::{Features, OVERHEAD, PAYLOAD_MAX};
 
 use super::delivery_budget::SLICE;
 use super::peer_resolver::track_peers;
@@ -158,7 +158,9 @@ impl Roles {
     /// Whether the archives let any one server be stopped, as far as this one hears.
     #[must_use]
     pub fn archives_allow_stop(&self) -> bool {
-        self.order.archive_redundancy() == ordain_wire::archive::ArchiveRedundancy::Safe
+        // Release 0.1.2 does not judge the archives, and `status --check` then goes by the other servers.
+        let judges = self.sender().supports(Features::RELEASE_0_1_3);
+        !judges || self.order.archive_redundancy() == ordain_wire::archive::ArchiveRedundancy::Safe
     }
 
     /// The newest of the holes that all archives share, as this server reports it.

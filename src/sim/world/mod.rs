@@ -253,7 +253,10 @@ impl World {
         let production = Production::draw(schedule, &mut settings, &mut workload);
         let storm = storms::draw(schedule, &mut settings, &mut workload);
         let slowdowns = slow::Slowdowns::draw(schedule, &mut workload);
-        let conditions = Conditions::draw(schedule, &mut settings);
+        let mut conditions = Conditions::draw(schedule, &mut settings);
+        if let Some(production) = &production {
+            production.adapt_releases(&mut conditions.releases, schedule.servers);
+        }
         let distances = Distances::draw(asked, conditions.is_upgrade(), &mut network, &mut settings, &mut workload);
 
         // A single server cannot be upgraded, and data waits for a second after an upgrade, which takes many steps.

@@ -11,10 +11,12 @@
 use ordain_client::CursorOptions;
 use ordain_protocol::replica::Settings;
 use ordain_types::{NodeId, SERVERS_MAX, Span};
+use ordain_wire::Features;
 use ordain_wire::data::cursor::CursorId;
 
 use super::archives::REPORT_NS;
 use super::data::WATCHED;
+use super::faults::releases::Releases;
 use super::users::Call;
 use super::{Event, World};
 use crate::check::Broken;
@@ -57,6 +59,13 @@ impl Production {
         random.shuffle(&mut to_replace);
         let away = CursorId::new(random.bool().then_some(NodeId::new(0)), "away").expect("the name is valid");
         Some(Self { random, replaces_hosts, to_replace, away: Some(away) })
+    }
+
+    /// Hosts can be replaced safely only if some server says when, which no release before 0.1.3 does.
+    pub(super) fn adapt_releases(&self, releases: &mut Releases, servers: usize) {
+        if self.replaces_hosts {
+            releases.ensure_one_has(Features::RELEASE_0_1_3, servers);
+        }
     }
 }
 

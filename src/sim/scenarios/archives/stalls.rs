@@ -243,3 +243,22 @@ fn an_older_archive_that_lacks_part_of_a_needed_file_is_not_whole() {
         Ok(())
     });
 }
+
+/// A runs a release without HOLDING, and has no archive. By their reports alone, B and C may lack what the cursor needs.
+#[test]
+fn an_operator_does_not_wait_for_the_judgement_of_a_release_that_makes_none() {
+    let setup = Setup { first_speaks: Features::OF_0F955E9, ..Setup::of(&[OFF, AMPLE, AMPLE]) };
+    let mut cluster = Cluster::formed(setup, 0, Mutation::NONE);
+    cluster.send(150);
+    cluster.delete_file(&[B, C], 30);
+    cluster.add_cursor(Some(PARTICIPANT));
+    cluster.send(300);
+    cluster.run(3 * SECOND);
+    assert!(cluster.roles(A).ledger().left_to_archives().is_some());
+    assert_eq!([A, B, C].map(|server| cluster.roles(server).archives_allow_stop()), [true; 3]);
+
+    // The others still judge.
+    cluster.stop(C);
+    cluster.run(2 * SECOND);
+    assert!(!cluster.roles(B).archives_allow_stop());
+}

@@ -85,6 +85,13 @@ impl Releases {
         Self { builds, oldest: BUILDS[oldest] }
     }
 
+    /// Upgrades the first of so many servers, unless one has these features already. No restart takes a feature away.
+    pub(crate) fn ensure_one_has(&mut self, features: Features, servers: usize) {
+        if !self.builds[..servers].iter().any(|build| build.has(features)) {
+            self.builds[0] = Features::ALL;
+        }
+    }
+
     pub(crate) fn of(&self, server: ServerId) -> Features {
         self.builds[server.index()]
     }
