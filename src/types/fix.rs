@@ -218,6 +218,10 @@ pub enum Fix {
     FindFirstNeeded,
     /// A server whose own archive could be whole, and is not, takes no older release's for whole that is no better.
     JudgeOlderByOwnLack,
+    /// An older release's archive is not whole while it is empty.
+    DistrustEmptyOlder,
+    /// The archives are judged only by the reports of the present members.
+    JudgePresentMembers,
     /// An archive syncs what cursors need before it calls itself whole.
     SyncBeforeWhole,
     /// After a silence, a client takes a number that its program may know only once a server has checked its landmark.

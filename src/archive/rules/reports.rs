@@ -163,6 +163,12 @@ impl Reports {
         }
     }
 
+    /// Whether [`Self::note_member`] has been told of this member.
+    #[must_use]
+    pub fn knows_member(&self, server: ServerId, member: Incarnation) -> bool {
+        self.members[server.index()] == member
+    }
+
     /// Notes the order numbers at which this server's backlogs begin.
     pub fn note_backlogs(&mut self, starts: &(impl Iterator<Item = OrderNo> + Clone)) {
         for (heard, before) in self.heard.iter().zip(&mut self.backlogs_before) {
@@ -380,6 +386,12 @@ impl Reports {
     /// also counts as whole when no other could fill its holes.
     fn keeping_of_older(&self, report: Report) -> Keeping {
         let judged_by_own = held::keeping_of_older(report, self.own(), self.needed_from);
+        // An empty archive reports that it begins at 0 and has no hole, which would pass every comparison.
+        let is_empty = report.health.is_readable() && report.synced.get() == 0;
+        mutate!(DistrustEmptyOlder => let is_empty = false);
+        if is_empty && judged_by_own != Keeping::Lost {
+            return Keeping::Partial;
+        }
         let spans_need = self.own().is_some_and(|(own, _)| held::spans_need(own, self.needed_from));
         let can_own_tell = spans_need && !self.is_short;
         mutate!(JudgeOlderByOwnLack => let can_own_tell = false);
@@ -490,6 +502,29 @@ mod tests {
             peers.note_own(Heard { holding: partial, ..whole }, &status);
             peers.note(server(1), Heard { holding: None, ..whole });
             peers.note(server(2), whole);
+            assert_eq!(peers.redundancy(), redundancy);
+        }
+    }
+
+    /// The second host is new, and its archive has stored nothing yet. The third archive is missing what cursors need.
+    #[test]
+    fn an_empty_archive_of_an_older_release_is_not_whole() {
+        for (undone, redundancy) in [
+            (Mutated::NONE, ArchiveRedundancy::Scarce),
+            (Mutated::new(Fix::DistrustEmptyOlder), ArchiveRedundancy::Safe),
+        ] {
+            Fix::undo(undone);
+            let mut peers = Reports::new(server(0), 3);
+            peers.note_settled(0);
+            let mut empty = report(Health::Working, 0, 0, peers.settlement());
+            empty.report.from = OrderNo::new(1);
+            let mut whole = empty;
+            whole.report.oldest = OrderNo::new(1);
+            whole.report.synced = OrderNo::new(57);
+            let partial = whole.holding.map(|holding| Holding { keeping: Keeping::Partial, ..holding });
+            peers.note_own(whole, &Status { needed_from: OrderNo::new(5), ..Status::default() });
+            peers.note(server(1), Heard { holding: None, ..empty });
+            peers.note(server(2), Heard { holding: partial, ..whole });
             assert_eq!(peers.redundancy(), redundancy);
         }
     }

@@ -236,7 +236,15 @@ impl Order {
     pub(in crate::order) fn archive_redundancy(&self) -> ArchiveRedundancy {
         let are_needed = self.replica.ledger().left_to_archives().is_some();
         mutate!(AwaitWholeArchives => let are_needed = false);
-        if are_needed { self.archive.peers.redundancy() } else { ArchiveRedundancy::Safe }
+        if !are_needed {
+            return ArchiveRedundancy::Safe;
+        }
+        // The reports are brought up to date only now and then, so one may still be that of a replaced host. If the new
+        // server runs a release that makes no judgement, nobody else would object.
+        let member = |peer| self.replica.configuration().and_then(|held| held.incarnation(peer)).unwrap_or_default();
+        let knows_members = self.out.others.into_iter().all(|peer| self.archive.peers.knows_member(peer, member(peer)));
+        mutate!(JudgePresentMembers => let knows_members = true);
+        if knows_members { self.archive.peers.redundancy() } else { ArchiveRedundancy::Fetching }
     }
 
     /// Sets the archive's metrics.

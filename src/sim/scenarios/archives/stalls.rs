@@ -248,7 +248,7 @@ fn an_older_archive_that_lacks_part_of_a_needed_file_is_not_whole() {
 #[test]
 fn an_operator_does_not_wait_for_the_judgement_of_a_release_that_makes_none() {
     let setup = Setup { first_speaks: Features::OF_0F955E9, ..Setup::of(&[OFF, AMPLE, AMPLE]) };
-    let mut cluster = Cluster::formed(setup, 0, Mutation::NONE);
+    let mut cluster = Testbed::formed(setup, 0, Mutation::NONE);
     cluster.send(150);
     cluster.delete_file(&[B, C], 30);
     cluster.add_cursor(Some(PARTICIPANT));
@@ -261,4 +261,22 @@ fn an_operator_does_not_wait_for_the_judgement_of_a_release_that_makes_none() {
     cluster.stop(C);
     cluster.run(2 * SECOND);
     assert!(!cluster.roles(B).archives_allow_stop());
+}
+
+/// A runs a release without HOLDING, and gets a new host. B has just had the report of A's old archive.
+#[test]
+fn the_report_of_a_replaced_host_does_not_count_once_its_successor_is_a_member() {
+    let setup = Setup { first_speaks: Features::OF_0F955E9, ..Setup::of(&[AMPLE, AMPLE, OFF]) };
+    needs_fix(Fix::JudgePresentMembers, "only B has", setup, |cluster| {
+        cluster.add_cursor(Some(PARTICIPANT));
+        cluster.send(300);
+        cluster.run_until("B allows a stop", |cluster| cluster.roles(B).archives_allow_stop());
+        assert!(cluster.roles(B).ledger().left_to_archives().is_some());
+        cluster.stop(A);
+        cluster.empty_disks(A);
+        cluster.rejoin(A);
+        let may_stop = cluster.roles(B).archives_allow_stop();
+        hold!(!may_stop, "R-HELD", "a server may be stopped, although only B has what the cursor needs");
+        Ok(())
+    });
 }
