@@ -46,6 +46,7 @@ pub struct Voters {
 impl Voters {
     /// Finds the ranges in `lists` that reach into the ids reserved for votes, but are meant for ordinary participants.
     #[doc(hidden)]
+    #[must_use]
     pub fn new(responders: Allowed, lists: &[Allowed]) -> Self {
         let mut taken = Vec::new();
         for list in lists {
@@ -65,6 +66,7 @@ impl Voters {
 
     /// The service for whose votes an id is reserved, unless the id is taken.
     #[doc(hidden)]
+    #[must_use]
     pub fn service_of(&self, id: NodeId) -> Option<NodeId> {
         let service = votes::service_of(id)?;
         let is_taken = self.taken.iter().any(|ids| ids.contains(&id.get()));
@@ -73,6 +75,7 @@ impl Voters {
 
     /// Whether an id is the vote sequence of a service whose outcomes this principal may give.
     #[doc(hidden)]
+    #[must_use]
     pub fn may_use(&self, principal: Principal, id: NodeId) -> bool {
         self.service_of(id).is_some_and(|service| self.responders.names(principal, service))
     }
@@ -80,6 +83,7 @@ impl Voters {
 
 impl Allowed {
     #[doc(hidden)]
+    #[must_use]
     pub fn only_local() -> Self {
         let ranges = principal_id(LOCAL).into_iter().map(|local| (local, EVERYTHING)).collect();
         Self::of_ranges(ranges)
@@ -101,6 +105,7 @@ impl Allowed {
 
     /// Who has a right with this setting, if `inherit` stands for `inherited`.
     #[doc(hidden)]
+    #[must_use]
     pub fn resolve(setting: Option<&Self>, inherited: &Self) -> Self {
         let Some(listed) = setting else { return inherited.clone() };
         if !listed.inherits {
@@ -166,6 +171,7 @@ impl Allowed {
 
     /// A hash that is equal for lists that mean the same. It is never 0, and exact as a floating-point number.
     #[doc(hidden)]
+    #[must_use]
     pub fn digest(&self) -> u64 {
         let mut hasher = blake3::Hasher::new();
         for (principal, ids) in self.ranges.as_deref().unwrap_or_default() {
@@ -188,6 +194,7 @@ impl Allowed {
     /// Whether everybody may do everything.
     #[inline]
     #[doc(hidden)]
+    #[must_use]
     pub const fn is_open(&self) -> bool {
         self.ranges.is_none()
     }
@@ -195,6 +202,7 @@ impl Allowed {
     /// Whether a principal may name all of these in a transaction.
     #[inline]
     #[doc(hidden)]
+    #[must_use]
     pub fn permits_naming(&self, principal: Principal, participants: Participants<'_>) -> bool {
         self.ranges.as_ref().is_none_or(|all| has_all(all, principal, participants))
     }
@@ -202,6 +210,7 @@ impl Allowed {
     /// Whether a principal may read this. A transaction that it may not read is refused and not called unknown: its Tx
     /// host would conclude that it was never ordered.
     #[doc(hidden)]
+    #[must_use]
     pub fn permits(&self, principal: Principal, lookup: Lookup, ledger: &Ledger) -> bool {
         let Some(all) = &self.ranges else { return true };
         let own = ranges_of(all, principal);

@@ -23,6 +23,7 @@ pub enum Purpose {
 
 impl Purpose {
     /// The setting that names it.
+    #[must_use]
     pub const fn setting(self) -> &'static str {
         match self {
             Self::State => "state_dir",
@@ -94,6 +95,7 @@ fn real_path(path: &Path) -> PathBuf {
 }
 
 /// The directories that a server writes to. One without a journal saves its state in the journal's.
+#[must_use]
 pub fn of(config: &Config, server: ServerId) -> Vec<Directory> {
     let directory = |purpose, path| Directory { server, purpose, path };
     let mut all = vec![

@@ -91,6 +91,7 @@ impl Map {
 
     /// The thread `egress`, if there is one.
     #[doc(hidden)]
+    #[must_use]
     pub const fn egress(&self) -> Option<&WorkerPlan> {
         self.egress.as_ref()
     }

@@ -45,12 +45,14 @@ impl Channel {
     /// Whether nothing may go in clear any more.
     #[inline]
     #[doc(hidden)]
+    #[must_use]
     pub fn is_required(&self) -> bool {
         self.asked == Encryption::Required
     }
 
     #[inline]
     #[doc(hidden)]
+    #[must_use]
     pub fn encrypts(&self, to: ServerId) -> bool {
         self.asked != Encryption::Off && (self.is_required() || !self.declined.contains(to))
     }
@@ -129,6 +131,7 @@ impl Channel {
 
 /// Whether a server could not read a datagram, as one of an older release cannot read newer messages.
 #[doc(hidden)]
+#[must_use]
 pub fn is_unreadable(refused: &Refused) -> bool {
     refused.reason == Refusal::Malformed && refused.detail == Fault::Unreadable.code()
 }

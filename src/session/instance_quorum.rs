@@ -62,6 +62,7 @@ impl InstanceReports {
 
     /// The instance that this server named, if it belongs to one.
     #[doc(hidden)]
+    #[must_use]
     pub fn of(&self, server: ServerId) -> Option<Instance> {
         self.named[server.index()].filter(|named| *named != Instance::NONE)
     }

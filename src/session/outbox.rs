@@ -84,6 +84,7 @@ impl Outbox {
     }
 
     /// Whether datagrams to a server leave in batches, and ask for long replies.
+    #[must_use]
     pub fn is_bulk(&self, now: LocalTime, offered: Extras) -> bool {
         offered.is_after_8ceff1d() && now >= self.narrow_until
     }

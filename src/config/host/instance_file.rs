@@ -238,6 +238,7 @@ impl InstanceFile {
     }
 
     #[doc(hidden)]
+    #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
     }

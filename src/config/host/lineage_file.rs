@@ -79,6 +79,7 @@ impl LineageFile {
 
     /// The file of whichever server has written it.
     #[doc(hidden)]
+    #[must_use]
     pub fn of_any(state_dir: &Path) -> Self {
         let file = Self::read(state_dir, ServerId::default());
         let id = file

@@ -44,6 +44,7 @@ pub struct NotEnoughMemory {
 impl NotEnoughMemory {
     /// Whether there would be enough if other processes used less.
     #[doc(hidden)]
+    #[must_use]
     pub const fn is_transient(&self) -> bool {
         self.is_transient
     }
@@ -106,6 +107,7 @@ fn limits_under(root: &Path) -> Vec<FreeMemory> {
 
 /// The value of a line such as `MemAvailable:  123 kB`, in bytes.
 #[doc(hidden)]
+#[must_use]
 pub fn kib(text: &str, name: &str) -> Option<u64> {
     let value = text.lines().find_map(|line| line.strip_prefix(name))?;
     value.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)

@@ -67,6 +67,7 @@ impl SizeLimit {
 
     /// The size that is so many steps below the current limit.
     #[doc(hidden)]
+    #[must_use]
     pub fn below(&self, full: usize, steps: u8) -> usize {
         let full = self.ceiling.map_or(full, |(ceiling, _)| full.min(ceiling));
         let down = self.level + usize::from(steps);

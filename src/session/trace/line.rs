@@ -307,6 +307,7 @@ pub fn hex(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 #[doc(hidden)]
+#[must_use]
 pub const fn comma(index: usize) -> &'static [u8] {
     if index == 0 { b"" } else { b"," }
 }

@@ -29,7 +29,7 @@ fn orders_in(printed: &str) -> Vec<u64> {
 #[track_caller]
 fn assert_not_ordered(cluster: &Cluster) {
     let options = Options { timeout: Span::secs(2), ..Options::default() };
-    let mut client = wait_for("a session", || Client::connect(servers(cluster, "local"), options.clone()).ok());
+    let mut client = wait_for("a session", || Client::connect(servers(cluster, "local"), options).ok());
     let outcome = send(&mut client, 1, 1, LONG_DATA_MAX);
     assert!(outcome.is_err(), "{outcome:?}");
 }

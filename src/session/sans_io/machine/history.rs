@@ -30,6 +30,7 @@ impl Machine {
 
     /// Whether this is the client's instance, or one that it continues.
     #[doc(hidden)]
+    #[must_use]
     pub fn continues(&self, instance: Instance) -> bool {
         instance == self.instance || self.ancestry.has(instance)
     }

@@ -29,6 +29,7 @@ impl Machine {
 
     /// A token from what was last heard. It is as safe as a recent one, but reaches less far.
     #[doc(hidden)]
+    #[must_use]
     pub fn last_token(&self) -> Option<RetryToken> {
         if self.sessions.open() == 0 {
             return None;

@@ -55,6 +55,7 @@ impl Machine {
     }
 
     #[doc(hidden)]
+    #[must_use]
     pub const fn keeps_order(&self) -> bool {
         self.order.is_on
     }

@@ -171,6 +171,7 @@ impl Machine {
 
     /// What a server has announced last.
     #[doc(hidden)]
+    #[must_use]
     pub const fn offered_by(&self, server: ServerId) -> Extras {
         self.auth.last_offered(server)
     }
