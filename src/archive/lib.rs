@@ -19,6 +19,7 @@
 //! **Not here**: when a backlog may rely on the archives (`protocol::ledger`), and how servers talk to each other
 //! (`server::order::archive`).
 #![expect(missing_docs, clippy::missing_errors_doc, reason = "an internal crate; its errors are those of the disk")]
+#![expect(clippy::missing_panics_doc, reason = "its assertions check its own invariants, and say which")]
 
 mod batch;
 pub mod chain;

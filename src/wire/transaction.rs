@@ -154,6 +154,7 @@ impl<'a> TransactionView<'a> {
 
     /// Reads all that comes before the data. Also returns the length of the data, and the bytes from the data on.
     #[inline(always)]
+    #[expect(clippy::type_complexity, reason = "the comment names the three parts")]
     fn split_at_data(bytes: &'a [u8]) -> Result<Option<(Self, usize, &'a [u8])>, WireError> {
         let Some(head) = bytes.first_chunk() else { return Ok(None) };
         let mut r = Reader::new(TRANSACTIONS, bytes);
