@@ -14,8 +14,6 @@ use ordain_types::Instance;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Failure {
     pub(crate) code: Code,
-    /// The instance of the caller's token, if it gave one.
-    pub(crate) token: Option<Instance>,
     /// The instance that the cluster runs.
     pub(crate) running: Instance,
     /// The instance that the operator has tied the gateway to.
@@ -28,7 +26,7 @@ pub(crate) struct Failure {
 pub(crate) enum Recovery {
     Report,
     ResetAndReport,
-    /// The error comes from what the client remembers, and says nothing of this request.
+    /// The error may come from what the client remembers. In the repeat, only the caller's own token counts.
     ResetAndRepeat,
 }
 
@@ -42,10 +40,14 @@ pub(crate) fn recover(failure: Failure) -> Recovery {
     if !names_lost_history || !may_follow(failure.running, failure.pinned) {
         return Recovery::Report;
     }
-    // A token of the running instance, as from another gateway, is newer than any restore. But a rollback keeps the
-    // instance, so the transaction of any token may be among those that it has lost.
-    let is_newer_than_loss = failure.token == Some(failure.running) && failure.code != Code::RolledBack;
-    if is_newer_than_loss && !failure.was_repeated { Recovery::ResetAndRepeat } else { Recovery::ResetAndReport }
+    // After a restore, the servers can tell from a token whether its transaction may be lost, and a call without a token
+    // is safe to repeat. But a rollback keeps the instance, so the transaction of any token may be among those that it
+    // has lost.
+    if failure.was_repeated || failure.code == Code::RolledBack {
+        Recovery::ResetAndReport
+    } else {
+        Recovery::ResetAndRepeat
+    }
 }
 
 #[cfg(test)]
@@ -54,25 +56,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_lost_history_resets_the_client_and_only_a_newer_token_is_repeated() {
+    fn only_lost_history_resets_the_client_and_only_a_new_instance_gets_one_repeat() {
         let running = Instance::new(2);
         let old = Some(Instance::new(1));
         let new = Some(running);
-        for (code, token, pinned, was_repeated, recovery) in [
-            (Code::Timeout, new, None, false, Report),
-            (Code::WindowExceeded, old, None, false, Report),
-            (Code::BeyondCut, old, None, false, ResetAndReport),
-            (Code::BeyondCut, None, None, false, ResetAndReport),
-            (Code::BeyondCut, new, None, false, ResetAndRepeat),
-            (Code::BeyondCut, new, None, true, ResetAndReport),
-            (Code::InstanceChanged, old, None, false, ResetAndReport),
-            (Code::InstanceChanged, new, None, false, ResetAndRepeat),
-            (Code::RolledBack, new, None, false, ResetAndReport),
-            (Code::RolledBack, new, new, false, ResetAndReport),
-            (Code::BeyondCut, new, old, false, Report),
-            (Code::InstanceChanged, new, old, false, Report),
+        for (code, pinned, was_repeated, recovery) in [
+            (Code::Timeout, None, false, Report),
+            (Code::WindowExceeded, None, false, Report),
+            (Code::BeyondCut, None, false, ResetAndRepeat),
+            (Code::BeyondCut, None, true, ResetAndReport),
+            (Code::InstanceChanged, None, false, ResetAndRepeat),
+            (Code::InstanceChanged, None, true, ResetAndReport),
+            (Code::RolledBack, None, false, ResetAndReport),
+            (Code::RolledBack, new, false, ResetAndReport),
+            (Code::BeyondCut, old, false, Report),
+            (Code::InstanceChanged, old, false, Report),
         ] {
-            let failure = Failure { code, token, running, pinned, was_repeated };
+            let failure = Failure { code, running, pinned, was_repeated };
             assert_eq!(recover(failure), recovery, "{failure:?}");
         }
     }

@@ -314,7 +314,6 @@ impl State {
         if let Err(error) = &result {
             let failure = Failure {
                 code: error.code,
-                token: job.transaction.token.map(RetryToken::instance),
                 running: self.client.instance(),
                 pinned: self.pinned,
                 was_repeated: job.was_repeated,
