@@ -5,8 +5,10 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
 
+use ordain_client::WaitFor;
 use ordain_types::NodeId;
 
 use crate::limits::{REQUESTS_MAX, SHARE_MAX};
@@ -19,10 +21,24 @@ pub(crate) enum Share {
     Sends,
     /// The service that is a call's first participant.
     Calls(NodeId),
+    /// All services of a call, by a hash of their list. If such calls counted for the first service, a dead one further
+    /// down the list would lock out that one's own callers.
+    CallsOfAll(u64),
     /// New transactions.
     Reads,
     /// One of the few sockets for fresh reads.
     FreshReads,
+}
+
+impl Share {
+    /// The share of a send or a call.
+    pub(crate) fn of(wait_for: WaitFor, participants: &[NodeId]) -> Self {
+        match (wait_for, participants) {
+            (WaitFor::Place, _) => Self::Sends,
+            (WaitFor::Result, [first, ..]) | (WaitFor::AllResults, [first]) => Self::Calls(*first),
+            _ => Self::CallsOfAll(BuildHasherDefault::<DefaultHasher>::default().hash_one(participants)),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +92,9 @@ impl Slots {
             (Verdict::GatewayFull, _) | (_, Share::Sends) => format!("{REQUESTS_MAX} requests are in flight"),
             (Verdict::ShareFull, Share::Calls(service)) => {
                 format!("{held} calls are waiting for participant {service}, whose replicas may be slow or down")
+            }
+            (Verdict::ShareFull, Share::CallsOfAll(_)) => {
+                format!("{held} calls are waiting for these participants, one of which may be slow or down")
             }
             (Verdict::ShareFull, Share::Reads) => format!("{held} reads are in flight"),
             (Verdict::ShareFull, Share::FreshReads) => format!("{held} fresh reads are in flight"),

@@ -9,6 +9,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::io::{self, IoSlice, Write as _};
+use std::os::fd::AsFd as _;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, ready};
@@ -18,6 +19,8 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use nix::libc::POLLRDHUP;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use ordain_os::clock;
 use ordain_types::{LocalTime, Span};
@@ -33,6 +36,11 @@ use crate::wait;
 
 /// How long a connection may keep the gateway waiting before a new one can take its place.
 const EVICT_AFTER: Span = Span::secs(1);
+/// How long a request is handled before the sweep checks that its caller is still there.
+const CHECK_CALLER_AFTER: Span = Span::secs(1);
+/// How long a gateway that is stopping keeps a connection open after its last answer. A busy caller's next request is
+/// then answered with `Connection: close`, instead of being cut off.
+const DRAIN_GRACE: Span = Span::secs(1);
 /// The pause after a failure to accept, such as a lack of memory.
 const ACCEPT_PAUSE: Span = Span::millis(50);
 /// File descriptors for all but connections: the subscriptions, the sockets of fresh reads, and some to spare.
@@ -56,7 +64,7 @@ enum Phase {
 impl Phase {
     fn is_overdue(self, lasted: Span, is_draining: bool) -> bool {
         match self {
-            Self::New | Self::Idle if is_draining => true,
+            Self::New | Self::Idle if is_draining => lasted >= DRAIN_GRACE,
             Self::New | Self::Receiving | Self::Responding => lasted >= TRANSFER_MAX,
             Self::Idle => lasted >= CONNECTION_IDLE_MAX,
             // The request has a timeout of its own.
@@ -71,6 +79,7 @@ impl Phase {
 
 #[derive(Debug)]
 pub(crate) struct Connection {
+    stream: RefCell<TcpStream>,
     phase: Cell<Phase>,
     since: Cell<LocalTime>,
     /// The slots of the answers that are still in memory.
@@ -78,8 +87,16 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    fn new() -> Self {
-        Self { phase: Cell::new(Phase::New), since: Cell::new(clock::monotonic()), unsent: RefCell::default() }
+    fn new(stream: TcpStream) -> Self {
+        // Otherwise the end of a long answer would wait for the caller's acknowledgement. It fails only for a connection
+        // that is already broken, which the first read notices.
+        drop(stream.set_nodelay(true));
+        Self {
+            stream: RefCell::new(stream),
+            phase: Cell::new(Phase::New),
+            since: Cell::new(clock::monotonic()),
+            unsent: RefCell::default(),
+        }
     }
 
     fn enter(&self, phase: Phase) {
@@ -90,6 +107,16 @@ impl Connection {
 
     fn lasted(&self, now: LocalTime) -> Span {
         now.since(self.since.get())
+    }
+
+    /// Whether the caller has gone while its request is handled. hyper notices that only if no bytes follow the request.
+    fn is_abandoned(&self, now: LocalTime) -> bool {
+        if self.phase.get() != Phase::Handling || self.lasted(now) < CHECK_CALLER_AFTER {
+            return false;
+        }
+        let stream = self.stream.borrow();
+        let hung_up = PollFd::new(stream.as_fd(), PollFlags::from_bits_retain(POLLRDHUP));
+        poll(&mut [hung_up], PollTimeout::ZERO) == Ok(1)
     }
 
     /// Notes that the whole request has arrived.
@@ -148,7 +175,7 @@ impl Connections {
         [("refused", self.refused.get()), ("evicted", self.evicted.get()), ("too_slow", self.too_slow.get())]
     }
 
-    /// From now on, each connection is closed as soon as it has no request.
+    /// From now on, each connection is closed after its next answer, or once it is idle.
     pub(crate) fn drain(&self) {
         self.is_draining.set(true);
     }
@@ -183,8 +210,8 @@ impl Connections {
                 self.refuse(stream);
                 continue;
             }
-            let connection = Rc::new(Connection::new());
-            let serving = serve(stream, Rc::clone(&connection), answer.clone());
+            let connection = Rc::new(Connection::new(stream));
+            let serving = serve(Rc::clone(&connection), answer.clone());
             let connections = Rc::clone(&self);
             let task = spawn_local(async move {
                 serving.await;
@@ -223,6 +250,10 @@ impl Connections {
 
     pub(crate) fn close_overdue(&self, now: LocalTime) {
         self.open.borrow_mut().retain(|_, (connection, task)| {
+            if connection.is_abandoned(now) {
+                task.abort();
+                return false;
+            }
             let phase = connection.phase.get();
             if !phase.is_overdue(connection.lasted(now), self.is_draining()) {
                 return true;
@@ -252,17 +283,11 @@ fn allowed_connections() -> usize {
     allowed
 }
 
-async fn serve<F>(
-    stream: TcpStream,
-    connection: Rc<Connection>,
-    answer: impl Fn(Request<Incoming>, Rc<Connection>) -> F,
-) where
+async fn serve<F>(connection: Rc<Connection>, answer: impl Fn(Request<Incoming>, Rc<Connection>) -> F)
+where
     F: Future<Output = Reply>,
 {
-    // Otherwise the end of a long answer would wait for the caller's acknowledgement. It fails only for a connection
-    // that is already broken, which the first read notices.
-    drop(stream.set_nodelay(true));
-    let stream = Watched { stream, connection: Rc::clone(&connection) };
+    let stream = Watched(Rc::clone(&connection));
     let service = service_fn(|request| {
         // The bytes of a pipelined request may have come with those of the previous one.
         connection.enter(Phase::Receiving);
@@ -281,30 +306,27 @@ async fn serve<F>(
 }
 
 /// A stream that tells its connection when a request begins, and when an answer has left.
-struct Watched {
-    stream: TcpStream,
-    connection: Rc<Connection>,
-}
+struct Watched(Rc<Connection>);
 
 impl AsyncRead for Watched {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        ready!(Pin::new(&mut self.stream).poll_read(context, buf))?;
-        self.connection.on_bytes();
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        ready!(Pin::new(&mut *self.0.stream.borrow_mut()).poll_read(context, buf))?;
+        self.0.on_bytes();
         Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for Watched {
-    fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut *self.0.stream.borrow_mut()).poll_write(context, bytes)
     }
 
     fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
+        self: Pin<&mut Self>,
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+        Pin::new(&mut *self.0.stream.borrow_mut()).poll_write_vectored(context, slices)
     }
 
     /// With this, hyper sends a body as it is, and keeps no copy of its size in an idle connection.
@@ -313,13 +335,13 @@ impl AsyncWrite for Watched {
     }
 
     /// hyper flushes once it has written all that it has.
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.connection.on_flushed();
-        Pin::new(&mut self.stream).poll_flush(context)
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.0.on_flushed();
+        Pin::new(&mut *self.0.stream.borrow_mut()).poll_flush(context)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.0.stream.borrow_mut()).poll_shutdown(context)
     }
 }
 
@@ -331,7 +353,8 @@ mod tests {
     fn only_a_connection_that_keeps_the_gateway_waiting_is_closed() {
         // The phase and its seconds, and whether it is overdue, overdue while draining, and may be evicted.
         for (phase, seconds, expected) in [
-            (Phase::New, 0, (false, true, false)),
+            (Phase::New, 0, (false, false, false)),
+            (Phase::New, 1, (false, true, true)),
             (Phase::New, 10, (true, true, true)),
             (Phase::Receiving, 0, (false, false, false)),
             (Phase::Receiving, 9, (false, false, true)),
@@ -339,7 +362,8 @@ mod tests {
             (Phase::Handling, 3_600, (false, false, false)),
             (Phase::Responding, 9, (false, false, true)),
             (Phase::Responding, 10, (true, true, true)),
-            (Phase::Idle, 0, (false, true, false)),
+            (Phase::Idle, 0, (false, false, false)),
+            (Phase::Idle, 1, (false, true, true)),
             (Phase::Idle, 119, (false, true, true)),
             (Phase::Idle, 120, (true, true, true)),
         ] {

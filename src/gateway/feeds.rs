@@ -4,7 +4,8 @@
 //! bookmark in a request alone says where reading begins.
 //!
 //! **Why a subscription acknowledges.** Its messages name the reader's last transaction, so the servers ignore the
-//! acknowledgement after a rollback. A read does not wait for the confirmation, which may take 200 ms.
+//! acknowledgement after a rollback. The confirmation may take 200 ms, so a read leaves it to the cursor's next read
+//! to report a refusal. Only a read that finds no subscription of its cursor waits, since the next may find none either.
 //! **Invariants.** A subscription is either idle here, or used by one read. Closing one never blocks.
 
 use std::cell::{Cell, RefCell};
@@ -13,7 +14,7 @@ use std::os::fd::AsFd as _;
 use ordain_client::error_codes::{Code, Error};
 use ordain_client::{Batch, Bookmark, Connector, Subscription, SubscriptionError};
 use ordain_os::clock;
-use ordain_types::{Instance, LocalTime, Span};
+use ordain_types::{LocalTime, Span};
 use ordain_wire::data::cursor::CursorId;
 
 use crate::limits::{SUBSCRIPTION_BYTES_MAX, SUBSCRIPTION_IDLE_MAX, SUBSCRIPTIONS_MAX};
@@ -22,6 +23,10 @@ use crate::request::Read;
 use crate::wait;
 
 const NO_WAIT: Span = Span::new(0);
+/// A wait that is over at once. Unlike [`NO_WAIT`], it makes `wait_acked` report a refusal.
+const SHORTEST_WAIT: Span = Span::new(1);
+/// How long a cursor's first read waits for the servers to confirm or refuse its acknowledgement.
+const CONFIRMATION_MAX: Span = Span::secs(1);
 /// How often a waiting read checks whether the gateway is stopping.
 const CHECK_EVERY: Span = Span::millis(250);
 
@@ -132,22 +137,21 @@ impl Feeds {
 
     /// Answers a read, which must have been admitted.
     pub(crate) async fn read(&self, read: &Read) -> Result<Batch, Problem> {
-        let Some(ack) = read.ack.filter(|ack| may_be_from_before_restore(*ack, read.after)) else {
-            return self.serve(read).await;
-        };
-        // A subscription that opens after a restore would take such a bookmark for another cluster's. One that opens at
-        // the bookmark has the servers judge it.
-        self.serve(&Read { after: ack, limit: 1, wait: NO_WAIT, ..*read }).await?;
-        self.serve(&Read { ack: None, ..*read }).await
+        if let Some(acknowledging) = read.for_other_ack() {
+            self.serve(&acknowledging).await?;
+        }
+        self.serve(read).await
     }
 
     async fn serve(&self, read: &Read) -> Result<Batch, Problem> {
+        let began = clock::monotonic();
+        let is_cursor_known = self.idle.borrow().iter().any(|feed| feed.standing.fit(read) != Fit::Unrelated);
         let mut feed = self.feed_for(read).map_err(Error::from)?;
         let _in_use = InUse::begin(&self.in_use);
-        if let Some(ack) = read.ack {
-            feed.subscription.acknowledge(ack).map_err(Error::from)?;
+        if !is_cursor_known && let Some(ack) = read.usable_ack() {
+            confirm(&mut feed.subscription, ack, began.plus(CONFIRMATION_MAX)).await.map_err(Error::from)?;
         }
-        let answer = match self.wait(&mut feed.subscription, read).await.map_err(Error::from)? {
+        let answer = match self.wait(&mut feed.subscription, read, began).await.map_err(Error::from)? {
             Waited::Batch(batch) => Ok(batch),
             Waited::Unserved => Err(why_unserved(&feed.subscription)),
         };
@@ -181,14 +185,24 @@ impl Feeds {
         Some(idle.remove(index))
     }
 
-    async fn wait(&self, subscription: &mut Subscription, read: &Read) -> Result<Waited, SubscriptionError> {
-        let began = clock::monotonic();
+    async fn wait(
+        &self,
+        subscription: &mut Subscription,
+        read: &Read,
+        began: LocalTime,
+    ) -> Result<Waited, SubscriptionError> {
         let wait_ends = began.plus(read.wait);
         // An empty answer must mean that there is nothing to read. So even a read that does not want to wait gives the
         // servers time to say so.
         let deadline = wait_ends.max(began.plus(self.timeout));
+        let mut ack = read.usable_ack();
         loop {
             let batch = subscription.next_batch(read.limit, NO_WAIT)?;
+            // This comes second, because sending an acknowledgement makes the subscription forget that the previous one
+            // was refused.
+            if let Some(ack) = ack.take() {
+                subscription.acknowledge(ack)?;
+            }
             let now = clock::monotonic();
             let has_waited_enough = now >= wait_ends || self.is_stopping.get();
             if !batch.is_empty() || (has_waited_enough && subscription.is_at_end()) {
@@ -222,11 +236,13 @@ impl Feeds {
     }
 }
 
-/// Whether the reader may have read on through a restore, while its commits are still before it.
-fn may_be_from_before_restore(ack: Bookmark, after: Bookmark) -> bool {
-    let ack = ack.position();
-    let after = after.position();
-    ack.instance != Instance::NONE && ack.instance != after.instance && ack.seq <= after.seq
+/// Acknowledges, and fails if the servers refuse that by `deadline`. Any other trouble is left for the read to find.
+async fn confirm(subscription: &mut Subscription, ack: Bookmark, deadline: LocalTime) -> Result<(), SubscriptionError> {
+    subscription.acknowledge(ack)?;
+    while !subscription.wait_acked(SHORTEST_WAIT)? && !subscription.has_ended() && clock::monotonic() < deadline {
+        wait::readable(subscription.as_fd(), subscription.due().min(deadline)).await?;
+    }
+    Ok(())
 }
 
 fn why_unserved(subscription: &Subscription) -> Problem {
@@ -244,7 +260,7 @@ fn why_unserved(subscription: &Subscription) -> Problem {
 #[cfg(test)]
 mod tests {
     use ordain_client::Position;
-    use ordain_types::{NodeId, ParticipantSeq};
+    use ordain_types::{Instance, NodeId, ParticipantSeq};
 
     use super::*;
 

@@ -49,6 +49,10 @@ impl Problem {
         Self { status, code, detail: detail.to_string(), participant: None, facts: Vec::new() }
     }
 
+    pub(crate) fn with_status(self, status: StatusCode) -> Self {
+        Self { status, ..self }
+    }
+
     pub(crate) fn invalid(detail: impl Display) -> Self {
         Error::argument(detail).into()
     }

@@ -2,7 +2,9 @@
 
 use std::str::FromStr;
 
-use hyper::HeaderMap;
+use hyper::header::{CONTENT_ENCODING, CONTENT_LENGTH, TRANSFER_ENCODING};
+use hyper::{HeaderMap, StatusCode};
+use ordain_client::error_codes::{Code, Error};
 use ordain_client::{Bookmark, FreshWait, Position, RetryToken, WaitFor};
 use ordain_types::{NodeId, PARTICIPANTS_MAX, Span, TxId};
 use ordain_wire::data::cursor::CursorId;
@@ -68,6 +70,22 @@ impl Transaction {
     }
 }
 
+/// Checks that the body is what the caller means to send. A transaction with other data could not be cancelled.
+pub(crate) fn check_framing(headers: &HeaderMap) -> Result<(), Problem> {
+    if !headers.contains_key(CONTENT_LENGTH) && !headers.contains_key(TRANSFER_ENCODING) {
+        return Err(Problem::invalid("the header Content-Length is missing; give the body's length, even if it is 0"));
+    }
+    for (name, plain) in [(CONTENT_ENCODING, "identity"), (TRANSFER_ENCODING, "chunked")] {
+        if !headers.get_all(&name).iter().all(|coding| coding.as_bytes().eq_ignore_ascii_case(plain.as_bytes())) {
+            return Err(Problem::invalid(format_args!(
+                "the gateway does not decompress bodies; send the data as its readers are to get it, and omit the \
+                 header {name}"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// The values of the parameters `names`, which are the only ones allowed.
 pub(crate) fn parameters<const N: usize>(query: &str, names: [&str; N]) -> Result<[Option<String>; N], Problem> {
     let mut values = [const { None }; N];
@@ -111,8 +129,8 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Pro
     if values.next().is_some() {
         return Err(Problem::invalid(format_args!("the header {name} is given twice; give it once")));
     }
-    let text = value.to_str();
-    text.map(Some).map_err(|_| Problem::invalid(format_args!("the header {name} may have only printable ASCII")))
+    let text = value.to_str().ok().filter(|text| !text.contains('\t'));
+    text.map(Some).ok_or_else(|| Problem::invalid(format_args!("the header {name} may have only printable ASCII")))
 }
 
 fn idempotency_key(headers: &HeaderMap) -> Result<String, Problem> {
@@ -192,6 +210,11 @@ impl Read {
         let cursor = cursor.map_err(|error| Problem::invalid(format_args!("`cursor`: {error}")))?;
         let after = bookmark("after", &body.after.unwrap_or_default())?;
         let ack = body.ack.map(|text| bookmark("ack", &text)).transpose()?;
+        if ack.is_some_and(|ack| ack.position().seq > after.position().seq) {
+            // The code is that of the libraries, but the status must not suggest that the cluster has lost anything.
+            let detail = "`ack` is beyond `after`; post the bookmark that you have committed as both `after` and `ack`";
+            return Err(Problem::from(Error::new(Code::PastTheEnd, detail)).with_status(StatusCode::BAD_REQUEST));
+        }
         let limit = body.limit.as_ref().map_or(Some(READ_MAX), integer);
         let Some(limit) = limit.filter(|limit| (1..=READ_MAX).contains(limit)) else {
             return Err(Problem::invalid(format_args!("`limit` must be an integer from 1 to {READ_MAX}")));
@@ -202,6 +225,18 @@ impl Read {
             return Err(Problem::invalid(format_args!("`wait_ms` must be an integer from 0 to {wait_ms_max}")));
         };
         Ok(Self { cursor, after, ack, limit, wait: Span::millis(wait_ms) })
+    }
+
+    /// The acknowledgement that a subscription at `after` can make.
+    pub(crate) fn usable_ack(&self) -> Option<Bookmark> {
+        self.ack.filter(|ack| ack.position().instance == self.after.position().instance)
+    }
+
+    /// A read that makes any other acknowledgement. One that lags behind `after` may be from before a restore, or of
+    /// another order. The servers can tell only a subscription that begins there.
+    pub(crate) fn for_other_ack(&self) -> Option<Self> {
+        let ack = self.ack.filter(|ack| self.usable_ack().is_none() && ack.position().seq.get() > 0)?;
+        Some(Self { cursor: self.cursor, after: ack, ack: Some(ack), limit: 1, wait: Span::new(0) })
     }
 }
 
@@ -248,6 +283,8 @@ impl Fresh {
 }
 
 fn object<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
+    // Some tools on Windows begin every text with a byte order mark.
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
     // serde would also fill a struct from an array.
     if !body.trim_ascii_start().starts_with(b"{") {
         return Err(Problem::invalid("the body must be a JSON object; /openapi.json lists its fields"));
@@ -328,7 +365,9 @@ mod tests {
         for wrong in ["", "\"\"", "\"", "\"open", r#""a"b""#, r#""a\n""#, &format!("{longest}k")] {
             assert_invalid(call(wrong), "1 to 255 characters");
         }
-        assert_invalid(call("é"), "printable ASCII");
+        for unprintable in ["é", "a\tb"] {
+            assert_invalid(call(unprintable), "printable ASCII");
+        }
         assert_invalid(parse(Kind::Call, "participants=7", &[]), "Idempotency-Key is missing");
         assert_invalid(parse(Kind::Call, "participants=7", &[(KEY_HEADER, "a"), (KEY_HEADER, "b")]), "given twice");
     }
@@ -338,6 +377,8 @@ mod tests {
         let read = Read::parse(br#"{"participant": "all", "after": "", "cursor": null}"#).unwrap();
         assert_eq!((read.cursor, read.after, read.ack), (CursorId::unnamed(None), Bookmark::START, None));
         assert_eq!((read.limit, read.wait), (READ_MAX, WAIT_MAX));
+        let read = Read::parse("\u{feff}{\"participant\": 7, \"limit\": 1e2, \"wait_ms\": 1500.0}".as_bytes()).unwrap();
+        assert_eq!((read.limit, read.wait), (100, Span::millis(1_500)));
         let read = Read::parse(br#"{"participant": 7.0, "limit": 1e2, "wait_ms": -0.0}"#).unwrap();
         assert_eq!((read.cursor, read.limit, read.wait), (CursorId::unnamed(Some(NodeId::new(7))), 100, Span::new(0)));
         for (body, words) in [
@@ -354,6 +395,9 @@ mod tests {
             (r#"{"participant": 7, "limit": 0}"#, "from 1 to 1000"),
             (r#"{"participant": 7, "limit": 1001}"#, "from 1 to 1000"),
             (r#"{"participant": 7, "wait_ms": 25001}"#, "from 0 to 25000"),
+            (r#"{"participant": 7, "wait_ms": -1}"#, "from 0 to 25000"),
+            (r#"{"participant": 7, "wait_ms": 1.5}"#, "from 0 to 25000"),
+            (r#"{"participant": 7, "limit": "5"}"#, "from 1 to 1000"),
         ] {
             assert_invalid(Read::parse(body.as_bytes()), words);
         }

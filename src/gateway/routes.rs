@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Incoming};
-use hyper::header::{ALLOW, AUTHORIZATION, CONNECTION, HeaderValue};
+use hyper::header::{ALLOW, AUTHORIZATION, CONNECTION, EXPECT, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{Method, Request, StatusCode};
 use ordain_client::error_codes::{Code, Error};
@@ -22,7 +22,7 @@ use crate::limits::{BODY_MAX, REQUESTS_MAX, SUBSCRIPTIONS_MAX};
 use crate::metrics::{self, Ending, Metrics, Usage};
 use crate::problem::Problem;
 use crate::reply::{self, Reply};
-use crate::request::{Fresh, Kind, Read, Transaction, parameters};
+use crate::request::{Fresh, Kind, Read, Transaction, check_framing, parameters};
 use crate::seal::Seal;
 use crate::secret::Secrets;
 use crate::sender::Sender;
@@ -122,9 +122,9 @@ impl Routes {
         let (head, body) = request.into_parts();
         let action = self.check(route, &head);
         let body = match action {
-            Ok(Action::Order(_) | Action::Read | Action::Fresh) => receive(body, BODY_MAX).await,
+            Ok(Action::Order(_) | Action::Read | Action::Fresh) => receive(&head, body, BODY_MAX).await,
             // The body is of no use, so none of it is kept. Thus a caller without the secret takes hardly any memory.
-            _ => receive(body, 0).await.or(Ok(Vec::new())),
+            _ => receive(&head, body, 0).await.or(Ok(Vec::new())),
         };
         connection.on_received();
         let query = head.uri.query().unwrap_or_default();
@@ -152,7 +152,7 @@ impl Routes {
         }
     }
 
-    /// Checks the secret, the path and the method.
+    /// Checks the secret, the path, the method, and how the body is sent.
     fn check(&self, route: Option<&Route>, head: &Parts) -> Result<Action, Problem> {
         let has_secret = || head.headers.get(AUTHORIZATION).is_some_and(|value| self.secrets.accept(value.as_bytes()));
         if head.uri.path().starts_with("/v1/") && !has_secret() {
@@ -168,13 +168,15 @@ impl Routes {
             let detail = format_args!("{} takes the method {}", route.path, route.method);
             return Err(Problem::of_http(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", detail));
         }
+        if head.method == Method::POST {
+            check_framing(&head.headers)?;
+        }
         Ok(route.action)
     }
 
     async fn order(&self, transaction: Transaction) -> Result<Reply, Problem> {
         let wait_for = transaction.wait_for;
-        let share = if wait_for == WaitFor::Place { Share::Sends } else { Share::Calls(transaction.participants[0]) };
-        let slot = self.slots.take(share)?;
+        let slot = self.slots.take(Share::of(wait_for, &transaction.participants))?;
         let ordered = self.sender.order(transaction, slot).await?;
         Ok(match wait_for {
             WaitFor::Place => reply::place(&ordered.place),
@@ -232,11 +234,14 @@ impl Routes {
 }
 
 /// Receives a body of at most `most` bytes.
-async fn receive(mut body: Incoming, most: usize) -> Result<Vec<u8>, Problem> {
+async fn receive(head: &Parts, mut body: Incoming, most: usize) -> Result<Vec<u8>, Problem> {
     let announced = usize::try_from(body.size_hint().lower()).unwrap_or(usize::MAX);
     let mut kept = Vec::with_capacity(if announced <= most { announced } else { 0 });
     let mut len = 0;
-    while len.max(announced) <= DISCARD_MAX
+    // A caller that waits for "100 Continue" looks for an answer first, so it is not asked for a body that is refused.
+    let is_unwanted = head.headers.contains_key(EXPECT) && (most == 0 || announced > most);
+    while !is_unwanted
+        && len.max(announced) <= DISCARD_MAX
         && let Some(frame) = body.frame().await
     {
         let frame = frame.map_err(|error| Problem::invalid(format_args!("the body is incomplete: {error}")))?;

@@ -72,6 +72,10 @@ impl Secrets {
     }
 
     fn parse(text: &str) -> Result<Self, String> {
+        // A script that reads the file with `cat` would send the carriage return, and get a 400 without any hint.
+        if text.contains('\r') {
+            return Err("the file has Windows line ends (CR LF)".to_owned());
+        }
         let secrets: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
         if !(1..=SECRETS_MAX).contains(&secrets.len()) {
             return Err(format!(
@@ -103,7 +107,7 @@ mod tests {
 
     #[test]
     fn either_secret_is_accepted_and_nothing_else() {
-        let secrets = Secrets::parse("0123456789abcdef\r\n\n  the-next-secret-of-two \n").unwrap();
+        let secrets = Secrets::parse("0123456789abcdef\n\n  the-next-secret-of-two \n").unwrap();
         for (header, is_accepted) in [
             ("Bearer 0123456789abcdef", true),
             ("bearer  the-next-secret-of-two", true),
@@ -123,6 +127,7 @@ mod tests {
         for (text, fault) in [
             ("\n", "has 0 lines"),
             ("a\nb\nc\n", "has 3 lines"),
+            ("0123456789abcdef\r\n", "Windows line ends"),
             ("short", "has 5 characters"),
             ("name = shop-0123456789\nkey = 0123456789abcdef", "no spaces"),
         ] {

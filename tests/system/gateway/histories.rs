@@ -169,6 +169,23 @@ fn after_a_restore_old_tokens_and_bookmarks_get_the_cut_and_new_ones_work() {
 }
 
 #[test]
+fn a_restore_stops_no_caller_that_has_lost_nothing() {
+    let Past { mut cluster, gateways, instance, after_kept, .. } = past();
+    restore(&mut cluster, &instance);
+    // The gateway has seen the lost numbers, but this caller has not.
+    let _replica = replica::run(replica::open(&cluster, ONE, "a", &Disk::default()), deposit);
+    assert_eq!(gateways[0].insist(&Request::call("1", "without a token", "5")).text(), "5");
+
+    // This reader's acknowledgements lag, so they are still of the old instance.
+    gateways[0].order("7", "new");
+    let (_, after_new) = gateways[0].insist(&Request::read_after(&after_kept)).batch();
+    gateways[0].order("7", "newer");
+    let lagging = Request::read(&json!({"participant": 7, "cursor": "a", "after": after_new, "ack": after_kept}));
+    assert_eq!(gateways[1].insist(&lagging).batch().0, ["newer"]);
+    await_cursor(&cluster, "a", Some(1));
+}
+
+#[test]
 fn a_database_with_a_call_that_a_restore_has_lost_is_never_fresh() {
     let mut cluster = start_durable(1, &[STEADY]);
     let gateway = Gateway::start(&cluster);
@@ -201,6 +218,9 @@ fn after_a_new_order_old_tokens_and_bookmarks_are_refused_and_new_ones_work() {
         gateway.insist(&Request::read_after(&after_kept)).expect(410, "instance_changed");
         assert_eq!(gateway.insist(&new).order(), 1);
     }
+    let (_, after_new) = gateways[0].insist(&Request::read_after("")).batch();
+    let foreign_ack = Request::read(&json!({"participant": 7, "after": after_new, "ack": after_kept}));
+    gateways[0].insist(&foreign_ack).expect(410, "instance_changed");
     for request in [new, Request::get("/v1/retry-token"), Request::read_after("")] {
         pinned.insist(&request).expect(410, "instance_changed");
     }

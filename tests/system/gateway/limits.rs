@@ -42,6 +42,55 @@ fn calls_to_a_dead_service_take_a_quarter_of_the_slots_even_if_their_callers_lea
 }
 
 #[test]
+fn calls_that_also_wait_for_a_dead_service_do_not_lock_out_their_first_participant() {
+    let cluster = start_cluster(&[]);
+    let _replica = replica::run(replica::open(&cluster, ONE, "a", &Disk::default()), deposit);
+    let gateway = Gateway::start(&cluster);
+    let token = gateway.token();
+    let both = |number: u32| Request::call("1,2&results=all", &format!("both-{number}"), "0").with_token(&token);
+    let _waiting = begin_many(&gateway, 256, both);
+    gateway.wait_in_flight(256);
+    gateway.ask(&both(256)).expect(429, "full");
+    assert_eq!(gateway.ask(&Request::call("1", "healthy", "5")).text(), "5");
+}
+
+#[test]
+fn a_long_poll_ends_when_its_caller_leaves_even_if_bytes_follow_the_request() {
+    let cluster = start_cluster(&[]);
+    let gateway = Gateway::start(&cluster);
+    let mut caller = gateway.connect();
+    caller.write(&[&Request::read_after("").bytes(), &b"\r\n"[..]].concat());
+    gateway.wait_in_flight(1);
+    drop(caller);
+    gateway.wait_in_flight(0);
+    assert_eq!(gateway.metric(r#"requests_total{route="read",status="200",code="ok"}"#), 0, "it has waited to its end");
+    assert_eq!(gateway.metric("subscriptions"), 0);
+}
+
+#[test]
+fn a_body_that_is_compressed_has_no_length_or_is_not_wanted_is_refused() {
+    let cluster = start_cluster(&[]);
+    let gateway = Gateway::start(&cluster);
+    let send = Request::send("7", "hello", &gateway.token());
+    let ask_with_length = |request: &Request, line: &str| {
+        let mut connection = gateway.connect();
+        let text = String::from_utf8(request.bytes()).unwrap();
+        connection.write(text.replace("Content-Length: 5\r\n", line).as_bytes());
+        connection.answer()
+    };
+    ask_with_length(&send, "").expect(400, "invalid_argument");
+    gateway.ask(&send.clone().with("Content-Encoding", "gzip")).expect(400, "invalid_argument");
+    let chunked = |coding| send.clone().with("Transfer-Encoding", coding).with_body("5\r\nhello\r\n0\r\n\r\n");
+    gateway.ask(&chunked("gzip, chunked")).expect(400, "invalid_argument");
+
+    // The first answer is the refusal, and not "100 Continue".
+    let expecting = send.clone().with("Expect", "100-continue");
+    ask_with_length(&expecting, "Content-Length: 5000000\r\n").expect(413, "data_too_long");
+    ask_with_length(&expecting.without("Authorization"), "Content-Length: 50\r\n").expect(401, "unauthorized");
+    assert_eq!(gateway.insist(&chunked("chunked")).order(), 1);
+}
+
+#[test]
 fn a_call_to_a_dead_service_times_out_and_frees_its_slot() {
     let cluster = start_cluster(&[]);
     let gateway = Gateway::start_with(&cluster, "shop", SECRET, &["--timeout=300ms"]);

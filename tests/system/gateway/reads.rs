@@ -1,11 +1,12 @@
 //! Long polls, acknowledgements and fresh reads.
 use ordain::{Bookmark, Connector, NodeId, Span};
+use ordain_os::clock;
 use serde_json::{Value, json};
 
-use super::harness::{Gateway, Request, run, start_cluster};
+use super::harness::{Answer, Gateway, Request, run, start_cluster};
 use crate::support::data::{connect, send, servers};
 use crate::support::replica::{self, Disk, ONE, await_cursor, deposit};
-use crate::support::{wait_for, wait_until};
+use crate::support::{Cluster, wait_for, wait_until};
 
 #[test]
 fn a_read_waits_for_transactions_and_begins_at_its_bookmark() {
@@ -87,31 +88,59 @@ fn an_acknowledgement_moves_the_cursor_and_the_subscription_is_kept() {
     gateway.insist(&acknowledging(&bookmarks[5])).json();
     await_cursor(&cluster, "a", Some(5));
 
-    let ahead = json!({"participant": 7, "cursor": "a", "after": bookmarks[1], "ack": bookmarks[2]});
-    assert_eq!(gateway.ask(&Request::read(&ahead)).expect(410, "past_the_end")["last"], 1);
+    for after in ["", &bookmarks[1]] {
+        let ahead = json!({"participant": 7, "cursor": "a", "after": after, "ack": bookmarks[2]});
+        gateway.ask(&Request::read(&ahead)).expect(400, "past_the_end");
+    }
 }
 
-#[test]
-fn a_busy_reader_behind_a_load_balancer_learns_that_its_cursor_is_gone() {
-    let cluster = start_cluster(&[]);
-    assert_eq!(run(&cluster, "participant add 7 --cursor a --timeout 60s").0, Some(0));
-    let gateways = [Gateway::start(&cluster), Gateway::start(&cluster)];
-    assert_eq!(run(&cluster, "participant remove 7 --cursor a --timeout 60s").0, Some(0));
+/// Removes a reader's cursor after its first four reads, and lets it go on until it is told. `read` makes the request
+/// with this number. Every read finds a transaction, so none waits for the refusal.
+fn assert_reader_learns_that_its_cursor_is_gone(cluster: &Cluster, mut read: impl FnMut(usize, &Request) -> Answer) {
+    assert_eq!(run(cluster, "participant add 7 --cursor a --timeout 60s").0, Some(0));
+    let mut client = connect(cluster, "other");
     let mut bookmark = String::new();
     let mut number = 0;
     let error = wait_for("the error", || {
         number += 1;
-        let gateway = &gateways[number % 2];
-        // Every read finds a transaction, so none waits for the refusal. None finds its subscription either.
-        gateway.order("7", &format!("key-{number}"));
-        let answer = gateway.insist(&acknowledging(&bookmark));
+        if number == 5 {
+            assert_eq!(run(cluster, "participant remove 7 --cursor a --timeout 60s").0, Some(0));
+        }
+        send(&mut client, number, 7, 0).unwrap();
+        let answer = read(usize::try_from(number).unwrap(), &acknowledging(&bookmark));
         if answer.status != 200 {
             return Some(answer);
         }
         bookmark = answer.batch().1;
         None
     });
+    assert!(number >= 5, "{error:?}");
     assert!(error.expect(410, "gone")["detail"].as_str().unwrap().contains("dropped, removed or never added"));
+}
+
+#[test]
+fn a_busy_reader_behind_a_load_balancer_learns_that_its_cursor_is_gone() {
+    let cluster = start_cluster(&[]);
+    let gateways = [Gateway::start(&cluster), Gateway::start(&cluster)];
+    assert_reader_learns_that_its_cursor_is_gone(&cluster, |number, read| gateways[number % 2].insist(read));
+}
+
+#[test]
+fn a_reader_with_slow_commits_learns_that_its_cursor_is_gone() {
+    let cluster = start_cluster(&[]);
+    let gateway = Gateway::start(&cluster);
+    assert_reader_learns_that_its_cursor_is_gone(&cluster, |_, read| {
+        // After this long, the subscription sends a new acknowledgement at once, even if the last was refused.
+        let committed = clock::monotonic().plus(Span::millis(400));
+        wait_until("the commit", || clock::monotonic() >= committed);
+        gateway.insist(read)
+    });
+}
+
+#[test]
+fn a_reader_that_never_finds_its_subscription_again_learns_that_its_cursor_is_gone() {
+    let cluster = start_cluster(&[]);
+    assert_reader_learns_that_its_cursor_is_gone(&cluster, |_, read| Gateway::start(&cluster).insist(read));
 }
 
 #[test]
