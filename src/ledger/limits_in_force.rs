@@ -173,11 +173,13 @@ impl Ledger {
     fn make_tables(&mut self, capacity: Limits) {
         let least = with_smallest_tables(capacity);
         let data = self.data_capacity();
+        let mutation = self.sessions.mutation;
         // Tiny tables stand in for a moment, which frees the old ones.
         self.sessions = Sessions::new(&least, self.hasher);
         self.participants = ParticipantTable::new(1, self.hasher);
         self.records = Records::new(1, 64, Spare::None, self.hasher);
         self.sessions = Sessions::new(&capacity, self.hasher);
+        self.sessions.mutation = mutation;
         self.participants = ParticipantTable::growing(capacity.participants, self.hasher);
         self.records = Records::new(capacity.retain_entries, capacity.retain_parts, Spare::Eighth, self.hasher);
         self.capacity = capacity;

@@ -33,12 +33,17 @@ pub(super) fn replace(
         return Err(io::Error::other("another command has changed it meanwhile; run this one again"));
     }
     copy_access(draft.file(), &original)?;
-    let copy = Draft::create(&previous.with_added_extension("new"), 0o600)?;
+    // A leftover of this name is deleted, so it must be one that no operator would choose.
+    let copy_path = previous.with_added_extension("ordain-draft");
+    let copy = Draft::create(&copy_path, 0o600).map_err(|cause| naming(&copy_path, &cause))?;
     copy_access(copy.file(), &original)?;
-    let naming_previous = |cause: io::Error| io::Error::new(cause.kind(), format!("{}: {cause}", previous.display()));
-    copy.replace(&previous, &fs::read(&path)?).map_err(naming_previous)?;
+    copy.replace(&previous, &fs::read(&path)?).map_err(|cause| naming(&previous, &cause))?;
     draft.replace(&path, text.as_bytes())?;
     Ok(previous)
+}
+
+fn naming(path: &Path, cause: &io::Error) -> io::Error {
+    io::Error::new(cause.kind(), format!("{}: {cause}", path.display()))
 }
 
 fn copy_access(file: &File, original: &Metadata) -> io::Result<()> {
