@@ -174,8 +174,8 @@ fn calls_in_order_stop_at_any_failure_until_the_program_resumes() {
     let client = Connector::from(cluster(&local)).in_order().async_client(long_timeout()).unwrap();
     run(async move {
         // The first fails before the queue, and the second at the servers.
-        let too_long = vec![0; 64_001];
-        for (first, bad) in [(1, &too_long[..]), (201, b"other data")] {
+        static TOO_LONG: [u8; 64_001] = [0; 64_001];
+        for (first, bad) in [(1, &TOO_LONG[..]), (201, b"other data")] {
             let spawn = |number: u64| {
                 let client = client.clone();
                 let (id, data) = if number == first + 200 { (1, bad) } else { (number, &[][..]) };
