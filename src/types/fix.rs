@@ -220,6 +220,8 @@ pub enum Fix {
     JudgeOlderByOwnLack,
     /// An older release's archive is not whole while it is empty.
     DistrustEmptyOlder,
+    /// An older release's archive is not whole if another reaches further back into what is needed.
+    CompareOlderWithLongest,
     /// The archives are judged only by the reports of the present members.
     JudgePresentMembers,
     /// An archive syncs what cursors need before it calls itself whole.

@@ -92,6 +92,12 @@ pub(super) fn spans_need(report: Report, needed_from: OrderNo) -> bool {
     report.health == Health::Working && report.oldest <= needed_from
 }
 
+/// Whether the archive of `other` begins before that of `report`, with numbers from `needed_from` on.
+pub(super) fn reaches_further(other: Report, report: Report, needed_from: OrderNo) -> bool {
+    let has_files = other.health.is_readable() && other.synced.get() > 0;
+    has_files && report.oldest > needed_from.max(other.oldest)
+}
+
 /// Whether the archive of `report` works, and `other` shows no number from `needed_from` on that it lacks. Always true
 /// if `other` is off, and otherwise false if `other` cannot be read.
 pub(super) fn covers(report: Report, other: Report, needed_from: OrderNo) -> bool {

@@ -383,7 +383,7 @@ impl Reports {
 
     /// R-HELD: estimates from its `report` how much an archive has of what cursors need, if its release sends no
     /// HOLDING. It is compared with this server's archive. If that is too short or too full to tell, the older archive
-    /// also counts as whole when no other could fill its holes.
+    /// is compared with the others: it counts as whole when none of them could fill its holes.
     fn keeping_of_older(&self, report: Report) -> Keeping {
         let judged_by_own = held::keeping_of_older(report, self.own(), self.needed_from);
         // An empty archive reports that it begins at 0 and has no hole, which would pass every comparison.
@@ -403,7 +403,16 @@ impl Reports {
             |server| self.current(server).is_some_and(|other| held::covers(report, other.report, self.needed_from));
         let has_all_there_is = ServerSet::all(self.servers).into_iter().all(is_covered);
         mutate!(CompareOlderWithPeers => let has_all_there_is = false);
-        if judged_by_own == Keeping::Partial && has_all_there_is { Keeping::Whole } else { judged_by_own }
+        // That it reaches further back than this archive says little, if a third one reaches further still.
+        let is_outreached = |other: Heard| held::reaches_further(other.report, report, self.needed_from);
+        let lacks_oldest =
+            ServerSet::all(self.servers).into_iter().filter_map(|it| self.current(it)).any(is_outreached);
+        mutate!(CompareOlderWithLongest => let lacks_oldest = false);
+        match judged_by_own {
+            Keeping::Partial if has_all_there_is => Keeping::Whole,
+            Keeping::Whole if lacks_oldest => Keeping::Partial,
+            keeping => keeping,
+        }
     }
 
     /// R-GONE: a revision for an archive whose release sends none. It must change whenever the archive may have got a
@@ -525,6 +534,31 @@ mod tests {
             peers.note_own(whole, &Status { needed_from: OrderNo::new(5), ..Status::default() });
             peers.note(server(1), Heard { holding: None, ..empty });
             peers.note(server(2), Heard { holding: partial, ..whole });
+            assert_eq!(peers.redundancy(), redundancy);
+        }
+    }
+
+    /// This host is new, and the second is nearly as new. Only the third archive has the first numbers that are needed.
+    #[test]
+    fn an_older_archive_is_not_whole_for_being_longer_than_this_one() {
+        for (undone, redundancy) in [
+            (Mutated::NONE, ArchiveRedundancy::Scarce),
+            (Mutated::new(Fix::CompareOlderWithLongest), ArchiveRedundancy::Safe),
+        ] {
+            Fix::undo(undone);
+            let mut peers = Reports::new(server(0), 3);
+            peers.note_settled(0);
+            let heard = report(Health::Working, 0, 0, peers.settlement());
+            let beginning_at = |first| {
+                let first = OrderNo::new(first);
+                let report = Report { oldest: first, from: first, synced: OrderNo::new(46), ..heard.report };
+                Heard { report, holding: None, ..heard }
+            };
+            let partial = heard.holding.map(|holding| Holding { keeping: Keeping::Partial, ..holding });
+            let status = Status { needed_from: OrderNo::new(5), ..Status::default() };
+            peers.note_own(Heard { holding: partial, ..beginning_at(36) }, &status);
+            peers.note(server(1), beginning_at(21));
+            peers.note(server(2), beginning_at(1));
             assert_eq!(peers.redundancy(), redundancy);
         }
     }
