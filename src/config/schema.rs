@@ -599,7 +599,7 @@ settings! {
         /// The most data that a transaction may have. Before you raise it above 1024, upgrade all servers, readers and
         /// tools to release 0.1.5: once a client has sent more than that, no older server can join, and older readers
         /// stop at such a transaction. `ledger.retain_data` then counts as at least 2MiB.
-        data_max: usize = "1024", Local, bytes(DATA_MAX..=LONG_DATA_MAX);
+        data_max: usize = "1KiB", Local, bytes(DATA_MAX..=LONG_DATA_MAX);
     }
     /// Who may act for which participants.
     act("act."): Act {
