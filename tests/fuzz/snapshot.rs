@@ -23,7 +23,7 @@ pub(crate) const LIMITS: Limits = Limits {
     participants: 64,
 };
 /// The most bytes that the host grants at once (R-MEMORY).
-pub(crate) const MEMORY: usize = 4 << 20;
+pub(crate) const MEMORY: usize = 8 << 20;
 
 pub(crate) fn read(bytes: &[u8]) -> bool {
     let parsed: Vec<Row> = rows(bytes).flatten().collect();
