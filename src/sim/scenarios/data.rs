@@ -67,7 +67,8 @@ pub(super) fn change(
 pub(super) fn read(ledger: &Ledger) -> Vec<(u64, Vec<u8>)> {
     let mut found = Vec::new();
     ledger.read(Lookup::Participant(ID, ParticipantSeq::new(1)), usize::MAX, |bytes| {
-        let (transaction, _) = TransactionView::split(bytes).unwrap().unwrap();
+        // A mutation may leave garbage in a backlog. The callers then see that the sequence is cut short.
+        let Ok(Some((transaction, _))) = TransactionView::split(bytes) else { return false };
         found.push((transaction.seq_of(ID).unwrap().get(), transaction.data.to_vec()));
         true
     });
