@@ -213,6 +213,8 @@ pub enum RemovedRule {
     PiecesUseReserve,
     /// R-LONG: long requests may fill all that the ring has for transactions (S342).
     LongDataFillsRing,
+    /// R-LONG: frames that are kept for a lagging server do not give way to a long request (S342).
+    KeepFramesAgainstLongData,
     /// R-LONG: flow control charges nothing for the bytes of long data (S342).
     ChargeAsShort,
     /// R-LONG: pieces are stamped before long data is in force (S343).

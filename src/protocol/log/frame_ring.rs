@@ -113,6 +113,11 @@ impl FrameRing {
         Some(if newest > oldest { newest - oldest } else { self.bytes.len() - oldest + newest })
     }
 
+    /// The bytes that no frame takes. They may lie at both ends of the ring.
+    pub(super) fn free_bytes(&self) -> usize {
+        self.size() - self.used_from(self.first).unwrap_or(0)
+    }
+
     /// No frame is held (though some may have been).
     #[must_use]
     pub fn is_empty(&self) -> bool {

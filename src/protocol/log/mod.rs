@@ -374,15 +374,26 @@ impl Streams {
         1 + self.undelivered_max_for_pieces().saturating_sub(self.continuation_len()) / PIECE_FRAME_LEN
     }
 
-    /// R-LONG: whether a request in so many pieces should be begun now.
-    pub(super) fn has_room_for_pieces(&self, count: usize) -> bool {
+    /// R-LONG: whether a request in so many pieces should be begun now. If only delivered frames are in its
+    /// way, they are given up as soon as a majority holds them (R-DISCARD), so that its retry finds space.
+    pub(super) fn request_room_for_pieces(&mut self, count: usize) -> bool {
         let Some(row) = self.written() else { return false };
         let own = &self.all[row];
         let building = if self.building.is_empty() { 0 } else { self.continuation_len() };
         let used = own.store.used_from(own.head_frame()).unwrap_or(0) + building;
         let needed = (count - 1) * PIECE_FRAME_LEN + self.continuation_len();
         mutate!(LongDataFillsRing in self.mutation => return true);
-        used + needed <= self.undelivered_max_for_pieces()
+        if used + needed > self.undelivered_max_for_pieces() {
+            return false;
+        }
+        mutate!(KeepFramesAgainstLongData in self.mutation => return true);
+        // A frame is contiguous, so up to one frame's bytes stay unused where the ring wraps.
+        let wanted = building + needed + self.continuation_len();
+        if own.store.free_bytes() >= wanted {
+            return true;
+        }
+        self.all[row].wanted_bytes = wanted;
+        false
     }
 
     /// Makes the transaction that was just written a continuation (R-LONG).

@@ -96,6 +96,8 @@ pub struct Stream {
     /// Entries up to here were executed speculatively, if that is past the head.
     speculated: Position,
     early: ReorderBuffer,
+    /// The bytes that a long request has found no space for, at the writer; 0 once they are free.
+    pub(super) wanted_bytes: usize,
     mutation: Mutation,
 }
 
@@ -121,6 +123,7 @@ impl Stream {
             head: None,
             speculated: (FrameNo::default(), 0),
             early: ReorderBuffer::new(bytes, frame_max),
+            wanted_bytes: 0,
             mutation,
         }
     }
@@ -139,6 +142,7 @@ impl Stream {
         assert!(self.is_over(), "stream {} is not over", self.id);
         self.store.clear();
         self.early.clear();
+        self.wanted_bytes = 0;
         self.id = id;
         self.journaled = FrameNo::default();
         self.fin = None;
@@ -640,9 +644,9 @@ impl Stream {
     /// When the ring is nearly full, it also drops frames that all live servers hold (`living`), or a dead server would
     /// fill the ring. It drops only as many as needed, because a returning server catches up from the rest.
     ///
-    /// When no further frame fits, it drops the oldest frames that `enough` servers hold to continue. A server that
-    /// lacks them needs a snapshot. Otherwise a live server that makes no progress, because nobody hears it or it is in
-    /// another epoch, would stop the order for all.
+    /// When no further frame fits, or a long request does not, it drops the oldest frames that `enough` servers hold to
+    /// continue. A server that lacks them needs a snapshot. Otherwise a live server that makes no progress, because
+    /// nobody hears it or it is in another epoch, would stop the order for all.
     pub fn discard(&mut self, everywhere: FrameNo, living: impl FnOnce() -> FrameNo, enough: impl FnOnce() -> FrameNo) {
         let delivered = FrameNo::new(self.next.get() - 1);
         let first = self.store.first().get();
@@ -653,7 +657,10 @@ impl Stream {
             through = through.max(living().min(oldest_eighth));
         }
         self.store.drop_through(through.min(delivered));
-        if !self.store.has_room(self.early.frame_max().max(LONG_FRAME_MAX)) {
+        if self.wanted_bytes > 0 && self.store.free_bytes() >= self.wanted_bytes {
+            self.wanted_bytes = 0;
+        }
+        if self.wanted_bytes > 0 || !self.store.has_room(self.early.frame_max().max(LONG_FRAME_MAX)) {
             let oldest_quarter = FrameNo::new(first + droppable / 4);
             self.store.drop_through(oldest_quarter.min(delivered).min(enough()));
         }

@@ -71,7 +71,7 @@ impl<W: Copy> Replica<W> {
     #[inline(never)]
     pub(super) fn stamp_long(&mut self, now: Now, request: &Request<'_>, since: OrderNo, data: &[u8]) -> bool {
         let piece_count = data.len().div_ceil(DATA_MAX);
-        if !self.streams.has_room_for_pieces(piece_count) {
+        if !self.streams.request_room_for_pieces(piece_count) {
             return false;
         }
         let (leading, last_piece) = data.split_at((piece_count - 1) * DATA_MAX);

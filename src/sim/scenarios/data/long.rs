@@ -185,6 +185,20 @@ fn s342_a_flood_of_long_data_leaves_space_in_the_ring() {
     assert!(!flood(with_long_data(servers(Some(RemovedRule::LongDataFillsRing))), 8_000).1);
 }
 
+/// C is cut off, so A keeps delivered frames for it, in up to three quarters of its ring.
+#[test]
+fn s342_frames_that_are_kept_for_a_lagging_server_give_way_to_long_data() {
+    let orders_all = |removed| {
+        let mut sim = with_long_data(servers(removed));
+        (2..12).all(|request| {
+            sim.data = data_of(request, LONG_DATA_MAX);
+            try_order(&mut sim, A, request, LONG, among(&[A, B])).is_some()
+        })
+    };
+    assert!(orders_all(None));
+    assert!(!orders_all(Some(RemovedRule::KeepFramesAgainstLongData)));
+}
+
 #[test]
 fn s342_a_long_request_is_charged_for_its_bytes() {
     let admitted = |removed| {
