@@ -69,7 +69,8 @@ pub(super) fn read(ledger: &Ledger) -> Vec<(u64, Vec<u8>)> {
     ledger.read(Lookup::Participant(ID, ParticipantSeq::new(1)), usize::MAX, |bytes| {
         // A mutation may leave garbage in a backlog. The callers then see that the sequence is cut short.
         let Ok(Some((transaction, _))) = TransactionView::split(bytes) else { return false };
-        found.push((transaction.seq_of(ID).unwrap().get(), transaction.data.to_vec()));
+        let Some(seq) = transaction.seq_of(ID) else { return false };
+        found.push((seq.get(), transaction.data.to_vec()));
         true
     });
     found
