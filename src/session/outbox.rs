@@ -2,7 +2,7 @@
 //!
 //! **Why a repeat ends batching.** Nothing measures these paths. A message that has to be sent again may have been lost
 //! with a batch or with a long reply, so for a while all datagrams go one by one and ask for short replies.
-//! **Limits**: [`QUEUED_MAX`] messages wait for one server. More are lost like datagrams, and are repeated.
+//! **Limits**: `QUEUED_MAX` messages wait for one server. More are lost like datagrams, and are repeated.
 use std::collections::VecDeque;
 use std::ops::Range;
 

@@ -4,13 +4,13 @@
 //! **Why by evidence, not by probes.** Requests and answers acknowledge each other, so a client sees what gets through
 //! without extra messages. A retry uses a smaller datagram than the first attempt, and so may its answer. A request
 //! lost for its datagram's size therefore gets through at the second try, also with servers of version 1.
-//! **How.** Each direction of a path drops to the next smaller of [`STEPS`] when [`MISSES`] attempts went unanswered
+//! **How.** Each direction of a path drops to the next smaller of `STEPS` when `MISSES` attempts went unanswered
 //! and no datagram near the current size got through meanwhile. The largest size is tried again after some seconds, at
-//! growing intervals, and dropped again after [`MISSES_AGAIN`] misses.
+//! growing intervals, and dropped again after `MISSES_AGAIN` misses.
 //! **A slow server is no evidence.** Smaller datagrams would slow it further. A server answers in order, so an attempt
-//! counts as missed only if a later one was answered, or if no first attempt was answered for [`LOSS_TIMEOUT`].
+//! counts as missed only if a later one was answered, or if no first attempt was answered for `LOSS_TIMEOUT`.
 //! **Data** can make a single request too long, and its loss looks like a silent server. So its second retry has the size
-//! that every path carries. If [`ROUNDS`] such requests, one after the other, got through only as retries in pieces, the
+//! that every path carries. If `ROUNDS` such requests, one after the other, got through only as retries in pieces, the
 //! size on the paths that they took drops to that of their last attempt. A large answer is lost in the same way, so the
 //! second retry asks for it in the smallest datagrams. Small ones can be too long together, so the third retry of any
 //! does the same, as does one that may be the last before the deadline, or that the others wait for.

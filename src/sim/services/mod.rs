@@ -3,7 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `plan`, `world` | what a schedule has; its phases |
-//! | `servers` | the options of the [cluster](crate::cluster), its faults, and its restore |
+//! | `servers` | the options of the cluster, its faults, and its restore |
 //! | `bank`, `database` | the service's function and its store |
 //! | `replicas`, `callers`, `readers` | the programs, and the operator |
 //! | `log`, `check`, `coverage` | what they did; whether that was right; whether it was enough |
