@@ -74,12 +74,13 @@ def test_the_proxy_passes_the_routes_and_hides_the_rest(site: Site) -> None:
     for path in ("/metrics", "/live", "/ready", "/"):
         assert site.request("GET", path).status == 404, path
 
-    # The proxy by itself takes each request to a gateway that runs.
-    for name in GATEWAYS:
+    # The proxy by itself takes each request to a gateway that runs, even if that one has only just restarted.
+    for name in [*GATEWAYS, *GATEWAYS]:
         headers = site.first_attempt()
         site.kill(name)
         for _ in range(4):
             answer = site.request("POST", "/v1/send?participants=12", data, headers)
+            assert answer.status in (200, 503), answer
             assert answer.status == 200 or answer.json()["status"] == 503, answer
         site.start(name)
         site.wait_healthy()
