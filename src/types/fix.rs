@@ -14,6 +14,14 @@ pub enum Fix {
     KeepToken,
     /// A client that keeps its order takes no request after a failure, until its program resumes.
     StopAtFailure,
+    /// A client sends health checks to the servers that it avoids.
+    CheckAvoidedServers,
+    /// A client passes over an avoided server even if its program prefers that one.
+    PassOverPreferredServer,
+    /// A client goes on avoiding a server that replies, but has not followed the order.
+    AvoidUntilCaughtUp,
+    /// A server that would refuse every new request adds DRAINING to its OPENED.
+    SendClientsElsewhere,
     /// A retry of long data begins at a random piece.
     RetryFromRandomPiece,
     /// A client takes `data_too_long` for long data as the word of one server only.

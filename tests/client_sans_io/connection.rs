@@ -115,11 +115,12 @@ fn a_server_that_responds_but_never_answers_does_not_keep_a_request() {
     for server in [2, 3].map(server_id) {
         rig.refuse(&Seen { server, request: RequestNo::new(9), ..first.clone() }, Refusal::NotMember, false, 0);
     }
-    for millisecond in 0..4_000 {
+    rig.dead.push(server_id(2));
+    for _ in 0..4_000 {
         rig.say(server_id(1), SessionId::default(), |_| ());
         rig.pass(Span::millis(1));
         for seen in rig.seen() {
-            assert!(seen.server == server_id(1) || millisecond >= 999, "an avoided server is asked before its probe");
+            assert!(seen.server != server_id(2), "the dead server gets a request");
             if seen.server == server_id(3) {
                 rig.answer(seen.server, &seen, 1);
             }
@@ -128,13 +129,14 @@ fn a_server_that_responds_but_never_answers_does_not_keep_a_request() {
     assert!(matches!(rig.notes.ended.get(&user), Some(Ended::Ordered(1, _))), "{:?}", rig.notes.ended);
 }
 
-/// Servers 4 and 5 are dead, and a probe of one of them is always due.
+/// Servers 4 and 5 are dead.
 #[test]
-fn probes_of_dead_servers_do_not_keep_a_request_from_the_others() {
+fn dead_servers_do_not_keep_a_request_from_the_others() {
     let mut rig = Rig::open(|config| {
         config.servers = 5;
         config.timeout = Span::secs(60);
     });
+    rig.dead = vec![server_id(4), server_id(5)];
     let user = rig.submit();
     for millisecond in 0..21_100 {
         for id in [1, 2, 3] {

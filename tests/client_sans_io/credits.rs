@@ -404,7 +404,7 @@ fn sessions_are_opened_when_they_are_needed_and_ended_with_the_client() {
 }
 
 #[test]
-fn a_refused_request_passes_over_a_server_that_is_avoided_until_its_probe_is_due() {
+fn a_refused_request_passes_over_a_server_that_is_avoided_until_it_has_answered_a_check() {
     let mut rig = Rig::open_with(grant(10), |config| config.insist = true);
     rig.submit();
     let first = rig.seen().remove(0);
@@ -416,6 +416,10 @@ fn a_refused_request_passes_over_a_server_that_is_avoided_until_its_probe_is_due
     assert_eq!(second.server, server_id(3));
     rig.refuse(&second, Refusal::Overloaded, false, 1_000_000);
     rig.pass(Span::millis(1_500));
+    let third = rig.seen().remove(0);
+    assert_eq!((third.server, rig.opens.last()), (server_id(1), Some(&server_id(2))));
+    rig.refuse(&third, Refusal::Overloaded, false, 1_000);
+    rig.pass(Span::millis(2));
     assert_eq!(rig.seen()[0].server, server_id(2));
 }
 

@@ -90,6 +90,10 @@ pub(crate) struct Rig {
     pub(crate) sent: Vec<(ServerId, Vec<u8>)>,
     /// Sessions for which the client sent END.
     pub(crate) over: Vec<(ServerId, SessionId)>,
+    /// The servers that answer no OPEN.
+    pub(crate) dead: Vec<ServerId>,
+    /// The server of each OPEN that the client has sent.
+    pub(crate) opens: Vec<ServerId>,
     /// The last datagram that a server has read.
     pub(crate) packet: Packet,
     pub(crate) notes: Notes,
@@ -120,6 +124,8 @@ impl Rig {
             now: LocalTime::new(1_000_000),
             sent: Vec::new(),
             over: Vec::new(),
+            dead: Vec::new(),
+            opens: Vec::new(),
             packet: Packet::default(),
             notes: Notes::default(),
             nonce: 0,
@@ -226,6 +232,10 @@ impl Rig {
                 }
             }
             for nonce in opened {
+                self.opens.push(server);
+                if self.dead.contains(&server) {
+                    continue;
+                }
                 self.nonce += 1;
                 let session = SessionId { created: Timestamp::new(5), nonce: self.nonce };
                 let id = server.id();

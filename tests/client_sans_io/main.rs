@@ -474,19 +474,22 @@ fn sessions_are_retried_elsewhere_until_opened() {
 }
 
 #[test]
-fn silent_server_is_passed_over_and_probed_by_one_request_a_second() {
+fn silent_server_is_passed_over_and_checked_once_a_second_unless_the_client_is_idle() {
     let mut rig = Rig::open(|config| {
         config.choice = Choice::Spread;
         config.sessions = 3;
         config.in_flight_max = 192;
     });
+    rig.dead.push(server_id(1));
+    rig.opens.clear();
     let mut asked_of_one = 0;
     let mut order = 0;
-    for _ in 0..3_000 {
+    for millisecond in 0..3_000 {
         rig.submit();
         rig.pass(Span::millis(1));
         for seen in rig.seen() {
             if seen.server == server_id(1) {
+                assert!(millisecond <= 50, "a request goes to the silent server after {millisecond} ms");
                 asked_of_one += u64::from(!seen.retry);
             } else {
                 order += 1;
@@ -495,6 +498,36 @@ fn silent_server_is_passed_over_and_probed_by_one_request_a_second() {
         }
     }
     assert!(order > 2_900 && (15..40).contains(&asked_of_one), "{order} ordered, {asked_of_one} asked of server 1");
+    assert_eq!(rig.opens, [server_id(1); 2]);
+    assert_eq!(rig.machine.deadline(), LocalTime::NEVER);
+    rig.pass(Span::secs(60));
+    assert!(rig.sent.is_empty());
+}
+
+#[test]
+fn preferred_server_is_checked_soon_after_a_loss_and_then_ever_less_often() {
+    let mut rig = Rig::open(|_| ());
+    rig.dead.push(server_id(1));
+    let (_, _, second) = rig.submit_unanswered();
+    rig.answer(second.server, &second, 1);
+    let mut checked_at = Vec::new();
+    for millisecond in 1..=3_280 {
+        if millisecond == 3_000 {
+            rig.dead.clear();
+        }
+        rig.opens.clear();
+        rig.pass(Span::millis(1));
+        rig.submit();
+        let seen = rig.seen().remove(0);
+        assert_eq!(seen.server, server_id(2));
+        rig.answer(seen.server, &seen, 1 + millisecond);
+        if rig.opens.contains(&server_id(1)) {
+            checked_at.push(millisecond);
+        }
+    }
+    assert_eq!(checked_at, [5, 10, 20, 40, 80, 160, 320, 640, 1_280, 2_280, 3_280]);
+    rig.submit();
+    assert_eq!(rig.seen()[0].server, server_id(1));
 }
 
 #[test]

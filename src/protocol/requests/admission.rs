@@ -86,6 +86,19 @@ impl<W: Copy> Replica<W> {
         !self.is_staying() || self.is_catching_up() || self.steps_aside()
     }
 
+    /// R-HEALTH-CHECK: whether clients are told to send new requests elsewhere, because this server would refuse them.
+    #[must_use]
+    pub fn sends_clients_elsewhere(&self, now: Now) -> bool {
+        mutate!(SendClientsElsewhere => return false);
+        let can_order = !self.refuses_all_requests() && self.keeps_up_with_majority(now);
+        self.settings.supports(Features::RELEASE_0_1_5) && !can_order
+    }
+
+    #[inline(always)]
+    fn keeps_up_with_majority(&self, now: Now) -> bool {
+        self.has_quorum(now) && !self.is_left_behind(now.local)
+    }
+
     /// Handles a client's request. Answers at once if the ledger has the answer, attaches a retry to the request in
     /// flight, and otherwise stamps the request (R-STAMP) into this turn's frame.
     ///
@@ -360,7 +373,7 @@ impl<W: Copy> Replica<W> {
         let request = &new.request;
         let key = new.request.key();
         let body = new.digest();
-        let has_quorum = self.has_quorum(now) && !self.is_left_behind(now.local);
+        let has_quorum = self.keeps_up_with_majority(now);
         if let Some(waiting) = self.in_flight.find(&key) {
             if waiting.tx != request.tx || waiting.body != body {
                 self.refuse(key, waiter, Refusal::RequestDiffers, None, out);

@@ -7,7 +7,7 @@ use ordain_protocol::replica::{Now, Replica};
 use ordain_protocol::requests::in_flight::RequestKey;
 use ordain_stats::cells::Run as HistogramBatch;
 use ordain_types::{Instance, RequestNo, Span, WINDOW};
-use ordain_wire::client::OpenedSession;
+use ordain_wire::client::{OpenedSession, put_draining};
 use ordain_wire::since;
 
 use super::uploads::{self, Upload};
@@ -221,6 +221,9 @@ fn open(
         waiter.reply.session = since::as_session(replica.last_given());
     }
     let history = slot.landmark().map(|asked| replica.history_for(now, slot.instance, *asked));
+    // A client takes any reply as a sign of health, unless it is told otherwise. It still gets its session, which
+    // works at every server.
+    let sends_elsewhere = replica.sends_clients_elsewhere(now);
     out.reply(waiter, sender.instance, grant, |body| {
         if let Some(history) = history {
             let fits = history.put(body, replica.ledger().ancestry());
@@ -228,5 +231,9 @@ fn open(
         }
         let fits = message.put(body);
         debug_assert!(fits.is_ok(), "an OPENED fits every slot");
+        if sends_elsewhere {
+            let fits = put_draining(body);
+            debug_assert!(fits.is_ok(), "a DRAINING fits behind every OPENED");
+        }
     });
 }

@@ -21,6 +21,7 @@
 //! | `credits`, `bandwidth_delay` | | flow control, the source of backpressure |
 //! | `backoff`, `retry_budget` | `retries` | which server gets a request, and when it is retried or fails over |
 //! | `server_health` | `server_health` | response times, and detection of silent servers |
+//! | | `health_checks` | finding out that an avoided server is back |
 //! | `connection` | `connection`, `refusals` | packet numbers, which make refusals final; what to do about each |
 //! | `sender_order` | `in_order`, `expired` | a sender's order; which of its retries are too old |
 //! | `latest_order` | `idempotency` | the order number that makes a late retry safe |

@@ -20,16 +20,16 @@
 //! **A bound on retries.** Retries do not help while all servers are silent (the cluster stalls). A silent server gets
 //! at most [`RETRIES_MAX`] retries in [`RETRIES_SPAN`]; any datagram from it resets the count.
 //!
-//! **Not here**: which server is asked next (`retries`).
+//! **Not here**: which server is asked next (`retries`); how an avoided one is found to be back (`health_checks`).
 
-use ordain_types::{LocalTime, RoundTrip, Span};
+use ordain_types::{LocalTime, OrderNo, RoundTrip, Span};
 
 use super::types::Config;
 
 /// The longest response time is taken over the current and the previous window of this length.
 const WINDOW: Span = Span::secs(1);
-/// How long a silent server is avoided before it is probed.
-const PROBE: Span = Span::secs(1);
+/// The usual pause between the health checks of an avoided server.
+const CHECK_EVERY: Span = Span::secs(1);
 /// Maximum number of retries sent to a silent server within [`RETRIES_SPAN`].
 pub(super) const RETRIES_MAX: u32 = 512;
 /// See [`RETRIES_MAX`].
@@ -55,10 +55,10 @@ pub(super) struct ServerHealth {
     pub(super) recovered: LocalTime,
     /// From this time it counts as steady again, and requests sent before `recovered` are retried.
     pub(super) steady: LocalTime,
-    /// When one request next probes it although it is avoided.
-    pub(super) probe_at: LocalTime,
-    /// Its silence has left a request undecided. Until this time it gets no first attempt while it is avoided.
-    pub(super) shunned_until: LocalTime,
+    /// When it was last checked, or gave a reason to avoid it.
+    checked: LocalTime,
+    /// The order number that its OPENED must show, or else it stays avoided.
+    pub(super) must_reach: Option<OrderNo>,
     /// Retries sent since `since`, and since it was last heard.
     retries: u32,
     since: LocalTime,
@@ -95,20 +95,22 @@ impl ServerHealth {
 
     pub(super) fn avoid(&mut self, now: LocalTime) {
         self.avoid = true;
-        self.probe_at = now.plus(PROBE);
+        self.checked = now;
     }
 
-    pub(super) fn is_probe_due(&self, now: LocalTime) -> bool {
-        self.avoid && self.probe_at <= now
+    /// Whether an avoided server is due for a health check.
+    pub(super) fn is_check_due(&self, now: LocalTime, is_preferred: bool, config: &Config) -> bool {
+        let pause = match self.silent_since {
+            // One lost datagram can look like silence, and the other servers may be far away. So the first check comes
+            // soon, and each doubles the pause.
+            Some(since) if is_preferred => self.checked.since(since).max(config.notice_min).min(CHECK_EVERY),
+            _ => CHECK_EVERY,
+        };
+        now.since(self.checked) >= pause
     }
 
-    /// Whether a probe is due. If so, schedules the next.
-    pub(super) fn probe(&mut self, now: LocalTime) -> bool {
-        let due = self.is_probe_due(now);
-        if due {
-            self.avoid(now);
-        }
-        due
+    pub(super) fn note_check(&mut self, now: LocalTime) {
+        self.checked = now;
     }
 
     #[inline]

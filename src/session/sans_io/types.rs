@@ -19,7 +19,7 @@ use crate::trace::line::{Earlier, Line, Outcome, Part};
 /// Which server a client sends its requests to first. It fails over to the others in either case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Choice {
-    /// Prefer this server, such as the nearest.
+    /// Prefer this server, such as the nearest, as long as it responds.
     Server(ServerId),
     /// Use all servers in turn, except those that do not respond.
     Spread,

@@ -55,7 +55,11 @@ impl Machine {
     pub(super) fn start_open(&mut self, session: u32) {
         // The low half names the session for `session_of`. The random half tells this OPEN from its earlier ones.
         let nonce = (u64::from(self.random.u32(1..)) << 32) | u64::from(session);
-        self.sessions.get_mut(session).nonce = nonce;
+        // Requests may wait for this session, so its first OPEN passes an avoided server over as they do.
+        let opens_at = self.first_healthy(self.sessions.get(session).opens_at);
+        let row = self.sessions.get_mut(session);
+        row.nonce = nonce;
+        row.opens_at = opens_at;
         self.queue_open(session);
     }
 
@@ -108,6 +112,12 @@ impl Machine {
         }
     }
 
+    /// Whether an OPEN is due at a server: for a session, for the latest order number, or as a health check.
+    #[inline(always)]
+    pub(super) fn has_unsent_open(&self, server: ServerId) -> bool {
+        !self.opens[server.index()].is_empty() || self.latest.is_unsent(server) || self.unsent_checks.contains(server)
+    }
+
     /// Writes the OPENs that are due at a server, behind the landmark that asks for its HISTORY.
     pub(super) fn put_handshake(&mut self, now: LocalTime, server: ServerId, body: &mut BodyWriter<'_>) {
         let landmark = self.latest.unchecked.unwrap_or(self.latest.landmark);
@@ -115,10 +125,13 @@ impl Machine {
         debug_assert!(fits.is_ok(), "the body is empty");
         let landmark_len = body.len();
         self.put_probe(server, body);
+        self.put_check(server, body);
         self.put_opens(now, server.index(), body);
         if body.len() == landmark_len {
             // No OPEN was due after all, and the landmark alone asks for nothing.
             body.truncate(0);
+        } else {
+            self.expect_progress(server);
         }
     }
 

@@ -102,7 +102,7 @@ impl Machine {
     fn next_server(&mut self, now: LocalTime) -> Result<ServerId, LocalTime> {
         let Some(head) = self.head() else {
             let preferred = self.order.server.unwrap_or(self.sessions.get(ONLY_SESSION).home);
-            return self.pick(self.first_healthy(preferred), now);
+            return self.pick(preferred, now);
         };
         let opens = self.credits[head.asked.index()].opens_at();
         if opens <= now { Ok(head.asked) } else { Err(opens) }

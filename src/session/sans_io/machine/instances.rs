@@ -105,7 +105,10 @@ impl Machine {
     /// Whether a message is about one of this client's sessions or OPENs.
     pub(super) fn concerns(&self, session: SessionId, message: &ToClient<'_>) -> bool {
         if let ToClient::Opened(opened) = message {
-            return self.session_of(opened.nonce).is_some() || self.latest.is_latest_probe(opened.nonce);
+            let nonce = opened.nonce;
+            return self.session_of(nonce).is_some()
+                || self.latest.is_latest_probe(nonce)
+                || nonce == self.check_nonce();
         }
         self.sessions.find(session).is_some()
     }

@@ -6,6 +6,7 @@ mod connection;
 mod data;
 mod expired;
 mod handshake;
+mod health_checks;
 mod history;
 mod idempotency;
 mod in_order;
@@ -23,7 +24,7 @@ use std::collections::VecDeque;
 
 use ordain_types::{
     HISTORY_MAX, Instance, LocalTime, OrderNo, PARTICIPANTS_MAX, Principal, RequestNo, SERVERS_MAX, ServerId,
-    SessionId, TxId, WINDOW,
+    ServerSet, SessionId, TxId, WINDOW,
 };
 use ordain_wire::address_validation::Challenge;
 use ordain_wire::auth::{NameError, principal_id};
@@ -124,6 +125,8 @@ pub struct Machine {
     /// All requests in flight, oldest first.
     age: List,
     health: [ServerHealth; SERVERS_MAX],
+    /// The servers whose health check is still to be sent.
+    unsent_checks: ServerSet,
     credits: [Credits; SERVERS_MAX],
     mtu: [PathMtu; SERVERS_MAX],
     /// The CHALLENGE of each server that is still to be answered.
@@ -204,6 +207,7 @@ impl Machine {
             sessionless: List::EMPTY,
             age: List::EMPTY,
             health: [ServerHealth::default(); SERVERS_MAX],
+            unsent_checks: ServerSet::EMPTY,
             credits: [Credits::new(config.receive_buffer / config.servers); SERVERS_MAX],
             mtu: [PathMtu::default(); SERVERS_MAX],
             challenges: [None; SERVERS_MAX],
@@ -338,6 +342,7 @@ impl Machine {
                 ToClient::History(view) => history = Some(view),
                 ToClient::Opened(opened) => {
                     self.credits[server.index()].bdp.opened(now, opened.nonce);
+                    self.judge_progress(now, server, of_session(session));
                     self.on_open_reply(now, envelope.instance, session, opened, history.take());
                 }
                 ToClient::Answer(view) | ToClient::Corrected(view) => {
@@ -379,6 +384,9 @@ impl Machine {
         opened: OpenedSession,
         history: Option<HistoryView<'_>>,
     ) {
+        if opened.nonce == self.check_nonce() {
+            return;
+        }
         if instance == self.instance {
             // The nonce shows that the HISTORY is no replay.
             if let Some(history) = history
@@ -409,7 +417,7 @@ impl Machine {
     /// Handles the retries and timeouts that are due.
     pub fn tick(&mut self, now: LocalTime, sink: &mut impl FnMut(Event<'_>)) {
         while let Some(slot) = self.age.first().filter(|slot| self.times_out(*slot) <= now) {
-            self.time_out(now, slot, sink);
+            self.time_out(slot, sink);
         }
         self.detect_silent(now);
         if self.retries_blocked_until <= now {
@@ -469,7 +477,7 @@ impl Machine {
         // Requests may have to wait for the reply to a probe for the latest order number. Nothing else waits for it.
         let is_blocked = self.latest.blocks_requests(self.config.servers);
         let has_output = |index: &usize| {
-            let opens = !self.opens[*index].is_empty() || self.latest.is_unsent(server(*index));
+            let opens = self.has_unsent_open(server(*index));
             (self.out[*index].first().is_some() && !is_blocked) || opens || self.challenges[*index].is_some()
         };
         (0..self.config.servers).find(has_output).map(server)
@@ -594,14 +602,8 @@ impl Machine {
     }
 
     /// Ends a request that timed out: as refused if no server can have admitted it, otherwise as unanswered.
-    fn time_out(&mut self, now: LocalTime, slot: u32, sink: &mut impl FnMut(Event<'_>)) {
+    fn time_out(&mut self, slot: u32, sink: &mut impl FnMut(Event<'_>)) {
         let flight = self.pool.get(slot);
-        if flight.last_refusal.is_some() {
-            // The others reply, so a retry that leaves these servers out can be decided.
-            for server in flight.may_be_admitted_at() {
-                self.health[server.index()].shunned_until = now.plus(self.config.timeout);
-            }
-        }
         let end = match flight.last_refusal {
             Some(verdict) if flight.attempts > 0 && flight.is_nowhere() && !flight.has_met_gap => End::Refused(verdict),
             _ => End::Unanswered,

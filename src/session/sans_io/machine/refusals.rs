@@ -377,7 +377,10 @@ impl Machine {
         let may_help = |server: ServerId| {
             !is_older || (self.auth.has_read_data(server) && self.health[server.index()].silent_since.is_none())
         };
-        self.round_robin(flight.asked).find(|server| !flight.tried.contains(*server) && may_help(*server))
+        let untried =
+            self.round_robin(flight.asked).filter(|server| !flight.tried.contains(*server) && may_help(*server));
+        // An avoided server may be dead, so it comes last.
+        untried.min_by_key(|server| self.health[server.index()].avoid)
     }
 
     /// How long a refused request waits: as the server advised. A server that sends no credit gives constant advice or
@@ -419,7 +422,7 @@ impl Machine {
             let Some((session, request)) = self.sessions.next() else { return };
             self.dequeue(slot);
             let home = self.sessions.get(session).home;
-            let asked = self.pick(home, now).unwrap_or(home);
+            let asked = self.pick(home, now).unwrap_or_else(|_| self.first_healthy(home));
             let flight = self.pool.get_mut(slot);
             self.counters.moved += u64::from(flight.moves > 0);
             if flight.attempts == 0 {

@@ -1,13 +1,13 @@
 //! Which server a request goes to, and when it is retried.
 //!
 //! **First** a request goes to its session's home server, if that has credit (`credits`), else to another that has.
-//! A silent server whose attempt has left a refused request undecided is passed over for one timeout, even if the
-//! program prefers it. Otherwise every retry of that transaction would be undecided too.
+//! An avoided server gets no request while there is another, even if the program prefers it. `health_checks` finds out
+//! when it is back.
 //! **A slow request** is retried at the same server while that server is alive. There the retry is merged with the
 //! first attempt; at another server it would create one more entry for all servers. The request moves only after
 //! [`ATTEMPTS_HERE`] attempts, or at once if the server is [`FAR_SLOWER`] than another. A server may respond and yet
-//! never answer, as one does that keeps restarting. So a request that all responding servers have had probes the
-//! avoided ones. All these retries are charged to the retry budget.
+//! never answer, as one does that keeps restarting. So retries also cause health checks of the avoided servers.
+//! All these retries are charged to the retry budget.
 //! **A silent server** has sent nothing for the length of the timeout (`server_health`). Its requests all fail over at
 //! once to servers that respond steadily. These moves are free, because the number of requests is bounded and each has
 //! one free move. While all servers are silent, a move would only add an entry, so it is charged.
@@ -29,7 +29,7 @@ use crate::sans_io::credits::CREDIT_TTL;
 use crate::sans_io::in_flight::Queue;
 use crate::sans_io::retry_budget::{ELSEWHERE, HERE};
 use crate::sans_io::server_health::RETRIES_SPAN;
-use crate::sans_io::types::{Choice, RefusalDetails, SubmitError};
+use crate::sans_io::types::{RefusalDetails, SubmitError};
 
 /// Number of attempts at a live server before the request moves to another.
 const ATTEMPTS_HERE: u8 = 3;
@@ -42,8 +42,6 @@ const FAR_SLOWER: u64 = 8;
 enum Retry {
     /// To the live server that has it, which merges the attempts. It is free after a stall of that server.
     Repeat { is_free: bool },
-    /// To an avoided server, which may be back.
-    Probe(ServerId),
     /// From a silent server to a steady one, as the request's one free move.
     FailOver(ServerId),
     /// To this server, at the usual price.
@@ -102,35 +100,23 @@ impl Machine {
         SubmitError::Full
     }
 
-    /// The server to ask, `home` if it has credit.
+    /// The server to ask, `home` if it is healthy and has credit.
     ///
     /// # Errors
     /// If no server has credit: the time at which one will, unless a datagram changes that.
     #[inline]
     pub(super) fn pick(&mut self, home: ServerId, now: LocalTime) -> Result<ServerId, LocalTime> {
         self.credits[home.index()].refresh(now);
-        if self.credits[home.index()].opens_at() > now {
+        if self.health[home.index()].avoid || self.credits[home.index()].opens_at() > now {
             return self.pick_another(home, now);
         }
-        let health = &mut self.health[home.index()];
-        if !health.avoid {
-            return Ok(home);
-        }
-        // An avoided server is still asked if the program prefers it, and otherwise now and then, as a probe. Neither
-        // holds before `shunned_until`, a stricter ban for a server whose silence has left a request undecided.
-        if now >= health.shunned_until {
-            if self.config.choice != Choice::Spread {
-                return Ok(home);
-            }
-            if health.probe(now) {
-                return Ok(home);
-            }
-        }
-        self.pick_another(home, now)
+        Ok(home)
     }
 
     #[inline(never)]
     fn pick_another(&mut self, home: ServerId, now: LocalTime) -> Result<ServerId, LocalTime> {
+        mutate!(PassOverPreferredServer if self.config.choice == crate::sans_io::Choice::Server(home) => return Ok(home));
+        self.check_avoided(now);
         for credits in &mut self.credits[..self.config.servers] {
             credits.refresh(now);
         }
@@ -139,7 +125,7 @@ impl Machine {
     }
 
     /// Whether requests may go to this server: it is not avoided, or all servers are.
-    fn is_eligible(&self, server: ServerId) -> bool {
+    pub(super) fn is_eligible(&self, server: ServerId) -> bool {
         let avoid = |server: ServerId| self.health[server.index()].avoid;
         !avoid(server) || self.round_robin(server).all(avoid)
     }
@@ -223,7 +209,7 @@ impl Machine {
             return Some((slot, due));
         }
         let due = match health.silent_since {
-            // The requests of a silent server fail over. Those sent later are probes, and wait for their own timeout.
+            // The requests of a silent server fail over. Those that were sent later wait for their own timeout.
             Some(since) if flight.resent < since => at_once,
             // A server that is back from a stall gets time to answer what it holds.
             None if flight.resent < health.recovered => flight.expires.max(health.steady),
@@ -271,6 +257,7 @@ impl Machine {
 
     /// Chooses the server for the retry of an unanswered request, and pays for it. Fails with the time to check again.
     fn retry_target(&mut self, slot: u32, now: LocalTime) -> Result<ServerId, LocalTime> {
+        self.check_avoided(now);
         let asked = self.pool.get(slot).asked;
         let pieces = self.pool.get(slot).pieces();
         let target = match self.plan_retry(slot, now) {
@@ -281,11 +268,6 @@ impl Machine {
                 }
                 // `count_retry` below limits the retries to a server that may be silent. This server is alive.
                 return Ok(asked);
-            }
-            Retry::Probe(probed) => {
-                self.budget.pay(now, slot, pieces * ELSEWHERE)?;
-                self.schedule_next_probe(probed, now);
-                probed
             }
             Retry::FailOver(target) => target,
             Retry::Ordinary(target) => {
@@ -299,12 +281,6 @@ impl Machine {
         Ok(target)
     }
 
-    /// Notes that an avoided server gets a request now, as a probe. Avoiding it anew restarts the time to the next one.
-    #[inline(always)]
-    fn schedule_next_probe(&mut self, probed: ServerId, now: LocalTime) {
-        self.health[probed.index()].avoid(now);
-    }
-
     /// Decides where the retry of an unanswered request goes, and whether the budget of retries pays for it.
     fn plan_retry(&self, slot: u32, now: LocalTime) -> Retry {
         let flight = self.pool.get(slot);
@@ -316,16 +292,6 @@ impl Machine {
             let last_sent_at = flight.resent;
             let recovered_at = self.health[asked.index()].recovered;
             return Retry::Repeat { is_free: last_sent_at < recovered_at };
-        }
-        let is_avoided_or_tried =
-            |server: ServerId| self.health[server.index()].avoid || server == asked || flight.tried.contains(server);
-        // Once all healthy servers have had the request, it goes to an avoided one, to probe whether that is back.
-        // A probe starts only from a live server, or a few dead ones would pass the request round for ever.
-        if is_alive
-            && self.round_robin(asked).all(is_avoided_or_tried)
-            && let Some(probed) = self.probe_due(now)
-        {
-            return Retry::Probe(probed);
         }
         // Move to the first other server that responds steadily and has credit, or else wait for the soonest.
         let mut soonest = None;
@@ -394,14 +360,6 @@ impl Machine {
         self.enqueue(slot, Queue::Refused(u8::try_from(level).unwrap_or(0)));
     }
 
-    /// The avoided server whose probe is longest overdue. Those that respond may be a minority, so the others need a
-    /// chance to show that they are back.
-    fn probe_due(&self, now: LocalTime) -> Option<ServerId> {
-        let health = |server: &ServerId| &self.health[server.index()];
-        let is_due = |server: &ServerId| health(server).is_probe_due(now) && self.opens_for_retry(*server) <= now;
-        self.round_robin(ServerId::default()).filter(is_due).min_by_key(|server| health(server).probe_at)
-    }
-
     /// Retries the refused requests that are due, as far as servers have credit; the longest waits come first.
     pub(super) fn retry_refused(&mut self, now: LocalTime) {
         for level in (0..REFUSED_LEVELS).rev() {
@@ -414,17 +372,14 @@ impl Machine {
 
     /// The server for the retry of a refused request; `None` if none has credit for it now. In order of preference:
     ///
-    /// 1. An avoided server that is due for a probe, to find out whether it is back.
-    /// 2. If the last server could not serve at all, the next that responds. An avoided one may be the first to
+    /// 1. If the last server could not serve at all, the next that responds. An avoided one may be the first to
     ///    recover.
-    /// 3. The next healthy server with credit, as for a new request.
-    /// 4. A server whose credit is held only by requests that wait for a session. Those may be waiting for this very
+    /// 2. The next healthy server with credit, as for a new request.
+    /// 3. A server whose credit is held only by requests that wait for a session. Those may be waiting for this very
     ///    request to end and make room in its session, so to wait for their credit would be a deadlock.
     fn target_after_refusal(&mut self, slot: u32, now: LocalTime) -> Option<ServerId> {
-        if let Some(probed) = self.probe_due(now) {
-            self.schedule_next_probe(probed, now);
-            return Some(probed);
-        }
+        // The servers that respond may be a minority, so the others need a chance to show that they are back.
+        self.check_avoided(now);
         let flight = self.pool.get(slot);
         let following = next(flight.asked, self.config.servers);
         if was_server_unavailable(flight.last_refusal)

@@ -79,12 +79,11 @@ impl Machine {
         self.seal_datagram(server, &framing, envelope_session, buf, body_len)
     }
 
-    /// Whether the next datagram to `server` is for OPENs instead of requests. An OPEN asks for a session, or probes
-    /// for the latest order number.
+    /// Whether the next datagram to `server` is for OPENs instead of requests.
     #[inline(always)]
     fn is_handshake_next(&self, server: ServerId) -> bool {
         let requests_await_probe = self.latest.blocks_requests(self.config.servers);
-        !self.opens[server.index()].is_empty() || self.latest.is_unsent(server) || requests_await_probe
+        self.has_unsent_open(server) || requests_await_probe
     }
 
     /// Whether another datagram to `server` follows, and may leave in one batch with the one just written.

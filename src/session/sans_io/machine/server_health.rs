@@ -22,7 +22,7 @@ impl Machine {
         for slower in [flight.first, flight.asked].into_iter().filter(|slower| *slower != server) {
             let health = &mut self.health[slower.index()];
             if let Some(sent) = sent_unless_lost(flight, slower, health) {
-                // A silent server was only probed for liveness, which says nothing about its response time.
+                // An attempt at a server that was already silent says nothing about its response time.
                 let was_silent = health.silent_since.is_some_and(|since| since <= sent);
                 health.at_least(now, if was_silent { Span::default() } else { now.since(sent) });
             }

@@ -420,7 +420,7 @@ fn a_server_that_has_lost_its_quorum_says_so_to_a_retry_that_waits_there() {
 }
 
 /// B and C turn the retry away while they cannot read their files. A, which is cut off from them, is then the only
-/// server that the client does not avoid. It probes an avoided server only once a second.
+/// server that the client does not avoid. It checks an avoided server only once a second.
 #[test]
 fn a_retry_that_was_turned_away_does_not_stay_at_a_server_without_a_quorum() {
     needs_fix(Fix::AskAllThatRespond, "stays at A", Setup::of(&[AMPLE; 3]), |cluster| {

@@ -1,0 +1,76 @@
+//! Finds out whether an avoided server is back, without making any request wait for it (R-HEALTH-CHECK).
+//!
+//! **How.** A *health check* is an OPEN whose session is never used. Every release answers it, and it costs a server no
+//! memory, because a session exists only from its first request on.
+//! **When.** Checks leave when a request passes a server over, or is retried. So they need no timer, and an idle client
+//! sends none. While all servers are avoided, none is passed over, and the requests themselves go round.
+//! **A server may reply and yet order nothing**, for example while it is cut off from its peers. It then adds DRAINING
+//! to its OPENED. Older releases do not, so an avoided server must also show that it has followed the order.
+//! **Invariants.** The reply to a check tells of its server's health and instance, and of nothing else.
+//! **Not here**: how often a server is checked (`server_health`).
+
+use ordain_types::{LocalTime, OrderNo, ServerId, mutate};
+use ordain_wire::BodyWriter;
+use ordain_wire::client::Open;
+
+use super::Machine;
+use crate::sans_io::latest_order::NO_SESSION;
+use crate::sans_io::types::Choice;
+
+/// The low half of a check's nonce. Other OPENs have their session there, or `NO_SESSION`.
+const CHECK: u64 = NO_SESSION - 1;
+
+impl Machine {
+    /// The nonce of all this client's checks.
+    pub(super) const fn check_nonce(&self) -> u64 {
+        (self.config.seed << 32) | CHECK
+    }
+
+    /// Queues a check for each server that requests pass over, if one is due.
+    pub(super) fn check_avoided(&mut self, now: LocalTime) {
+        mutate!(CheckAvoidedServers => return);
+        for server in self.round_robin(ServerId::default()) {
+            if self.is_eligible(server) {
+                continue;
+            }
+            let is_preferred = self.config.choice == Choice::Server(server);
+            let health = &mut self.health[server.index()];
+            if health.is_check_due(now, is_preferred, &self.config) {
+                health.note_check(now);
+                self.unsent_checks.insert(server);
+            }
+        }
+    }
+
+    /// Writes the check, if one is queued for this server.
+    pub(super) fn put_check(&mut self, server: ServerId, body: &mut BodyWriter<'_>) {
+        let open = Open { nonce: self.check_nonce(), name: &self.config.name };
+        if self.unsent_checks.contains(server) && open.put(body).is_ok() {
+            self.unsent_checks.remove(server);
+        }
+    }
+
+    /// Notes that a server is sent an OPEN of any kind. If it is avoided, its reply must show that it has kept up.
+    pub(super) fn expect_progress(&mut self, server: ServerId) {
+        let health = &mut self.health[server.index()];
+        // An earlier goal stays. Under load, even a healthy server may never know the very latest number.
+        if health.avoid && health.must_reach.is_none() {
+            health.must_reach = Some(self.latest.last);
+        }
+    }
+
+    /// Goes on avoiding a server whose OPENED shows that the order has moved on without it. `last` is its latest order
+    /// number, which the oldest releases do not report.
+    pub(super) fn judge_progress(&mut self, now: LocalTime, server: ServerId, last: Option<OrderNo>) {
+        mutate!(AvoidUntilCaughtUp => return);
+        let health = &mut self.health[server.index()];
+        let Some(goal) = health.must_reach else { return };
+        // The client's own number falls if the order is rolled back, or begins again.
+        let goal = goal.min(self.latest.last);
+        if last.is_some_and(|last| last < goal) {
+            health.avoid(now);
+        } else {
+            health.must_reach = None;
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Scenarios in which a client must keep its requests from a server that cannot order them (R-HEALTH-CHECK).
+use ordain_client::{Choice, Options};
+use ordain_os::poll::pause;
+use ordain_types::{Fix, Span};
+use ordain_wire::Features;
+use ordain_wire::client::{ToServer, parse_to_server};
+
+use crate::check::{Broken, hold};
+use crate::cluster::{MS, Transit};
+use crate::scenarios::archives::needs_fix;
+use crate::scenarios::testbed::users::{DATA, PARTICIPANT, Task};
+use crate::scenarios::testbed::{OFF, SECOND, Setup, Testbed, id};
+use crate::script::A;
+use crate::world::datagrams::Endpoint;
+
+const RULE: &str = "R-HEALTH-CHECK";
+const THREE: Setup = Setup::of(&[OFF; 3]);
+
+/// Has a client send 50 transactions per second for so many seconds.
+fn begin_steady_sender(cluster: &mut Testbed, choice: Choice, seconds: usize) -> Task<()> {
+    let ids: Vec<_> = (0..50 * seconds).map(|_| cluster.new_tx()).collect();
+    cluster.spawn(move |connector| {
+        let mut client = connector.connect(Options { choice, ..Options::default() }).unwrap();
+        for tx in ids {
+            client.send(tx, &[PARTICIPANT], DATA).unwrap();
+            pause(Span::millis(20)).unwrap();
+        }
+    })
+}
+
+/// What the clients have sent to A during a part of a script.
+#[derive(Debug, Default)]
+struct SentToA {
+    requests: usize,
+    opens: usize,
+}
+
+fn watch_a(cluster: &mut Testbed, span_ns: u64) -> SentToA {
+    cluster.arrived.clear();
+    cluster.run(span_ns);
+    let mut sent = SentToA::default();
+    for datagram in cluster.arrived.iter().filter(|datagram| datagram.to == Endpoint::ForClients(A)) {
+        for (_, message) in parse_to_server(datagram.body(), Default::default()).into_iter().flatten() {
+            match message {
+                ToServer::Request(_) | ToServer::Send(_) => sent.requests += 1,
+                ToServer::Open(_) => sent.opens += 1,
+                _ => {}
+            }
+        }
+    }
+    sent
+}
+
+fn is_between_a_and_peer(datagram: &Transit) -> bool {
+    matches!(datagram.to, Endpoint::ForPeers(..)) && datagram.is_of_server(A)
+}
+
+/// A fails under a steady sender, and is repaired six seconds later.
+fn outage_of_a(
+    cluster: &mut Testbed,
+    choice: Choice,
+    fail: fn(&mut Testbed),
+    repair: fn(&mut Testbed),
+) -> Result<(), Broken> {
+    let sender = begin_steady_sender(cluster, choice, 12);
+    assert!(watch_a(cluster, 500 * MS).requests > 0);
+    fail(cluster);
+    cluster.run(2 * SECOND);
+    let during = watch_a(cluster, 4 * SECOND);
+    repair(cluster);
+    cluster.run(3 * SECOND);
+    let after = watch_a(cluster, SECOND);
+    assert!(!sender.is_done());
+    cluster.join(&sender);
+    hold!(during.requests == 0, RULE, "requests go to A while it is out: {during:?}");
+    hold!(after.requests > 0, RULE, "A stays unused after its return: {after:?}");
+    hold!((3..=5).contains(&during.opens), RULE, "A is not checked once per second: {during:?}");
+    Ok(())
+}
+
+fn crash_of_a(cluster: &mut Testbed, choice: Choice) -> Result<(), Broken> {
+    outage_of_a(cluster, choice, |cluster| cluster.kill(A), |cluster| cluster.rejoin(A))
+}
+
+#[test]
+fn a_dead_server_gets_no_request_and_is_used_again_when_it_is_back() {
+    needs_fix(Fix::CheckAvoidedServers, "stays unused", THREE, |cluster| crash_of_a(cluster, Choice::Spread));
+}
+
+#[test]
+fn a_dead_server_gets_no_request_although_the_program_prefers_it() {
+    needs_fix(Fix::PassOverPreferredServer, "while it is out", THREE, |cluster| {
+        crash_of_a(cluster, Choice::Server(id(A)))
+    });
+}
+
+#[test]
+fn a_cut_off_server_of_an_older_release_gets_no_request_although_it_answers_checks() {
+    let setup = Setup { first_speaks: Features::OF_332EA33, ..THREE };
+    needs_fix(Fix::AvoidUntilCaughtUp, "while it is out", setup, |cluster| {
+        outage_of_a(cluster, Choice::Spread, |cluster| cluster.lose(is_between_a_and_peer), Testbed::heal)
+    });
+}
+
+/// A hears its peers, so it knows the latest order number. They do not hear A.
+#[test]
+fn a_server_that_follows_the_order_but_cannot_add_to_it_gets_no_request() {
+    needs_fix(Fix::SendClientsElsewhere, "while it is out", THREE, |cluster| {
+        let mute_a = |cluster: &mut Testbed| {
+            cluster.lose(|datagram| is_between_a_and_peer(datagram) && datagram.from.server() == Some(A));
+        };
+        outage_of_a(cluster, Choice::Spread, mute_a, Testbed::heal)
+    });
+}
