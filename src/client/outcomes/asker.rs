@@ -4,8 +4,8 @@
 //! **Why the first pause adapts.** A busy participant answers late. Repeating all its questions would slow it further.
 //! **Limits**: [`OPEN_MAX`] questions and uncollected results; [`BURST`] questions a millisecond; [`EARLY_MAX`]
 //! results that have come before their places.
+//! **Not here**: how questions are kept (`question_table`).
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ordain_session::outbox::Outbox;
 use ordain_types::{Instance, LocalTime, NodeId, OrderNo, ServerId, ServerSet, Span, majority_of, mutate};
@@ -15,6 +15,7 @@ use super::error::OutcomeError;
 use super::id_map::IdMap;
 use super::limits::{OPEN_MAX, PAUSE_MIN};
 use super::pieces::{Answer, Pieces};
+use super::question_table::QuestionTable;
 use super::responder::EXPIRED;
 use super::tags::Tags;
 use super::ticket::Ticket;
@@ -24,6 +25,8 @@ use crate::warnings::{WARN_AFTER, WARN_EVERY};
 
 const BURST: usize = 1_024;
 const EARLY_MAX: usize = 16_384;
+/// When a new question is due: before any repeat.
+const AT_ONCE: LocalTime = LocalTime::new(0);
 const FIRST_PAUSE_MAX: Span = Span::millis(100);
 /// The pauses grow until a question takes this long to go round all servers.
 const ROUND_NS: u64 = 750_000_000;
@@ -31,12 +34,11 @@ const ROUND_NS: u64 = 750_000_000;
 const PAUSE_EACH_NS: u64 = 100_000;
 
 #[derive(Debug, Default)]
-struct Open {
+pub(crate) struct Open {
     subject: Subject,
     participants: ShortList<NodeId>,
-    due: LocalTime,
     deadline: LocalTime,
-    /// When it first left, or began to wait for an unasked result. From then on it has a timer.
+    /// When it first left, or began to wait for an unasked result.
     asked: Option<LocalTime>,
     /// It has not left, because the result is to come unasked.
     is_watched: bool,
@@ -75,24 +77,26 @@ impl Open {
         now.since(first_asked)
     }
 
-    /// Delays the question by one pause, in which its result may come unasked.
+    /// Delays the question by one pause, in which its result may come unasked. Returns when it is due.
     #[inline(always)]
-    fn await_unasked(&mut self, now: LocalTime) {
+    fn await_unasked(&mut self, now: LocalTime) -> LocalTime {
         self.asked = Some(now);
         self.is_watched = true;
-        self.due = now.plus(self.pause).min(self.deadline);
+        now.plus(self.pause).min(self.deadline)
     }
 
-    /// Schedules the next attempt after one at `asked`. It goes to the next server, and the pause after it doubles.
+    /// Plans the attempt after one at `asked`, and returns when it is due. It goes to the next server, and the pause
+    /// after it doubles.
     #[inline(always)]
-    fn schedule_repeat(&mut self, now: LocalTime, asked: ServerId, pause_max: Span, servers: usize) {
+    fn schedule_repeat(&mut self, now: LocalTime, asked: ServerId, pause_max: Span, servers: usize) -> LocalTime {
         // The replica that sent the pieces so far may have gone.
         self.pieces.is_stale = true;
         self.unattended.remove(asked);
-        self.due = now.plus(self.pause).min(self.deadline);
-        mutate!(AskAgain => self.due = self.deadline);
+        let due = now.plus(self.pause).min(self.deadline);
+        mutate!(AskAgain => let due = self.deadline);
         self.pause = Span::new(2 * self.pause.get()).min(pause_max);
         self.server = (self.server + 1) % servers;
+        due
     }
 
     fn why_late(&self) -> OutcomeError {
@@ -114,12 +118,7 @@ pub(super) struct Overdue {
 
 #[derive(Debug, Default)]
 pub(crate) struct Questions {
-    open: IdMap<u32, Box<Open>>,
-    /// The questions that have yet to leave, oldest first, and when the others are repeated.
-    new: VecDeque<u32>,
-    timers: BTreeSet<(LocalTime, u32)>,
-    pub(crate) ended: BTreeMap<u32, Answer>,
-    last_id: u32,
+    pub(crate) table: QuestionTable<Open>,
     servers: usize,
     /// The server that brought the last outcome.
     preferred: usize,
@@ -131,11 +130,17 @@ pub(crate) struct Questions {
     pub(super) watches: Watches,
     /// The open questions of calls, by order number.
     calls: IdMap<OrderNo, u32>,
-    /// Unasked results whose calls have no place yet, by order number.
-    early: BTreeMap<OrderNo, (Subject, Pieces)>,
+    /// Unasked results whose calls have no place yet, each at the [`early_index`] of its order number.
+    early: Vec<(Subject, Pieces)>,
+    /// Scratch space for the participants of a question.
+    buffer: Vec<u8>,
     tags: Tags,
     pub(super) overdue: Option<Overdue>,
     warn_at: LocalTime,
+}
+
+fn early_index(subject: Subject) -> usize {
+    usize::try_from(subject.landmark.order.get() % EARLY_MAX as u64).unwrap_or_default()
 }
 
 impl Questions {
@@ -151,28 +156,31 @@ impl Questions {
         number: u8,
         deadline: LocalTime,
     ) -> Result<u32, OutcomeError> {
-        ticket.check_names(participant)?;
-        if self.open.len() + self.ended.len() == OPEN_MAX {
-            return Err(OutcomeError::Full);
-        }
-        let id = self.unused_id();
-        let subject = Subject { participant, landmark: ticket.landmark, number };
-        let participants = ticket.participants;
-        let pause = self.first_pause();
-        let server = self.preferred;
-        self.open.insert(id, Box::new(Open { subject, participants, deadline, pause, server, ..Open::default() }));
-        self.new.push_back(id);
-        self.last_id = id;
-        Ok(id)
+        let open = self.prepare(ticket, participant, number, deadline)?;
+        Ok(self.table.add(open, AT_ONCE))
     }
 
-    /// The id 0 marks a result that comes unasked, so no question gets it.
-    fn unused_id(&self) -> u32 {
-        let mut id = self.last_id.wrapping_add(1);
-        while id == 0 || self.open.contains_key(&id) || self.ended.contains_key(&id) {
-            id = id.wrapping_add(1);
+    /// Makes a new question, if it is valid and there is space for it.
+    #[inline(always)]
+    fn prepare(
+        &self,
+        ticket: Ticket,
+        participant: NodeId,
+        number: u8,
+        deadline: LocalTime,
+    ) -> Result<Open, OutcomeError> {
+        ticket.check_names(participant)?;
+        if self.table.len() == OPEN_MAX {
+            return Err(OutcomeError::Full);
         }
-        id
+        Ok(Open {
+            subject: Subject { participant, landmark: ticket.landmark, number },
+            participants: ticket.participants,
+            deadline,
+            pause: self.first_pause(),
+            server: self.preferred,
+            ..Open::default()
+        })
     }
 
     /// Notes the instance in which a call has got its place. This must come before its question.
@@ -193,10 +201,10 @@ impl Questions {
 
     /// Asks a server again if it replies under the id for its previous instance. Such a reply counts for nothing, and
     /// the regular repeat goes to the next server, whose tag may be outdated too.
-    pub(super) fn ask_again_if_outdated(&self, from: ServerId, reply: &Relay<'_>, outbox: &mut Outbox) {
+    pub(super) fn ask_again_if_outdated(&mut self, from: ServerId, reply: &Relay<'_>, outbox: &mut Outbox) {
         let Some(id) = self.tags.translate_outdated(from, reply.asker.id) else { return };
-        let Some(open) = self.open.get(&id).filter(|open| open.subject == reply.subject) else { return };
-        open.send(from, self.tags.translate(from, id), &mut Vec::new(), outbox);
+        let Some(open) = self.table.open(id).filter(|open| open.subject == reply.subject) else { return };
+        open.send(from, self.tags.translate(from, id), &mut self.buffer, outbox);
     }
 
     /// Opens a question for the result of a transaction that this client has just sent, and returns its id.
@@ -214,35 +222,28 @@ impl Questions {
         // A call's result is outcome 0 of its first participant.
         let participant = ticket.participants.first().copied().unwrap_or_default();
         let order = ticket.order();
-        let id = self.ask(ticket, participant, 0, deadline)?;
+        let mut open = self.prepare(ticket, participant, 0, deadline)?;
         if !self.takes_unasked() {
             // The client has seen a restore. Pushed results may be of the old history, so it takes none any more.
             self.early.clear();
-            return Ok(id);
+            return Ok(self.table.add(open, AT_ONCE));
         }
         let server = ServerId::from_index(self.preferred).unwrap_or_default();
         // A result is pushed to the transaction's sender, and only a transaction with data names its sender.
         let is_watched = if has_data { self.watches.on_call(now, participant, server, outbox) } else { false };
-        let Some(open) = self.open.get_mut(&id) else { return Ok(id) };
         // The result may have come before the answer that gave the transaction its place.
-        let early = self.early.remove(&order);
-        if let Some((subject, pieces)) = early
-            && subject == open.subject
+        if let Some((subject, pieces)) = self.early.get_mut(early_index(open.subject))
+            && *subject == open.subject
         {
-            open.pieces = pieces;
+            open.pieces = std::mem::take(pieces);
         }
         // `take` gives the result only if all its pieces have come.
         if let Some(answer) = open.pieces.take() {
-            self.end(id, answer);
-            return Ok(id);
+            return Ok(self.table.add_ended(answer));
         }
+        let due = if is_watched { open.await_unasked(now) } else { AT_ONCE };
+        let id = self.table.add(open, due);
         self.calls.insert(order, id);
-        if is_watched {
-            // `ask` has just queued the question for sending. It gets a timer instead.
-            self.new.pop_back();
-            open.await_unasked(now);
-            self.timers.insert((open.due, id));
-        }
         Ok(id)
     }
 
@@ -258,43 +259,36 @@ impl Questions {
     }
 
     pub(super) fn cancel(&mut self, id: u32) {
-        self.ended.remove(&id);
-        self.close(id);
+        self.forget_call(id);
+        self.table.remove(id);
     }
 
-    /// Forgets an open question, with its timer or its turn among the new ones. It leaves no result.
-    fn close(&mut self, id: u32) {
-        let Some(open) = self.open.remove(&id) else { return };
+    fn end(&mut self, id: u32, answer: Answer) {
+        self.forget_call(id);
+        self.table.end(id, answer);
+    }
+
+    /// Stops passing unasked results to a question.
+    fn forget_call(&mut self, id: u32) {
+        let Some(open) = self.table.open(id) else { return };
+        // A later question may be about the same transaction.
         if let Entry::Occupied(call) = self.calls.entry(open.subject.landmark.order)
             && *call.get() == id
         {
             call.remove();
         }
-        if open.asked.is_some() {
-            self.timers.remove(&(open.due, id));
-        } else if let Some(index) = self.new.iter().rposition(|new| *new == id) {
-            self.new.remove(index);
-        }
-    }
-
-    fn end(&mut self, id: u32, answer: Answer) {
-        self.close(id);
-        self.ended.insert(id, answer);
     }
 
     /// Ends a question as if its time had run out.
     pub(crate) fn expire(&mut self, id: u32) {
-        if let Some(error) = self.open.get(&id).map(|open| open.why_late()) {
+        if let Some(error) = self.table.open(id).map(|open| open.why_late()) {
             self.end(id, error.into());
         }
     }
 
     pub(super) fn fail_all(&mut self, error: impl Fn() -> OutcomeError) {
-        self.timers.clear();
-        self.new.clear();
-        self.calls.clear();
-        for id in std::mem::take(&mut self.open).into_keys() {
-            self.ended.insert(id, error().into());
+        while let Some((_, id)) = self.table.next_due() {
+            self.end(id, error().into());
         }
     }
 
@@ -322,7 +316,7 @@ impl Questions {
     /// Adds a reply to question `id`, and ends that once its outcome is whole, has expired, or a majority refuses.
     #[inline(always)]
     fn add_reply(&mut self, now: LocalTime, from: ServerId, id: u32, reply: &Relay<'_>) {
-        let Some(open) = self.open.get_mut(&id).filter(|open| open.subject == reply.subject) else { return };
+        let Some(open) = self.table.open(id).filter(|open| open.subject == reply.subject) else { return };
         // Only a majority can refuse: one server may have older rights, or belong to another cluster.
         let majority = majority_of(self.servers);
         match reply.verb {
@@ -352,33 +346,24 @@ impl Questions {
         }
     }
 
-    /// Keeps a result whose call has no place yet. Late copies from further replicas end up here too. They have the
-    /// lowest numbers, so they are dropped first.
+    /// Keeps a result whose call has no place yet, until a later one needs its slot. Late copies from further replicas
+    /// end up here too.
     fn keep_early(&mut self, reply: &Relay<'_>) {
-        let (subject, pieces) = self.early.entry(reply.subject.landmark.order).or_default();
+        let index = early_index(reply.subject);
+        if index >= self.early.len() {
+            self.early.resize_with(index + 1, Default::default);
+        }
+        let (subject, pieces) = &mut self.early[index];
         if *subject != reply.subject {
             *subject = reply.subject;
-            *pieces = Pieces::default();
+            pieces.clear();
         }
         pieces.add(reply);
-        if self.early.len() > EARLY_MAX {
-            self.early.pop_first();
-        }
     }
 
     pub(crate) fn due(&self) -> LocalTime {
-        let repeat_at = self.timers.first().map_or(LocalTime::NEVER, |(due, _)| *due);
-        let due = if self.new.is_empty() { repeat_at } else { LocalTime::default() };
+        let due = self.table.next_due().map_or(LocalTime::NEVER, |(due, _)| due);
         if self.sent_in_burst == BURST { due.max(self.burst_ends) } else { due }
-    }
-
-    /// Takes the next question off its queue. New questions go before repeats.
-    fn pop_next(&mut self) -> Option<u32> {
-        if let Some(id) = self.new.pop_front() {
-            return Some(id);
-        }
-        let (_, id) = self.timers.pop_first()?;
-        Some(id)
     }
 
     /// Queues the questions that are due, and ends those whose time is up.
@@ -388,32 +373,28 @@ impl Questions {
             self.sent_in_burst = 0;
         }
         let pause_max = self.pause_max();
-        let mut participant_bytes = Vec::new();
         // Each round ends a question, or sends it and sets its timer. `due` also keeps the limit of a burst.
         while self.due() <= now {
-            let Some(id) = self.pop_next() else { break };
-            let Some(open) = self.open.get_mut(&id) else { break };
+            let Some((_, id)) = self.table.next_due() else { break };
+            let Some(open) = self.table.open(id) else { break };
             let subject = open.subject;
             let to = ServerId::from_index(open.server).unwrap_or_default();
             if now >= open.deadline {
                 // Later questions begin at the server that this one would have asked next. With timeouts shorter than
                 // a pause, none would otherwise ever leave a dead server.
                 self.preferred = open.server;
-                // `expire` searches all of `self.new` for a question whose `asked` is unset. This question is off its
-                // queue already, so setting the field saves that search.
-                open.asked.get_or_insert(now);
                 self.expire(id);
                 continue;
             }
             // The id on the wire depends on the server's instance, so that no reply from before a restore matches.
-            open.send(to, self.tags.translate(to, id), &mut participant_bytes, outbox);
+            open.send(to, self.tags.translate(to, id), &mut self.buffer, outbox);
             let waited = open.note_sent(now, &mut self.watches, outbox);
             if waited >= WARN_AFTER && now >= self.warn_at {
                 self.overdue = Some(Overdue { subject, waited, is_unattended: !open.unattended.is_empty() });
                 self.warn_at = now.plus(WARN_EVERY);
             }
-            open.schedule_repeat(now, to, pause_max, self.servers);
-            self.timers.insert((open.due, id));
+            let due = open.schedule_repeat(now, to, pause_max, self.servers);
+            self.table.postpone_next(due);
             self.sent_in_burst += 1;
         }
     }
@@ -422,7 +403,7 @@ impl Questions {
     #[inline(always)]
     fn pause_max(&self) -> Span {
         let share_of_round = ROUND_NS / self.servers as u64;
-        let against_flood = self.open.len() as u64 * PAUSE_EACH_NS;
+        let against_flood = self.table.open_count() as u64 * PAUSE_EACH_NS;
         Span::new(share_of_round.max(against_flood))
     }
 }
@@ -440,7 +421,7 @@ mod tests {
             let id = questions.ask(ticket, NodeId::new(1), 0, LocalTime::NEVER).unwrap();
             questions.poll(now, &mut Outbox::default());
             let pause = questions.due().since(now);
-            let subject = questions.open[&id].subject;
+            let subject = questions.table.open(id).unwrap().subject;
             now = now.plus(Span::millis(ms));
             let reply = Relay { verb: Verb::Outcome, subject, asker: Asker { id, ..Asker::default() }, bytes: &[] };
             questions.on_reply(now, ServerId::default(), &reply);

@@ -53,8 +53,8 @@ impl Shared {
     /// Takes the tasks for which there is something to collect.
     fn ready_tasks(&mut self) -> Vec<Waker> {
         let mut tasks = Vec::new();
-        for id in self.outcomes.sides.questions.ended.keys() {
-            if let Some(task) = self.askers.remove(id) {
+        for id in self.outcomes.sides.questions.table.with_results() {
+            if let Some(task) = self.askers.remove(&id) {
                 tasks.push(task);
             }
         }

@@ -106,7 +106,7 @@ impl Outcomes {
 
     /// The id and result of a question that has ended. It does no I/O.
     pub fn next_outcome(&mut self) -> Option<(u32, Result<Vec<u8>, OutcomeError>)> {
-        self.sides.questions.ended.pop_first().map(|(id, answer)| (id, answer.outcome))
+        self.sides.questions.table.collect_next().map(|(id, answer)| (id, answer.outcome))
     }
 
     /// Gives an outcome to those who wait for it, and keeps it in memory for a while. It does not block. Store the
@@ -174,7 +174,8 @@ impl Outcomes {
     /// # Errors
     /// If the socket failed, or the wait was interrupted.
     pub fn poll(&mut self, wait: Span) -> io::Result<()> {
-        let is_ready = |outcomes: &Self| !outcomes.sides.questions.ended.is_empty() || outcomes.has_question();
+        let is_ready =
+            |outcomes: &Self| outcomes.sides.questions.table.with_results().next().is_some() || outcomes.has_question();
         self.drive_until(clock::monotonic().plus(wait), is_ready)
     }
 
@@ -188,14 +189,14 @@ impl Outcomes {
     /// The result of one question, if that has ended.
     #[doc(hidden)]
     pub fn take(&mut self, id: u32) -> Option<Result<Vec<u8>, OutcomeError>> {
-        self.sides.questions.ended.remove(&id).map(|answer| answer.outcome)
+        self.sides.questions.table.collect(id).map(|answer| answer.outcome)
     }
 
     /// Whether [`Outcomes::take`] has a result.
     #[doc(hidden)]
     #[must_use]
     pub fn has_ended(&self, id: u32) -> bool {
-        self.sides.questions.ended.contains_key(&id)
+        self.sides.questions.table.has_result(id)
     }
 
     /// When it has something to send.

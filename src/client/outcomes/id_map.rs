@@ -1,4 +1,4 @@
-//! A hash map for keys that this process or the order has chosen, such as the ids of questions.
+//! A hash map for keys that this process or the order has chosen, such as order numbers.
 //!
 //! **Why not SipHash.** It took a tenth of a call's time, and guards against keys that an adversary chooses. A crate
 //! for these few lines would be one more that every client has to build.

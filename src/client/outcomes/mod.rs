@@ -9,7 +9,8 @@
 //! | `tags` | tells the questions from before a restore from later ones |
 //! | `pieces` | joins a long outcome |
 //! | `decline` | tells a decline from another failure |
-//! | `id_map`, `recent` | the maps of these |
+//! | `question_table` | keeps questions, their timers and their results |
+//! | `id_map`, `recent`, `ring` | the maps of these |
 //! | `limits` | their backoff, and how many questions may be open |
 //! | `ticket`, `error` | what the caller gets |
 
@@ -21,8 +22,10 @@ pub(crate) mod error;
 pub(crate) mod id_map;
 mod limits;
 pub(crate) mod pieces;
+mod question_table;
 mod recent;
 pub(crate) mod responder;
+mod ring;
 pub(crate) mod sides;
 mod tags;
 #[cfg(test)]

@@ -33,13 +33,22 @@ pub(super) struct Pieces {
 }
 
 impl Pieces {
+    /// Forgets what has come, but keeps the buffer.
+    pub(super) fn clear(&mut self) {
+        let mut bytes = std::mem::take(&mut self.bytes);
+        bytes.clear();
+        *self = Self { bytes, ..Self::default() };
+    }
+
     /// Takes an outcome, or a piece of one.
     pub(super) fn add(&mut self, reply: &Relay<'_>) {
         if self.is_whole {
             return;
         }
         if reply.verb == Verb::Outcome {
-            *self = Self { is_whole: true, bytes: reply.bytes.to_vec(), ..Self::default() };
+            self.clear();
+            self.bytes.extend_from_slice(reply.bytes);
+            self.is_whole = true;
         } else if let Ok(Piece { is_failure, index, total, digest, bytes }) = Piece::read(reply.bytes) {
             let identity = Some((digest, total));
             // A piece of another outcome begins anew only if the replica that sent the earlier pieces may have gone.

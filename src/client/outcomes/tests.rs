@@ -65,7 +65,7 @@ fn watching(nonce: u64, responder: &mut Sides) -> Sides {
         give(responder, at(1), order, Ok(b"asked"));
         pass(at(1), (responder, 0), &mut caller, |_| true);
     }
-    assert_eq!(std::mem::take(&mut caller.questions.ended).len(), 2);
+    assert_eq!(std::iter::from_fn(|| caller.questions.table.collect_next()).count(), 2);
     caller
 }
 
@@ -83,7 +83,7 @@ fn results_come_unasked_before_or_after_their_places_and_a_lost_one_is_asked_for
     let early = call(&mut caller, at(3), 11);
     assert_eq!(pass(at(30), (&mut caller, 1), &mut responder, |_| true), [Verb::Ask]);
     pass(at(30), (&mut responder, 0), &mut caller, |_| true);
-    let results = [late, early, lost].map(|id| caller.questions.ended.remove(&id).unwrap().outcome.unwrap()[0]);
+    let results = [late, early, lost].map(|id| caller.questions.table.collect(id).unwrap().outcome.unwrap()[0]);
     assert_eq!(results, [10, 11, 12]);
 }
 
@@ -101,7 +101,7 @@ fn a_responder_forgets_its_outcomes_when_it_follows_a_restore() {
     pass_in(RESTORED, at(100), (&mut caller, 1), &mut responder, |_| true);
     give(&mut responder, at(100), 1, Ok(b"new"));
     pass_in(RESTORED, at(100), (&mut responder, 0), &mut caller, |_| true);
-    assert_eq!(caller.questions.ended[&id].outcome.as_ref().unwrap(), b"new");
+    assert_eq!(caller.questions.table.collect(id).unwrap().outcome.as_ref().unwrap(), b"new");
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn an_unasked_result_for_a_call_from_before_a_restore_is_not_taken() {
     assert_eq!(pass_in(RESTORED, at(3), (&mut caller, 1), &mut responder, |_| true), [Verb::Ask]);
     give(&mut responder, at(3), 11, Ok(b"new"));
     pass_in(RESTORED, at(3), (&mut responder, 0), &mut caller, |_| true);
-    assert_eq!([before, after].map(|id| caller.questions.ended.contains_key(&id)), [false, true]);
+    assert_eq!([before, after].map(|id| caller.questions.table.has_result(id)), [false, true]);
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn a_call_that_learns_its_place_after_a_restore_takes_no_unasked_result() {
         assert_eq!(pass_in(instance, at(2), (&mut responder, 0), &mut caller, |_| true), [Verb::Piece]);
         caller.questions.begin_in(RESTORED);
         call(&mut caller, at(3), 10);
-        assert!(caller.questions.ended.is_empty(), "through a server of {instance:?}");
+        assert!(caller.questions.table.with_results().next().is_none(), "through a server of {instance:?}");
         assert_eq!(pass_in(RESTORED, at(3), (&mut caller, 1), &mut responder, |_| true), [Verb::Ask]);
     }
 }
@@ -144,7 +144,7 @@ fn a_server_that_replies_in_a_new_instance_is_asked_again_at_once() {
     for ended in [0, 2] {
         assert_eq!(pass_in(RESTORED, at(0), (&mut caller, 1), &mut responder, |_| true), [Verb::Ask; 2]);
         pass_in(RESTORED, at(0), (&mut responder, 0), &mut caller, |_| true);
-        assert_eq!(caller.questions.ended.len(), ended);
+        assert_eq!(caller.questions.table.with_results().count(), ended);
     }
     assert_eq!(pass_in(RESTORED, at(0), (&mut caller, 1), &mut responder, |_| true), []);
 }
@@ -164,8 +164,8 @@ fn only_a_question_about_an_old_transaction_is_told_that_its_outcome_has_expired
         side.tell_expired(question, Timestamp::new(OLD_CALL), &mut responder.outbox);
     }
     pass(at(1), (&mut responder, 1), &mut caller, |_| true);
-    assert!(matches!(caller.questions.ended.remove(&old).unwrap().outcome, Err(OutcomeError::Expired)));
-    assert!(caller.questions.ended.is_empty());
+    assert!(matches!(caller.questions.table.collect(old).unwrap().outcome, Err(OutcomeError::Expired)));
+    assert!(caller.questions.table.with_results().next().is_none());
 }
 
 #[test]
@@ -188,12 +188,12 @@ fn the_pieces_of_replicas_that_differ_are_never_joined() {
     let id = call(&mut caller, at(0), 1);
     let rounds: [(usize, Arrives); 3] = [(0, |index| index > 0), (1, |index| index < 3), (1, |index| index > 2)];
     for ((replica, arrives), ms) in rounds.into_iter().zip([0, 100, 200]) {
-        assert!(caller.questions.ended.is_empty());
+        assert!(caller.questions.table.with_results().next().is_none());
         pass(at(ms), (&mut caller, 1), &mut replicas[replica], |_| true);
         assert_eq!(pass(at(ms), (&mut replicas[replica], 0), &mut caller, arrives), [Verb::Piece; 5]);
     }
     assert!(
-        matches!(&caller.questions.ended[&id].outcome, Err(OutcomeError::Failed(text)) if *text == "é".repeat(512))
+        matches!(&caller.questions.table.collect(id).unwrap().outcome, Err(OutcomeError::Failed(text)) if *text == "é".repeat(512))
     );
 }
 

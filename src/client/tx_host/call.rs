@@ -220,7 +220,7 @@ impl Client {
         let Some(sides) = self.sides.as_deref_mut() else { return };
         let results = &mut self.results;
         sides.questions.poll(now, &mut sides.outbox);
-        while let Some((id, Answer { outcome, declined_by })) = sides.questions.ended.pop_first() {
+        while let Some((id, Answer { outcome, declined_by })) = sides.questions.table.collect_next() {
             let Some(ended) = results.calls.asked.remove(&id) else { continue };
             let call = results.calls.all.get_mut(&ended.sent.handle);
             let next = match (call, &ended.sent.result, outcome) {

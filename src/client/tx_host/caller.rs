@@ -59,7 +59,7 @@ impl Caller {
 
     /// The id and the result of a question that has ended.
     pub fn next_result(&mut self) -> Option<(u32, Result<Vec<u8>, OutcomeError>)> {
-        self.0.questions.ended.pop_first().map(|(id, answer)| (id, answer.outcome))
+        self.0.questions.table.collect_next().map(|(id, answer)| (id, answer.outcome))
     }
 
     /// When it has something to do.
