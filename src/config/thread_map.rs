@@ -21,6 +21,8 @@ pub const CPU_MAX: usize = 1_023;
 /// The name of the thread that sends to peers.
 #[doc(hidden)]
 pub const EGRESS: &str = "egress";
+/// A server with so many processors gets that thread, unless its operator writes the map.
+const EGRESS_FROM: usize = 6;
 
 enum_with_text! {
     /// A role that the map assigns to a thread.
@@ -67,7 +69,29 @@ impl Map {
             2.. if cpus > 2 * servers => apart[..2].to_vec(),
             _ => vec![worker(&[Part::Order, Part::Ingress])],
         };
-        Self { workers, egress: (each >= 6).then(|| worker(&[])) }
+        Self { workers, egress: (each >= EGRESS_FROM).then(|| worker(&[])) }
+    }
+
+    /// The map of a single server on a host with `cpus` processors, of which `reserved` are kept for it; `None` if none
+    /// are. It has `egress` whenever [`Map::auto`] has.
+    ///
+    /// The reserved processors go to `order`, `ingress`, `egress` and further ingresses, in that order of priority.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pinned(reserved: &[usize], cpus: usize) -> Option<Self> {
+        let worker = |roles: &[Part], cpu| WorkerPlan { roles: roles.to_vec(), cpu };
+        let mut free = reserved.iter().copied();
+        let first = free.next()?;
+        let mut workers = match free.next() {
+            None => vec![worker(&[Part::Order, Part::Ingress], Some(first))],
+            second => vec![worker(&[Part::Order], Some(first)), worker(&[Part::Ingress], second)],
+        };
+        // If no reserved processor is left for it, `egress` runs on the others, beside the disks' threads.
+        let egress = if cpus >= EGRESS_FROM { Some(worker(&[], free.next())) } else { None };
+        for cpu in free.take(INGRESS_MAX - 1) {
+            workers.push(worker(&[Part::Ingress], Some(cpu)));
+        }
+        Some(Self { workers, egress })
     }
 
     /// Parses a map; `None` if it is invalid.
@@ -204,5 +228,17 @@ mod tests {
         assert_eq!(auto(7, 3), "order | ingress");
         assert_eq!(auto(6, 1), "order | ingress | egress");
         assert_eq!(auto(8, 1), "order | ingress | ingress | egress");
+    }
+
+    #[test]
+    fn pinned_map_is_valid_and_has_egress_whenever_the_automatic_one_has() {
+        for cpus in 2..20 {
+            for count in 1..cpus {
+                let map = Map::pinned(&Vec::from_iter(0..count), cpus).unwrap();
+                assert_eq!(map.egress().is_some(), Map::auto(cpus, 1).egress().is_some(), "{map}");
+                assert_eq!(Map::parse(&map.to_string()), Some(map));
+            }
+        }
+        assert_eq!(Map::pinned(&[], 8), None);
     }
 }

@@ -7,13 +7,10 @@ use std::collections::BTreeSet;
 use super::host::Host;
 use super::profile::{Profile, ProfileError, parse_list};
 
-/// One worker orders, and `engine.map` allows eight for ingress.
-const WORKERS_MAX: usize = 9;
-
 /// What a profile keeps for the server on one host.
 #[derive(Debug)]
 pub(super) struct Processors {
-    /// Where its workers run.
+    /// Where its threads may be pinned: one processor of each core.
     pub(super) workers: Vec<usize>,
     /// What is kept free of other work.
     pub(super) reserved: BTreeSet<usize>,
@@ -37,8 +34,7 @@ impl Processors {
         }
         let cores = cores_of(&named);
         // Each core gets one worker, on the last of its threads that is named.
-        let workers = cores.iter().filter_map(|core| core.intersection(&named).last().copied());
-        let workers = workers.take(WORKERS_MAX).collect();
+        let workers = cores.iter().filter_map(|core| core.intersection(&named).last().copied()).collect();
         let with_siblings: BTreeSet<usize> = cores.into_iter().flatten().collect();
         // If whole cores would leave no processor for other work, only the named threads are reserved.
         let shares_cores = !named.is_empty() && with_siblings == online;

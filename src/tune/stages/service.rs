@@ -4,6 +4,8 @@
 //! comes after `ORDAIN_TUNING` on the command line, so it can override one setting without erasing the others.
 use std::collections::BTreeMap;
 
+use ordain_config::thread_map::Map;
+
 use super::{CheckOutcome, Checker, Values};
 use crate::device;
 
@@ -41,13 +43,9 @@ impl Checker<'_> {
         if self.profile.fifo {
             options.push("--set engine.fifo=true".to_owned());
         }
-        match self.processors.workers[..] {
-            [] => {}
-            [only] => options.push(format!("--set engine.map=order+ingress@{only}")),
-            [order, ref ingresses @ ..] => {
-                let ingresses: String = ingresses.iter().map(|cpu| format!("|ingress@{cpu}")).collect();
-                options.push(format!("--set engine.map=order@{order}{ingresses}"));
-            }
+        if let Some(map) = Map::pinned(&self.processors.workers, self.host.cpus().len()) {
+            // systemd splits the variable into arguments at its spaces.
+            options.push(format!("--set engine.map={}", map.to_string().replace(' ', "")));
         }
         if self.processors.shares_cores {
             let why = "the profile names a thread of every core, so other work runs on their siblings: name fewer";

@@ -150,12 +150,12 @@ fn each_worker_gets_a_whole_core() {
     let apart: &[&[usize]] = &[&[0, 4], &[1, 5], &[2, 6], &[3, 7]];
     let adjacent: &[&[usize]] = &[&[0, 1], &[2, 3], &[4, 5], &[6, 7], &[8, 9], &[10, 11]];
     for (cores, processors, map, isolated) in [
-        (apart, "auto", "order@6|ingress@7", "2-3,6-7"),
-        (adjacent, "auto", "order@7|ingress@9|ingress@11", "6-11"),
+        (apart, "auto", "order@6|ingress@7|egress", "2-3,6-7"),
+        (adjacent, "auto", "order@7|ingress@9|egress@11", "6-11"),
         (&adjacent[..2], "auto", "order+ingress@3", "2-3"),
-        (apart, "2-3", "order@2|ingress@3", "2-3,6-7"),
-        (adjacent, "2-5", "order@3|ingress@5", "2-5"),
-        (apart, "4-7", "order@4|ingress@5|ingress@6|ingress@7", "4-7"),
+        (apart, "2-3", "order@2|ingress@3|egress", "2-3,6-7"),
+        (adjacent, "2-5", "order@3|ingress@5|egress", "2-5"),
+        (apart, "4-7", "order@4|ingress@5|ingress@7|egress@6", "4-7"),
     ] {
         let Some(mock) = Mock::with_cores(cores) else { return };
         mock.write("etc/default/grub", "");
@@ -166,6 +166,27 @@ fn each_worker_gets_a_whole_core() {
         assert!(unit.contains(&format!("engine.map={map}\"")), "{processors}: {unit}");
         assert!(boot.contains(&format!("domain,{isolated} ")), "{processors}: {boot}");
         assert_eq!(mock.tune("check --stage service", 0).contains("siblings"), processors == "4-7");
+    }
+}
+
+/// Up to 0.1.4, the map of a tuned host had no `egress`.
+#[test]
+fn the_drop_in_of_an_earlier_release_is_reverted_whether_or_not_it_was_renewed() {
+    for is_renewed in [false, true] {
+        let Some(mock) = Mock::with_cores(&[&[0], &[1], &[2], &[3], &[4], &[5], &[6], &[7]]) else { return };
+        mock.write("mine.toml", "processors = \"auto\"\n");
+        mock.tune("apply ./mine.toml", 0);
+        for file in [DROP_IN, "var/lib/ordain-tune/applied.json"] {
+            assert!(mock.read(file).contains("order@5|ingress@6|egress@7"));
+            mock.write(file, &mock.read(file).replace("egress@7", "ingress@7"));
+        }
+        mock.tune("check --stage service", 1);
+        if is_renewed {
+            mock.tune("apply", 0);
+            assert!(mock.read(DROP_IN).contains("egress@7"));
+        }
+        mock.tune("revert", 0);
+        assert!(!mock.path(DROP_IN).exists());
     }
 }
 
