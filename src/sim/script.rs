@@ -259,6 +259,8 @@ pub(super) struct Sim {
     lives: u64,
 }
 
+/// The longest body of a datagram between servers.
+pub(crate) const BODY_MAX: usize = 1_400;
 /// The limits of a server's ledger, if no file says otherwise.
 pub(super) const LIMITS: Limits = Limits {
     retain_entries: 64,
@@ -382,7 +384,7 @@ impl Sim {
             servers,
             seed: self.lives,
             table_seed: self.lives,
-            body_max: 1_400,
+            body_max: BODY_MAX,
             beat: Span::millis(10),
             ack_delay: Span::micros(20),
             redundancy: Redundancy::Missing,

@@ -170,6 +170,20 @@ fn check_tells_every_fault_with_file_line_range_and_fix() {
     );
 }
 
+#[test]
+fn frames_that_are_too_small_for_the_longest_data_are_refused_with_the_size_that_is_needed() {
+    let dir = cluster();
+    let few_frames = ["--set", "ledger.frames=1MiB"];
+    let parts = ["ledger.frames", "too small for write.data_max = 64000", "at least 1097KiB"];
+    let check = ["config", "check", "d/ordain.toml"];
+    refused(dir.path(), &[&check[..], &few_frames].concat(), 2, &parts);
+    refused(dir.path(), &[&["serve", "--config", "d/ordain.toml", "--id", "1"][..], &few_frames].concat(), 2, &parts);
+    for remedy in [["ledger.frames=1097KiB", "write.data_max=64000"], ["ledger.frames=1MiB", "write.data_max=32000"]] {
+        let run = ordain(dir.path(), &[&check[..], &["--set", remedy[0], "--set", remedy[1]]].concat());
+        assert_eq!(run.status, 0, "{}", run.err);
+    }
+}
+
 /// Any unambiguous spelling of a value is accepted; otherwise the error explains the format, not the range.
 #[test]
 fn values_are_read_as_people_write_them() {

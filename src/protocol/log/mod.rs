@@ -53,6 +53,21 @@ pub(crate) type StreamRows = Few<StreamRow, { 2 * SERVERS_MAX }>;
 /// The most bytes that a leading piece of long data takes in a ring: those of a frame that has nothing else.
 const PIECE_FRAME_LEN: usize = FRAME_HEAD_LEN + ENTRY_HEAD_LEN + Since::LEN + data_len(DATA_MAX);
 
+/// R-LONG: the least `ledger.frames` with which a server can admit `data_max` bytes of data. It is the inverse of
+/// `Streams::pieces_max`.
+#[must_use]
+pub fn frames_for_data(data_max: usize, servers: usize, body_max: usize) -> usize {
+    if data_max <= DATA_MAX {
+        return 0;
+    }
+    let leading_pieces = data_max.div_ceil(DATA_MAX) - 1;
+    let continuation = super::transport::frame_max(body_max).max(LONG_FRAME_MAX);
+    let request_bytes = leading_pieces * PIECE_FRAME_LEN + continuation;
+    // A request may take three quarters of half a ring, and there are two rings for each server.
+    let ring_bytes = 2 * (4 * request_bytes).div_ceil(3);
+    2 * servers * ring_bytes
+}
+
 /// All streams of one server, indexed by row.
 #[derive(Debug)]
 pub(crate) struct Streams {

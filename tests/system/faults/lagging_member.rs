@@ -10,6 +10,8 @@ use crate::support::{Cluster, keep_checking};
 /// So small that a paused server cannot catch up from what waits at its socket.
 const SMALL_SOCKET: &str = "engine.socket_buffer=262144";
 const FEW_FRAMES: &str = "ledger.frames=1MiB";
+/// So few frames cannot hold long data.
+const SHORT_DATA: &str = "write.data_max=1024";
 
 /// Pauses these servers until the others have discarded frames that they lack.
 fn leave_behind(survival: &mut Survival, ids: &[u8]) {
@@ -26,7 +28,7 @@ fn wait_snapshot(survival: &Survival, id: u8) {
 #[ignore = "long"]
 #[test]
 fn a_member_that_lacks_discarded_frames_keeps_its_incarnation() {
-    let mut survival = Survival::begin(3, &[SMALL_SOCKET, FEW_FRAMES]);
+    let mut survival = Survival::begin(3, &[SMALL_SOCKET, FEW_FRAMES, SHORT_DATA]);
     leave_behind(&mut survival, &[3]);
     survival.cluster.signal(3, "-CONT");
     wait_snapshot(&survival, 3);
@@ -37,7 +39,7 @@ fn a_member_that_lacks_discarded_frames_keeps_its_incarnation() {
 #[ignore = "long"]
 #[test]
 fn a_member_gives_the_memory_of_each_state_transfer_back() {
-    let mut survival = Survival::begin(3, &[SMALL_SOCKET, FEW_FRAMES]);
+    let mut survival = Survival::begin(3, &[SMALL_SOCKET, FEW_FRAMES, SHORT_DATA]);
     // A ledger has 52 MiB.
     let most = survival.cluster.own_kib(3) + (16 << 10);
     for _ in 0..3 {
@@ -54,7 +56,7 @@ fn a_member_gives_the_memory_of_each_state_transfer_back() {
 #[ignore = "long"]
 #[test]
 fn a_member_that_lacks_discarded_frames_makes_the_majority_when_another_is_killed() {
-    let mut survival = Survival::begin(3, &[SMALL_SOCKET, FEW_FRAMES]);
+    let mut survival = Survival::begin(3, &[SMALL_SOCKET, FEW_FRAMES, SHORT_DATA]);
     leave_behind(&mut survival, &[3]);
     survival.cluster.kill(1);
     survival.cluster.signal(3, "-CONT");
@@ -93,7 +95,7 @@ fn a_member_that_skipped_more_epochs_than_are_kept_keeps_its_incarnation() {
 #[test]
 fn two_lagging_members_of_five_outlive_the_server_that_sends_their_snapshot() {
     in_own_network(|links| {
-        let mut survival = Survival::begin(5, &[SMALL_SOCKET, FEW_FRAMES, "engine.offload=off"]);
+        let mut survival = Survival::begin(5, &[SMALL_SOCKET, FEW_FRAMES, SHORT_DATA, "engine.offload=off"]);
         leave_behind(&mut survival, &[4, 5]);
         for id in [4, 5] {
             links.throttle(&survival.cluster, id);

@@ -1,5 +1,6 @@
 //! Long data in the order (S340 to S346): cuts amid the pieces, full rings, floods, older releases and restarts.
 use ordain_protocol::ledger::{DataLimits, Limits};
+use ordain_protocol::log::frames_for_data;
 use ordain_protocol::mutations::RemovedRule;
 use ordain_protocol::replica::{Consent, Event, Replica};
 use ordain_types::{Cause, DATA_MAX, FrameNo, LONG_DATA_MAX, OrderNo, Refusal, Span, TxId};
@@ -7,7 +8,7 @@ use ordain_wire::Features;
 
 use super::{SOON, restart_with};
 use crate::scenarios::durable::{IMPATIENT, LONG, all, among, ask, is_answered, try_order};
-use crate::script::{A, B, C, Datagram, LIMITS, Sim};
+use crate::script::{A, B, BODY_MAX, C, Datagram, LIMITS, Sim};
 
 /// Rings of this size hold one request of the longest data, but not two.
 const RING: usize = 200_000;
@@ -46,19 +47,33 @@ fn ask_with(sim: &mut Sim, server: usize, request: u32, len: usize) {
 
 /// The data that each server has for an order number.
 fn data_at(sim: &Sim, order: u64) -> Vec<Option<Vec<u8>>> {
-    let data = |replica: &Replica<u32>| replica.ledger().record(OrderNo::new(order)).map(|it| it.data().to_vec());
-    sim.replicas.iter().map(data).collect()
+    let data_in = |replica: &Replica<u32>| {
+        let record = replica.ledger().record(OrderNo::new(order))?;
+        Some(record.data().to_vec())
+    };
+    sim.replicas.iter().map(data_in).collect()
+}
+
+/// C stamps request 2, and only its first `pieces` reach the other servers.
+fn pass_first_pieces(sim: &mut Sim, pieces: u64, len: usize) {
+    let frames_before = sim.replicas[C].streams()[C].len().get();
+    let last_passed = frames_before + pieces;
+    ask_with(sim, C, 2, len);
+    sim.pass_if(|datagram| {
+        let has_later_frame = datagram.frames().iter().any(|(number, _)| *number > last_passed);
+        datagram.to != C && !has_later_frame
+    });
 }
 
 /// C stamps request 2, of which only the first `pieces` reach its peers. They close its stream there.
 fn cut_after(sim: &mut Sim, pieces: u64, len: usize) {
-    let last = sim.replicas[C].streams()[C].len().get() + pieces;
-    ask_with(sim, C, 2, len);
-    sim.pass_if(|datagram| datagram.to != C && datagram.frames().iter().all(|(number, _)| *number <= last));
+    pass_first_pieces(sim, pieces, len);
     sim.run_until(among(&[A, B]), |sim| sim.epoch(A) > 0 && sim.epoch(B) > 0);
     sim.run(SOON, among(&[A, B]));
-    let joined = sim.replicas[A].ledger().joining_bytes() as u64;
-    assert!(joined == pieces * DATA_MAX as u64 || sim.removed == Some(RemovedRule::EpochEmptiesJoins));
+    if sim.removed != Some(RemovedRule::EpochEmptiesJoins) {
+        let joined = sim.replicas[A].ledger().joining_bytes() as u64;
+        assert_eq!(joined, pieces * DATA_MAX as u64);
+    }
 }
 
 fn s340(pieces: u64, removed: Option<RemovedRule>) -> bool {
@@ -72,7 +87,9 @@ fn s340(pieces: u64, removed: Option<RemovedRule>) -> bool {
 
 #[test]
 fn s340_long_data_survives_a_cut_after_any_piece() {
-    assert!((0..4).all(|pieces| s340(pieces, None)));
+    for pieces in 0..4 {
+        assert!(s340(pieces, None), "cut after {pieces} pieces");
+    }
     assert!(!s340(2, Some(RemovedRule::RestampAsShort)));
 }
 
@@ -92,10 +109,14 @@ fn with_pieces_waiting(removed: Option<RemovedRule>) -> Sim {
     sim.replicas[A].poll_runs(now);
     sim.run(SOON, all);
     sim.data.clear();
-    let ids: Vec<_> = (0..SHORT).map(|index| TxId::new((u128::from(index) << 64 | 1 << 32).to_le_bytes())).collect();
-    let mut done = 0;
-    while done < ids.len() {
-        done += sim.ask_run(C, &ids[done..ids.len().min(done + 60)], 2 + done as u64, 0);
+    // The bit keeps these ids apart from those of single requests.
+    let id_of = |index: u32| TxId::new((u128::from(index) << 64 | 1 << 32).to_le_bytes());
+    let ids: Vec<_> = (0..SHORT).map(id_of).collect();
+    let mut stamped = 0;
+    while stamped < ids.len() {
+        let run_end = ids.len().min(stamped + 60);
+        let first_request = 2 + stamped as u64;
+        stamped += sim.ask_run(C, &ids[stamped..run_end], first_request, 0);
     }
     ask_with(&mut sim, C, SHORT + 2, LEN);
     assert!(sim.refusals.is_empty());
@@ -113,7 +134,8 @@ fn s341_pieces_leave_the_reserve_free() {
         let ring = &sim.replicas[C].streams()[C].store;
         let frames = (1..=ring.len().get()).filter_map(|number| ring.bytes(FrameNo::new(number)));
         assert_eq!(sim.replicas[C].counters().restamped, u64::from(SHORT));
-        assert_eq!(frames.map(<[u8]>::len).sum::<usize>() <= RING / 2, is_reserve_free);
+        let used_bytes: usize = frames.map(<[u8]>::len).sum();
+        assert_eq!(used_bytes <= RING / 2, is_reserve_free);
     }
 }
 
@@ -132,9 +154,9 @@ fn admit_amid_pieces(removed: Option<RemovedRule>) {
         // All that comes for C is read in one turn, so the next request comes between delivery and stamping.
         sim.pass_if(|datagram| datagram.to != C || datagram.header().is_none());
         sim.heartbeat(A);
-        let for_c = sim.take(A, C);
+        let mut for_c = sim.take(A, C);
         sim.heartbeat(B);
-        let for_c = [for_c, sim.take(B, C)].concat();
+        for_c.extend(sim.take(B, C));
         sim.deliver_all(&for_c);
     }
     sim.run_until(all, |sim| is_answered(sim, SHORT + 2));
@@ -145,7 +167,8 @@ fn admit_amid_pieces(removed: Option<RemovedRule>) {
 #[test]
 fn s340_nothing_is_admitted_while_pieces_wait_to_be_stamped_again() {
     admit_amid_pieces(None);
-    assert!(std::panic::catch_unwind(|| admit_amid_pieces(Some(RemovedRule::AdmitAmidPieces))).is_err());
+    let without_rule = std::panic::catch_unwind(|| admit_amid_pieces(Some(RemovedRule::AdmitAmidPieces)));
+    assert!(without_rule.is_err());
 }
 
 #[test]
@@ -153,10 +176,8 @@ fn a_request_that_fills_the_ring_midway_is_refused_and_its_pieces_do_no_harm() {
     let mut sim = with_long_data(servers(Some(RemovedRule::LongDataFillsRing)));
     ask_with(&mut sim, A, 2, LONG_DATA_MAX);
     ask_with(&mut sim, A, 3, LONG_DATA_MAX);
-    assert_eq!(
-        sim.refusals.iter().map(|(request, it)| (*request, it.why)).collect::<Vec<_>>(),
-        [(3, Refusal::Overloaded)]
-    );
+    let refusals: Vec<_> = sim.refusals.iter().map(|(request, refused)| (*request, refused.why)).collect();
+    assert_eq!(refusals, [(3, Refusal::Overloaded)]);
     sim.run(SOON, all);
     assert!(sim.replicas[B].ledger().joining_bytes() > 0);
     assert_eq!(try_order(&mut sim, A, 3, LONG, all), Some(3));
@@ -164,9 +185,15 @@ fn a_request_that_fills_the_ring_midway_is_refused_and_its_pieces_do_no_harm() {
     assert_eq!(data_at(&sim, 3), vec![Some(data_of(3, LONG_DATA_MAX)); 3]);
 }
 
-/// One principal sends long requests until it is refused, and nothing is delivered. Returns how many were admitted, and
-/// whether three short requests of another principal are admitted then.
-fn flood(mut sim: Sim, len: usize) -> (usize, bool) {
+/// What a server has admitted of a flood, and after it.
+struct Flooded {
+    admitted: usize,
+    /// Whether three short requests of another principal were admitted then.
+    has_space_for_others: bool,
+}
+
+/// One principal sends long requests until it is refused, and nothing is delivered.
+fn flood(mut sim: Sim, len: usize) -> Flooded {
     for request in 2..200 {
         ask_with(&mut sim, A, request, len);
     }
@@ -176,13 +203,17 @@ fn flood(mut sim: Sim, len: usize) -> (usize, bool) {
     for request in 200..203 {
         ask_with(&mut sim, A, request, 256);
     }
-    (admitted, sim.refusals.is_empty())
+    Flooded { admitted, has_space_for_others: sim.refusals.is_empty() }
 }
 
 #[test]
 fn s342_a_flood_of_long_data_leaves_space_in_the_ring() {
-    assert!(flood(with_long_data(servers(None)), 8_000).1);
-    assert!(!flood(with_long_data(servers(Some(RemovedRule::LongDataFillsRing))), 8_000).1);
+    let has_space_for_others = |removed| {
+        let sim = with_long_data(servers(removed));
+        flood(sim, 8_000).has_space_for_others
+    };
+    assert!(has_space_for_others(None));
+    assert!(!has_space_for_others(Some(RemovedRule::LongDataFillsRing)));
 }
 
 /// C is cut off, so A keeps delivered frames for it, in up to three quarters of its ring.
@@ -190,10 +221,13 @@ fn s342_a_flood_of_long_data_leaves_space_in_the_ring() {
 fn s342_frames_that_are_kept_for_a_lagging_server_give_way_to_long_data() {
     let orders_all = |removed| {
         let mut sim = with_long_data(servers(removed));
-        (2..12).all(|request| {
+        for request in 2..12 {
             sim.data = data_of(request, LONG_DATA_MAX);
-            try_order(&mut sim, A, request, LONG, among(&[A, B])).is_some()
-        })
+            if try_order(&mut sim, A, request, LONG, among(&[A, B])).is_none() {
+                return false;
+            }
+        }
+        true
     };
     assert!(orders_all(None));
     assert!(!orders_all(Some(RemovedRule::KeepFramesAgainstLongData)));
@@ -201,18 +235,21 @@ fn s342_frames_that_are_kept_for_a_lagging_server_give_way_to_long_data() {
 
 #[test]
 fn s342_a_long_request_is_charged_for_its_bytes() {
-    let admitted = |removed| {
+    let flood_and_allowance = |removed| {
         let mut sim = servers(removed);
         sim.frame_bytes *= 100;
         sim.has_flow = true;
         let mut sim = with_long_data(sim);
         let window = sim.replicas[A].flow().view().window as usize;
-        let (admitted, is_other_admitted) = flood(sim, LONG_DATA_MAX);
         // The longest data costs as much as 251 small requests, and a single principal may exceed the window a little.
-        (admitted <= 1 + 2 * window / 251, is_other_admitted)
+        let allowance = 1 + 2 * window / 251;
+        (flood(sim, LONG_DATA_MAX), allowance)
     };
-    assert_eq!(admitted(None), (true, true));
-    assert!(!admitted(Some(RemovedRule::ChargeAsShort)).0);
+    let (charged, allowance) = flood_and_allowance(None);
+    assert!(charged.admitted <= allowance);
+    assert!(charged.has_space_for_others);
+    let (undercharged, allowance) = flood_and_allowance(Some(RemovedRule::ChargeAsShort));
+    assert!(undercharged.admitted > allowance);
 }
 
 fn last_cause(sim: &Sim) -> Option<Cause> {
@@ -223,9 +260,10 @@ fn last_cause(sim: &Sim) -> Option<Cause> {
 
 #[test]
 fn data_beyond_the_setting_or_the_ring_is_refused_at_once_and_puts_nothing_in_force() {
-    for (data_max, ring, limit) in
-        [(DATA_MAX, RING, DATA_MAX), (5_000, RING, 5_000), (LONG_DATA_MAX, 30_000, 9 * DATA_MAX)]
-    {
+    let turned_off = (DATA_MAX, RING, DATA_MAX);
+    let limited_by_setting = (5_000, RING, 5_000);
+    let limited_by_ring = (LONG_DATA_MAX, 30_000, 9 * DATA_MAX);
+    for (data_max, ring, limit) in [turned_off, limited_by_setting, limited_by_ring] {
         let mut sim = servers(None);
         sim.data_max = data_max;
         sim.frame_bytes = 6 * ring;
@@ -237,6 +275,21 @@ fn data_beyond_the_setting_or_the_ring_is_refused_at_once_and_puts_nothing_in_fo
         assert!(!sim.replicas[A].ledger().has_long_data());
         sim.data = data_of(2, limit);
         assert_eq!(try_order(&mut sim, A, 2, LONG, all), Some(1));
+    }
+}
+
+#[test]
+fn the_frames_that_the_configuration_demands_are_just_enough_for_its_limit() {
+    for data_max in [DATA_MAX + 1, 30_000, LONG_DATA_MAX] {
+        let least = frames_for_data(data_max, 3, BODY_MAX);
+        let limit_with = |frame_bytes| {
+            let mut sim = servers(None);
+            sim.data_max = data_max;
+            sim.frame_bytes = frame_bytes;
+            sim.form_with_disks().replicas[A].data_max()
+        };
+        assert_eq!(limit_with(least), data_max);
+        assert!(limit_with(least - 100) < data_max);
     }
 }
 
@@ -298,9 +351,7 @@ fn s346(removed: Option<RemovedRule>) -> Option<Vec<u8>> {
     sim.frame_bytes = 10 * RING;
     let mut sim = with_long_data(sim);
     let without_c = |datagram: &Datagram| datagram.from != C && datagram.to != C;
-    let last = sim.replicas[C].streams()[C].len().get() + 2;
-    ask_with(&mut sim, C, 2, 4_000);
-    sim.pass_if(|datagram| datagram.to != C && datagram.frames().iter().all(|(number, _)| *number <= last));
+    pass_first_pieces(&mut sim, 2, 4_000);
     sim.run(LONG, without_c);
     sim.restart(B);
     sim.run_until(without_c, |sim| sim.replicas[B].is_member());
@@ -323,7 +374,9 @@ fn long_data_of_every_edge_survives_checkpoints_and_a_power_cut() {
     let lens = [DATA_MAX, 2 * DATA_MAX, 2 * DATA_MAX + 1, 62 * DATA_MAX, 62 * DATA_MAX + 1, LONG_DATA_MAX, 5_000];
     for (request, len) in (2..).zip(lens) {
         sim.data = data_of(request, len);
-        assert_eq!(try_order(&mut sim, request as usize % 3, request, LONG, all), Some(request.into()));
+        let server = request as usize % 3;
+        let order = try_order(&mut sim, server, request, LONG, all);
+        assert_eq!(order, Some(request.into()));
     }
     assert!(sim.replicas[A].journal_status(Default::default()).checkpoints > 1);
     sim.cut_power();
