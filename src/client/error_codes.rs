@@ -70,7 +70,7 @@ codes! {
     Backlogged = 15 c"backlogged",
     /// The key may not do this.
     Forbidden = 16 c"forbidden",
-    /// The data is too long.
+    /// The data is too long for the cluster, or for the quota of a backlog.
     DataTooLong = 17 c"data_too_long",
     /// The servers run a release that cannot do this.
     Unsupported = 18 c"unsupported",
@@ -148,7 +148,8 @@ pub struct Error {
     pub may_have_place: bool,
     /// The same call may succeed later. A transaction must be retried with the same id.
     pub retry: bool,
-    /// For [`Code::Backlogged`], the participant. For [`Code::Declined`], the shard that has declined, if that is known.
+    /// For [`Code::Backlogged`] and [`Code::DataTooLong`], the participant whose backlog is the reason. For
+    /// [`Code::Declined`], the shard that has declined, if that is known.
     pub participant: Option<u32>,
     /// The numbers that its text names; at most two.
     pub facts: Vec<(Fact, u64)>,
@@ -292,6 +293,7 @@ impl From<SendError> for Error {
             SendError::OrderBacklogged => (Code::Backlogged, None),
             SendError::Forbidden => (Code::Forbidden, None),
             SendError::DataTooLong { .. } => (Code::DataTooLong, None),
+            SendError::QuotaTooSmall { participant, .. } => (Code::DataTooLong, participant.map(NodeId::get)),
             SendError::OutOfTurn => (Code::OutOfTurn, None),
             SendError::DataUnsupported | SendError::InOrderUnsupported => (Code::Unsupported, None),
             SendError::BeyondCut { .. } => (Code::BeyondCut, None),

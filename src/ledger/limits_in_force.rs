@@ -80,7 +80,9 @@ impl Ledger {
         let growth_for_data = || self.room_for_data(data.len()).map(|_| bytes_of_copy(self.capacity));
         let bytes = match (entry.purpose(), Command::of(entry, data)) {
             (Purpose::Order, _) => growth_for_data(),
-            (Purpose::Command, _) if LeadingPiece::of(entry).is_some() => growth_for_data(),
+            (Purpose::Command, _) if LeadingPiece::of(entry).is_some() => {
+                Some(growth_for_data().unwrap_or(0) + self.arena_for_growth().unwrap_or(0))
+            }
             (Purpose::Limits, _) => {
                 let capacity = Limits::of_entry(entry).map(|limits| limits.or_larger(&self.capacity));
                 capacity.filter(|capacity| *capacity != self.capacity).map(bytes_of_copy)

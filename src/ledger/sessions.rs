@@ -2,7 +2,7 @@
 //!
 //! **Why a window of slots.** A client has at most [`WINDOW`] requests in flight per session, so 64 slots, indexed by
 //! request number modulo 64, cover every possible retry. A slot is one word. It holds zero (not answered yet), an order
-//! number, or, with the top bit set, a refusal code (7 bits) and a 56-bit fingerprint of the refused body. The
+//! number, or, with one of its two top bits set, a refusal code (8 bits) and a 56-bit fingerprint of the body. The
 //! fingerprint makes the refusal final for that body.
 //! **Invariants**: the slots cover (highest - 64, highest]. An evicted session cannot be created again: it was unused
 //! for its time to live, plus the second by which its creation may have been ahead of ledger time.
@@ -39,28 +39,39 @@ pub(super) const fn bytes(sessions: usize) -> usize {
 }
 
 const WINDOW_U64: u64 = WINDOW as u64;
-const REFUSED: u64 = 1 << 63;
+/// No order number has one of these bits, and every code of a refusal has.
+const REFUSED: u64 = 0b11 << 62;
 const BODY_BITS: u32 = 56;
 
-/// The code in a slot for `backlogged`, plus the index of the participant.
-const BACKLOGGED: u8 = 64;
-const ORDER_BACKLOGGED: u8 = 63;
+/// The code in a slot for `quota_too_small`, plus the index of the participant.
+const QUOTA_TOO_SMALL: u8 = 64;
+/// The same for a plain refusal, plus its code on the wire.
+const PLAIN: u8 = 128;
+const ORDER_QUOTA_TOO_SMALL: u8 = 190;
+const ORDER_BACKLOGGED: u8 = 191;
+/// The same for `backlogged`, plus the index of the participant.
+const BACKLOGGED: u8 = 192;
 
 /// Decodes the refusal in a slot; `None` if its code is unknown.
 fn why_of(slot: u64) -> Option<Why> {
-    let code = u8::try_from((slot & !REFUSED) >> BODY_BITS).ok()?;
+    let code = u8::try_from(slot >> BODY_BITS).ok()?;
     match code {
-        BACKLOGGED.. => Some(Cause::Backlogged(code - BACKLOGGED).into()),
+        ..QUOTA_TOO_SMALL => None,
+        QUOTA_TOO_SMALL..PLAIN => Some(Cause::QuotaTooSmall(code - QUOTA_TOO_SMALL).into()),
+        PLAIN..ORDER_QUOTA_TOO_SMALL => Refusal::from_code(code - PLAIN).map(Why::Plain),
+        ORDER_QUOTA_TOO_SMALL => Some(Cause::OrderQuotaTooSmall.into()),
         ORDER_BACKLOGGED => Some(Cause::OrderBacklogged.into()),
-        _ => Refusal::from_code(code).map(Why::Plain),
+        BACKLOGGED.. => Some(Cause::Backlogged(code - BACKLOGGED).into()),
     }
 }
 
 fn code_of(why: Why) -> u8 {
     match why {
-        Why::Cause(Cause::Backlogged(index)) => BACKLOGGED + index,
+        Why::Cause(Cause::QuotaTooSmall(index)) => QUOTA_TOO_SMALL + index,
+        Why::Cause(Cause::OrderQuotaTooSmall) => ORDER_QUOTA_TOO_SMALL,
         Why::Cause(Cause::OrderBacklogged) => ORDER_BACKLOGGED,
-        _ => why.refusal().code(),
+        Why::Cause(Cause::Backlogged(index)) => BACKLOGGED + index,
+        _ => PLAIN + why.refusal().code(),
     }
 }
 
@@ -450,7 +461,7 @@ impl Sessions {
     pub(super) fn remember(&mut self, row: u32, request: RequestNo, remembered: RequestOutcome) {
         let slot = match remembered {
             RequestOutcome::Answered(order) => order.get(),
-            RequestOutcome::Refused(why, body) => REFUSED | (u64::from(code_of(why)) << BODY_BITS) | body,
+            RequestOutcome::Refused(why, body) => (u64::from(code_of(why)) << BODY_BITS) | body,
             RequestOutcome::Open | RequestOutcome::TooOld => return,
         };
         let index = row as usize;

@@ -63,11 +63,11 @@ enum Mutant {
 impl Mutant {
     fn is_about_long_data(self) -> bool {
         use RemovedRule::{
-            DropForOversized, EpochEmptiesJoins, FirstPieceAppends, LongDataUnrequired, OneJoinBuffer, RestampAsShort,
-            RetainTooLittle, SnapshotWithoutJoins,
+            DropForOversized, EpochEmptiesJoins, FirstPieceAppends, KeepSmallBuffers, LongDataUnrequired,
+            OneJoinBuffer, RestampAsShort, RetainTooLittle, SnapshotWithoutJoins,
         };
         let of_pieces = [RestampAsShort, LongDataUnrequired, OneJoinBuffer, FirstPieceAppends, EpochEmptiesJoins];
-        let of_ledger = [SnapshotWithoutJoins, DropForOversized, RetainTooLittle];
+        let of_ledger = [SnapshotWithoutJoins, DropForOversized, KeepSmallBuffers, RetainTooLittle];
         of_pieces.into_iter().chain(of_ledger).any(|rule| self == Self::RemovedRule(rule))
     }
 
@@ -260,6 +260,7 @@ caught! {
     s345_join_buffers_emptied_by_an_epoch_change: EpochEmptiesJoins, All, 400, "I7", "numbers";
     s346_a_snapshot_without_the_join_buffers: SnapshotWithoutJoins, All, 1_000, "I7", "numbers";
     s347_a_transaction_beyond_half_a_quota: DropForOversized, All, 200, "I7", "numbers";
+    s347_a_buffer_that_does_not_grow: KeepSmallBuffers, All, 200, "I7", "numbers";
     s347_retention_too_short_for_long_data: RetainTooLittle, All, 50, "I15", "has the limits";
     s190_a_backlog_kept_for_the_fastest_cursor: KeepForFastest, All, 300, "I31", "has not kept";
     s191_a_cursor_dropped_before_its_time: DropEarly, All, 300, "I32", "has dropped";

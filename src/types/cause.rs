@@ -23,7 +23,14 @@ pub enum Cause {
     OutOfTurn,
     /// Not every member of the cluster is known to keep a sender's order.
     InOrderUnsupported,
+    /// The transaction exceeds half the quota of the participant at this index of the request, so it can never fit.
+    QuotaTooSmall(u8),
+    /// The same for the quota of the whole order.
+    OrderQuotaTooSmall,
 }
+
+/// The detail of [`Cause::QuotaTooSmall`] for the first participant.
+const FIRST_QUOTA_DETAIL: u8 = 129;
 
 impl Cause {
     /// The refusal that it travels as.
@@ -34,6 +41,7 @@ impl Cause {
             Self::Forbidden | Self::DataTooLong | Self::DataUnsupported | Self::InOrderUnsupported => {
                 Refusal::Malformed
             }
+            Self::QuotaTooSmall(_) | Self::OrderQuotaTooSmall => Refusal::Malformed,
             Self::OutOfTurn => Refusal::RequestDiffers,
         }
     }
@@ -50,18 +58,28 @@ impl Cause {
             Self::DataUnsupported => 12,
             Self::OutOfTurn => 1,
             Self::InOrderUnsupported => 20,
+            Self::QuotaTooSmall(index) => index.saturating_add(FIRST_QUOTA_DETAIL),
+            Self::OrderQuotaTooSmall => 193,
         }
+    }
+
+    /// Whether it is `quota_too_small`, of a participant or of the whole order.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_about_small_quota(self) -> bool {
+        matches!(self, Self::QuotaTooSmall(_) | Self::OrderQuotaTooSmall)
     }
 
     /// The cause that a refusal and its detail stand for, if any.
     #[must_use]
     pub fn of(refusal: Refusal, detail: u8) -> Option<Self> {
-        // The detail of `Backlogged` is its index plus 1. For any other detail, the candidate with index 0 won't match.
-        let index = detail.checked_sub(1).filter(|index| usize::from(*index) < PARTICIPANTS_MAX);
+        // Two causes add a participant's index to a first detail. For any other detail, index 0 won't match.
+        let first_detail = if detail >= FIRST_QUOTA_DETAIL { FIRST_QUOTA_DETAIL } else { 1 };
+        let index = detail.checked_sub(first_detail).filter(|index| usize::from(*index) < PARTICIPANTS_MAX);
         Self::all(index.unwrap_or(0)).into_iter().find(|cause| cause.refusal() == refusal && cause.detail() == detail)
     }
 
-    const fn all(index: u8) -> [Self; 7] {
+    const fn all(index: u8) -> [Self; 9] {
         [
             Self::Backlogged(index),
             Self::Forbidden,
@@ -70,10 +88,12 @@ impl Cause {
             Self::OutOfTurn,
             Self::InOrderUnsupported,
             Self::OrderBacklogged,
+            Self::QuotaTooSmall(index),
+            Self::OrderQuotaTooSmall,
         ]
     }
 
-    /// The cause with this [name](Cause::name). For `backlogged`, that of the first participant.
+    /// The cause with this [name](Cause::name). For one that names a participant, that of the first.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         Self::all(0).into_iter().find(|cause| cause.name() == name)
@@ -89,6 +109,7 @@ impl Cause {
             Self::DataUnsupported => "data_unsupported",
             Self::OutOfTurn => "out_of_turn",
             Self::InOrderUnsupported => "in_order_unsupported",
+            Self::QuotaTooSmall(_) | Self::OrderQuotaTooSmall => "quota_too_small",
         }
     }
 }

@@ -237,6 +237,10 @@ pub enum RemovedRule {
     SuccessorKeepsJoins,
     /// R-FIT: cursors are dropped for a transaction that exceeds half of their quota (S347).
     DropForOversized,
+    /// R-FIT: a backlog without a quota does not grow for long data (S347).
+    KeepSmallBuffers,
+    /// R-FIT: a backlog grows for long data although `ledger.backlog` is used up (S347).
+    GrowBeyondLimit,
     /// R-FIT: `retain_data` stays as low as it was offered (S347).
     RetainTooLittle,
     /// R-DATA: data comes into force although a member does not support it (S101).

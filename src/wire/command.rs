@@ -40,6 +40,8 @@ use crate::transaction::TRANSACTION_MAX;
 
 /// Maximum number of registered participants.
 pub const REGISTERED_MAX: usize = 1_024;
+/// The bytes of a quota that takes any transaction, since long data may fill only half of one.
+pub const QUOTA_FOR_ANY_DATA: usize = 136 << 10;
 /// The smallest quota, in bytes.
 pub const QUOTA_MIN: usize = 16 << 10;
 /// The bytes that the longest transaction without long data takes in a backlog. Each cell begins with a tag of 4 bytes.

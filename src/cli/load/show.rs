@@ -376,6 +376,9 @@ fn remedy(refusal: &str) -> Option<&'static str> {
             Cause::DataTooLong => {
                 "raise write.data_max on all servers, lower --data-bytes, or shorten the data of --data-from"
             }
+            Cause::QuotaTooSmall(_) | Cause::OrderQuotaTooSmall => {
+                "long data may fill at most half of a quota: raise it with `ordain participant add --quota`, or send less"
+            }
             Cause::DataUnsupported => "upgrade all servers, or give --data-bytes 0",
             Cause::OutOfTurn => "with --in-order, all that are in flight behind a failure fail too",
             Cause::InOrderUnsupported => "upgrade all servers, or leave out --in-order",

@@ -6,6 +6,7 @@ use std::{fmt, io};
 use ordain_session::sans_io::{Completion, Loss, RefusalDetails, SubmitError};
 use ordain_types::{Cause, Cut, DATA_MAX, Instance, LONG_DATA_MAX, NodeId, OrderNo};
 use ordain_wire::client::Fault;
+use ordain_wire::command::QUOTA_FOR_ANY_DATA;
 
 use super::error::OrderError;
 
@@ -30,6 +31,15 @@ pub enum SendError {
         len: usize,
         /// The limit that it exceeds, in bytes.
         max: usize,
+    },
+    /// The transaction would fill more than half of a quota, so it can never be ordered. Nothing was ordered. Send less
+    /// data, or have the quota raised: 136 KiB take any transaction.
+    #[non_exhaustive]
+    QuotaTooSmall {
+        /// The registered participant that has this quota; `None` for the cursors of the whole order.
+        participant: Option<NodeId>,
+        /// The length of the data, in bytes.
+        len: usize,
     },
     /// A server runs a release that does not carry data, or long data. Nothing was ordered. Upgrade all servers.
     DataUnsupported,
@@ -83,6 +93,8 @@ impl SendError {
             Self::OrderBacklogged => Some(Cause::OrderBacklogged),
             Self::Forbidden => Some(Cause::Forbidden),
             Self::DataTooLong { .. } => Some(Cause::DataTooLong),
+            Self::QuotaTooSmall { participant: Some(_), .. } => Some(Cause::QuotaTooSmall(0)),
+            Self::QuotaTooSmall { participant: None, .. } => Some(Cause::OrderQuotaTooSmall),
             Self::DataUnsupported => Some(Cause::DataUnsupported),
             Self::OutOfTurn => Some(Cause::OutOfTurn),
             Self::InOrderUnsupported => Some(Cause::InOrderUnsupported),
@@ -105,21 +117,28 @@ impl SendError {
 
     /// The error for a request that was refused.
     pub(super) fn of(verdict: RefusalDetails, request: &Completion<'_>) -> Self {
+        let named = |index: u8| request.participants.iter().nth(index.into());
+        let len = request.data_len.into();
         let precise = Cause::of(verdict.refusal, verdict.detail).and_then(|cause| match cause {
-            Cause::Backlogged(index) => request.participants.iter().nth(index.into()).map(Self::Backlogged),
+            Cause::Backlogged(index) => named(index).map(Self::Backlogged),
             Cause::OrderBacklogged => Some(Self::OrderBacklogged),
             Cause::Forbidden => Some(Self::Forbidden),
-            Cause::DataTooLong => {
-                // A server without long data names no limit.
-                let max = usize::from(request.data_max).max(DATA_MAX);
-                Some(Self::DataTooLong { len: request.data_len.into(), max })
-            }
+            Cause::DataTooLong => Some(Self::too_long(request)),
+            Cause::QuotaTooSmall(index) => named(index).map(|id| Self::QuotaTooSmall { participant: Some(id), len }),
+            Cause::OrderQuotaTooSmall => Some(Self::QuotaTooSmall { participant: None, len }),
             Cause::DataUnsupported => Some(Self::DataUnsupported),
             Cause::OutOfTurn => Some(Self::OutOfTurn),
             Cause::InOrderUnsupported => Some(Self::InOrderUnsupported),
             _ => None,
         });
         precise.unwrap_or_else(|| OrderError::from_verdict(verdict, request.server).into())
+    }
+
+    /// The error for a request that the servers have refused as `data_too_long`.
+    pub(super) fn too_long(request: &Completion<'_>) -> Self {
+        // A server without long data names no limit.
+        let max = usize::from(request.data_max).max(DATA_MAX);
+        Self::DataTooLong { len: request.data_len.into(), max }
     }
 
     pub(super) const fn of_loss(loss: Loss, running: Instance) -> Self {
@@ -134,7 +153,7 @@ impl SendError {
     pub(super) fn nearest(self) -> OrderError {
         match self {
             Self::Backlogged(_) | Self::OrderBacklogged => OrderError::ParticipantsFull,
-            Self::DataTooLong { .. } => OrderError::Malformed(Some(Fault::DataTooLong)),
+            Self::DataTooLong { .. } | Self::QuotaTooSmall { .. } => OrderError::Malformed(Some(Fault::DataTooLong)),
             Self::Forbidden | Self::DataUnsupported | Self::InOrderUnsupported => OrderError::Malformed(None),
             Self::OutOfTurn => OrderError::RequestDiffers,
             Self::Submit(error) => OrderError::Submit(error),
@@ -159,7 +178,7 @@ impl SendError {
     pub fn may_mend(&self) -> bool {
         match self {
             Self::Backlogged(_) | Self::OrderBacklogged => true,
-            Self::Forbidden | Self::DataTooLong { .. } | Self::DataUnsupported => false,
+            Self::Forbidden | Self::DataTooLong { .. } | Self::QuotaTooSmall { .. } | Self::DataUnsupported => false,
             // A loop that only repeats the call would never end.
             Self::OutOfTurn | Self::InOrderUnsupported => false,
             Self::BeyondCut { .. } | Self::RolledBack { .. } => false,
@@ -170,9 +189,18 @@ impl SendError {
     }
 }
 
-/// A refusal does not say whether the backlog is full, or too small for this transaction.
-const QUOTA_FOR_LONG_DATA: &str = "Long data may also fill at most half of a quota: raise that with `ordain participant \
-    add --quota 256KiB`; `--quota none` then keeps the size";
+fn explain_small_quota(f: &mut fmt::Formatter<'_>, participant: Option<NodeId>, len: usize) -> fmt::Result {
+    let owner = participant.map_or_else(|| "the whole order".to_owned(), |id| format!("participant {id}"));
+    let argument = participant.map_or_else(|| "all".to_owned(), |id| id.to_string());
+    let quota_kib = QUOTA_FOR_ANY_DATA >> 10;
+    write!(
+        f,
+        "the quota of {owner} is too small for {len} bytes of data, because a transaction may fill at most half of it. \
+         Send less, or raise the quota: `ordain participant add {argument} --quota {quota_kib}KiB` is enough for any \
+         transaction (add --cursor NAME if its cursors have names). If there is no quota, raise ledger.backlog on all \
+         servers"
+    )
+}
 
 impl fmt::Display for SendError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -180,13 +208,13 @@ impl fmt::Display for SendError {
             Self::Backlogged(id) => write!(
                 f,
                 "participant {id} is backlogged: the transactions that it has not acknowledged fill its quota or \
-                 the servers' room; retry once it has caught up (see `ordain participant list`). {QUOTA_FOR_LONG_DATA}"
+                 the servers' room; retry once it has caught up (see `ordain participant list`)"
             ),
             Self::OrderBacklogged => write!(
                 f,
                 "the whole order is backlogged: the transactions that one of its cursors has not acknowledged fill its \
                  quota or the servers' room; retry once that has caught up or is removed (see \
-                 `ordain participant list`). {QUOTA_FOR_LONG_DATA}"
+                 `ordain participant list`)"
             ),
             Self::Forbidden => write!(
                 f,
@@ -202,6 +230,7 @@ impl fmt::Display for SendError {
                 "{len} bytes of data; in this cluster a transaction carries at most {max}. To send more, raise \
                  write.data_max on all servers, up to {LONG_DATA_MAX}; they must all run release 0.1.5 or later"
             ),
+            Self::QuotaTooSmall { participant, len } => explain_small_quota(f, *participant, *len),
             Self::DataUnsupported => write!(
                 f,
                 "the cluster does not carry data yet, or none this long: a server runs an older release; upgrade all \

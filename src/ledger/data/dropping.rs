@@ -12,6 +12,8 @@
 //! A server requires that feature once a backlog of votes with a `drop_after` is half full. With archives, it waits
 //! until the backlog is full, or the archives are.
 
+mod fitting;
+
 use ordain_types::{Cause, DATA_MAX, NodeId, Participants, Span, Timestamp, mutate};
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
@@ -75,20 +77,6 @@ impl DataState {
     fn full_backlog(&self, participant: Option<NodeId>, cells: u64) -> Option<usize> {
         let index = self.backlogs.index(participant).ok()?;
         (!self.backlogs.all()[index].has_room(cells)).then_some(index)
-    }
-
-    /// R-FIT: refuses a transaction of so many cells if it exceeds half the quota of one of its backlogs. Even a
-    /// cursor that keeps up could be in its way, so this comes before any cursor is dropped.
-    #[inline(never)]
-    fn check_half_quotas(&self, participants: Participants<'_>, cells: u64) -> Result<(), Cause> {
-        mutate!(DropForOversized in self.backlogs.mutation => return Ok(()));
-        let is_too_small = |participant| self.backlogs.get(participant).is_some_and(|it| cells > it.row.quota / 2);
-        for (id, index) in participants.iter().zip(0..u8::MAX) {
-            if is_too_small(Some(id)) {
-                return Err(Cause::Backlogged(index));
-            }
-        }
-        if is_too_small(None) { Err(Cause::OrderBacklogged) } else { Ok(()) }
     }
 
     /// Makes room for `cells` in the backlog at `index` by dropping cursors, for the entry at `position`. Otherwise its
@@ -277,7 +265,7 @@ impl Ledger {
         let position = self.counters.delivered;
         if data_len > DATA_MAX {
             // Short data fits half of the smallest quota.
-            self.data.check_half_quotas(participants, cells)?;
+            self.fit_backlogs(participants, cells)?;
         }
         for (id, index) in participants.iter().zip(0..u8::MAX) {
             if let Some(full) = self.data.full_backlog(Some(id), cells) {

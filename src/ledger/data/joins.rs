@@ -88,6 +88,9 @@ impl Ledger {
             return;
         }
         self.grow_for_piece();
+        if let Some(bytes) = self.arena_for_growth() {
+            self.data.backlogs.reserve(bytes);
+        }
         self.begin_control_entry(ts);
         let is_first = piece.offset == 0;
         mutate!(FirstPieceAppends in self.data.backlogs.mutation => let is_first = false);

@@ -57,10 +57,15 @@ impl DataState {
         Some(Waiting { service, progress: progress? })
     }
 
+    /// Whether a participant's backlog counts against the pool of votes.
+    pub(super) fn is_reserved_for_votes(&self, participant: Option<NodeId>) -> bool {
+        self.has_votes && participant.is_some_and(|id| id >= FIRST_SEQUENCE)
+    }
+
     /// The pool that a participant's backlog, or that of the whole order, counts against.
     pub(super) fn pool_of(&self, participant: Option<NodeId>) -> Pool {
         let reserved = if self.has_votes { self.reserved_pool() } else { Pool::default() };
-        if self.has_votes && participant.is_some_and(|id| id >= FIRST_SEQUENCE) {
+        if self.is_reserved_for_votes(participant) {
             return reserved;
         }
         Pool {

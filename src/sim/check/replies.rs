@@ -120,6 +120,9 @@ impl Checks {
             Refusal::TxDiffers | Refusal::ParticipantsFull => {
                 self.model.was_refused(&key, body.tx, why, refused.detail)
             }
+            _ if Cause::of(why, refused.detail).is_some_and(Cause::is_about_small_quota) => {
+                self.model.was_refused(&key, body.tx, why, refused.detail)
+            }
             Refusal::SessionsFull => !refused.is_final && self.model.was_refused(&key, body.tx, why, 0),
             Refusal::SessionUnknown => refused.is_final && self.model.has_ended(&key),
             _ if Cause::of(why, refused.detail) == Some(Cause::DataUnsupported) => {

@@ -654,6 +654,58 @@ impl Model {
         Room::Made
     }
 
+    /// R-FIT: a backlog must hold a transaction twice. One without a cap grows into what is free, and then into what the
+    /// others without a cap do not use. `if_full` is the cause of a refusal that may pass.
+    fn fit(&mut self, participant: Option<u32>, body: &Body, if_full: Cause) -> Result<(), Cause> {
+        let data = &mut self.data;
+        let twice = 2 * body.backlog_bytes();
+        let Some(held) = data.registered.get(&participant).copied().filter(|it| it.quota < twice) else {
+            return Ok(());
+        };
+        let too_small = match if_full {
+            Cause::Backlogged(index) => Cause::QuotaTooSmall(index),
+            _ => Cause::OrderQuotaTooSmall,
+        };
+        if !data.is_archiving || held.is_capped {
+            return Err(too_small);
+        }
+        let wanted = twice.next_power_of_two().min(136 << 10);
+        let [_, limit] = data.limits.unwrap_or(LEAST);
+        let free = limit.saturating_sub(data.registered.values().map(|it| it.quota).sum());
+        let mut missing = (wanted - held.quota).saturating_sub(free);
+
+        let mut surplus = 0;
+        let mut donors = Vec::new();
+        for (id, donor) in data.registered.iter().filter(|(_, it)| !it.is_capped) {
+            let gets_it = id.is_none_or(|id| body.participants.contains(&id));
+            let least = if gets_it { wanted } else { QUOTA_MIN };
+            surplus += donor.quota.saturating_sub(least);
+            donors.push((donor.quota.saturating_sub(least.max(donor.used)), *id));
+        }
+        if surplus < missing {
+            return Err(too_small);
+        }
+        if donors.iter().map(|(spare, _)| spare).sum::<u64>() < missing {
+            return Err(if_full);
+        }
+
+        donors.sort_unstable();
+        let mut quotas = vec![(participant, wanted)];
+        while missing > 0 {
+            let (spare, id) = donors.pop().expect("they have enough together");
+            let given = spare.min(missing);
+            quotas.push((id, data.registered[&id].quota - given));
+            missing -= given;
+        }
+        for (id, quota) in quotas {
+            let resized = data.registered.get_mut(&id).expect("it is registered");
+            resized.quota = quota;
+            resized.changed_at = self.delivered;
+            resized.full_since = None;
+        }
+        Ok(())
+    }
+
     /// The refusal by the first backlog that has no room for a transaction, and cannot drop the cursors in its way.
     pub(super) fn first_full(&mut self, body: &Body) -> Option<Expected> {
         if !self.data.registered.is_empty() {
@@ -663,9 +715,10 @@ impl Model {
         let bytes = body.backlog_bytes();
         let participants = (0..).zip(&body.participants).map(|(at, id)| (Some(*id), Cause::Backlogged(at)));
         let backlogs: Vec<_> = participants.chain([(None, Cause::OrderBacklogged)]).collect();
-        let is_too_small = |participant| self.data.registered.get(participant).is_some_and(|it| 2 * bytes > it.quota);
-        if let Some((_, cause)) = backlogs.iter().find(|(participant, _)| is_too_small(participant)) {
-            return Some(Expected::Backlogged(*cause));
+        for (participant, if_full) in &backlogs {
+            if let Err(cause) = self.fit(*participant, body, *if_full) {
+                return Some(Expected::Backlogged(cause));
+            }
         }
         for (participant, cause) in backlogs {
             let Some(held) = self.data.registered.get_mut(&participant).filter(|it| it.used + bytes > it.quota) else {

@@ -82,7 +82,7 @@ pub(super) enum Expected {
     Numbered(u64),
     Repeated(u64),
     Refused(Refusal),
-    /// A backlog has no quota left.
+    /// A backlog has no quota left, or its whole quota is too small.
     Backlogged(Cause),
     /// It ended its session, brought new limits, or was a command.
     Ended,
@@ -266,7 +266,7 @@ impl Model {
         }
         let (why, detail) = match outcome {
             Expected::Refused(why) => (why, 0),
-            Expected::Backlogged(cause) => (Refusal::ParticipantsFull, cause.detail()),
+            Expected::Backlogged(cause) => (cause.refusal(), cause.detail()),
             _ => return outcome,
         };
         self.refusals.insert((key, body.tx, why, detail));

@@ -163,6 +163,9 @@ fn a_backlogged_participant_is_named_and_the_same_request_succeeds_later() {
     assert_eq!(run(&cluster, "participant add 7 --quota 128KiB --timeout 60s").0, Some(0));
     let gateway = Gateway::start(&cluster);
     let token = gateway.token();
+    // No wait would help this one, since it exceeds half of the quota.
+    let oversized = Request::send("7", "oversized", &token).with_body(vec![0; LONG_DATA_MAX]);
+    assert_eq!(gateway.insist(&oversized).expect(413, "data_too_long")["participant"], 7);
     let mut sends = (0..).map(|number| Request::send("7", &format!("k{number}"), &token).with_body([0; 1_024]));
     let (refused, answer) = wait_for("the backlog to fill", || {
         let send = sends.next().unwrap();

@@ -7,6 +7,9 @@ use crate::support::{Cluster, ordain};
 
 /// The manual's figures are for one worker, and it adds so much for the heap.
 const ONE_WORKER: &str = "engine.map=order+ingress";
+/// `ordain init` writes a `ledger.backlog` of its own, so these restore the default of each profile.
+const STANDARD_BACKLOG: &str = "ledger.backlog=64MiB";
+const LAPTOP_BACKLOG: &str = "ledger.backlog=8MiB";
 const HEAP_MIB: u64 = 4;
 
 /// The sum of tables, rings and buffers that a server states at start, in bytes.
@@ -51,7 +54,7 @@ fn memory_stays_within_the_stated_sum() {
 #[test]
 #[cfg(target_env = "gnu")]
 fn standard_profile_asks_for_huge_pages_for_its_heap() {
-    let cluster = Cluster::start_with(1, &["ledger.profile=standard"]);
+    let cluster = Cluster::start_with(1, &["ledger.profile=standard", STANDARD_BACKLOG]);
     let maps = std::fs::read_to_string(format!("/proc/{}/smaps", cluster.pid(1))).unwrap();
     let heap = maps.split_once("[heap]").unwrap().1;
     let flags = heap.lines().find(|line| line.starts_with("VmFlags:")).unwrap();
@@ -82,9 +85,9 @@ fn documented(profile: &str) -> [u64; 2] {
 
 #[test]
 fn each_profile_states_the_memory_that_the_manual_gives() {
-    for profile in ["standard", "laptop"] {
+    for (profile, backlog) in [("standard", STANDARD_BACKLOG), ("laptop", LAPTOP_BACKLOG)] {
         for (n, most) in [3, 1].into_iter().zip(documented(profile)) {
-            let mut cluster = Cluster::prepare(n, &[&format!("ledger.profile={profile}"), ONE_WORKER]);
+            let mut cluster = Cluster::prepare(n, &[&format!("ledger.profile={profile}"), backlog, ONE_WORKER]);
             cluster.spawn(1, &[]);
             cluster.wait_log(1, "stats file at ");
             let mib = stated(&cluster, 1).div_ceil(1 << 20);
@@ -97,7 +100,7 @@ fn each_profile_states_the_memory_that_the_manual_gives() {
 #[ignore = "long"]
 #[test]
 fn a_full_laptop_server_takes_no_more_than_the_manual_gives() {
-    let cluster = Cluster::start_with(3, &["ledger.profile=laptop", ONE_WORKER]);
+    let cluster = Cluster::start_with(3, &["ledger.profile=laptop", LAPTOP_BACKLOG, ONE_WORKER]);
     order(&cluster, 210_000, "0");
     order(&cluster, 10_000, "1024");
     for id in 1..=3 {

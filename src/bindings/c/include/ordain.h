@@ -44,7 +44,7 @@ enum ordain_code {
     ORDAIN_PARTICIPANTS_FULL = 14, /* The limit on participant ids is reached. */
     ORDAIN_BACKLOGGED = 15, /* A registered participant has no quota left. */
     ORDAIN_FORBIDDEN = 16, /* The key may not do this. */
-    ORDAIN_DATA_TOO_LONG = 17, /* The data is too long. */
+    ORDAIN_DATA_TOO_LONG = 17, /* The data is too long for the cluster, or for the quota of a backlog. */
     ORDAIN_UNSUPPORTED = 18, /* The servers run a release that cannot do this. */
     ORDAIN_TX_DIFFERS = 19, /* The id has a place, with other participants or data. */
     ORDAIN_WINDOW_EXCEEDED = 20, /* The servers can no longer tell whether the transaction has a place. */
@@ -62,7 +62,7 @@ enum ordain_code {
 
 typedef struct ordain_error {
     int code;             /* an ordain_code */
-    uint32_t participant; /* for ORDAIN_BACKLOGGED; for ORDAIN_DECLINED, the shard that declined, or 0 if unknown */
+    uint32_t participant; /* whose backlog is full or too small; for ORDAIN_DECLINED, the shard, or 0 if unknown */
     bool may_have_place;  /* the transaction may be ordered despite the error: neither commit nor abort it */
     bool retry;           /* the same call may succeed later; retry a transaction with the same id */
     char text[502];       /* what happened, and what to do; UTF-8 */

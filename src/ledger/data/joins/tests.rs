@@ -5,6 +5,7 @@ use ordain_types::{
     SessionId, Span, TxId,
 };
 use ordain_wire::Features;
+use ordain_wire::archive::Health;
 use ordain_wire::command::Change;
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::frame::IdShare;
@@ -21,7 +22,7 @@ const LIMITS: Limits = Limits {
     retain_parts: 1_000,
     sessions: 4,
     sessions_per_key: 4,
-    participants: 8,
+    participants: 256,
     session_ttl: Span::secs(60),
 };
 /// Far less than long data needs of `retain_data`.
@@ -65,7 +66,11 @@ fn new_ledger(removed: Option<RemovedRule>) -> Ledger {
 
 /// Delivers the steps, and returns the verdict of the last transaction among them.
 fn deliver(ledger: &mut Ledger, steps: &[Step]) -> Option<DetailedOutcome> {
-    let ids = [ID.get().to_le_bytes()];
+    deliver_to(ledger, &[ID.get()], steps)
+}
+
+fn deliver_to(ledger: &mut Ledger, participants: &[u32], steps: &[Step]) -> Option<DetailedOutcome> {
+    let ids: Vec<_> = participants.iter().map(|id| id.to_le_bytes()).collect();
     let format = Format { share: IdShare::ALL, has_runs: true };
     let mut verdict = None;
     for step in steps {
@@ -207,9 +212,99 @@ fn s347_no_cursor_is_dropped_for_a_transaction_that_exceeds_half_its_quota() {
         let most = 7_625;
         assert_eq!(deliver(&mut ledger, &steps(0, 1, most)), Some(DetailedOutcome::Numbered(OrderNo::new(1))));
         let verdict = deliver(&mut ledger, &steps(0, 2, most + 1));
-        let is_refused = verdict == Some(DetailedOutcome::Refused(Cause::OrderBacklogged.into()));
+        let is_refused = verdict == Some(DetailedOutcome::Refused(Cause::OrderQuotaTooSmall.into()));
         assert_eq!((is_refused, ledger.backlog(audit).is_some()), (removed.is_none(), removed.is_none()));
     }
+}
+
+/// A ledger with archives, in which participants 1, 2, .. have used up `ledger.backlog` with their default quotas.
+/// Returns how many they are.
+fn with_all_registered(removed: Option<RemovedRule>) -> (Ledger, u32) {
+    let mut ledger = new_ledger(removed);
+    ledger.require(ledger.time(), Features::RELEASE_0_1_2);
+    ledger.deliver_command(ledger.time(), Some(Command::Archives(Health::Working)));
+    let mut count = 0;
+    loop {
+        let add = Change::Add { quota: 0, seen: ledger.delivered() };
+        let Ok(command) = ledger.plan_change(NodeId::new(count + 1).into(), add, None, OFFER) else { break };
+        ledger.deliver_command(ledger.time(), command);
+        count += 1;
+    }
+    assert!(count > 150, "{count}");
+    (ledger, count)
+}
+
+fn send_longest(ledger: &mut Ledger, request: u32, participants: &[u32]) -> Result<OrderNo, Why> {
+    match deliver_to(ledger, participants, &steps(0, request.into(), LONG_DATA_MAX)).unwrap() {
+        DetailedOutcome::Numbered(order) | DetailedOutcome::Repeated(order) => Ok(order),
+        DetailedOutcome::Refused(why) => Err(why),
+    }
+}
+
+fn acknowledge_first(ledger: &mut Ledger, participant: u32) {
+    change(ledger, NodeId::new(participant).into(), Change::Ack { seq: ParticipantSeq::new(1) });
+}
+
+#[test]
+fn s347_the_longest_data_reaches_every_participant_that_can_register() {
+    let refused_and_excess = |removed| {
+        let (mut ledger, count) = with_all_registered(removed);
+        let mut refused = 0;
+        for id in 1..=count {
+            match send_longest(&mut ledger, id, &[id]) {
+                Ok(_) => acknowledge_first(&mut ledger, id),
+                Err(_) => refused += 1,
+            }
+        }
+        (refused > 0, ledger.quotas() > OFFER.backlog as u64)
+    };
+    assert_eq!(refused_and_excess(None), (false, false));
+    assert_eq!(refused_and_excess(Some(RemovedRule::KeepSmallBuffers)), (true, false));
+    assert_eq!(refused_and_excess(Some(RemovedRule::GrowBeyondLimit)), (false, true));
+}
+
+#[test]
+fn s347_a_backlog_gives_up_only_unused_space_so_a_refusal_for_lack_of_it_passes() {
+    let (mut ledger, count) = with_all_registered(None);
+    let mut id = 1;
+    while send_longest(&mut ledger, id, &[id]).is_ok() {
+        id += 1;
+    }
+    assert!(id < count);
+    assert_eq!(send_longest(&mut ledger, id, &[id]), Err(Cause::Backlogged(0).into()));
+
+    // Only the backlogs have the early transactions, and all of them were moved and resized.
+    for earlier in 1..id {
+        let lookup = Lookup::Participant(NodeId::new(earlier), ParticipantSeq::new(1));
+        let mut bytes = Vec::new();
+        ledger.read(lookup, 1, |part| {
+            bytes.extend_from_slice(part);
+            true
+        });
+        assert!(bytes.ends_with(&data_of(earlier.into(), LONG_DATA_MAX)), "participant {earlier}");
+        acknowledge_first(&mut ledger, earlier);
+    }
+    assert!(send_longest(&mut ledger, id + 1, &[id]).is_ok());
+}
+
+#[test]
+fn s347_a_transaction_that_can_never_fit_is_refused_for_good_and_its_session_remembers_why() {
+    let (mut ledger, _) = with_all_registered(None);
+    // So many of the largest buffers exceed `ledger.backlog`.
+    let many: Vec<u32> = (1..=64).collect();
+    let refused = send_longest(&mut ledger, 1, &many);
+    assert!(matches!(refused, Err(Why::Cause(Cause::QuotaTooSmall(1..)))), "{refused:?}");
+
+    let seen = ledger.delivered();
+    change(&mut ledger, ID.into(), Change::Add { quota: 128 << 10, seen });
+    let last_is_capped: Vec<u32> = (193..256).chain([ID.get()]).collect();
+    let too_small = Err(Cause::QuotaTooSmall(63).into());
+    assert_eq!(send_longest(&mut ledger, 2, &last_is_capped), too_small);
+
+    let seen = ledger.delivered();
+    change(&mut ledger, ID.into(), Change::Add { quota: 136 << 10, seen });
+    assert_eq!(send_longest(&mut ledger, 2, &last_is_capped), too_small);
+    assert!(send_longest(&mut ledger, 3, &last_is_capped).is_ok());
 }
 
 #[test]

@@ -15,8 +15,8 @@ class OrdainError(Exception):
     retry: bool = False
     """The same call may succeed later. Retry a transaction with the same id, participants and data."""
     participant: int | None = None
-    """For `BackloggedError`, the participant; None if the whole order is backlogged. For `DeclinedError`, the shard whose
-    function has declined the call; None if that is not known."""
+    """The participant whose backlog is full, or too small for the data; None if that is the whole order's. For
+    `DeclinedError`, the shard whose function has declined the call; None if that is not known."""
     cut: int | None = None
     """After a restore, the last order number that it has kept."""
     instance: int | None = None
