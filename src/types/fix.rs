@@ -26,6 +26,10 @@ pub enum Fix {
     RetryFromRandomPiece,
     /// A client takes `data_too_long` for long data as the word of one server only.
     DoubtDataTooLong,
+    /// `data_too_long` covers all attempts that went to the same process.
+    SettleTooLongAttempts,
+    /// It covers none that may have reached the server before a restart.
+    DoubtTooLongAfterRestart,
     /// The retry budget counts a long request's pieces.
     BudgetPieces,
     /// A long request that needs a second attempt is no evidence of a narrow path.

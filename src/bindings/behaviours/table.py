@@ -6,13 +6,12 @@ With ORDAIN_TEST_BEHAVIOURS, it tests only the rows whose names contain that tex
 import os
 import random
 import sys
-import time
 import traceback
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from harness import PATIENCE, PORT, Case, Driver, JournaledCluster, Server, cluster, wait_for
+from harness import PORT, Case, Driver, JournaledCluster, Server, cluster, wait_for
 
 Row = Callable[[Case], None]
 TABLE: list[tuple[Row, tuple[str, ...]]] = []
@@ -357,12 +356,18 @@ def long_data_beyond_the_limit_of_the_cluster_is_refused(case: Case) -> None:
     driver.ok(f"subscribe {case.id} - 0")
     driver.ok(send_size(case, 3000))
     for size in (3001, 64_000):
-        # If the client has had to repeat an attempt, the refusal does not cover both, and the result is undecided.
-        deadline = time.monotonic() + PATIENCE
-        while (answer := driver.ask(send_size(case, size))) != "error data_too_long":
-            assert answer == "error timeout" and time.monotonic() < deadline, answer
+        driver.fails(send_size(case, size), "data_too_long")
     driver.ok(send_size(case, 1))
     receives_intact(case, driver, [3000, 1])
+
+
+@row()
+def long_data_that_can_never_fit_a_quota_is_too_long(case: Case) -> None:
+    case.register()
+    driver = case.open()
+    driver.fails(send_size(case, 8000), "data_too_long")
+    driver.ok(send_size(case, 7000))
+    receives_intact(case, driver, [7000])
 
 
 @row(not_for=("rust", "python", "asyncio", "java", "http"))  # Only C programs size their buffers by the old limit.

@@ -229,6 +229,8 @@ pub(super) struct InFlight {
     pub(super) retried: ServerSet,
     /// Servers that have refused an attempt.
     pub(super) refused: ServerSet,
+    /// Servers at which an attempt may have reached an earlier process than the present one.
+    pub(super) restarted: ServerSet,
     /// An attempt that these sets do not show may have a place, so only the ledger's refusal proves that it has none.
     pub(super) is_unsure: bool,
     pub(super) last_refusal: Option<RefusalDetails>,
@@ -304,6 +306,12 @@ impl InFlight {
         self.tried - (self.refused - self.retried)
     }
 
+    /// Whether every server that was asked has refused. That proves less than [`Self::is_nowhere`]: a server that was
+    /// asked twice may have refused only one of the attempts.
+    pub(super) fn have_all_refused(&self) -> bool {
+        (self.tried - self.refused).is_empty()
+    }
+
     /// Whether no attempt has a place, or can get one.
     pub(super) fn is_nowhere(&self) -> bool {
         self.may_be_admitted_at().is_empty() && !self.is_unsure
@@ -315,6 +323,7 @@ impl InFlight {
         self.tried = ServerSet::EMPTY;
         self.retried = ServerSet::EMPTY;
         self.refused = ServerSet::EMPTY;
+        self.restarted = ServerSet::EMPTY;
     }
 
     /// Forgets the attempts at a server that has read none of them.

@@ -1,7 +1,7 @@
 //! Long data from clients to readers and commands, and what the clients of past releases see of it.
 use std::process::{Command, Output};
 
-use ordain::{Ask, Bookmark, Connector, NodeId, Options, SendError, Span, SubmitError};
+use ordain::{Ask, Bookmark, Connector, NodeId, Options, Registry, SendError, Span, SubmitError};
 
 use crate::support::data::{assert_holds, connect, data_of, send, servers};
 use crate::support::releases::{self, THIRD};
@@ -73,7 +73,8 @@ fn commands_send_and_show_long_data_and_name_the_limit() {
     let order =
         |len| run(ordain(), &cluster, &format!("order --participants 1 --timeout 60s --data {}", "x".repeat(len)));
     assert!(order(8_000).status.success());
-    let refused = wait_for("a decided refusal", || Some(order(8_001)).filter(|it| it.status.code() == Some(1)));
+    let refused = order(8_001);
+    assert_eq!(refused.status.code(), Some(1), "{refused:?}");
     let said = String::from_utf8(refused.stderr).unwrap();
     assert!(said.contains("at most 8000") && said.contains("write.data_max"), "{said}");
     let shown = run(ordain(), &cluster, "query stream --from 1");
@@ -82,6 +83,35 @@ fn commands_send_and_show_long_data_and_name_the_limit() {
     assert!(load.status.success(), "{load:?}");
     let shown = String::from_utf8(run(ordain(), &cluster, "query stream --from 2").stdout).unwrap();
     assert!(shown.lines().count() > 10 && shown.lines().all(|line| line.len() > 8_000));
+}
+
+#[test]
+fn a_new_cluster_takes_the_largest_transaction_for_participants_that_have_registered_last() {
+    let cluster = Cluster::start_with(1, &[STEADY, UNLIMITED]);
+    let mut registry = Registry::open(servers(&cluster, "local")).unwrap();
+    for id in (1..=150).rev() {
+        registry.add(NodeId::new(id), None).unwrap();
+    }
+    send(&mut connect(&cluster, "billing"), 1, 64, 64_000).unwrap();
+    assert_pushed(&cluster, &[64_000]);
+}
+
+#[test]
+fn the_error_for_a_small_quota_names_a_command_that_helps() {
+    let cluster = Cluster::start_with(1, &[STEADY, UNLIMITED]);
+    assert!(run(ordain(), &cluster, "participant add 2 --quota 128KiB --timeout 60s").status.success());
+    let mut client = connect(&cluster, "billing");
+    let error = send(&mut client, 1, 2, 64_000).unwrap_err();
+    assert!(matches!(error, SendError::QuotaTooSmall { participant: Some(id), len: 64_000, .. } if id.get() == 2));
+    assert!(!error.may_mend() && !error.is_undecided());
+
+    let order = format!("order --participants 1,2 --timeout 60s --data {}", "x".repeat(64_000));
+    let refused = run(ordain(), &cluster, &order);
+    assert_eq!(refused.status.code(), Some(1));
+    let said = String::from_utf8(refused.stderr).unwrap();
+    let remedy = said.split('`').find_map(|part| part.strip_prefix("ordain ")).unwrap();
+    assert!(run(ordain(), &cluster, &format!("{remedy} --timeout 60s")).status.success(), "{said}");
+    send(&mut client, 1, 2, 64_000).unwrap();
 }
 
 #[ignore = "needs a past release"]
@@ -121,7 +151,8 @@ fn older_servers_refuse_long_data_with_their_limit_with_each_release() {
         let mut client =
             wait_for("a session", || ordain::Client::connect(servers(&cluster, "billing"), Options::default()).ok());
         wait_until("a place", || send(&mut client, 1, 1, 1_024).is_ok());
-        // If an attempt was repeated, its refusal proves nothing. Another transaction is tried then.
+        // Releases up to 0.1.1 have no connections, so their refusal of a repeated attempt proves nothing. Another
+        // transaction is tried then.
         let mut number = 1;
         let error = wait_for("a decided refusal", || {
             number += 1;

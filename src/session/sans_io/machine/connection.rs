@@ -73,7 +73,11 @@ impl Machine {
             IdChange::NothingRead => flight.forget_attempts_at(server),
             // A late datagram from the old address may still be read, and get the request a place.
             IdChange::ClientMoved => flight.is_unsure |= flight.may_be_admitted_at().contains(server),
-            IdChange::First | IdChange::ServerRestarted => {}
+            IdChange::First | IdChange::ServerRestarted => {
+                if flight.tried.contains(server) {
+                    flight.restarted.insert(server);
+                }
+            }
         }
         if flight.asked != server || !matches!(flight.queue, Queue::Wait(_)) {
             return;

@@ -162,6 +162,9 @@ impl Machine {
             flight.refused.insert(server);
         }
         self.settle_forbidden_attempts(server, slot, forbidden_packet);
+        if cause == Some(Cause::DataTooLong) {
+            self.settle_too_long_attempts(server, slot);
+        }
         if self.is_follower(slot) {
             // The client keeps its order, and an older request is still open. Only the oldest fails over or ends.
             return self.on_follower_refused(now, server, slot, verdict);
@@ -232,6 +235,20 @@ impl Machine {
         }
     }
 
+    /// R-TOO-LONG: a process keeps its limit for life, so it admits no attempt at a request that it finds too long. That
+    /// settles all attempts at `server`, unless one may have reached another process, which may have had a higher limit.
+    fn settle_too_long_attempts(&mut self, server: ServerId, slot: u32) {
+        mutate!(SettleTooLongAttempts => return);
+        // Only a connection ties each datagram to one process.
+        let has_connection = self.connections[server.index()].id != 0;
+        let flight = self.pool.get_mut(slot);
+        let has_met_one_process = has_connection && !flight.restarted.contains(server);
+        mutate!(DoubtTooLongAfterRestart => let has_met_one_process = true);
+        if has_met_one_process {
+            flight.retried.remove(server);
+        }
+    }
+
     /// Lets a refused request fail over, move to another session, end, or wait for a retry.
     fn act_on_refusal(
         &mut self,
@@ -281,9 +298,7 @@ impl Machine {
             // The clock may say when to stop waiting, but only refusals prove that there is no place.
             return if flight.is_nowhere() { Fate::Refused } else { Fate::Undecided };
         }
-        // This proves less than `is_nowhere`: a server that was asked twice may have refused only one of the attempts.
-        let have_all_refused = (flight.tried - flight.refused).is_empty();
-        if have_all_refused && self.cluster_lacks_feature(server, refused) {
+        if flight.have_all_refused() && self.cluster_lacks_feature(server, refused) {
             // An upgrade may end while another attempt is on its way, so the outcome is open. Waiting will not settle
             // it.
             return Fate::Undecided;
