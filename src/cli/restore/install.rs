@@ -21,13 +21,15 @@ const HELP: &str = "Examples:
   ordain install-successor successor --id 2
   ssh host-2 ordain install-successor - --id 2 < successor
   ordain install-successor successor --retire
+  ssh new-host ordain backup - | ordain install-successor - --retire
 
 Run this on each host, with the file that `ordain restore --out` has written, and then start the server. If \
 there is a directory FILE.needed, copy it along: it has the archive files that cursors need. Old journals are moved to \
 aside-TIME in journal.dir; nothing is deleted.
 
 On a host that you give up, add --retire, so that its server never goes on with the old order. That works with the old \
-configuration, at any time, and without a network. A server is also retired if the new configuration no longer lists \
+configuration, at any time, and without a network. If you no longer have the successor's file, any backup of the \
+successor will do. A server is also retired if the new configuration no longer lists \
 it, or has given its id to another host.
 
 You may interrupt and repeat it. Once the successor has begun, a server that lacks its state fetches that from the \
@@ -53,7 +55,15 @@ pub(crate) struct Args {
 
 pub(crate) fn run(args: &Args) -> Result<ExitCode, Error> {
     let site = site::of(args.server.load()?)?;
-    let (header, own) = file::read(&args.file)?;
+    let (mut header, own) = file::read(&args.file)?;
+    // The successor's file may be deleted by the time that an old host returns. A retired server gets no state, so a
+    // backup of the successor says enough.
+    if args.retire
+        && header.parent == Instance::NONE
+        && let Some(cut) = own.ledger().ancestry().parent()
+    {
+        header.parent = cut.parent;
+    }
     if header.parent == Instance::NONE {
         return Err(Error::usage(format!(
             "{0}: this is a backup, not a successor's file; write one with `ordain restore {0} --out FILE`",
