@@ -268,7 +268,7 @@ fn the_pure_crates_do_without_the_standard_library() {
 /// The pages that specify the protocol, as one text.
 fn specification() -> String {
     let read = |page: &str| fs::read_to_string(root().join("docs/internals").join(page)).unwrap();
-    ["protocol.md", "ledger.md", "services.md", "verification.md"].map(read).join("\n\n")
+    ["protocol.md", "ledger.md", "services.md", "standby.md", "verification.md"].map(read).join("\n\n")
 }
 
 /// The rules of the specification: the name of each, and the paragraph after it, which names its code and tests.

@@ -40,6 +40,64 @@ pub trait Files {
     fn wait_for_room(&mut self, _timeout: Span) {}
 }
 
+impl Files for Box<dyn Files> {
+    fn list(&mut self) -> io::Result<Vec<Name>> {
+        (**self).list()
+    }
+
+    fn size(&mut self, name: &Name) -> io::Result<u64> {
+        (**self).size(name)
+    }
+
+    fn modified(&mut self, name: &Name) -> io::Result<Timestamp> {
+        (**self).modified(name)
+    }
+
+    fn read(&mut self, name: &Name, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
+        (**self).read(name, offset, buf)
+    }
+
+    fn create(&mut self, name: &Name) -> io::Result<()> {
+        (**self).create(name)
+    }
+
+    fn reserve(&mut self, name: &Name, size: u64) {
+        (**self).reserve(name, size);
+    }
+
+    fn append(&mut self, name: &Name, bytes: &[u8]) -> io::Result<()> {
+        (**self).append(name, bytes)
+    }
+
+    fn sync(&mut self, name: &Name) -> io::Result<()> {
+        (**self).sync(name)
+    }
+
+    fn sync_found(&mut self, names: &[Name]) -> io::Result<()> {
+        (**self).sync_found(names)
+    }
+
+    fn rename(&mut self, from: &Name, to: &Name) -> io::Result<()> {
+        (**self).rename(from, to)
+    }
+
+    fn remove(&mut self, deletion: &Deletion) -> io::Result<()> {
+        (**self).remove(deletion)
+    }
+
+    fn free(&mut self) -> io::Result<i64> {
+        (**self).free()
+    }
+
+    fn left_free(&self) -> u64 {
+        (**self).left_free()
+    }
+
+    fn wait_for_room(&mut self, timeout: Span) {
+        (**self).wait_for_room(timeout);
+    }
+}
+
 /// Why a file is deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
@@ -54,7 +112,7 @@ pub enum Reason {
     Disk,
 }
 
-/// The permission to delete one file. Only `store::deletion` gives it.
+/// The permission to delete one file. Only `store::deletion` and a standby's `recorder` give it.
 #[derive(Debug)]
 pub struct Deletion {
     pub(crate) name: Name,

@@ -15,6 +15,7 @@
 //! | `store` | all files: loading, appending, deleting, filling holes and reading |
 //! | `batch`, `jobs`, `worker` | what passes between the threads; the archive's thread |
 //! | `offline`, `loose` | for the commands: reading a copy of the files; writing what no file has |
+//! | `recorder` | for a standby: writing a subscription into files |
 //!
 //! **Not here**: when a backlog may rely on the archives (`protocol::ledger`), and how servers talk to each other
 //! (`server::order::archive`).
@@ -33,6 +34,7 @@ mod memory;
 mod name;
 mod numbers;
 pub mod offline;
+mod recorder;
 pub mod rules;
 mod scan;
 mod segment;
@@ -53,5 +55,6 @@ pub use jobs::{
 pub use loose::Loose;
 pub use memory::Memory;
 pub use name::{Kind, Name};
+pub use recorder::{End, Lane, Recorder};
 pub use store::Limits;
 pub use worker::{Link, Worker, link};

@@ -11,7 +11,8 @@ use ordain_archive::{Dir, Fault, Files, Loose, Name};
 use ordain_disk::paths::{entries, is_dir};
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::restore::RecoveredState;
-use ordain_types::{Instance, OrderNo};
+use ordain_types::{Instance, OrderNo, mutate};
+use ordain_wire::data::cursor::CursorId;
 
 use crate::error::Error;
 use crate::notices::Notices;
@@ -56,11 +57,18 @@ pub struct Archives<F = Dir> {
     sources: Vec<Source>,
     /// What cursors need, and only the ledger had before a replay.
     pub(crate) unarchived: Loose,
+    /// The cursors of the standbys whose directories are among the sources.
+    standby_cursors: Vec<CursorId>,
 }
 
 impl<F> Default for Archives<F> {
     fn default() -> Self {
-        Self { copies: Copies::default(), sources: Vec::new(), unarchived: Loose::default() }
+        Self {
+            copies: Copies::default(),
+            sources: Vec::new(),
+            unarchived: Loose::default(),
+            standby_cursors: Vec::new(),
+        }
     }
 }
 
@@ -138,6 +146,38 @@ impl<F: Files> Archives<F> {
         self.copies.add(copy, depth).map_err(|fault| failed(&source.path.display(), fault))?;
         self.sources.push(source);
         Ok(())
+    }
+
+    /// Notes that `dir` is the directory of the standby with this cursor, and lets its open files end where they are
+    /// torn (R-STANDBY-ACK). The follower has acknowledged nothing from there on, so that is no gap in the order.
+    pub fn note_standby(&mut self, dir: &Path, cursor: CursorId, notices: Notices) -> Result<(), Error> {
+        self.standby_cursors.push(cursor);
+        mutate!(EndAtTear => return Ok(()));
+        for index in 0..self.sources.len() {
+            let found_in = &self.sources[index].dir;
+            if found_in != dir && !is_same_path(found_in, dir) {
+                continue;
+            }
+            let left_out = self.read(|copies| copies.end_at_tears(index))?;
+            if !left_out.is_empty() {
+                notices.warn(format_args!(
+                    "{}: numbers {left_out} follow a gap in the file that was being written, and are left out. After a \
+                     power cut that is expected, and the follower has not acknowledged them; otherwise the disk is damaged",
+                    dir.display()
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// R-STANDBY-SUCCESSOR: removes the standbys' cursors, for which nobody would acknowledge in the successor. This gives
+    /// up the entries that journals hold beyond the ledger.
+    pub(crate) fn remove_standby_cursors(&self, recovered: &mut RecoveredState) {
+        mutate!(RemoveStandbyCursor => return);
+        for cursor in &self.standby_cursors {
+            recovered.settle_backlogs();
+            recovered.remove_cursor(*cursor);
+        }
     }
 
     /// Forgets the files of some instances.

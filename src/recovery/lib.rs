@@ -8,6 +8,7 @@
 //! | [`rules`] | the decisions of a restore. They know no file system, so the simulator runs them too |
 //! | [`restore`] | reading a real host for those, and executing their plans |
 //! | [`backup`] | the files of backups, and which to delete; copying and checking archives and journals |
+//! | [`standby`] | a follower that keeps a directory at a second site ready for a restore |
 //! | [`archives`] | several copies of an archive, read as one |
 //! | [`site`] | the configuration, the servers that answer, and the files of this host |
 //! | `error`, `notices`, `paths`, `resources` | failures; warnings; directories; memory and threads |
@@ -27,6 +28,7 @@ mod resources;
 pub mod restore;
 pub mod rules;
 pub mod site;
+pub mod standby;
 
 pub use error::Error;
 pub use notices::{Level, Notices};

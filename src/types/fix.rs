@@ -426,6 +426,38 @@ pub enum Fix {
     RetireMovedServer,
     /// A parent's server is retired if the operator says so.
     RetireOnRequest,
+    /// A standby syncs transactions before it acknowledges them.
+    SyncBeforeAck,
+    /// A standby acknowledges nothing behind a gap in its files.
+    AckOnlyWithinReach,
+    /// A standby stops if its cursor is somebody else's.
+    RefuseForeignCursor,
+    /// A restore takes a torn end of a standby's open file for the end of the order.
+    EndAtTear,
+    /// A standby syncs a new backup before it deletes the old one.
+    SyncBackupFirst,
+    /// A standby takes a backup of a successor before it writes that one's transactions.
+    BackUpInSuccessor,
+    /// A standby deletes no file that follows its backup.
+    KeepFilesAfterBackup,
+    /// A standby deletes no file that its backup's cursors need.
+    KeepFilesForCursors,
+    /// A standby fetches the older transactions that its backup's cursors need.
+    FetchFilesForCursors,
+    /// A standby takes a backup when the cursors change.
+    BackUpChangedCursors,
+    /// A standby names its last transaction when it subscribes.
+    ResumeFromLandmark,
+    /// A standby accepts no backup of another history.
+    CheckBackupHistory,
+    /// A restore marks a standby's directory as ended.
+    EndStandby,
+    /// A standby does not follow into a directory that has ended.
+    StayEnded,
+    /// A standby whose directory has ended reports a first site that answers.
+    ReportFirstSite,
+    /// A successor does not inherit a standby's cursor.
+    RemoveStandbyCursor,
 }
 
 #[cfg(feature = "mutations")]

@@ -42,6 +42,18 @@ impl Piece {
         }
     }
 
+    /// Reads an open file from its first number up to its first gap. A power cut tears only what was not synced, and may
+    /// leave sound transactions behind the tear.
+    pub(crate) fn before_tear(files: &mut impl Files, name: Name) -> Result<Option<Self>, Fault> {
+        let Some(all) = Self::scan(files, name, u64::MAX)?.filter(|all| all.first.order == name.first) else {
+            return Ok(None);
+        };
+        match &all.runs[..] {
+            [first, _, ..] => Self::scan(files, name, *first.end()),
+            _ => Ok(Some(all)),
+        }
+    }
+
     fn read_ends(files: &mut impl Files, name: Name, through: u64) -> Result<Self, Fault> {
         let size = files.size(&name)?;
         let mut segment = Segment::open(files, name, size)?;

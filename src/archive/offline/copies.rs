@@ -86,6 +86,18 @@ impl<F: Files> Copies<F> {
         unread
     }
 
+    /// Lets each open file of a source end at its first gap, and returns the numbers that this leaves out.
+    pub fn end_at_tears(&mut self, source: usize) -> Result<Numbers, Fault> {
+        let mut left_out = Numbers::default();
+        for file in self.files.iter_mut().filter(|file| file.source == source && file.name.kind == Kind::Open) {
+            let before_tear = Piece::before_tear(&mut self.sources[source], file.name)?;
+            left_out = left_out.with(&numbers_in(&file.piece).without(&numbers_in(&before_tear)));
+            file.piece = before_tear.map(|piece| Piece { source, ..piece });
+            file.is_damaged = false;
+        }
+        Ok(left_out)
+    }
+
     /// Checks every byte of a piece's file. Returns what is sound of the piece.
     pub fn verify(&mut self, piece: &Piece) -> Result<Option<Piece>, Fault> {
         let files = &mut self.sources[piece.source];

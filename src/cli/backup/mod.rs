@@ -1,24 +1,29 @@
 //! `ordain backup`: writes a snapshot of a running server's ledger to a file.
 //!
-//! `copy` is `ordain journal copy`, and `inspect` checks and exports archives.
+//! `follow` is the standby's `--follow`, `copy` is `ordain journal copy`, and `inspect` checks and exports archives.
 //! **Not here**: the files ([`ordain_recovery::backup`]), the transfer (`client::query::backup`).
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use ordain_client::Connector;
+use ordain_client::query::QueryError;
 use ordain_client::query::backup::Incomplete;
-use ordain_client::query::{QueryError, Reader, Registry};
 use ordain_journal::backup::Header;
-use ordain_protocol::restore::LateAcks;
+use ordain_recovery::backup::fetch::{Contents, Source, explain};
 use ordain_recovery::backup::file::{self, Draft};
 use ordain_recovery::backup::folder::{self, Pruning};
 use ordain_recovery::rules::choice::Owner;
+use ordain_recovery::standby::Settings;
+use ordain_server::config::units::{self, Measure};
 use ordain_server::key_rotation::revocations::Revoked;
+use ordain_stats::backlogs::size;
 use ordain_types::{Instance, ServerId, ServerSet, Span};
-use ordain_wire::history::Ancestry;
-use ordain_wire::snapshot::{Head, Row, rows};
+use ordain_wire::command::QUOTA_MIN;
+use ordain_wire::data::cursor::CursorId;
+use ordain_wire::snapshot::Head;
 
+use self::follow::Follow;
 use crate::error::{Error, Status};
 use crate::flags::config::{load, locate};
 use crate::flags::expected::Expected;
@@ -27,6 +32,7 @@ use crate::out;
 use crate::restore::site;
 
 pub(super) mod copy;
+mod follow;
 pub(super) mod inspect;
 
 const HELP: &str = "Examples:
@@ -34,6 +40,7 @@ const HELP: &str = "Examples:
   ordain backup last.backup --config d/ordain.toml --server 1      from the last survivor
   ordain backup /mnt/copies --keep 14      names the file by the time, and deletes old ones
   ordain backup - | gpg --encrypt --recipient ops > monday.backup.gpg
+  ordain backup /var/lib/ordain/standby --follow site-b --size 100GiB --config first-site.toml      a standby
 
 The file holds what the servers keep at one position of the order: records, data, sequences, remembered ids, \
 registrations and backlogs. It includes every transaction that was answered before the command began. Ordering \
@@ -48,8 +55,20 @@ It needs the cluster key. The file is not encrypted, and only its owner may read
 back those up too. In a pipe, check the exit status of this command, as with `set -o pipefail`: what it has written is useless \
 if it fails. See `ordain journal export` and `ordain restore`.
 
-Exit status: 0 written and synced; 1 the servers' release has no backups; 2 usage, or FILE exists; 69 no answer in time; 77 \
-permission.";
+With --follow, the command runs until it is stopped, and keeps the directory ready for `ordain restore` at a second \
+site. It takes a backup, writes each later transaction beside it, and acknowledges what it has synced on a cursor of the \
+whole order, so `ordain participant list` shows its lag. By default the cluster drops that cursor rather than wait for \
+it. With --quota, the cluster refuses transactions while the standby is missing that much, which bounds the loss. Once \
+the directory has been restored, the command only watches, and fails if the first site answers.
+
+Exit status: 0 written and synced, or the follower was told to stop; 1 the servers' release has no backups, the follower's \
+directory or cursor is in use, or the first site does not continue the directory's history or has returned after a \
+failover; 2 usage, FILE exists, or --size is too small; 69 no answer in time, or the follower's disk is full or has \
+failed; 77 permission.";
+
+/// The size of a standby's directory, unless one is given, and the least.
+const SIZE_DEFAULT: u64 = 10 << 30;
+const SIZE_MIN: u64 = 1 << 20;
 
 /// How often a server is asked for a new snapshot after it has given one up.
 const ATTEMPTS: u32 = 3;
@@ -64,6 +83,16 @@ pub(super) struct Args {
     /// If FILE is a directory, delete this cluster's oldest backups in it afterwards, so that this many remain
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=100_000_usize))]
     keep: Option<usize>,
+    /// Be a standby: keep the directory FILE up to date with the order, under this name for its cursor
+    #[arg(long, value_name = "NAME", value_parser = cursor, conflicts_with_all = ["keep", "server", "instance"])]
+    follow: Option<CursorId>,
+    /// With --follow, the space that the directory may take. Its oldest history is deleted first [default: 10GiB]
+    #[arg(long, value_name = "SIZE", requires = "follow", value_parser = |text: &str| bytes(text, SIZE_MIN))]
+    size: Option<u64>,
+    /// With --follow, make the cluster refuse transactions while the standby is missing this much, such as 16MiB
+    /// [default: the cluster never waits for the standby]
+    #[arg(long, value_name = "SIZE", requires = "follow", value_parser = |text: &str| bytes(text, QUOTA_MIN as u64))]
+    quota: Option<u64>,
     /// The configuration [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -80,7 +109,36 @@ pub(super) struct Args {
     timeout: Span,
 }
 
+fn cursor(name: &str) -> Result<CursorId, String> {
+    let cursor = CursorId::new(None, name).map_err(|error| error.to_string())?;
+    if cursor.is_named() { Ok(cursor) } else { Err("give the standby a name, such as site-b".to_owned()) }
+}
+
+fn bytes(text: &str, least: u64) -> Result<u64, String> {
+    let allowed = format!("allowed: {} or more (bytes, or with KiB, MiB, GiB)", size(least));
+    let bytes = units::read(text, Measure::Size).map_err(|flaw| format!("{flaw}; {allowed}"))?;
+    if bytes >= least { Ok(bytes) } else { Err(allowed) }
+}
+
 pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
+    match args.follow {
+        Some(cursor) => follow(args, cursor)?,
+        None => back_up(args)?,
+    }
+    Ok(Status::Done.into())
+}
+
+fn follow(args: &Args, cursor: CursorId) -> Result<(), Error> {
+    if file::is_standard(&args.file) {
+        return Err(Error::usage("--follow needs a directory, and cannot write to standard output"));
+    }
+    let config = load(&locate(args.config.as_deref())?, &args.set)?;
+    let target = Target::of_config(config.path(), &args.set);
+    let settings = Settings::new(cursor, args.size.unwrap_or(SIZE_DEFAULT), args.quota, args.timeout);
+    Follow { dir: &args.file, settings, site: &site::of(config)?, target }.run()
+}
+
+fn back_up(args: &Args) -> Result<(), Error> {
     let is_folder = args.file.is_dir() && !file::is_standard(&args.file);
     if args.keep.is_some() && !is_folder {
         return Err(Error::usage(format!("--keep: {} is no directory; make it first", args.file.display())));
@@ -106,14 +164,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
         let pruning = Pruning::plan(&args.file, &path, keep, &owner, out::NOTICES)?;
         pruning.execute::<Error>(|old| Ok(out::line(format_args!("{}: deleted", old.display()))?))?;
     }
-    Ok(Status::Done.into())
-}
-
-/// What the rows of a backup have said of it.
-#[derive(Default)]
-struct Written {
-    head: Head,
-    ancestry: Ancestry,
+    Ok(())
 }
 
 /// Fetches one backup from some server.
@@ -127,7 +178,7 @@ struct Transfer<'a> {
 }
 
 impl Transfer<'_> {
-    fn run(&mut self) -> Result<Written, Error> {
+    fn run(&mut self) -> Result<Contents, Error> {
         let mut problems = Vec::new();
         let mut status = Status::No;
         for server in self.args.server.map_or(ServerSet::all(self.header.servers.len()), ServerSet::of) {
@@ -160,31 +211,18 @@ impl Transfer<'_> {
     }
 
     fn explain(&self, problem: &Incomplete) -> String {
-        let why = match problem {
-            Incomplete::Unsupported => "runs a release without backups: upgrade it",
-            Incomplete::Overtaken => {
-                "gave its snapshot up, for a peer or because records left retention faster than they were \
-                 sent: try again, from a nearer host or at a lower load"
-            }
-            Incomplete::Query(QueryError::Overloaded(_)) => {
-                "is busy with another backup, a checkpoint or a peer: try again"
-            }
-            Incomplete::Query(QueryError::NotMember(_)) if self.args.server.is_some() => "has no state",
-            Incomplete::Query(QueryError::NotMember(_)) => "is not part of a majority: --server takes what it has",
-            Incomplete::Query(QueryError::Unreachable) => "does not answer",
-            Incomplete::Query(other) => return format!("fails: {other}"),
-            Incomplete::Store(cause) => return format!("fails: {cause}"),
-        };
-        why.to_owned()
+        match problem {
+            Incomplete::Query(QueryError::NotMember(_)) if self.args.server.is_some() => "has no state".to_owned(),
+            Incomplete::Query(QueryError::NotMember(_)) => format!("{}: --server takes what it has", explain(problem)),
+            _ => explain(problem),
+        }
     }
 
-    fn reader(&self, server: ServerId) -> Result<Reader, QueryError> {
-        Ok(Reader::open_with(self.connector, Some(server), self.args.timeout)?.with_instance(self.header.instance))
-    }
-
-    fn try_server(&mut self, server: ServerId) -> Result<Written, Incomplete> {
-        // R-BARRIER: once a server has listed the registrations, it has delivered all that was answered before.
-        if let Err(ordain_client::RegistryError::Query(error)) = Registry::from(self.reader(server)?).list() {
+    fn try_server(&mut self, server: ServerId) -> Result<Contents, Incomplete> {
+        let instance = self.header.instance;
+        let timeout = self.args.timeout;
+        let source = Source { connector: self.connector, server, instance, timeout, notices: out::NOTICES };
+        if let Err(error) = source.catch_up() {
             // Only with `--server` does the operator accept a state that may be behind.
             if self.args.server.is_none() {
                 return Err(error.into());
@@ -194,39 +232,19 @@ impl Transfer<'_> {
             ));
         }
         for _ in 1..ATTEMPTS {
-            match self.fetch(server) {
+            match self.fetch(&source) {
                 Err(Incomplete::Overtaken) if !self.has_used_stdout => {}
                 result => return result,
             }
         }
-        self.fetch(server)
+        self.fetch(&source)
     }
 
     /// Makes one attempt to write the backup from this server's snapshot.
-    fn fetch(&mut self, server: ServerId) -> Result<Written, Incomplete> {
-        let reader = self.reader(server)?;
+    fn fetch(&mut self, source: &Source<'_>) -> Result<Contents, Incomplete> {
         let mut draft = Draft::new(self.path, self.header)?;
-        let mut written = Written::default();
         let mut unsynced = 0;
-        let mut late_acks = LateAcks::default();
-        // From the first cursor that `late_acks` concerns, chunks are kept here and written last, so that `record_acks`
-        // can add what was acknowledged during the transfer.
-        let mut deferred_chunks = Vec::new();
-        reader.backup(|chunk| {
-            let mut is_deferred = !deferred_chunks.is_empty();
-            for row in rows(chunk).map_while(Result::ok) {
-                late_acks.note(&row);
-                match row {
-                    Row::Head(head) => written.head = head,
-                    Row::Ancestry(ancestry) => written.ancestry = ancestry,
-                    Row::LongCursor((cursor, _)) => is_deferred |= late_acks.concerns(&cursor),
-                    _ => {}
-                }
-            }
-            if is_deferred {
-                deferred_chunks.push(chunk.to_vec());
-                return Ok(());
-            }
+        let contents = source.fetch(&mut |chunk| {
             // A file can be begun again, but what goes to standard output cannot be taken back.
             self.has_used_stdout = file::is_standard(self.path);
             unsynced += chunk.len();
@@ -236,37 +254,7 @@ impl Transfer<'_> {
             }
             draft.rows(chunk)
         })?;
-        if !deferred_chunks.is_empty() {
-            self.record_acks(server, &late_acks, &mut deferred_chunks)?;
-        }
-        for chunk in &deferred_chunks {
-            draft.rows(chunk)?;
-        }
         draft.finish()?;
-        Ok(written)
-    }
-
-    /// Puts the present positions of the cursors into their rows.
-    fn record_acks(&self, server: ServerId, late_acks: &LateAcks, chunks: &mut [Vec<u8>]) -> Result<(), QueryError> {
-        let Ok(states) = Registry::from(self.reader(server)?).cursors_with_votes() else {
-            out::warning(format_args!(
-                "ordain: warning: server {server} does not list its cursors, so a restore needs the archive for what \
-                 they have acknowledged during the backup"
-            ));
-            return Ok(());
-        };
-        for chunk in chunks {
-            let mut offset = 0;
-            for mut row in rows(&chunk.clone()).map_while(Result::ok) {
-                if let Row::LongCursor((cursor, _)) = &mut row
-                    && let Some(state) = states.iter().find(|state| state.cursor == cursor.id)
-                {
-                    late_acks.record(cursor, state.acked.get());
-                    row.write(&mut chunk[offset..]).expect("the row keeps its length");
-                }
-                offset += row.bytes();
-            }
-        }
-        Ok(())
+        Ok(contents)
     }
 }

@@ -54,6 +54,10 @@ backup FILE --server N`. Old journals are moved to aside-TIME in journal.dir; no
 interrupted, repeat it; if it had finished, it changes nothing, says why, and exits with 2. The runbook is \
 docs/operate/recovery.md.
 
+To fail over to a standby, stop its follower, and give its directory as the source. The restore marks that directory as \
+ended, so that the follower never acknowledges again, and leaves the follower's cursor out of the successor. Under \
+another cluster key it is a drill, and leaves the directory as it is.
+
 Given only a successor's file, it does what `ordain install-successor` does, unless --yes names that successor.
 
 Exit status: 0 done; 1 a server is still running, or the sources do not suffice; 2 usage, or not confirmed; 77 \
@@ -111,6 +115,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     huge_pages::use_one_heap();
     let site = site::of(args.server.load()?)?;
     let restore = args.restore_at(&site);
+    let _locks = restore.lock_standbys()?;
     match restore.plan()? {
         Task::Begin(plan) => begin(&restore, *plan)?,
         Task::Install(file) => install::complete(restore.install(&file.header, &file.path), file.state)?,

@@ -95,6 +95,13 @@ impl Batch {
         Transaction { order, ts, tx, seq, sender, data, view, bookmark: self.bookmark.after(seq, order, ts, tx) }
     }
 
+    /// Its transactions, as they are on the wire and in an archive.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn encoded(&self) -> &[u8] {
+        &self.bytes
+    }
+
     /// The number of transactions.
     #[must_use]
     pub const fn len(&self) -> usize {

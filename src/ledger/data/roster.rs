@@ -154,6 +154,17 @@ impl Ledger {
         }
     }
 
+    /// For a restore: removes a cursor, if it exists.
+    #[doc(hidden)]
+    pub fn remove_cursor(&mut self, id: CursorId) {
+        let Ok(index) = self.data.cursors.index(id) else { return };
+        let Ok(backlog) = self.data.backlogs.index(id.participant()) else { return };
+        // Like the changes of a roster, this counts as one entry, to get a new stamp.
+        self.counters.delivered += 1;
+        self.data.cursors.all.remove(index);
+        self.data.on_removal(backlog, self.counters.delivered);
+    }
+
     /// Removes the cursors that had been removed by the time at which `roster` was written.
     fn remove_outdated_cursors(&mut self, roster: &Roster) {
         for index in (0..self.data.cursors.all.len()).rev() {

@@ -12,6 +12,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use ordain_types::{FrameNo, Instance, LocalTime, OrderNo, ServerId, ServerSet, Span, StreamId, Timestamp};
+use ordain_wire::data::cursor::CursorId;
 use ordain_wire::frame::{Entries, EntryView, IdShare, Since};
 use ordain_wire::history::Ancestry;
 use ordain_wire::peer::SETTINGS_MAX;
@@ -181,6 +182,11 @@ impl RecoveredState {
     /// Gives up the entries that would have followed, so that the backlogs are those that a successor begins with.
     pub fn settle_backlogs(&mut self) {
         self.ledger.settle_backlogs();
+    }
+
+    /// Removes a cursor, if it exists. The backlogs must be settled.
+    pub fn remove_cursor(&mut self, id: CursorId) {
+        self.ledger.remove_cursor(id);
     }
 
     /// Notes that these journals have lost their ends, so they count towards no majority.

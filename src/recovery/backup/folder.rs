@@ -24,20 +24,30 @@ const FORM: &str = "ordain-0000-00-00T000000Z.backup";
 /// The file for a backup that begins now. If one has begun in this second, it takes the next.
 #[must_use]
 pub fn next(dir: &Path) -> PathBuf {
-    let named = |seconds_later| {
-        let time = utc(clock::realtime().plus(Span::secs(seconds_later))).replace(':', "");
-        dir.join(format!("ordain-{time}Z.backup"))
-    };
+    dir.join(next_name(|name| dir.join(name).symlink_metadata().is_ok()))
+}
+
+pub(crate) fn next_name(is_taken: impl Fn(&str) -> bool) -> String {
+    let now = clock::realtime();
+    let named = |seconds_later| format!("ordain-{}Z.backup", utc(now.plus(Span::secs(seconds_later))).replace(':', ""));
     // A name that pruning has freed is not used again, or the new backup would sort before older ones.
-    let last_taken = (0..60).rfind(|seconds_later| named(*seconds_later).symlink_metadata().is_ok());
-    named(last_taken.map_or(0, |seconds_later| seconds_later + 1))
+    let last_taken = (0..60).rfind(|seconds_later| is_taken(&named(*seconds_later)));
+    let mut seconds_later = last_taken.map_or(0, |seconds_later| seconds_later + 1);
+    // A burst of backups can take the names of more than a minute.
+    while is_taken(&named(seconds_later)) {
+        seconds_later += 1;
+    }
+    named(seconds_later)
+}
+
+pub(crate) fn is_name(name: &str) -> bool {
+    name.replace(|c: char| c.is_ascii_digit(), "0") == FORM
 }
 
 /// Its backups, the newest first. There are none if the path is no directory.
 pub(crate) fn list(dir: &Path) -> Result<Vec<PathBuf>, Error> {
-    let has_form = |name: &str| name.replace(|c: char| c.is_ascii_digit(), "0") == FORM;
     let mut all = entries(dir).map_err(|cause| Error::io(dir.display(), cause))?;
-    all.retain(|path| path.file_name().and_then(|name| name.to_str()).is_some_and(has_form));
+    all.retain(|path| path.file_name().and_then(|name| name.to_str()).is_some_and(is_name));
     all.reverse();
     Ok(all)
 }

@@ -7,6 +7,7 @@
 //! restore, which writes the successor's file, and every server installs that. A restore that installs the servers itself
 //! keeps the file in a state directory until it has, so a repeat finishes it.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use ordain_disk::paths::look_at;
@@ -27,6 +28,7 @@ use crate::rules::install::Intent;
 use crate::rules::parent::Parent;
 use crate::rules::plan::{Approved, Host, Plan};
 use crate::site::Site;
+use crate::standby::{self, standbys_among};
 
 pub mod install;
 pub mod read;
@@ -64,6 +66,20 @@ pub struct SuccessorFile {
 }
 
 impl Restore<'_> {
+    /// Keeps the followers of the standbys among the sources from running, for as long as the result lives. Fails if
+    /// one runs. Call it before [`Self::plan`], or the follower could acknowledge more than the plan has.
+    pub fn lock_standbys(&self) -> Result<Vec<File>, Error> {
+        standbys_among(self.sources)?.iter().map(|found| standby::lock(found, self.site.notices)).collect()
+    }
+
+    /// R-STANDBY-END: this comes before anything of the successor is written.
+    fn end_standbys(&self, successor: &Successor) -> Result<(), Error> {
+        for standby in standbys_among(self.sources)? {
+            standby.end(successor, &self.site.key_ids(), self.site.notices)?;
+        }
+        Ok(())
+    }
+
     /// Reads the sources and the host, and changes nothing.
     pub fn plan(&self) -> Result<Task, Error> {
         let holdings = self.site.holdings()?;
@@ -215,6 +231,7 @@ impl Restore<'_> {
     pub fn write_out(&self, approved: &Approved, out: &Path) -> Result<Option<PathBuf>, Error> {
         let Approved { header, successor, inherited } = approved;
         let notices = self.site.notices;
+        self.end_standbys(successor)?;
         let needed = inherited.needed();
         let mut beside = None;
         if !needed.is_empty() && file::is_standard(out) {
@@ -247,6 +264,7 @@ impl Restore<'_> {
         let install = self.install(&header, &file);
         // The instance is new, so nothing else can show that it has begun.
         let servers = install.with_steps(install.lock()?, &[], &[])?;
+        self.end_standbys(&successor)?;
         // The archives come first: once the file exists, a repeat only installs that.
         inherited.give_to(&site.config, ServerSet::all(site.servers()), site.notices)?;
         permissions::make_dir(&dir).map_err(|cause| Error::file("state_dir", &dir, cause))?;

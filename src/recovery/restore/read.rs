@@ -28,6 +28,7 @@ use crate::rules::choice::{Backup, Choice, Configured, choose};
 use crate::rules::parent::Parent;
 use crate::rules::sources::{Candidate, Journals, Newest, Sources, extent};
 use crate::site::Site;
+use crate::standby::standbys_among;
 
 /// A journal reserves more than its ledger takes, but a saved state reserves nothing. So much is assumed for one.
 const LEDGER_BYTES: u64 = 1 << 30;
@@ -52,6 +53,9 @@ pub(super) fn parent(
     let notices = site.notices;
     let (mut archives, mut state_paths) = Archives::among(paths, Depth::Ends, notices)?;
     let backups = list_backup_directories(paths, &mut state_paths, &mut archives, notices)?;
+    for standby in standbys_among(paths)? {
+        archives.note_standby(&standby.folder.0, standby.marker.cursor, notices)?;
+    }
     let mut instance_to_read = only;
     // Until a successor has a backup of its own, its file takes the place of its parent's.
     let mut choice = None;

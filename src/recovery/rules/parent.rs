@@ -46,6 +46,8 @@ impl<F: Files> Parent<F> {
         let mut parent = Self { sources, archives, first_lost_at: None };
         // Only journals can show that nothing is lost, so a lossless restore ends where they end.
         if !request.is_lossless {
+            // Otherwise the replay would copy every transaction into a standby's backlog.
+            parent.archives.remove_standby_cursors(&mut parent.sources.recovered);
             parent.continue_with_archives(request, choice, notices)?;
         }
         Ok(parent)

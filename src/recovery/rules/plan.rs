@@ -73,6 +73,8 @@ impl<F: Files> Plan<F> {
             recovered = recovered.deliver_all();
         }
         recovered.settle_backlogs();
+        // A roster in a server's archive may have brought such a cursor back during the replay.
+        archives.remove_standby_cursors(&mut recovered);
         let inherited = InheritedArchives::of(archives, &recovered, notices)?;
 
         let stopped = check_is_stopped(&host);

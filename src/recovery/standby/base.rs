@@ -1,0 +1,144 @@
+//! What a follower remembers of the backup that a restore would start from, and of the newest transaction.
+
+use std::collections::BTreeMap;
+
+use ordain_archive::End;
+use ordain_archive::chain::Mark;
+use ordain_client::{Bookmark, Position};
+use ordain_journal::backup::{self, BackupError, Header};
+use ordain_protocol::ledger::Ledger;
+use ordain_protocol::restore::RecoveredState;
+use ordain_types::{Instance, NodeId, OrderNo, ParticipantSeq, Span, Timestamp, mutate};
+use ordain_wire::command::BacklogState;
+use ordain_wire::data::cursor::CursorId;
+use ordain_wire::history::Ancestry;
+
+use super::folder::Folder;
+use crate::archives::mark_at;
+use crate::resources::has_memory;
+
+/// A place in a history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Tip {
+    pub(super) instance: Instance,
+    pub(super) order: u64,
+    /// The transaction with that number. An order that is still empty has none.
+    pub(super) end: Option<End>,
+}
+
+impl Tip {
+    pub(super) fn mark(self) -> Option<Mark> {
+        self.end.map(|end| end.mark)
+    }
+
+    /// R-STANDBY-HISTORY: with the transaction in it, the servers notice if they no longer have that.
+    pub(super) fn bookmark(self) -> Bookmark {
+        let seq = ParticipantSeq::new(self.order);
+        let bare = Bookmark::from(Position::new(self.instance, seq));
+        mutate!(ResumeFromLandmark => return bare);
+        self.end.map_or(bare, |End { mark, tx }| bare.after(seq, OrderNo::new(self.order), mark.ts, tx))
+    }
+
+    /// Whether a backup shows that its history does not lead through here.
+    pub(super) fn is_ruled_out_by(self, ledger: &Ledger) -> bool {
+        let Some(own) = self.mark() else { return false };
+        let nearest = self.order.max(ledger.retained_from().get()).min(ledger.last_order().get());
+        mark_at(ledger, OrderNo::new(nearest)).is_some_and(|theirs| theirs.contradicts(own))
+    }
+}
+
+/// What a restore keeps of a cursor, apart from its position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Terms {
+    quota: u64,
+    drop_after: Option<Span>,
+}
+
+/// All cursors but the follower's own, with the numbers that they have acknowledged.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Cursors(BTreeMap<CursorId, (Terms, ParticipantSeq)>);
+
+impl Cursors {
+    pub(super) fn of(states: impl Iterator<Item = BacklogState>, own: CursorId) -> Self {
+        let mut cursors = BTreeMap::new();
+        for state in states.filter(|state| state.cursor != own) {
+            cursors.insert(state.cursor, (Terms { quota: state.quota, drop_after: state.drop_after }, state.acked));
+        }
+        Self(cursors)
+    }
+
+    /// Whether these have become `later` by acknowledging alone. One that has moved back was removed and added again.
+    pub(super) fn lead_to(&self, later: &Self) -> bool {
+        let has_only_advanced = |(id, (terms, acked)): (&CursorId, &(Terms, ParticipantSeq))| {
+            later.0.get(id).is_some_and(|(later_terms, later_acked)| later_terms == terms && later_acked >= acked)
+        };
+        self.0.len() == later.0.len() && self.0.iter().all(has_only_advanced)
+    }
+}
+
+/// The first number that the cursors of a participant, or of the whole order, need and that a backup does not hold.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Need {
+    pub(super) participant: Option<NodeId>,
+    pub(super) seq: u64,
+}
+
+/// A backup that has been loaded, and so is known to be sound.
+#[derive(Clone, Debug)]
+pub(super) struct Base {
+    pub(super) name: String,
+    pub(super) bytes: u64,
+    pub(super) header: Header,
+    pub(super) tip: Tip,
+    /// The time of its last entry of any kind.
+    pub(super) time: Timestamp,
+    pub(super) ancestry: Ancestry,
+    pub(super) cursors: Cursors,
+    pub(super) needs: Vec<Need>,
+    /// The lowest order number that a restore from it needs of the files, once the needs are located.
+    pub(super) needed_from: Option<u64>,
+}
+
+impl Base {
+    /// Loads a backup as a restore would, without the follower's cursor `own`.
+    pub(super) fn load(folder: &dyn Folder, name: &str, own: CursorId) -> Result<(Self, RecoveredState), BackupError> {
+        let (header, mut recovered) = backup::read(folder.open(name)?, ordain_client::seed(), has_memory)?;
+        recovered.settle_backlogs();
+        recovered.remove_cursor(own);
+        let ledger = recovered.ledger();
+        let last = ledger.last_order();
+        let end = ledger.record(last).and_then(|record| record.with_encoded(End::of));
+        let needs = ledger.sequences_in_archives().map(|(participant, seqs)| Need { participant, seq: *seqs.start() });
+        let needs: Vec<_> = needs.collect();
+        let base = Self {
+            name: name.to_owned(),
+            bytes: folder.size(name)?,
+            tip: Tip { instance: header.instance, order: last.get(), end },
+            header,
+            time: ledger.time(),
+            ancestry: *ledger.ancestry(),
+            cursors: Cursors::of(ledger.backlogs(), own),
+            needed_from: if needs.is_empty() { Some(last.get() + 1) } else { None },
+            needs,
+        };
+        Ok((base, recovered))
+    }
+
+    /// Takes the lowest order number among its needs, if the servers have any of them.
+    pub(super) fn locate(&mut self, lowest: Option<u64>) {
+        self.needed_from = Some(lowest.unwrap_or(u64::MAX).min(self.tip.order + 1));
+    }
+
+    /// Whether it is of this instance, or of a successor of that.
+    pub(super) fn continues(&self, instance: Instance) -> bool {
+        instance == self.tip.instance || self.ancestry.has(instance)
+    }
+
+    /// Whether a restore would prefer it to another backup of its lineage.
+    pub(super) fn supersedes(&self, other: &Self) -> bool {
+        if self.tip.instance == other.tip.instance {
+            return (self.time, &self.name) > (other.time, &other.name);
+        }
+        self.ancestry.has(other.tip.instance)
+    }
+}

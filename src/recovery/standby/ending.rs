@@ -1,0 +1,151 @@
+//! R-STANDBY-END: what a restore does to a standby's directory, and the watch for the first site afterwards.
+//!
+//! **Invariant**: no successor is written under the cluster's key while the directory's follower could still acknowledge.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use ordain_client::cluster::Cluster;
+use ordain_client::instance_quorum::InstanceReports;
+use ordain_client::query::Reader;
+use ordain_disk::paths::{is_dir, is_file};
+use ordain_journal::backup::{Header, skim};
+use ordain_os::durable::parent;
+use ordain_protocol::restore::Successor;
+use ordain_types::{Instance, Span, mutate};
+
+use super::folder::{Directory, Folder};
+use super::marker::{self, Marker};
+use super::report::Stop;
+use crate::backup::{file, folder as backups};
+use crate::error::{Error, refused};
+use crate::notices::Notices;
+use crate::paths::{dirs_under, is_same_path};
+
+/// A backup's header lies within so many bytes.
+const HEADER_BYTES_MAX: u64 = 128 << 10;
+
+/// A standby's directory among the sources of a restore.
+pub struct Standby<F> {
+    pub folder: F,
+    pub marker: Marker,
+}
+
+/// The standbys' directories from which a restore of these sources may read: a source itself, the directory of a file,
+/// or one directly under a directory of backups.
+pub(crate) fn standbys_among(sources: &[PathBuf]) -> Result<Vec<Standby<Directory>>, Error> {
+    let mut standbys: Vec<Standby<Directory>> = Vec::new();
+    for source in sources.iter().filter(|source| !file::is_standard(source)) {
+        for dir in directories_of(source)? {
+            let is_known = standbys.iter().any(|known| is_same_path(&known.folder.0, &dir));
+            // A directory that cannot be looked into is reported where its files are read, and gives none.
+            if is_known || !is_file(&dir.join(marker::NAME)).unwrap_or(false) {
+                continue;
+            }
+            let folder = Directory(dir);
+            let failed = |cause| Error::io(folder.0.join(marker::NAME).display(), cause);
+            if Marker::is_in(&folder).map_err(failed)?
+                && let Some(marker) = Marker::read(&folder).map_err(failed)?
+            {
+                standbys.push(Standby { folder, marker });
+            }
+        }
+    }
+    Ok(standbys)
+}
+
+fn directories_of(source: &Path) -> Result<Vec<PathBuf>, Error> {
+    let failed = |cause| Error::io(source.display(), cause);
+    if !is_dir(source).map_err(failed)? {
+        return Ok(vec![parent(source).to_owned()]);
+    }
+    let mut dirs = vec![source.to_owned()];
+    if !backups::list(source)?.is_empty() {
+        dirs.extend(dirs_under(source).map_err(failed)?);
+    }
+    Ok(dirs)
+}
+
+/// Keeps the directory's follower from running for as long as the result lives.
+pub(crate) fn lock(standby: &Standby<Directory>, notices: Notices) -> Result<File, Error> {
+    let dir = standby.folder.0.display();
+    let Some(lock) = standby.folder.lock().map_err(|cause| Error::io(&dir, cause))? else {
+        return Err(refused(format!(
+            "{dir} is in use by its follower (`ordain backup --follow {}`), or by another restore; stop that first",
+            standby.marker.cursor.name()
+        )));
+    };
+    if let Some(earlier) = standby.marker.ended_by {
+        notices.warn(format_args!(
+            "{dir} was restored before, as instance {earlier}. If any server has installed that, go on with it, and do \
+             not install a second successor"
+        ));
+    }
+    Ok(lock)
+}
+
+impl<F: Folder> Standby<F> {
+    /// Marks the directory as ended if `successor` continues its history, and is no drill. A drill has none of the keys
+    /// that the directory's backups were written under. `keys` are the ids of the successor's.
+    pub fn end(&self, successor: &Successor, keys: &[u64], notices: Notices) -> Result<(), Error> {
+        mutate!(EndStandby => return Ok(()));
+        let dir = self.folder.path().display();
+        let mut headers = self.headers().map_err(|cause| Error::io(&dir, cause))?;
+        // Without a sound backup of its own, the directory may still have given its archive files.
+        let has_backup = !headers.is_empty();
+        headers.retain(|header| successor.ledger().ancestry().has(header.instance));
+        if has_backup && headers.is_empty() {
+            return Ok(());
+        }
+        if has_backup && !headers.iter().any(|header| keys.contains(&header.cluster)) {
+            notices.note(format_args!(
+                "this is a drill, since the configuration has another cluster key than the backup in {dir}. That \
+                 directory is left as it is, so its follower can go on"
+            ));
+            return Ok(());
+        }
+        let ended = Marker { ended_by: Some(successor.configuration().instance), ..self.marker };
+        match ended.write(&self.folder) {
+            Ok(()) => notices.note(format_args!(
+                "{dir} is marked as ended. Start its follower again: it now only watches for the first site"
+            )),
+            // A disk that has turned read-only must not prevent the failover.
+            Err(cause) if cause.kind() == io::ErrorKind::ReadOnlyFilesystem => notices.warn(format_args!(
+                "{dir} is read-only, so it cannot be marked as ended. Never start its follower again: it would let the \
+                 first site go on"
+            )),
+            Err(cause) => return Err(Error::io(format_args!("nothing was restored: marking {dir} as ended"), cause)),
+        }
+        Ok(())
+    }
+
+    fn headers(&self) -> io::Result<Vec<Header>> {
+        let mut headers = Vec::new();
+        for name in self.folder.list()?.iter().filter(|name| backups::is_name(name)) {
+            // The restore has reported a backup that it cannot read.
+            headers.extend(skim(self.folder.open(name)?.take(HEADER_BYTES_MAX)).map(|(header, _)| header));
+        }
+        Ok(headers)
+    }
+}
+
+/// Asks one address of the first site, for at most `wait`, and fails if a server there runs another instance than the
+/// directory's successor. Returns that successor; `None` if the operator has given the failover up.
+pub fn watch(folder: &dyn Folder, first_site: &Cluster, at: SocketAddr, wait: Span) -> Result<Option<Instance>, Stop> {
+    let mut reports = InstanceReports::new(1);
+    let one = Cluster { servers: vec![at], ..first_site.clone() };
+    // An address that cannot be sent to is as silent as one whose host is lost.
+    drop(
+        Reader::new(one, None, wait).and_then(|mut one| one.ask_all(&mut reports, wait, InstanceReports::is_complete)),
+    );
+    // The marker is read after the answer, since a repeated restore may have named another successor meanwhile.
+    let Some(successor) = Marker::read(folder)?.and_then(|marker| marker.ended_by) else { return Ok(None) };
+    mutate!(ReportFirstSite => return Ok(Some(successor)));
+    // A retired server names the successor too, and so does one of the second site, if a name leads there by now.
+    match reports.other_instances(successor).next() {
+        Some((_, running)) => Err(Stop::TwoClusters { at, running, successor }),
+        None => Ok(Some(successor)),
+    }
+}

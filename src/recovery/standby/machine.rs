@@ -1,0 +1,476 @@
+//! The follower's decisions: what it acknowledges, fetches and deletes, and when it takes a backup.
+//!
+//! It is given the time and what the files hold, and has no disk, socket or clock.
+//! **Terms.** The *base* is the backup that a restore would start from. The *reach* is the last number that a restore
+//! would have. An *inquiry* is a short call to the servers.
+//! **Limits**: one backup and one inquiry are in flight at a time.
+
+use std::ops::RangeInclusive;
+
+use ordain_archive::holdings::Numbers;
+use ordain_client::CursorOptions;
+use ordain_types::{Instance, LocalTime, ParticipantSeq, Span, mutate};
+use ordain_wire::command::BacklogState;
+use ordain_wire::data::cursor::CursorId;
+
+use super::base::{Base, Cursors, Need};
+use super::report::{Event, Occasion, Stop};
+
+/// Without a quota, a full backlog drops the cursor unless it has just moved. So it holds no transaction up.
+const DROP_AFTER: Span = Span::millis(1);
+/// The size at which servers close their files too.
+const FILE_SIZE_MAX: u64 = 32 << 20;
+/// A restore replays all files after the backup while clients wait, so they grow no larger.
+const REPLAY_MAX: u64 = 4 << 30;
+
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Settings {
+    pub cursor: CursorId,
+    /// The bytes that the directory may take.
+    pub size: u64,
+    pub quota: Option<u64>,
+    /// How long an errand waits for servers that send nothing.
+    pub timeout: Span,
+    /// How often the cursors are listed, and the lag is reported.
+    pub list_every: Span,
+    pub back_up_every: Span,
+    /// The pause before something is tried again.
+    pub retry_pause: Span,
+}
+
+impl Settings {
+    #[must_use]
+    pub const fn new(cursor: CursorId, size: u64, quota: Option<u64>, timeout: Span) -> Self {
+        Self {
+            cursor,
+            size,
+            quota,
+            timeout,
+            list_every: Span::secs(10),
+            back_up_every: Span::secs(3_600),
+            retry_pause: Span::secs(1),
+        }
+    }
+
+    /// Two backups of this size leave a quarter of the directory to the archive files.
+    pub(super) const fn backup_max(&self) -> u64 {
+        self.size / 8 * 3
+    }
+
+    pub(super) fn file_size(&self) -> u64 {
+        FILE_SIZE_MAX.min(self.size / 16)
+    }
+}
+
+/// All cursors of an instance, behind a barrier.
+#[derive(Debug)]
+pub(super) struct Listing {
+    pub(super) instance: Instance,
+    pub(super) cursors: Vec<BacklogState>,
+}
+
+/// What the archive files hold.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Stock<'a> {
+    /// The numbers that are synced.
+    pub(super) held: &'a Numbers,
+    pub(super) bytes: u64,
+    /// Of the files that have numbers after the base.
+    pub(super) bytes_after_base: u64,
+    /// Of the files that the next backup needs, while that waits.
+    pub(super) bytes_for_next: u64,
+}
+
+/// Why the subscription cannot go on before there is a new backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Break {
+    /// The servers no longer have the next transaction.
+    Gone,
+    /// A restore would refuse the files of a successor of which it has no backup.
+    Successor(Instance),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Inquiry {
+    List,
+    /// Adds the follower's cursor, or gives it its terms.
+    Add(CursorOptions),
+    /// Finds the order numbers from which the cursors of an earlier process's backup need files.
+    Locate(Vec<Need>),
+}
+
+/// What is known of the follower's cursor.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cursor {
+    Unknown,
+    Missing,
+    /// An earlier process has added it, perhaps with other terms.
+    Inherited,
+    Own,
+}
+
+/// What was true when an inquiry began.
+#[derive(Clone, Copy, Debug)]
+struct Asked {
+    reach: Option<u64>,
+    secured: Option<u64>,
+    backups_taken: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Machine {
+    settings: Settings,
+    base: Option<Base>,
+    /// The lowest number that the next backup's cursors need, while that waits to replace the base.
+    next_needs_from: Option<u64>,
+    /// The numbers that the servers have called gone.
+    unavailable: Numbers,
+    cursor: Cursor,
+    /// The last listing is so recent that the cursor may be added on its word.
+    may_add: bool,
+    /// Why the last attempt to add the cursor has failed.
+    add_failure: Option<String>,
+    broken: Option<Break>,
+    /// A reason for a backup that the files do not show.
+    wanted: Option<Occasion>,
+    /// How many this process has taken.
+    backups_taken: u64,
+    is_backing_up: bool,
+    asked: Option<Asked>,
+    /// When the base counts as old.
+    expires_at: LocalTime,
+    /// Before these times, no backup is begun, nothing is located or listed, and no lag is reported.
+    back_up_at: LocalTime,
+    locate_at: LocalTime,
+    list_at: LocalTime,
+    report_at: LocalTime,
+}
+
+impl Machine {
+    pub(super) fn new(settings: Settings, now: LocalTime) -> Self {
+        Self {
+            settings,
+            base: None,
+            next_needs_from: None,
+            unavailable: Numbers::default(),
+            cursor: Cursor::Unknown,
+            may_add: false,
+            add_failure: None,
+            broken: None,
+            wanted: None,
+            backups_taken: 0,
+            is_backing_up: false,
+            asked: None,
+            expires_at: now,
+            back_up_at: now,
+            locate_at: now,
+            list_at: now,
+            // The first report would only say that the follower has just started.
+            report_at: now.plus(settings.list_every),
+        }
+    }
+
+    pub(super) const fn base(&self) -> Option<&Base> {
+        self.base.as_ref()
+    }
+
+    pub(super) const fn broken(&self) -> Option<Break> {
+        self.broken
+    }
+
+    /// Takes a backup that is synced under its final name, and was written `age` ago.
+    pub(super) fn set_base(&mut self, now: LocalTime, base: Base, age: Span) {
+        self.expires_at = now.plus(Span::new(self.settings.back_up_every.get().saturating_sub(age.get())));
+        self.base = Some(base);
+    }
+
+    /// R-STANDBY-ACK: the base, and the synced files that continue it without a gap.
+    pub(super) fn reach(&self, held: &Numbers) -> Option<u64> {
+        let last = self.base.as_ref()?.tip.order;
+        Some(held.range_of(last + 1).map_or(last, |run| *run.end()))
+    }
+
+    fn needed_from(&self) -> Option<u64> {
+        self.base.as_ref()?.needed_from
+    }
+
+    /// The first run of numbers from `first` up to the base's last that is still to be fetched.
+    fn missing_from(&self, first: u64, held: &Numbers) -> Option<RangeInclusive<u64>> {
+        mutate!(FetchFilesForCursors => return None);
+        let needed = Numbers::from(first..=self.base.as_ref()?.tip.order);
+        needed.without(held).without(&self.unavailable).ranges().next()
+    }
+
+    /// The reach, once a restore would also have all that the cursors need. Until then their participants would lose
+    /// transactions, so nothing more is promised.
+    fn secured(&self, held: &Numbers) -> Option<u64> {
+        let is_complete = self.missing_from(self.needed_from()?, held).is_none();
+        if is_complete { self.reach(held) } else { None }
+    }
+
+    /// Whether the subscription may acknowledge its position, `order`.
+    pub(super) fn may_acknowledge(&self, order: u64, held: &Numbers) -> bool {
+        let is_reached = self.secured(held).is_some_and(|secured| order <= secured);
+        mutate!(AckOnlyWithinReach => let is_reached = true);
+        is_reached && matches!(self.cursor, Cursor::Inherited | Cursor::Own)
+    }
+
+    /// The bytes that the files may take. Two backups fit beside them, and so does the next batch.
+    pub(super) fn room_for_files(&self) -> u64 {
+        let backups = self.base.as_ref().map_or(0, |base| 2 * base.bytes);
+        self.settings.size.saturating_sub(backups + self.settings.file_size())
+    }
+
+    /// R-STANDBY-KEEP: no file with this number, or a later one, may be deleted.
+    pub(super) fn keep_from(&self) -> u64 {
+        mutate!(KeepFilesAfterBackup => return u64::MAX);
+        mutate!(KeepFilesForCursors => return self.base.as_ref().map_or(0, |base| base.tip.order + 1));
+        self.needed_from().unwrap_or(0).min(self.next_needs_from.unwrap_or(u64::MAX))
+    }
+
+    /// Whether more of the order may be written, after all has been deleted that may be. Fails if no backup would make
+    /// room.
+    pub(super) fn has_room(&self, stock: Stock<'_>) -> Result<bool, Stop> {
+        let room = self.room_for_files();
+        let is_base_current = self.backups_taken > 0 && stock.bytes_after_base == 0;
+        let needed_from = match self.next_needs_from {
+            Some(first) if stock.bytes_for_next > room => first,
+            None if is_base_current && stock.bytes > room => self.keep_from(),
+            _ => return Ok(stock.bytes <= room),
+        };
+        Err(Stop::CursorsNeedMore { size_bytes: self.settings.size, needed_from })
+    }
+
+    /// R-STANDBY-KEEP: the oldest numbers up to the base's last that are still to be fetched, for its cursors or for
+    /// those of the next backup.
+    pub(super) fn older_to_fetch(&self, held: &Numbers) -> Option<RangeInclusive<u64>> {
+        self.missing_from(self.next_needs_from.or(self.needed_from())?, held)
+    }
+
+    pub(super) const fn next_needs_from(&self) -> Option<u64> {
+        self.next_needs_from
+    }
+
+    /// A draft is synced and located. It waits until the files have what it needs of the base's numbers: a backlog that
+    /// the base holds may have moved to the servers' archives since.
+    pub(super) const fn on_draft(&mut self, draft: &Base) {
+        self.next_needs_from = draft.needed_from;
+    }
+
+    pub(super) fn on_unavailable(&mut self, numbers: RangeInclusive<u64>) {
+        self.unavailable.insert(numbers);
+    }
+
+    pub(super) const fn on_break(&mut self, reason: Break) {
+        self.broken = Some(reason);
+    }
+
+    pub(super) const fn want_backup(&mut self, occasion: Occasion) {
+        self.wanted = Some(occasion);
+    }
+
+    /// Says why a backup must begin now, if one must, and counts it as in flight.
+    pub(super) fn begin_backup(&mut self, now: LocalTime, stock: Stock<'_>) -> Option<Occasion> {
+        if self.is_backing_up || now < self.back_up_at {
+            return None;
+        }
+        let occasion = self.occasion(now, stock)?;
+        self.is_backing_up = true;
+        Some(occasion)
+    }
+
+    fn occasion(&self, now: LocalTime, stock: Stock<'_>) -> Option<Occasion> {
+        match self.broken {
+            Some(Break::Gone) => return Some(Occasion::Gap),
+            Some(Break::Successor(_)) => return Some(Occasion::Successor),
+            // Nothing is written before a listing has shown that the cursor's name is this follower's.
+            None if self.cursor == Cursor::Unknown => return None,
+            None => {}
+        }
+        let Some(reach) = self.reach(stock.held) else { return Some(Occasion::First) };
+        if stock.held.last().is_some_and(|newest| newest > reach) {
+            return Some(Occasion::Gap);
+        }
+        let room = self.room_for_files();
+        // Until the needs are located, nothing may be deleted, and another backup would not change that.
+        let is_full = stock.bytes > room && self.needed_from().is_some();
+        if is_full || stock.bytes_after_base > REPLAY_MAX.min(room / 2) {
+            return Some(Occasion::Space);
+        }
+        if now >= self.expires_at {
+            return Some(Occasion::Age);
+        }
+        self.wanted
+    }
+
+    pub(super) fn on_backup(&mut self, now: LocalTime, base: Base) {
+        if matches!(self.broken, Some(Break::Successor(_))) {
+            // The successor may have been made from a backup without the cursor.
+            self.cursor = Cursor::Unknown;
+        }
+        self.set_base(now, base, Span::default());
+        self.backups_taken += 1;
+        self.is_backing_up = false;
+        self.next_needs_from = None;
+        self.broken = None;
+        self.wanted = None;
+        // The cursors may have changed since the snapshot, and the follower's own may wait to be added.
+        self.list_at = now;
+    }
+
+    pub(super) fn on_no_backup(&mut self, now: LocalTime) {
+        self.is_backing_up = false;
+        self.next_needs_from = None;
+        self.back_up_at = now.plus(self.settings.retry_pause);
+        // The first site may have changed again meanwhile. A new subscription finds out.
+        self.broken = None;
+    }
+
+    /// The inquiry that must begin now, if any, which counts as in flight. With `is_served`, a server has accepted the
+    /// subscription's bookmark, so it has the directory's history.
+    pub(super) fn begin_inquiry(&mut self, now: LocalTime, held: &Numbers, is_served: bool) -> Option<Inquiry> {
+        if self.asked.is_some() {
+            return None;
+        }
+        let secured = self.secured(held);
+        let may_add = std::mem::take(&mut self.may_add) && is_served;
+        let inquiry = if may_add && let Some(secured) = secured {
+            Inquiry::Add(self.terms().with_after(ParticipantSeq::new(secured)))
+        } else if now >= self.list_at {
+            Inquiry::List
+        } else if self.needed_from().is_none() && now >= self.locate_at {
+            Inquiry::Locate(self.base.as_ref()?.needs.clone())
+        } else {
+            return None;
+        };
+        self.asked = Some(Asked { reach: self.reach(held), secured, backups_taken: self.backups_taken });
+        Some(inquiry)
+    }
+
+    /// Either the cursor gives way to the cluster, or the cluster to the cursor.
+    fn terms(&self) -> CursorOptions {
+        const NEVER: Span = Span::new(0);
+        match self.settings.quota {
+            Some(bytes) => CursorOptions::default().with_quota(bytes).with_drop_after(NEVER),
+            None => CursorOptions::default().with_drop_after(DROP_AFTER),
+        }
+    }
+
+    fn end_inquiry(&mut self) -> Asked {
+        self.asked.take().expect("a result comes only for an inquiry that was begun")
+    }
+
+    /// Takes a listing of the instance that is followed. `newest` is the directory's last number, and `has_added` is
+    /// from its marker.
+    pub(super) fn on_listing(
+        &mut self,
+        now: LocalTime,
+        listing: &Listing,
+        newest: u64,
+        has_added: bool,
+    ) -> Result<Vec<Event>, Stop> {
+        let asked = self.end_inquiry();
+        let own = listing.cursors.iter().find(|state| state.cursor == self.settings.cursor);
+        let mut events = Vec::new();
+        if let Some(own) = own {
+            self.check_is_own(own, newest, has_added)?;
+            if self.cursor != Cursor::Own {
+                self.cursor = Cursor::Inherited;
+            }
+        } else {
+            if has_added && self.cursor != Cursor::Missing {
+                events.push(Event::CursorLost(self.settings.cursor));
+            }
+            self.cursor = Cursor::Missing;
+        }
+        self.may_add = self.cursor != Cursor::Own;
+        self.list_at = now.plus(if self.may_add { self.settings.retry_pause } else { self.settings.list_every });
+
+        if asked.backups_taken == self.backups_taken {
+            self.compare_cursors(listing);
+        } else {
+            // The listing may be older than the new base.
+            self.list_at = now;
+        }
+        // The reach is from before the barrier, and the last number from behind it, so the lag errs on the high side.
+        let lag = match (own, asked.secured) {
+            (Some(own), Some(secured)) => Ok(own.last.get().saturating_sub(secured)),
+            (_, None) if asked.reach.is_some() => Err("what the cursors need is still being fetched".to_owned()),
+            _ => Err(self.add_failure.clone().unwrap_or_else(|| "the standby is not ready yet".to_owned())),
+        };
+        events.extend(self.report(now, asked.reach, lag));
+        Ok(events)
+    }
+
+    /// R-STANDBY-ACK: a cursor that somebody else moves would say nothing about this directory.
+    fn check_is_own(&self, cursor: &BacklogState, newest: u64, has_added: bool) -> Result<(), Stop> {
+        mutate!(RefuseForeignCursor => return Ok(()));
+        let name = self.settings.cursor.name().to_owned();
+        if !has_added {
+            return Err(Stop::ForeignCursor(name));
+        }
+        if cursor.acked.get() > newest {
+            return Err(Stop::CursorAhead { name, acked: cursor.acked.get(), newest });
+        }
+        Ok(())
+    }
+
+    /// R-STANDBY-CURSORS: a subscription carries no registrations, so only a backup brings them to the directory.
+    fn compare_cursors(&mut self, listing: &Listing) {
+        mutate!(BackUpChangedCursors => return);
+        let listed = Cursors::of(listing.cursors.iter().copied(), self.settings.cursor);
+        if self.base.as_ref().is_some_and(|base| !base.cursors.lead_to(&listed)) {
+            self.wanted = Some(Occasion::Cursors);
+        }
+    }
+
+    pub(super) fn on_no_listing(&mut self, now: LocalTime, why: String) -> Option<Event> {
+        let asked = self.end_inquiry();
+        self.list_at = now.plus(self.settings.retry_pause);
+        self.report(now, asked.reach, Err(why))
+    }
+
+    fn report(&mut self, now: LocalTime, reach: Option<u64>, lag: Result<u64, String>) -> Option<Event> {
+        if now < self.report_at {
+            return None;
+        }
+        self.report_at = now.plus(self.settings.list_every);
+        Some(Event::Lag { reach, lag })
+    }
+
+    pub(super) fn on_added(&mut self, now: LocalTime, cursor: &BacklogState, newest: u64) -> Result<Event, Stop> {
+        self.end_inquiry();
+        self.check_is_own(cursor, newest, true)?;
+        self.cursor = Cursor::Own;
+        self.add_failure = None;
+        self.list_at = now;
+        Ok(Event::Ready { cursor: self.settings.cursor, acked: cursor.acked.get() })
+    }
+
+    /// The next listing leads to another attempt.
+    pub(super) fn on_not_added(&mut self, why: String) {
+        self.end_inquiry();
+        self.add_failure = Some(why);
+    }
+
+    /// An acknowledgement has found no cursor. A listing confirms that.
+    pub(super) fn on_refused_ack(&mut self, now: LocalTime) {
+        if self.cursor != Cursor::Missing {
+            self.list_at = now;
+        }
+    }
+
+    /// Takes the lowest order number that the base's cursors need, if the servers have any of theirs.
+    pub(super) fn on_located(&mut self, lowest: Option<u64>) {
+        let is_of_base = self.end_inquiry().backups_taken == self.backups_taken;
+        if is_of_base && let Some(base) = &mut self.base {
+            base.locate(lowest);
+        }
+    }
+
+    pub(super) fn on_not_located(&mut self, now: LocalTime) {
+        self.end_inquiry();
+        self.locate_at = now.plus(self.settings.retry_pause);
+    }
+}

@@ -1,0 +1,33 @@
+//! A standby: a client at a second site that keeps a directory ready for `ordain restore`.
+//!
+//! The directory has one backup, and archive files that continue it. A cursor of the whole order shows the first site
+//! how far a restore would reach. `docs/internals/standby.md` has the rules.
+//!
+//! | file | job |
+//! |---|---|
+//! | `machine` | the follower's decisions, without I/O |
+//! | `follower` | carries them out, on a subscription and a disk |
+//! | `errands` | the blocking calls to the servers, which run beside the following |
+//! | `base` | what the follower remembers of a backup |
+//! | `folder`, `marker` | the directory's backups; the file that makes it a standby's |
+//! | `ending` | what a restore does to the directory, and the watch for the first site afterwards |
+//! | `report` | what the follower logs, and why it stops |
+//!
+//! **Not here**: the archive files ([`ordain_archive::Recorder`]); flags, threads and signals (`cli::backup::follow`).
+
+mod base;
+mod ending;
+mod errands;
+mod folder;
+mod follower;
+mod machine;
+mod marker;
+mod report;
+
+pub use ending::{Standby, watch};
+pub(crate) use ending::{lock, standbys_among};
+pub use folder::{Directory, Folder};
+pub use follower::{Follower, Host};
+pub use machine::Settings;
+pub use marker::Marker;
+pub use report::{Event, Occasion, Stop};

@@ -1,0 +1,208 @@
+//! What a follower logs, and why it stops.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::{fmt, io};
+
+use ordain_archive::Fault;
+use ordain_archive::holdings::Numbers;
+use ordain_client::{QueryError, RegistryError, SubscriptionError};
+use ordain_stats::backlogs::size;
+use ordain_types::Instance;
+use ordain_wire::data::cursor::CursorId;
+
+use crate::notices::Level;
+
+/// Why a backup is taken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Occasion {
+    First,
+    Gap,
+    Successor,
+    Cursors,
+    Key,
+    Space,
+    Age,
+}
+
+impl fmt::Display for Occasion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::First => "the directory had none",
+            Self::Gap => "transactions after the last one were missing",
+            Self::Successor => "the first site was restored",
+            Self::Cursors => "the cursors have changed",
+            Self::Key => "the cluster key has changed",
+            Self::Space => "the files after the last one have grown large",
+            Self::Age => "the last one was old",
+        })
+    }
+}
+
+/// A line of the log.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Event {
+    BackedUp {
+        path: PathBuf,
+        last: u64,
+        occasion: Occasion,
+    },
+    BackupFailed(String),
+    DamagedBackup(String),
+    Ready {
+        cursor: CursorId,
+        acked: u64,
+    },
+    CursorLost(CursorId),
+    /// Cursors need these numbers, and the servers no longer have them.
+    Unavailable(Numbers),
+    /// `lag` is how many transactions the order had beyond `reach`, at most, or why that is not known.
+    Lag {
+        reach: Option<u64>,
+        lag: Result<u64, String>,
+    },
+}
+
+impl Event {
+    #[must_use]
+    pub const fn level(&self) -> Level {
+        match self {
+            Self::BackedUp { .. } | Self::Ready { .. } | Self::Lag { lag: Ok(_), .. } => Level::Note,
+            _ => Level::Warning,
+        }
+    }
+}
+
+impl fmt::Display for Event {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::BackedUp { path, last, occasion } => {
+                write!(f, "wrote a backup up to number {last} ({occasion}): {}", path.display())
+            }
+            Self::BackupFailed(why) => write!(f, "a backup has failed, and will be repeated: {why}"),
+            Self::DamagedBackup(why) => write!(f, "{why}. It is replaced by the next backup"),
+            Self::Ready { cursor, acked } => {
+                write!(f, "the standby is ready: cursor {} is at number {acked}", cursor.name())
+            }
+            Self::CursorLost(cursor) => write!(
+                f,
+                "cursor {} was dropped or removed; it is added again as soon as the standby has caught up",
+                cursor.name()
+            ),
+            Self::Unavailable(numbers) => write!(
+                f,
+                "cursors may need numbers {numbers}, which the servers no longer have; a restore will not have them \
+                 either"
+            ),
+            Self::Lag { reach, lag } => {
+                match reach {
+                    Some(reach) => write!(f, "a restore reaches number {reach}")?,
+                    None => write!(f, "the directory has no backup yet, so it cannot be restored")?,
+                }
+                match lag {
+                    Ok(lag) => write!(f, "; lag: at most {lag} transactions"),
+                    Err(why) => write!(f, "; lag: unknown, because {why}"),
+                }
+            }
+        }
+    }
+}
+
+/// What to do about a first site that does not continue the directory's history.
+const KEEP_THE_COPY: &str = "The directory is left as it is, and can still be restored. To follow the first site as it \
+                             is now, use an empty directory, and remove the old cursor if it exists";
+
+/// Why a follower cannot go on. The command puts the directory's path before it.
+#[derive(Debug, thiserror::Error)]
+pub enum Stop {
+    /// The follower only watches from now on.
+    #[error("it was restored as instance {0}")]
+    Ended(Instance),
+    #[error(
+        "TWO CLUSTERS: this directory was restored as instance {successor}, but the server at {at} runs instance \
+         {running}, so both may give the same order numbers. Keep clients away from the first site, stop its servers, \
+         and run `ordain install-successor FILE --retire` on each of its hosts"
+    )]
+    TwoClusters { at: SocketAddr, running: Instance, successor: Instance },
+    #[error(
+        "it holds instance {own}, but the servers run instance {running}, which does not continue that. Either it is \
+         another cluster's directory, or the first site has begun a new order. {KEEP_THE_COPY}"
+    )]
+    OtherInstance { own: Instance, running: Instance },
+    #[error(
+        "the first site was restored as instance {running} from number {cut}, and this directory has more, up to number \
+         {newest}. {KEEP_THE_COPY}"
+    )]
+    BeyondCut { running: Instance, cut: u64, newest: u64 },
+    #[error("the first site was rolled back: it no longer has all up to number {0} of this directory. {KEEP_THE_COPY}")]
+    RolledBack(u64),
+    #[error(
+        "the cluster already has a cursor {0} of the whole order, which this directory's follower did not add. Choose \
+         another name; or if its reader is gone for good, remove it with `ordain participant remove all --cursor {0}`"
+    )]
+    ForeignCursor(String),
+    #[error(
+        "cursor {name} is at number {acked}, but this directory ends at number {newest}. Either another follower uses \
+         that name, and one of the two needs another; or the directory has lost files, and you must remove the cursor \
+         with `ordain participant remove all --cursor {name}`"
+    )]
+    CursorAhead { name: String, acked: u64, newest: u64 },
+    #[error("it is the directory of the cursor {0}; give --follow {0}, or another directory")]
+    OtherName(String),
+    #[error("it has {0}, which no follower of this cluster has written; give the standby a directory of its own")]
+    ForeignFile(String),
+    #[error(
+        "no server answers, and its backup was written under another cluster key than the configuration's. Either the \
+         key is wrong, or it is another cluster's directory"
+    )]
+    OtherKey,
+    #[error("the standby cannot begin: {0}")]
+    Unreachable(RegistryError),
+    #[error("the servers do not add the standby's cursor: {0}")]
+    Cursor(RegistryError),
+    #[error("the servers cannot be followed: {0}")]
+    Subscription(SubscriptionError),
+    #[error(transparent)]
+    Query(QueryError),
+    #[error("a server runs a release without backups; upgrade the first site")]
+    Unsupported,
+    #[error(
+        "--size {} is too small: a backup may take 3/8 of it, and this cluster's takes more than {}. Raise --size",
+        size(*.size_bytes),
+        size(*.backup_max)
+    )]
+    BackupTooLarge { size_bytes: u64, backup_max: u64 },
+    #[error(
+        "--size {} is too small for two backups and the transactions from number {needed_from} on, which the cluster's \
+         cursors need. Raise --size, or remove the cursors that `ordain participant list` shows as far behind",
+        size(*.size_bytes)
+    )]
+    CursorsNeedMore { size_bytes: u64, needed_from: u64 },
+    #[error("{0} was deleted while the follower ran; start it again, and it takes a new backup if it needs one")]
+    Vanished(String),
+    #[error("its disk is full. What it holds can still be restored. Free some space, or lower --size")]
+    DiskFull,
+    #[error("{0}")]
+    Disk(io::Error),
+    #[error("the host refuses a thread or a wait: {0}")]
+    Host(io::Error),
+}
+
+impl From<io::Error> for Stop {
+    fn from(cause: io::Error) -> Self {
+        match cause.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::DiskFull,
+            _ => Self::Disk(cause),
+        }
+    }
+}
+
+impl From<Fault> for Stop {
+    fn from(fault: Fault) -> Self {
+        match fault {
+            Fault::Io(cause) => cause.into(),
+            damaged @ Fault::Damaged(_) => Self::Disk(io::Error::other(damaged.to_string())),
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! `ordain backup --follow`: a standby's process, its mistakes and faults, and the restore of its directory.
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use ordain::{Bookmark, CursorId, Span};
+use ordain_server::launch::Process;
+use ordain_types::LONG_DATA_MAX;
+use ordain_wire::command::BacklogState;
+
+use super::site::{DATA_LEN, Site, TIMEOUT};
+use crate::support::data::{connect, data_of, registry_at, send};
+use crate::support::disk::{Loss, with_disks};
+use crate::support::outage::{JOURNAL, SMALL, seeded};
+use crate::support::releases::{SEVENTH, each_since};
+use crate::support::service_manager::Manager;
+use crate::support::{Cluster, NO_ARCHIVE, ordain, signal, wait_for, wait_until};
+
+/// Space for the standby's backlog beside the participant's.
+const BACKLOG: &str = "ledger.backlog=8MiB";
+const FOLLOW: &str = "ordain backup standby --follow site-b --timeout 60s";
+
+struct Follower {
+    process: Process,
+    log: PathBuf,
+}
+
+impl Follower {
+    /// Follows into the directory `standby`.
+    fn start(cluster: &Cluster, flags: &str) -> Self {
+        Self::start_by(ordain(), cluster, &format!("standby {flags}"))
+    }
+
+    fn start_by(mut program: Command, cluster: &Cluster, words: &str) -> Self {
+        let log = cluster.file("follower.log");
+        program.args(["backup", "--follow", "site-b", "--config", "ordain.toml"]).args(words.split_whitespace());
+        Self { process: Process::start(program.current_dir(cluster.dir()), &log).unwrap(), log }
+    }
+
+    fn said(&self) -> String {
+        fs::read_to_string(&self.log).unwrap()
+    }
+
+    #[track_caller]
+    fn wait_log(&mut self, words: &str) {
+        wait_until(words, || {
+            let ended = self.process.ended();
+            let said = self.said();
+            assert!(ended.is_none() || said.contains(words), "the follower has ended: {said}");
+            said.contains(words)
+        });
+    }
+
+    #[track_caller]
+    fn wait_acked(&mut self, cluster: &Cluster, number: u64) {
+        wait_until("the standby to catch up", || {
+            assert!(self.process.ended().is_none(), "the follower has ended: {}", self.said());
+            cursor(cluster).is_some_and(|cursor| cursor.acked.get() >= number)
+        });
+    }
+
+    #[track_caller]
+    fn expect_exit(mut self, code: i32, words: &str) {
+        let status = wait_for("the follower to end", || self.process.ended());
+        let said = self.said();
+        assert!(status.code() == Some(code) && said.contains(words), "{status}: {said}");
+    }
+
+    #[track_caller]
+    fn stop(self) {
+        signal("-TERM", [self.process.pid()]);
+        self.expect_exit(0, "");
+    }
+}
+
+fn cursor(cluster: &Cluster) -> Option<BacklogState> {
+    let own = CursorId::new(None, "site-b").unwrap();
+    registry_at(cluster, None).cursors().unwrap().into_iter().find(|state| state.cursor == own)
+}
+
+fn ready(cluster: &Cluster, flags: &str) -> Follower {
+    let mut follower = Follower::start(cluster, &format!("--timeout 60s {flags}"));
+    follower.wait_log("the standby is ready");
+    follower
+}
+
+fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
+    let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
+    paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect()
+}
+
+/// Restores a directory as a drill, under another key. Returns the cut.
+#[track_caller]
+fn drill(site: &Site, dir: &str) -> u64 {
+    site.expect("rm -rf drill drill.needed; test -e drill.key || ordain keygen drill.key", 0, "");
+    let restore =
+        format!("ordain restore {dir} --yes $ID --out drill --set key=drill.key --set state_dir=drill-{{id}}");
+    let said = site.expect(&restore, 0, "this is a drill");
+    let (_, cut) = said.split_once("cut      number ").unwrap();
+    cut.split(',').next().unwrap().parse().unwrap()
+}
+
+#[test]
+fn a_failover_keeps_what_was_acknowledged_and_a_returning_first_site_is_reported_and_retired() {
+    let mut site = Site::start(3, &[JOURNAL, BACKLOG, "write.data_max=64000", "ledger.retain_data=2MiB"]);
+    site.send(1..=5);
+    let mut follower = ready(&site.cluster, "--quota 1MiB");
+    site.send(6..=30);
+    send(&mut site.client(), 31, 1, LONG_DATA_MAX).unwrap();
+    site.send(32..=33);
+    follower.wait_acked(&site.cluster, 33);
+    assert_eq!(cursor(&site.cluster).map(|cursor| (cursor.quota, cursor.drop_after)), Some((1 << 20, None)));
+
+    site.cluster.kill_all();
+    site.expect("for n in 1 2 3; do mv state-$n old-$n; done", 0, "");
+    let restore = "ordain restore standby --yes $ID --out successor";
+    site.expect(restore, 1, "in use by its follower");
+    // Its process is killed.
+    drop(follower);
+    let said = site.expect(restore, 0, "standby is marked as ended");
+    assert!(said.contains("after number 33"), "{said}");
+    site.expect("ordain install-successor successor", 0, "server 3 is ready");
+    site.start_all();
+    let mut watcher = Follower::start(&site.cluster, "--quota 1MiB");
+    watcher.wait_log("only watches");
+
+    assert_eq!(site.send(34..=34), [34]);
+    assert_eq!(cursor(&site.cluster), None);
+    let mut feed = site.connector().subscribe(None, Bookmark::START).unwrap();
+    while feed.position().seq.get() < 34 {
+        for tx in feed.next_batch(100, TIMEOUT).unwrap().iter() {
+            let len = if tx.order.get() == 31 { LONG_DATA_MAX } else { DATA_LEN };
+            assert_eq!(tx.data, data_of(tx.order.get(), len));
+        }
+    }
+    site.expect("ordain backup later --timeout 60s && rm successor", 0, "");
+    site.stop_all();
+    assert!(watcher.process.ended().is_none(), "the successor is no cause for alarm: {}", watcher.said());
+
+    // One server of the first site is enough, though it has no majority.
+    site.expect("rm -r state-*; for n in 1 2 3; do mv old-$n state-$n; done", 0, "");
+    site.cluster.spawn(2, &[]);
+    watcher.expect_exit(1, "TWO CLUSTERS");
+    site.cluster.kill(2);
+    let said = site.expect("ordain install-successor - --retire < later", 0, "");
+    assert_eq!(said.matches("is retired").count(), 3, "{said}");
+    site.expect("! timeout 60 ordain serve --id 2", 0, "this server was retired");
+}
+
+#[test]
+fn mistakes_get_an_error_and_change_nothing() {
+    let mut site = Site::start(1, &[JOURNAL, BACKLOG]);
+    let (mut manager, program) = Manager::new();
+    let mut follower = Follower::start_by(program, &site.cluster, "standby --timeout 60s");
+    for state in ["READY=1", "WATCHDOG=1", "STATUS=the standby is ready"] {
+        manager.wait(state);
+    }
+    site.send(1..=5);
+    follower.wait_acked(&site.cluster, 5);
+    assert!(cursor(&site.cluster).unwrap().drop_after.is_some());
+    site.expect(FOLLOW, 1, "in use by another follower");
+    site.expect("ordain backup second --follow site-b --timeout 60s", 1, "did not add");
+    assert!(contents(&site.path("second")).is_empty());
+    follower.stop();
+    manager.wait("STOPPING=1");
+
+    let before = contents(&site.path("standby"));
+    assert_eq!(drill(&site, "standby"), 5);
+    site.expect("ordain backup standby --follow site-c", 2, "give --follow site-b");
+    site.expect(&format!("{FOLLOW} --size 100KiB"), 2, "1 MiB or more");
+    let wrong_key = "--follow site-b --timeout 200ms --set key=drill.key";
+    site.expect(&format!("ordain backup standby {wrong_key}"), 2, "another cluster key");
+    site.expect(&format!("ordain backup second {wrong_key}"), 69, "the key does not match");
+    site.expect("ordain backup second --follow site-c --timeout 60s --quota 1GiB", 2, "ledger.backlog");
+    site.expect("mkdir plain && ordain backup plain --timeout 60s", 0, "");
+    site.expect("ordain backup plain --follow site-d", 2, "a directory of its own");
+
+    site.lose(&[1]);
+    site.start_all();
+    site.expect(FOLLOW, 1, "another cluster's directory");
+    assert!(contents(&site.path("standby")) == before);
+}
+
+#[test]
+fn a_follower_stays_within_its_size_or_says_that_it_is_too_small() {
+    let site = Site::start(1, &["ledger.retain_entries=1000"]);
+    site.expect("ordain participant remove 1", 0, "");
+    let mut follower = ready(&site.cluster, "--size 4MiB");
+    let mut client = site.client();
+    for tx in 1..=4_000 {
+        send(&mut client, tx, 1, 1_000).unwrap();
+    }
+    follower.wait_acked(&site.cluster, 4_000);
+    follower.wait_log("have grown large");
+    follower.stop();
+    let bytes: usize = contents(&site.path("standby")).values().map(Vec::len).sum();
+    assert!(bytes <= 4 << 20, "{bytes} bytes");
+    assert_eq!(drill(&site, "standby"), 4_000);
+
+    site.expect("ordain backup small --follow site-c --size 1MiB --timeout 60s", 2, "--size 1 MiB is too small");
+    assert_eq!(contents(&site.path("small")).len(), 1, "only the marker is left");
+}
+
+#[test]
+fn a_dead_follower_is_dropped_and_comes_back_with_a_new_backup() {
+    let site = Site::start(1, &[NO_ARCHIVE, "ledger.backlog=2MiB", "ledger.retain_entries=1000"]);
+    site.expect("ordain participant remove 1", 0, "");
+    ready(&site.cluster, "").stop();
+    let mut client = site.client();
+    for tx in 1..=1_200 {
+        send(&mut client, tx, 1, 1_000).unwrap();
+    }
+    assert_eq!(cursor(&site.cluster), None);
+    let mut follower = ready(&site.cluster, "");
+    follower.wait_log("were missing");
+    follower.wait_acked(&site.cluster, 1_200);
+    follower.stop();
+    assert_eq!(drill(&site, "standby"), 1_200);
+}
+
+#[test]
+fn a_directory_is_restored_after_a_power_cut_and_with_a_full_disk() {
+    with_disks(|disks| {
+        let site = Site::start(1, &[BACKLOG]);
+        let disk = disks.mount_with_cache(&site.path("disk"));
+        let start = || Follower::start_by(ordain(), &site.cluster, "disk/standby --timeout 60s");
+        let mut follower = start();
+        follower.wait_log("the standby is ready");
+        site.send(1..=50);
+        follower.wait_acked(&site.cluster, 25);
+        drop(follower);
+        disk.cut_power(Loss::Scattered(&mut seeded()));
+        let acked = cursor(&site.cluster).unwrap().acked.get();
+        assert!(drill(&site, "disk/standby") >= acked);
+
+        let mut follower = start();
+        follower.wait_acked(&site.cluster, 50);
+        disk.fill();
+        site.send(51..=51);
+        follower.expect_exit(69, "its disk is full");
+        assert_eq!(drill(&site, "disk/standby"), 50);
+        disk.make_room();
+        start().wait_acked(&site.cluster, 51);
+    });
+}
+
+#[test]
+fn a_standby_follows_servers_with_each_release() {
+    each_since(SEVENTH, |program| {
+        let mut settings = SMALL.to_vec();
+        settings.retain(|setting| !setting.starts_with("ledger.backlog"));
+        let mut cluster = Cluster::start_by(program, 3, &[&settings[..], &[BACKLOG]].concat());
+        let mut client = connect(&cluster, "app");
+        send(&mut client, 1, 1, DATA_LEN).unwrap();
+        let mut follower = ready(&cluster, "--quota 1MiB");
+        for tx in 2..=50 {
+            send(&mut client, tx, 1, DATA_LEN).unwrap();
+        }
+        follower.wait_acked(&cluster, 50);
+        follower.stop();
+        cluster.terminate_all(Span::secs(60)).unwrap();
+        let standby = cluster.file("standby");
+        cluster.run(&format!("restore {}", standby.display())).expect(2, "number 50, from the archive");
+    });
+}
