@@ -12,47 +12,39 @@
 //! again. If the caller has taken it, the subscription ends for good.
 //! **Not here**: the messages and the server's side ([`ordain_wire::data::read`]).
 
+mod pages;
+
 use ordain_session::channel::is_unreadable;
 use ordain_session::instance_quorum::InstanceReports;
-use ordain_session::sans_io::path_mtu::TO_SMALLEST;
 use ordain_types::{
     Cut, Instance, LocalTime, NodeId, OrderNo, ParticipantSeq, Refusal, ServerId, ServerSet, SessionId, Span, mutate,
     updated,
 };
-use ordain_wire::bytes::HEAD_LEN;
 use ordain_wire::client::{Refused, ToClient};
 use ordain_wire::command::Change;
 use ordain_wire::data::backlog::{Action, Backlog};
 use ordain_wire::data::cursor::CursorId;
-use ordain_wire::data::read::{Cursor, PAGE_CHARGE, RENEW_EVERY, Read, Subscribe, Transactions};
+use ordain_wire::data::read::{Cursor, RENEW_EVERY, Read, Subscribe};
 use ordain_wire::history::{Ancestry, Fit, HistoryView, Landmark};
 use ordain_wire::records::Query;
 use ordain_wire::since::put_since;
-use ordain_wire::{BodyWriter, Full, OVERHEAD, PAYLOAD_MIN};
+use ordain_wire::{BodyWriter, Full, PAYLOAD_MIN};
 
 use super::ack::Acks;
-use super::attachment::{Attachment, Health, Lead};
+use super::attachment::{Attachment, Health};
 use super::batch::Batch;
 use super::bookmark::{Bookmark, Position};
 use super::error::SubscriptionError;
 use super::outgoing::{Message, Outgoing};
 use super::search::{Obstacle, Search};
-use super::stream::{Invalid, Stream};
+use super::stream::Stream;
 
 /// The id of READs and acknowledgements. No subscription has it.
 const READ_ID: u32 = 0;
 /// A server is down after so many unanswered SUBSCRIBEs: about 40 ms on a local network.
 const TRIES: u32 = 5;
-/// After a transaction, the server is asked whether it is alive after this much silence. The interval then grows.
-const QUIET_MIN: Span = Span::millis(25);
-/// How long, beyond a round trip, the server may take to deliver what another has delivered.
-const LAG_MAX: Span = Span::millis(100);
-/// After so many attempts to repair one loss, the path to this server is no good.
-const REPAIRS_MAX: u8 = 8;
-/// After so many, replies have the size that every path carries.
+/// After so many attempts to repair one loss, replies have the size that every path carries.
 const FAILURES_FOR_SHORTEST: u8 = 4;
-/// A gap of more full pages than this restarts the subscription, because READs fill it at one page a round trip.
-const GAP_PAGES_MAX: u64 = 2;
 /// A caller that is this late may have missed a restart of all servers.
 const AWAY: Span = Span::millis(50);
 /// The least and the first window, in bytes of credit.
@@ -530,20 +522,6 @@ impl Machine {
         }
     }
 
-    /// Passes a page to the handler for the request that it answers. A page of a run that was given up is dropped.
-    #[inline(always)]
-    fn route_page(&mut self, now: LocalTime, server: ServerId, page: &Transactions<'_>) {
-        let is_from_current = server == self.current.server;
-        let answers_read = page.id == READ_ID;
-        if is_from_current && page.id == self.id {
-            self.on_page(now, page);
-        } else if is_from_current && answers_read {
-            self.on_repair(now, page);
-        } else if answers_read {
-            self.on_probe_reply(now, server, page);
-        }
-    }
-
     /// Handles the reply of a successor, or of a server that lacks what the subscription has seen.
     fn on_history(&mut self, server: ServerId, running: Instance, history: &HistoryView<'_>) {
         let fit = history.head.fit;
@@ -624,167 +602,5 @@ impl Machine {
             self.restart();
             self.current.must_ask = true;
         }
-    }
-
-    /// Records what a page says about its server. `None` if that server lacks the next transaction for good.
-    fn judge(&mut self, server: ServerId, page: &Transactions<'_>) -> Option<Health> {
-        let next = self.stream.next();
-        if page.gone_below && page.from.number > next && !self.may_skip {
-            self.on_obstacle(server, Obstacle::Gone(page.from.number));
-            return None;
-        }
-        let is_behind = page.end < next;
-        let answers_earlier_position = page.from.number < next;
-        let is_certainly_behind = is_behind && !page.stalled && !answers_earlier_position;
-        self.search.record(server, is_certainly_behind.then_some(Obstacle::Behind(page.end)));
-        Some(if is_behind || page.stalled || page.draining { Health::Poor } else { Health::Good })
-    }
-
-    /// Handles another server's reply to a probe, and moves there if it would serve better than the current one.
-    fn on_probe_reply(&mut self, now: LocalTime, server: ServerId, page: &Transactions<'_>) {
-        let Some(health) = self.judge(server, page) else { return };
-        if self.search.is_avoided(server, now) {
-            return;
-        }
-        let is_last_resort = self.current.health == Health::Down && self.search.has_failed_once();
-        if (health == Health::Good && self.is_searching()) || is_last_resort {
-            self.move_to(server, now);
-        } else if self.server().is_some() && page.end > self.current.end && self.current.lead.is_none() {
-            // The other server is ahead. The subscription moves there unless the current one catches up in time.
-            let until = now.plus(LAG_MAX).plus(self.current.round_trip.timeout(0));
-            self.current.lead = Some(Lead { server, end: page.end, until });
-            self.current.must_ask = true;
-        }
-    }
-
-    /// Handles the current server's reply to a READ. It fills a gap, unless it says that transactions are gone.
-    fn on_repair(&mut self, now: LocalTime, page: &Transactions<'_>) {
-        if !page.gone_below {
-            self.fill(now, page);
-            return;
-        }
-        if !self.stream.has_gap() {
-            return;
-        }
-        // The READ may have been for a later gap. To learn whether the first missing transaction is gone, subscribe
-        // again from there. `expects_gone` makes that SUBSCRIBE ask for pages that are short enough for any path.
-        self.stream.rewind();
-        self.resubscribe_after_loss(now);
-        self.current.expects_gone = true;
-        mutate!(ShortenOnlyForGone => self.current.restarts = FAILURES_FOR_SHORTEST);
-    }
-
-    fn fill(&mut self, now: LocalTime, page: &Transactions<'_>) {
-        if let Err(Invalid) = self.stream.fill(page) {
-            self.resubscribe_after_loss(now);
-        }
-        self.may_skip &= self.stream.waiting() == 0;
-    }
-
-    /// Handles a page of the current run.
-    fn on_page(&mut self, now: LocalTime, page: &Transactions<'_>) {
-        if page.from < self.stream.frontier() {
-            // The page is late, and may still fill a gap.
-            self.fill(now, page);
-            return;
-        }
-        let cost = if page.bytes.is_empty() { 0 } else { page.bytes.len() as u64 + PAGE_CHARGE };
-        let spent_before_page = || page.spent.saturating_sub(cost);
-        if page.gone_below && !self.may_skip && self.has_missed_pages(spent_before_page()) {
-            // The server may still have the missed transactions, before a hole in its archive. A new run shows that.
-            self.stream.rewind();
-            self.resubscribe_after_loss(now);
-            return;
-        }
-        let Some(health) = self.judge(self.current.server, page) else {
-            // The next transaction is gone at this server and may not be skipped. `judge` has marked the server down.
-            self.restart();
-            return;
-        };
-        if page.gone_below && self.may_skip {
-            self.stream = Stream::after(self.stream.participant, page.from.number - 1);
-        }
-        self.on_answer(now, page);
-        self.push_page(now, page, cost);
-        let repairs = self.current.restarts.max(self.stream.tries());
-        self.current.health = if repairs < REPAIRS_MAX { health } else { Health::Poor };
-        if self.current.health == Health::Good {
-            self.search.end();
-        }
-    }
-
-    /// Adds a page to the stream and adapts the window, unless the page follows a long gap or is invalid. `cost` is the
-    /// credit that the page has used.
-    #[inline(always)]
-    fn push_page(&mut self, now: LocalTime, page: &Transactions<'_>, cost: u64) {
-        let follows_gap = page.from > self.stream.frontier();
-        // The server's count of spent credit includes the pages that were lost before this one.
-        let lost_bytes = if follows_gap { page.spent.saturating_sub(self.current.spent + cost) } else { 0 };
-        // A short gap is filled by READs. For a long one, it is cheaper to have all pushed again.
-        let is_long_gap = lost_bytes > GAP_PAGES_MAX * (self.payload_max as u64 + PAGE_CHARGE);
-        if is_long_gap {
-            self.resubscribe_after_loss(now);
-            return;
-        }
-        let pushed = self.stream.push(page);
-        if pushed.is_err() {
-            self.resubscribe_after_loss(now);
-            return;
-        }
-        // The window grows by half in each round trip, until a fifth of the pages are lost.
-        let window = (self.window + cost / 2).saturating_sub(2 * lost_bytes);
-        self.window = window.clamp(WINDOW_MIN, self.window_max);
-        self.on_taken(now, page, follows_gap);
-    }
-
-    /// Whether any of the pages is missing on which the server has spent this much credit.
-    fn has_missed_pages(&self, spent: u64) -> bool {
-        mutate!(NoticeMissedPages => return false);
-        spent > self.current.spent || self.stream.has_gap()
-    }
-
-    fn on_answer(&mut self, now: LocalTime, page: &Transactions<'_>) {
-        self.current.on_answer(now, page);
-        self.silence = Span::default();
-        self.is_stalled = page.stalled && page.bytes.is_empty();
-        if !self.is_stalled {
-            self.unserved = Span::default();
-        }
-    }
-
-    /// Updates the credit, the page size and the timers after the stream has accepted a page.
-    fn on_taken(&mut self, now: LocalTime, page: &Transactions<'_>, follows_gap: bool) {
-        self.current.spent = page.spent;
-        if self.needs_shortest_pages(page) {
-            self.current.size.step_down(TO_SMALLEST, now);
-        }
-        self.current.restarts = 0;
-        self.current.expects_gone = false;
-        self.current
-            .size
-            .on_delivered(OVERHEAD + HEAD_LEN + Transactions::HEAD_LEN + page.bytes.len(), self.payload_max);
-        if follows_gap {
-            self.current.size.missed(self.payload_max, now);
-        }
-        if follows_gap || !page.bytes.is_empty() {
-            self.quiet_timeout = QUIET_MIN;
-        }
-        // Only the start may be skipped. Once a transaction waits for the caller, a skip would leave a hole.
-        self.may_skip &= self.stream.waiting() == 0;
-    }
-
-    /// Whether this page has come only because it is of the shortest size. Longer ones would be lost again, and leave a
-    /// gap that takes as many attempts to repair.
-    fn needs_shortest_pages(&self, page: &Transactions<'_>) -> bool {
-        mutate!(KeepShortestPages => return false);
-        self.current.restarts >= FAILURES_FOR_SHORTEST && !page.bytes.is_empty()
-    }
-
-    fn resubscribe_after_loss(&mut self, now: LocalTime) {
-        self.restart();
-        self.window = (self.window / 2).max(WINDOW_MIN);
-        self.current.size.missed(self.payload_max, now);
-        self.current.must_ask = true;
-        self.current.restarts = self.current.restarts.saturating_add(1);
     }
 }

@@ -5,6 +5,7 @@
 //! | `blocking` | [`Subscription`]: the socket, and waiting |
 //! | `async_subscription` | [`AsyncSubscription`]: a thread that drives one |
 //! | `machine` | the logic, without I/O: credit, renewal, repair of losses, failover |
+//! | `machine/pages` | what it does with a page |
 //! | `outgoing` | the messages that it sends |
 //! | `search` | probes of the other servers, and when their replies are an error |
 //! | `stream` | joins pages into transactions |
