@@ -98,6 +98,9 @@ struct Limit {
     /// Keep printing new records until you interrupt it, --limit is reached, or no server answers for --timeout
     #[arg(long)]
     follow: bool,
+    /// With --follow, print a transaction only once the standby of this name has stored it
+    #[arg(long, value_name = "NAME", requires = "follow")]
+    behind: Option<String>,
 }
 
 /// Which server to query, and how to print.
@@ -169,12 +172,21 @@ struct Listing<'a> {
     left: u64,
     since: Option<Timestamp>,
     follows: bool,
+    behind: Option<&'a str>,
     at: &'a At,
 }
 
 impl<'a> Listing<'a> {
-    fn new(participant: Option<NodeId>, next: Option<u64>, limit: &Limit, at: &'a At) -> Self {
-        Self { participant, next, left: limit.limit.unwrap_or(u64::MAX), since: limit.since, follows: limit.follow, at }
+    fn new(participant: Option<NodeId>, next: Option<u64>, limit: &'a Limit, at: &'a At) -> Self {
+        Self {
+            participant,
+            next,
+            left: limit.limit.unwrap_or(u64::MAX),
+            since: limit.since,
+            follows: limit.follow,
+            behind: limit.behind.as_deref(),
+            at,
+        }
     }
 
     /// Prints what has been ordered. With `--follow` it goes on: by subscription if the servers can, or else by
@@ -188,7 +200,10 @@ impl<'a> Listing<'a> {
             return self.list(&mut reader);
         }
         let stop = Interrupt::catch()?;
-        let (mut reader, cluster) = self.at.reader()?;
+        let (mut reader, mut cluster) = self.at.reader()?;
+        if let Some(standby) = self.behind {
+            cluster = cluster.behind(standby).map_err(|error| Error::new(Status::Usage, error))?;
+        }
         // The record is not printed. This read only lets `is_older` tell whether the server lacks subscriptions.
         reader.read(self.lookup(), 1)?;
         if !reader.is_older() {
@@ -276,6 +291,10 @@ impl<'a> Listing<'a> {
     /// Follows by repeated reads, which show data as soon as the servers have been upgraded.
     fn poll(&mut self, reader: &mut Reader, stop: &Interrupt) -> Result<(), Error> {
         while self.left > 0 && !stop.is_set() {
+            if self.behind.is_some() {
+                // Only a subscription stays behind a standby.
+                return Err(SubscriptionError::Unsupported.into());
+            }
             let (batch, page) = reader.read(self.lookup(), self.most())?;
             if page.gone_below
                 && let Some(next) = self.next
@@ -363,7 +382,9 @@ impl From<SubscriptionError> for Error {
     fn from(error: SubscriptionError) -> Self {
         let status = match &error {
             SubscriptionError::OtherInstance { running, .. } => return QueryError::InstanceChanged(*running).into(),
-            SubscriptionError::Forbidden | SubscriptionError::MayNotAct => Status::Permission,
+            SubscriptionError::Forbidden | SubscriptionError::MayNotAct | SubscriptionError::StandbyForbidden(_) => {
+                Status::Permission
+            }
             SubscriptionError::Version(_) | SubscriptionError::Servers(_) | SubscriptionError::Name(_) => Status::Usage,
             SubscriptionError::Io(source) => return Self::io("socket", source),
             _ => Status::No,

@@ -6,6 +6,7 @@ use std::{fmt, io};
 
 use ordain_keys::Identity;
 use ordain_types::{Instance, SERVERS_MAX, majority_of, typed};
+use ordain_wire::data::cursor::CursorId;
 
 use crate::cluster::Cluster;
 use crate::names::{self, Host, Names};
@@ -42,12 +43,14 @@ pub struct Connector {
     pub(super) is_in_order: bool,
     pub(super) reads_answer_runs: bool,
     pub(super) reads_long_data: bool,
+    /// The cursor that subscriptions stay behind.
+    pub(super) standby: Option<CursorId>,
 }
 
-/// Why a list of servers cannot be used. The text says what to do.
+/// Why a list of servers, or a standby's name, cannot be used. The text says what to do.
 #[non_exhaustive]
 pub enum ConnectorError {
-    /// The list is malformed.
+    /// The list or the name is malformed.
     Invalid(String),
     /// No majority of the names has an address. That may pass.
     Unresolved(String),
@@ -127,6 +130,7 @@ impl Connector {
             is_in_order: false,
             reads_answer_runs: true,
             reads_long_data: true,
+            standby: None,
         }
     }
 
@@ -172,6 +176,25 @@ impl Connector {
     #[must_use]
     pub fn in_order(self) -> Self {
         Self { is_in_order: true, ..self }
+    }
+
+    /// Keeps subscriptions and services behind the standby of this name: they hand out no transaction, call or vote that
+    /// the standby has not stored. A participant at the second site then needs no older copy of its database after a
+    /// failover.
+    ///
+    /// While the standby's cursor is missing or stalled, everything after it is withheld, with a
+    /// [warning](Connector::on_warning) after 10 s. A successor does not have the cursor, so remove this option after a
+    /// failover. Clients and [readers](crate::Reader) are not withheld.
+    ///
+    /// # Errors
+    /// If no cursor can have this name.
+    pub fn behind(self, standby: &str) -> Result<Self, ConnectorError> {
+        let invalid = |why: &dyn fmt::Display| ConnectorError::Invalid(format!("`behind` is {standby:?}: {why}"));
+        let cursor = CursorId::new(None, standby).map_err(|error| invalid(&error))?;
+        if !cursor.is_named() {
+            return Err(invalid(&"give the name that the standby has in `ordain backup --follow`, or omit the option"));
+        }
+        Ok(Self { standby: Some(cursor), ..self })
     }
 
     /// Makes each client ask for one message for each answer, as older releases do. For the simulator.

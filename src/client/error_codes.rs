@@ -58,7 +58,7 @@ codes! {
     Timeout = 9 c"timeout",
     /// No server answered.
     Unreachable = 10 c"unreachable",
-    /// The servers cannot order at the moment.
+    /// The servers cannot order at the moment, or a standby withholds a subscription.
     Unavailable = 11 c"unavailable",
     /// The servers are overloaded.
     Overloaded = 12 c"overloaded",
@@ -318,12 +318,15 @@ impl From<SubscriptionError> for Error {
             SubscriptionError::RolledBack { .. } => Code::RolledBack,
             SubscriptionError::Gone { .. } | SubscriptionError::NoCursor(_) => Code::Gone,
             SubscriptionError::PastTheEnd { .. } | SubscriptionError::NotDelivered { .. } => Code::PastTheEnd,
-            SubscriptionError::Forbidden | SubscriptionError::MayNotAct => Code::Forbidden,
+            SubscriptionError::Forbidden | SubscriptionError::MayNotAct | SubscriptionError::StandbyForbidden(_) => {
+                Code::Forbidden
+            }
             SubscriptionError::Unsupported | SubscriptionError::Version(_) => Code::Unsupported,
             SubscriptionError::Servers(_) | SubscriptionError::Name(_) | SubscriptionError::OtherSequence { .. } => {
                 Code::InvalidArgument
             }
             SubscriptionError::Silent { .. } => Code::Unreachable,
+            SubscriptionError::Withheld { .. } => Code::Unavailable,
             SubscriptionError::Unconfirmed { .. } => Code::Timeout,
         };
         let facts = match &error {
@@ -340,7 +343,7 @@ impl From<SubscriptionError> for Error {
             }
             _ => Vec::new(),
         };
-        Self { retry: code == Code::Unreachable, facts, ..Self::new(code, error) }
+        Self { retry: matches!(code, Code::Unreachable | Code::Unavailable), facts, ..Self::new(code, error) }
     }
 }
 

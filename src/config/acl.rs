@@ -235,6 +235,13 @@ impl Allowed {
             None => own.iter().any(|(_, ids)| *ids == EVERYTHING),
         }
     }
+
+    /// Whether a principal has the right for any participant.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn names_any(&self, principal: Principal) -> bool {
+        self.ranges.as_ref().is_none_or(|all| !ranges_of(all, principal).is_empty())
+    }
 }
 
 type Ranges = [(Principal, RangeInclusive<u32>)];

@@ -31,12 +31,13 @@ const CONFIRMATION_MAX: Span = Span::secs(1);
 const CHECK_EVERY: Span = Span::millis(250);
 
 /// Whom a subscription serves, and where it stands.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 struct Standing {
     cursor: CursorId,
     /// Whether the reader uses the cursor. A participant's unnamed cursor is used only by acknowledging.
     has_cursor: bool,
     bookmark: Bookmark,
+    behind: Option<String>,
 }
 
 /// What an idle subscription is to a read.
@@ -44,22 +45,26 @@ struct Standing {
 enum Fit {
     /// It stands where the read begins.
     Continues,
-    /// It is the same cursor's, but the reader has since gone on at another gateway, or has gone back.
+    /// It is the same cursor's, but the reader has since gone on at another gateway, has gone back, or stays
+    /// behind another standby.
     Outdated,
     Unrelated,
 }
 
 impl Standing {
+    const fn uses_cursor(read: &Read) -> bool {
+        read.cursor.is_named() || read.ack.is_some()
+    }
+
     fn of(read: &Read) -> Self {
-        let has_cursor = read.cursor.is_named() || read.ack.is_some();
-        Self { cursor: read.cursor, has_cursor, bookmark: read.after }
+        let has_cursor = Self::uses_cursor(read);
+        Self { cursor: read.cursor, has_cursor, bookmark: read.after, behind: read.behind.clone() }
     }
 
     fn fit(&self, read: &Read) -> Fit {
-        let wanted = Self::of(read);
-        if self.cursor != wanted.cursor || self.has_cursor != wanted.has_cursor {
+        if self.cursor != read.cursor || self.has_cursor != Self::uses_cursor(read) {
             Fit::Unrelated
-        } else if self.bookmark == read.after {
+        } else if self.bookmark == read.after && self.behind == read.behind {
             Fit::Continues
         } else if self.has_cursor {
             Fit::Outdated
@@ -146,7 +151,7 @@ impl Feeds {
     async fn serve(&self, read: &Read) -> Result<Batch, Problem> {
         let began = clock::monotonic();
         let is_cursor_known = self.idle.borrow().iter().any(|feed| feed.standing.fit(read) != Fit::Unrelated);
-        let mut feed = self.feed_for(read).map_err(Error::from)?;
+        let mut feed = self.feed_for(read)?;
         let _in_use = InUse::begin(&self.in_use);
         if !is_cursor_known && let Some(ack) = read.usable_ack() {
             confirm(&mut feed.subscription, ack, began.plus(CONFIRMATION_MAX)).await.map_err(Error::from)?;
@@ -161,20 +166,23 @@ impl Feeds {
         answer
     }
 
-    fn feed_for(&self, read: &Read) -> Result<Feed, SubscriptionError> {
+    fn feed_for(&self, read: &Read) -> Result<Feed, Error> {
         if let Some(feed) = self.take_idle(read, Fit::Continues) {
             return Ok(feed);
         }
         // A refusal arrives after the read that it concerns has been answered. If it were dropped with its subscription,
         // a busy reader behind a load balancer would never learn that its cursor is gone.
         if let Some(refusal) = self.take_idle(read, Fit::Outdated).and_then(Feed::into_refusal) {
-            return Err(refusal);
+            return Err(refusal.into());
         }
         if self.open() == SUBSCRIPTIONS_MAX {
             // No more reads are admitted than there may be subscriptions, so one is idle.
             self.idle.borrow_mut().remove(0);
         }
-        let mut subscription = self.connector.subscribe_at(read.cursor, read.after)?;
+        let mut subscription = match &read.behind {
+            Some(standby) => self.connector.clone().behind(standby)?.subscribe_at(read.cursor, read.after)?,
+            None => self.connector.subscribe_at(read.cursor, read.after)?,
+        };
         subscription.limit_window(SUBSCRIPTION_BYTES_MAX);
         Ok(Feed { subscription, standing: Standing::of(read), idle_since: LocalTime::NEVER })
     }
@@ -246,7 +254,9 @@ async fn confirm(subscription: &mut Subscription, ack: Bookmark, deadline: Local
 }
 
 fn why_unserved(subscription: &Subscription) -> Problem {
-    if subscription.server().is_some() {
+    if let Some(withheld) = subscription.why_held().filter(|_| subscription.server().is_some()) {
+        Problem::temporary(Code::Unavailable, withheld)
+    } else if subscription.server().is_some() {
         let detail = "the servers that answer have no quorum, or have not come as far as the bookmark; repeat the \
                       request, and check `ordain status`";
         Problem::temporary(Code::Unavailable, detail)
@@ -270,16 +280,19 @@ mod tests {
 
     fn read(participant: u32, name: &str, after: Bookmark, ack: Option<Bookmark>) -> Read {
         let cursor = CursorId::new(Some(NodeId::new(participant)), name).unwrap();
-        Read { cursor, after, ack, limit: 1, wait: NO_WAIT }
+        Read { cursor, after, ack, limit: 1, wait: NO_WAIT, behind: None }
     }
 
     #[test]
     fn a_cursor_finds_its_subscription_anywhere_and_other_readers_only_at_their_bookmark() {
-        let named = Standing::of(&read(7, "a", at(5), None));
-        let unnamed = Standing::of(&read(7, "", at(5), Some(at(5))));
-        let plain = Standing::of(&read(7, "", at(5), None));
+        let named = &Standing::of(&read(7, "a", at(5), None));
+        let unnamed = &Standing::of(&read(7, "", at(5), Some(at(5))));
+        let plain = &Standing::of(&read(7, "", at(5), None));
+        let behind = |read| Read { behind: Some("site-b".to_owned()), ..read };
         for (standing, read, fit) in [
             (named, read(7, "a", at(5), Some(at(5))), Fit::Continues),
+            (named, behind(read(7, "a", at(5), None)), Fit::Outdated),
+            (plain, behind(read(7, "", at(5), None)), Fit::Unrelated),
             (named, read(7, "a", at(9), Some(at(9))), Fit::Outdated),
             (named, read(7, "b", at(5), None), Fit::Unrelated),
             (named, read(8, "a", at(5), None), Fit::Unrelated),

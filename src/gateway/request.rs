@@ -180,6 +180,8 @@ pub(crate) struct Read {
     pub(crate) ack: Option<Bookmark>,
     pub(crate) limit: usize,
     pub(crate) wait: Span,
+    /// The name of the standby to stay behind.
+    pub(crate) behind: Option<String>,
 }
 
 #[derive(Deserialize)]
@@ -191,6 +193,7 @@ struct ReadBody {
     ack: Option<String>,
     limit: Option<Value>,
     wait_ms: Option<Value>,
+    behind: Option<String>,
 }
 
 impl Read {
@@ -224,7 +227,7 @@ impl Read {
         let Some(wait_ms) = wait_ms.filter(|wait_ms| *wait_ms <= wait_ms_max) else {
             return Err(Problem::invalid(format_args!("`wait_ms` must be an integer from 0 to {wait_ms_max}")));
         };
-        Ok(Self { cursor, after, ack, limit, wait: Span::millis(wait_ms) })
+        Ok(Self { cursor, after, ack, limit, wait: Span::millis(wait_ms), behind: body.behind })
     }
 
     /// The acknowledgement that a subscription at `after` can make.
@@ -236,7 +239,7 @@ impl Read {
     /// another order. The servers can tell only a subscription that begins there.
     pub(crate) fn for_other_ack(&self) -> Option<Self> {
         let ack = self.ack.filter(|ack| self.usable_ack().is_none() && ack.position().seq.get() > 0)?;
-        Some(Self { cursor: self.cursor, after: ack, ack: Some(ack), limit: 1, wait: Span::new(0) })
+        Some(Self { cursor: self.cursor, after: ack, ack: Some(ack), limit: 1, wait: Span::new(0), behind: None })
     }
 }
 

@@ -78,6 +78,14 @@ pub enum Fix {
     SeparateResponders,
     /// A subscription takes only a server's word that an acknowledgement is in force.
     ConfirmAck,
+    /// A subscription behind a standby hands out nothing above the standby's cursor.
+    StayBehindStandby,
+    /// It believes the servers if that cursor has gone, or has moved back.
+    FollowStandbyBack,
+    /// It forgets the cursor's position when the history may have changed.
+    ForgetStandbyOfParent,
+    /// A replica whose votes a standby withholds for long votes before it commits, as after an outage.
+    CountHoldAsOutage,
     /// A new reference drops the rate that it had estimated as a follower.
     ResetRate,
     /// A request that others have pushed past retention is sent again under a new number, for the archive.

@@ -103,6 +103,10 @@ public final class Driver {
                     feed.setSilenceLimit(time.get());
                 }
             }
+            case "behind" -> {
+                feed = Subscription.ofCursor(config, number.applyAsLong(1), "", "", words[2]);
+                feed.setSilenceLimit(Duration.ofSeconds(5));
+            }
             case "cursor" -> feed = Subscription.ofCursor(config, number.applyAsLong(1), words[2], "");
             case "next" -> {
                 Batch batch = feed.nextBatch(1000, time.get());

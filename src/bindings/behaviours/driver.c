@@ -136,6 +136,11 @@ static int run(const char *line) {
         code = ordain_subscribe_with(&config, &options, &id, strcmp(bookmark, "-") ? bookmark : NULL, &feed, NULL);
     } else if (sscanf(line, "cursor %u %32s", &id, name) == 2) {
         code = ordain_subscribe_at(&config, &options, &id, name, NULL, &feed, NULL);
+    } else if (sscanf(line, "behind %u %32s", &id, name) == 2) {
+        ordain_options behind = options;
+        behind.behind = name;
+        behind.silence_limit_ms = 5000;
+        code = ordain_subscribe_with(&config, &behind, &id, NULL, &feed, NULL);
     } else if (sscanf(line, "save-next %199s", path) == 1) {
         if (!(code = ordain_next_batch(feed, 1000, 50000, &batch, NULL))) save(batch, path);
     } else if (sscanf(line, "save-query %u %u %199s", &id, &number, path) == 3) {

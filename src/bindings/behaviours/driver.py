@@ -64,6 +64,8 @@ class Driver:
                 self.feed = ordain.Subscription(*ADDRESS, int(to), position, silence_limit=int(ms) / 1000 or None)
             case "cursor", to, name:
                 self.feed = ordain.Subscription(*ADDRESS, int(to), cursor=name)
+            case "behind", to, name:
+                self.feed = ordain.Subscription(*ADDRESS, int(to), behind=name, silence_limit=5)
             case "next", ms:
                 batch = self.feed.next_batch(timeout=int(ms) / 1000)
                 return f"{len(batch)} {batch.bookmark}"

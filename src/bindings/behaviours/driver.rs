@@ -166,6 +166,10 @@ impl Driver {
                 let cursor = CursorId::new(Some(id(to)), name).expect("a name");
                 self.feed = Some(cluster()?.subscribe_at(cursor, Bookmark::START)?);
             }
+            ["behind", to, name] => {
+                self.feed = Some(cluster()?.behind(name)?.subscribe(Some(id(to)), Bookmark::START)?);
+                self.feed().set_silence_limit(Some(Span::secs(5)));
+            }
             ["next", ms] => {
                 let batch = self.feed().next_batch(1_000, millis(ms))?;
                 return Ok(format!("{} {}", batch.len(), batch.bookmark()));

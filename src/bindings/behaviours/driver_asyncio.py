@@ -62,6 +62,8 @@ class Driver:
                 self.feed = ordain.AsyncSubscription(*ADDRESS, int(to), position, silence_limit=int(ms) / 1000 or None)
             case "cursor", to, name:
                 self.feed = ordain.AsyncSubscription(*ADDRESS, int(to), cursor=name)
+            case "behind", to, name:
+                self.feed = ordain.AsyncSubscription(*ADDRESS, int(to), behind=name, silence_limit=5)
             case "next", ms:
                 with contextlib.suppress(asyncio.TimeoutError):
                     batch = await asyncio.wait_for(self.feed.next_batch(), int(ms) / 1000)

@@ -84,6 +84,7 @@ class Feed:
         self._cursor = cursor
         self._silence_ms = silence_ms
         self._ack: str | None = None
+        self.behind: str | None = None
         # After the transactions that were received, of which `_unread` have yet to be taken.
         self.bookmark = bookmark
         self._unread: list[Any] = []
@@ -92,7 +93,12 @@ class Feed:
         wait_ms = min(wait_ms, self._silence_ms or WAIT_MS_MAX)
         try:
             batch = self._gateway.read(
-                participant=self._participant, cursor=self._cursor, after=self.bookmark, ack=ack, wait_ms=wait_ms
+                participant=self._participant,
+                cursor=self._cursor,
+                after=self.bookmark,
+                ack=ack,
+                wait_ms=wait_ms,
+                behind=self.behind,
             )
         except ProblemError as problem:
             if problem.status != 503 or self._silence_ms:
@@ -182,6 +188,9 @@ class Driver:
                 self.subscribe(to, "" if bookmark == "-" else bookmark, "", int(ms))
             case "cursor", to, name:
                 self.subscribe(to, "", name, 0)
+            case "behind", to, name:
+                self.subscribe(to, "", "", 5000)
+                self.feed.behind = name
             case "next", ms:
                 return f"{len(self.feed.take(int(ms)))} {self.feed.bookmark or '-'}"
             case "save-next", folder:

@@ -20,6 +20,7 @@ The library's warnings go to its standard error.
 | close-client | | how many it gave up |
 | subscribe P BOOKMARK LIMIT_MS | `-` is the start; silence is an error after LIMIT_MS, unless that is 0 | |
 | cursor P NAME | subscribes from the start, at a named cursor | |
+| behind P NAME | subscribes from the start, behind a standby; being withheld is an error after 5 s | |
 | next MS | takes a batch | its length and bookmark |
 | save-next FOLDER | takes a batch, and writes each transaction's data to FOLDER/SEQ | its length |
 | save-query P FIRST FOLDER | the same from a reader | its length |
@@ -83,11 +84,11 @@ class Server(contextlib.ExitStack):
         port = 8000 + 2 * number
         self.key = str(self._folder / "app.key")
         self.address = f"127.0.0.1:{port + 1}"
-        self._run(f"init . --servers 1 --journal --base-port {port}")
-        self._run("keygen --client app app.key --config ordain.toml")
+        self.run(f"init . --servers 1 --journal --base-port {port}")
+        self.run("keygen --client app app.key --config ordain.toml")
         self._start()
 
-    def _run(self, words: str) -> None:
+    def run(self, words: str) -> None:
         run_ordain(words, self._folder)
 
     def _start(self) -> None:
@@ -110,7 +111,7 @@ class Server(contextlib.ExitStack):
         (self._folder / "snapshot").rename(self._folder / "state-1")
 
     def restore(self, parent: str, flags: str = "") -> None:
-        self._run(f"restore state-1 --config ordain.toml --yes {parent} {flags}")
+        self.run(f"restore state-1 --config ordain.toml --yes {parent} {flags}")
 
 
 class JournaledCluster(contextlib.ExitStack):

@@ -219,6 +219,22 @@ def cursor_moves_with_acks_and_its_removal_is_an_error(case: Case) -> None:
     driver.fails("loop 600000", "gone")
 
 
+@row()
+def subscription_stays_behind_a_standby_and_says_if_its_cursor_is_missing(case: Case) -> None:
+    with Server(case.id) as server:
+        driver = case.start(server.key, server.address)
+        for command in ("connect 60000", "send 1", "send 1", "send 1", "behind 1 site-b"):
+            driver.ok(command)
+        driver.fails("next 50000", "unavailable")
+        server.run("participant add all --cursor site-b --after 2 --config ordain.toml")
+        driver.ok("behind 1 site-b")
+        driver.read(2)
+        assert driver.ok("next 300")[0] == "0"
+        server.run("participant ack all 3 --cursor site-b --config ordain.toml")
+        driver.ok("behind 1 site-b")
+        driver.read(3)
+
+
 @row(not_for=("http",))  # No route waits for an outcome without a call.
 def outcome_comes_after_an_outage_and_from_a_responder_that_starts_late(case: Case) -> None:
     asker = case.start()

@@ -144,7 +144,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let path = config.key_path();
     let old_keys = config.keyring()?;
     let source = || Source::cluster(config.path(), &which.set);
-    let witness = |is_piped| if is_piped { Ok(Witness::Piped(&config)) } else { source().map(Witness::Servers) };
+    let witness =
+        |is_piped| if is_piped { Ok(Witness::Piped(&config)) } else { source().map(Box::new).map(Witness::Servers) };
     let or_usage_error = |new_keys: Result<Keyring, StepError>| {
         new_keys.map_err(|error| Error::usage(format!("{}: {error}", path.display())))
     };

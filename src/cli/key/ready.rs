@@ -21,7 +21,7 @@ const RELOAD_TIMEOUT: Span = Span::millis(1_500);
 
 /// Who says what the servers hold.
 pub(super) enum Witness<'a> {
-    Servers(Source),
+    Servers(Box<Source>),
     Piped(&'a Config),
 }
 

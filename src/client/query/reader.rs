@@ -187,7 +187,8 @@ impl Reader {
         let slots = page_slots(&link);
         let id = crate::random::seed().to_le_bytes();
         Ok(Self {
-            connector: connector.clone(),
+            // A reader's pages are not withheld, so neither is the subscription with which it follows the order.
+            connector: Connector { standby: None, ..connector.clone() },
             link,
             server: index,
             is_fixed: server.is_some(),

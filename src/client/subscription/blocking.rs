@@ -108,10 +108,14 @@ impl Subscription {
         let buffer = link.buffer_bytes;
         let seed = crate::random::seed();
         let config = Config { participant, position, may_skip, servers, payload_max, buffer, seed };
+        let mut machine = Machine::new(&config, clock::monotonic());
+        if let Some(standby) = connector.standby {
+            machine.stay_behind(standby);
+        }
         Ok(Self {
             buffers: link.buffers(),
             link,
-            machine: Machine::new(&config, clock::monotonic()),
+            machine,
             warnings: connector.warnings.clone(),
             silence_limit: None,
             silence_returned: Span::default(),
@@ -191,6 +195,9 @@ impl Subscription {
 
     /// Makes [`Subscription::next_batch`] fail with [`SubscriptionError::Silent`] each time that no server with a quorum
     /// has served the subscription for this long. An idle sequence is not silence. Default: `None`.
+    ///
+    /// If a [standby](Connector::behind) withholds a transaction for this long, the error is
+    /// [`SubscriptionError::Withheld`].
     pub const fn set_silence_limit(&mut self, limit: Option<Span>) {
         self.silence_limit = limit;
     }
@@ -290,8 +297,20 @@ impl Subscription {
     }
 
     /// For how long no server with a quorum has served it.
-    pub(crate) const fn unserved(&self) -> Span {
+    pub(crate) fn unserved(&self) -> Span {
         self.machine.unserved()
+    }
+
+    /// For how long the standby that it stays behind has withheld a transaction that has arrived.
+    pub(crate) fn hold(&self) -> Span {
+        self.machine.hold()
+    }
+
+    /// Why transactions that have arrived are not returned, if a standby withholds them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn why_held(&self) -> Option<SubscriptionError> {
+        self.machine.why_held()
     }
 
     /// Whether the backlog holds a good part of its quota.

@@ -118,6 +118,19 @@ pub enum SubscriptionError {
         /// The instance that the cluster runs.
         running: Instance,
     },
+    /// The subscription stays [behind a standby](crate::Connector::behind), which has withheld a transaction for as long
+    /// as [the limit on silence](crate::Subscription::set_silence_limit). Without a limit, this is a warning.
+    #[non_exhaustive]
+    Withheld {
+        /// The standby's cursor.
+        standby: CursorId,
+        /// Where it stands; `None` if it does not exist.
+        position: Option<OrderNo>,
+        /// How long the transaction has waited.
+        waited: Span,
+    },
+    /// The servers do not show this principal the cursor of the standby that it stays behind. Upgrade them.
+    StandbyForbidden(CursorId),
 }
 
 /// Names a sequence in a message.
@@ -148,6 +161,22 @@ fn write_silence(f: &mut fmt::Formatter<'_>, silence: Span, is_stalled: bool) ->
         "the servers are down or have too many subscribers, the addresses or client ports (UDP) are wrong \
          or blocked, or the key is revoked or of another cluster"
     })
+}
+
+fn write_withheld(f: &mut fmt::Formatter<'_>, name: &str, position: Option<OrderNo>, waited: Span) -> fmt::Result {
+    let seconds = std::time::Duration::from_nanos(waited.get()).as_secs_f64();
+    write!(f, "transactions have been withheld for {seconds:.1} s by the option `behind`: ")?;
+    match position {
+        Some(position) => write!(
+            f,
+            "the standby {name} has only reached order number {position}; check its follower, and the link to it"
+        ),
+        None => write!(
+            f,
+            "the whole order has no cursor {name}. After a failover, remove the option. Otherwise check the name in \
+             `ordain participant list`, and start the standby's follower, which adds the cursor"
+        ),
+    }
 }
 
 impl fmt::Display for SubscriptionError {
@@ -212,6 +241,12 @@ impl fmt::Display for SubscriptionError {
                 sequence(*subscribed)
             ),
             Self::Silent { silence, is_stalled } => write_silence(f, *silence, *is_stalled),
+            Self::Withheld { standby, position, waited } => write_withheld(f, standby.name(), *position, *waited),
+            Self::StandbyForbidden(cursor) => write!(
+                f,
+                "the option `behind` needs to see {cursor}, which servers before 0.1.5 show only to a principal with \
+                 `all` in `read.allowed`; upgrade the servers, or grant that right"
+            ),
             Self::Unconfirmed { seq } => write!(
                 f,
                 "closing gave up the acknowledgement of {seq}, which no server has confirmed; the servers may keep \

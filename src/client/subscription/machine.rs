@@ -37,6 +37,7 @@ use super::bookmark::{Bookmark, Position};
 use super::error::SubscriptionError;
 use super::outgoing::{Message, Outgoing};
 use super::search::{Obstacle, Search};
+use super::standby::Standby;
 use super::stream::Stream;
 
 /// The id of READs and acknowledgements. No subscription has it.
@@ -99,6 +100,8 @@ pub(super) struct Machine {
     farewell: Option<Outgoing>,
     search: Search,
     pub(super) acks: Acks,
+    /// The standby that the subscription stays behind, if any.
+    standby: Option<Standby>,
     /// The number of the position that it was opened at.
     opened: ParticipantSeq,
     /// Bytes that may be in flight or wait for the caller, and the most that the socket allows.
@@ -137,6 +140,7 @@ impl Machine {
             farewell: None,
             search: Search::new(servers, pick(probed), now),
             acks: Acks::new(CursorId::unnamed(participant), position.seq.get() > 0),
+            standby: None,
             opened: position.seq,
             window: WINDOW_FIRST.min(window_max),
             window_max,
@@ -162,13 +166,23 @@ impl Machine {
         self.current.server = server;
     }
 
+    /// Withholds what this cursor of the whole order has not passed. Nothing must have been sent yet.
+    pub(super) fn stay_behind(&mut self, cursor: CursorId) {
+        self.standby = Some(Standby::new(cursor, self.search.servers, self.current.server));
+    }
+
     pub(super) fn limit_window(&mut self, bytes: u64) {
         self.window_max = bytes.clamp(WINDOW_MIN, self.window_max);
         self.window = self.window.min(self.window_max);
     }
 
     pub(super) fn is_at_end(&self) -> bool {
-        self.current.health == Health::Good && self.current.end <= self.stream.next() && !self.is_ready()
+        let has_all = match &self.standby {
+            // For this subscription, the sequence ends at the standby's cursor.
+            Some(standby) if self.stream.waiting() > 0 => standby.has_position(),
+            _ => self.current.end <= self.stream.next(),
+        };
+        self.current.health == Health::Good && has_all && !self.is_ready()
     }
 
     /// Names the transaction at the position that it was opened at.
@@ -179,7 +193,9 @@ impl Machine {
     /// Writes a message of `session`, behind what the subscription has seen.
     pub(super) fn put(&self, message: &Message, session: SessionId, body: &mut BodyWriter<'_>) -> Result<(), Full> {
         let (seq, landmark) = self.stream.seen();
-        put_since(body, &mut { session }, OrderNo::new(seq))?;
+        // A server looks for the landmark in the sequence that the message is about.
+        let number = if matches!(message, Message::Question(_)) { landmark.order } else { OrderNo::new(seq) };
+        put_since(body, &mut { session }, number)?;
         landmark.put_for(body, session)?;
         message.put(body)
     }
@@ -211,12 +227,25 @@ impl Machine {
         self.stream.participant
     }
 
-    pub(super) const fn unserved(&self) -> Span {
-        self.unserved
+    /// For how long the servers, or the standby, have kept the caller waiting.
+    pub(super) fn unserved(&self) -> Span {
+        self.unserved.max(self.standby.as_ref().map_or(Span::default(), Standby::confirmed_hold))
     }
 
-    pub(super) const fn why_unserved(&self) -> SubscriptionError {
-        SubscriptionError::Silent { silence: self.unserved, is_stalled: self.is_stalled && self.server().is_some() }
+    pub(super) fn why_unserved(&self) -> SubscriptionError {
+        let is_stalled = self.is_stalled && self.server().is_some();
+        let is_standby_slower = self.unserved() > self.unserved;
+        let withheld = self.why_held().filter(|_| is_standby_slower);
+        withheld.unwrap_or(SubscriptionError::Silent { silence: self.unserved, is_stalled })
+    }
+
+    pub(super) fn why_held(&self) -> Option<SubscriptionError> {
+        self.standby.as_ref()?.why_held()
+    }
+
+    /// How long the oldest transaction that the standby withholds has been here.
+    pub(super) fn hold(&self) -> Span {
+        self.standby.as_ref().map_or(Span::default(), |standby| standby.hold_at(self.counted_until))
     }
 
     /// Acknowledging frees transactions for good, so it never goes past what the caller was handed.
@@ -245,19 +274,32 @@ impl Machine {
 
     /// Whether [`Self::take`] has transactions or an error.
     pub(super) fn is_ready(&self) -> bool {
-        self.stream.waiting() > 0 || self.verdict().is_some() || self.lost.is_some()
+        let is_forbidden = self.standby.as_ref().is_some_and(Standby::is_forbidden);
+        self.available(1) > 0 || self.verdict().is_some() || self.lost.is_some() || is_forbidden
     }
 
     pub(super) fn has_transactions(&self) -> bool {
-        self.stream.waiting() > 0 && self.lost.is_none()
+        self.available(1) > 0 && self.lost.is_none()
+    }
+
+    /// How many transactions the caller may be handed now, up to `most`. Nothing else decides that (R-BEHIND).
+    fn available(&self, most: usize) -> usize {
+        let limit = self.standby.as_ref().map_or(OrderNo::new(u64::MAX), Standby::limit);
+        self.stream.count_through(limit, most)
     }
 
     pub(super) fn take(&mut self, most: usize) -> Result<Batch, SubscriptionError> {
         self.check_history()?;
         // The caller gets all transactions before it is told why no more come.
-        let verdict = if self.stream.waiting() == 0 { self.verdict() } else { None };
-        let Some(obstacle) = verdict else {
-            return Ok(self.stream.take(most, self.instance));
+        let available = self.available(most);
+        if available > 0 {
+            return Ok(self.stream.take(available, self.instance));
+        }
+        if let Some(standby) = self.standby.as_mut().filter(|standby| standby.is_forbidden()) {
+            return Err(standby.report_refusal());
+        }
+        let Some(obstacle) = self.verdict() else {
+            return Ok(self.stream.take(0, self.instance));
         };
         self.search.forget_verdict();
         let seq = ParticipantSeq::new;
@@ -274,7 +316,12 @@ impl Machine {
     }
 
     fn verdict(&self) -> Option<Obstacle> {
-        if self.is_searching() { self.search.verdict(self.stream.next()) } else { None }
+        if !self.is_searching() {
+            return None;
+        }
+        // A gap comes after the transactions that the standby withholds, and is reported after them.
+        let is_next = |obstacle: &Obstacle| self.stream.waiting() == 0 || !matches!(obstacle, Obstacle::Gone(_));
+        self.search.verdict(self.stream.next()).filter(is_next)
     }
 
     const fn is_searching(&self) -> bool {
@@ -306,7 +353,16 @@ impl Machine {
         }
         let lead = self.current.lead.map_or(LocalTime::NEVER, |lead| lead.until);
         let served = self.server().map_or(LocalTime::NEVER, |_| self.acks.due().min(self.stream.repair_due()));
-        self.subscribe_due().min(self.search.due(self.is_searching())).min(served).min(lead)
+        self.subscribe_due().min(self.search.due(self.is_searching())).min(served).min(lead).min(self.question_due())
+    }
+
+    /// When to ask where the standby's cursor stands.
+    fn question_due(&self) -> LocalTime {
+        let Some(standby) = &self.standby else { return LocalTime::NEVER };
+        // Without a landmark, a question would pass for that of a reader that has seen nothing, and any successor would
+        // invite it. No transaction has come then, so none is withheld.
+        let (_, landmark) = self.stream.seen();
+        if landmark == Landmark::NONE { LocalTime::NEVER } else { standby.due(&self.current.round_trip) }
     }
 
     /// When the next SUBSCRIBE is due: to grant credit, to retry, or to check on a quiet server. Time 0 means at once.
@@ -350,7 +406,23 @@ impl Machine {
             let probe = self.read(Cursor::new(self.stream.next(), 0), 1);
             return Some(Message::Read(probe).to(server));
         }
-        self.poll_repair(now).or_else(|| self.farewell.take()).or_else(|| self.poll_ack(now))
+        let outgoing = self.poll_repair(now).or_else(|| self.farewell.take()).or_else(|| self.poll_ack(now));
+        outgoing.or_else(|| self.poll_question(now))
+    }
+
+    fn poll_question(&mut self, now: LocalTime) -> Option<Outgoing> {
+        self.standby.as_mut()?.note_waiting(self.stream.newest_waiting(), now);
+        if now < self.question_due() {
+            return None;
+        }
+        Some(self.standby.as_mut()?.ask(now))
+    }
+
+    /// Called whenever the next pages may be of another history.
+    fn forget_standby_position(&mut self) {
+        if let Some(standby) = &mut self.standby {
+            standby.begin_again(self.current.server);
+        }
     }
 
     /// Does what is due by `now`: moves to another server, takes a silent one for down, and schedules probes.
@@ -464,6 +536,7 @@ impl Machine {
         self.farewell = Some(self.cancellation());
         self.search.avoid(self.current.server, now);
         self.current = Attachment::to(server, Health::Unknown);
+        self.forget_standby_position();
         self.stream.rewind();
         self.restart();
     }
@@ -495,7 +568,10 @@ impl Machine {
             _ if is_other_instance => self.on_obstacle(server, obstacle),
             // From here on, the message is of the subscription's own instance.
             ToClient::Transactions(page) => self.route_page(now, server, page),
-            ToClient::Backlogs(reply) => self.acks.on_reply(reply),
+            ToClient::Backlogs(reply) => match &mut self.standby {
+                Some(standby) if reply.head.id != READ_ID => standby.on_reply(server, reply),
+                _ => self.acks.on_reply(reply),
+            },
             _ => {}
         }
     }
@@ -560,6 +636,7 @@ impl Machine {
             Fit::BeyondCut => self.lost = Some(Loss { running, cut: ancestry.cut_of(self.instance) }),
         }
         self.current = Attachment::to(server, Health::Unknown);
+        self.forget_standby_position();
         self.search.end();
         self.restart();
     }
@@ -593,6 +670,7 @@ impl Machine {
     pub(super) fn on_challenge(&mut self, server: ServerId) {
         if server == self.current.server {
             self.drop_loose_bytes();
+            self.forget_standby_position();
         }
     }
 

@@ -10,6 +10,7 @@
 //! | `search` | probes of the other servers, and when their replies are an error |
 //! | `stream` | joins pages into transactions |
 //! | `ack` | repeats an acknowledgement until it is in force |
+//! | `standby` | withholds what a standby does not have yet |
 //! | `batch`, `bookmark`, `error` | what the caller gets |
 //!
 //! **Invariants**: every transaction after the position is returned once and in order, or an error says why not.
@@ -25,6 +26,7 @@ pub(crate) mod error;
 mod machine;
 mod outgoing;
 mod search;
+mod standby;
 mod stream;
 #[cfg(test)]
 mod tests;

@@ -10,6 +10,8 @@ pub(super) enum Message {
     Subscribe(Subscribe),
     Read(Read),
     Ack(Backlog),
+    /// Asks where a standby's cursor stands.
+    Question(Backlog),
 }
 
 /// A datagram to send. Each message goes alone.
@@ -26,7 +28,7 @@ impl Message {
         match self {
             Self::Subscribe(subscribe) => subscribe.put(body),
             Self::Read(read) => read.put(body),
-            Self::Ack(backlog) => backlog.put(body),
+            Self::Ack(backlog) | Self::Question(backlog) => backlog.put(body),
         }
     }
 

@@ -138,7 +138,25 @@ impl Stream {
         self.bytes.len() - self.taken - self.next.offset as usize
     }
 
-    /// The same, with the bytes that wait for a gap.
+    /// The order number of the last of those.
+    pub(super) const fn newest_waiting(&self) -> Option<OrderNo> {
+        if self.waiting() > 0 { Some(self.newest.order) } else { None }
+    }
+
+    /// How many of them, up to `most`, have an order number of at most `limit`.
+    pub(super) fn count_through(&self, limit: OrderNo, most: usize) -> usize {
+        if self.newest.order <= limit {
+            return self.waiting_count().min(most);
+        }
+        let waiting = &self.bytes[self.taken..][..self.waiting()];
+        split(waiting).take(most).take_while(|(view, _)| view.order <= limit).count()
+    }
+
+    fn waiting_count(&self) -> usize {
+        usize::try_from((self.next.number - 1).saturating_sub(self.last)).unwrap_or(usize::MAX)
+    }
+
+    /// Like [`Self::waiting`], with the bytes that wait for a gap.
     pub(super) const fn held(&self) -> usize {
         self.waiting() + self.early_bytes
     }
@@ -287,7 +305,7 @@ impl Stream {
     /// Moves `handed` past up to `most` waiting transactions. Returns their number, and their bytes.
     fn pass_over(&mut self, most: usize) -> (usize, usize) {
         let waiting = &self.bytes[self.taken..][..self.waiting()];
-        let whole = usize::try_from((self.next.number - 1).saturating_sub(self.last)).unwrap_or(usize::MAX);
+        let whole = self.waiting_count();
         if (1..=most).contains(&whole) {
             // All that wait are taken, and `append` has noted the landmark of the last, so none is parsed again.
             self.handed = self.newest;

@@ -6,6 +6,7 @@
 //! answered only behind a barrier (R-BARRIER), and the client ignores replies that are older than that one.
 //! **Limits**: [`WAITING_MAX`] reads wait, a quarter of them of one principal. More are refused as `overloaded`.
 //! **Invariants**: a principal learns nothing of a participant unless it may read it, act for it or administer it.
+//! Any subscriber may ask where a cursor of the whole order stands, so that it can stay behind a standby (R-BEHIND).
 //! **Not here**: what a change does (`protocol`).
 use std::sync::Arc;
 
@@ -257,7 +258,8 @@ impl Order {
     }
 
     /// The right that a principal would need for this message, and does not have.
-    fn missing_right(&self, principal: Principal, message: &Backlog) -> Option<Right> {
+    fn missing_right(&self, principal: Principal, pending: &Pending) -> Option<Right> {
+        let message = &pending.message;
         let rights = &self.out.guard.rights;
         let cursor = message.subject();
         let participant = cursor.participant();
@@ -265,6 +267,13 @@ impl Order {
         match message.action {
             // A list leaves out what the principal may not see.
             Action::List => None,
+            // Every reader learns how far the order has come from the numbers of its own transactions.
+            _ if pending.is_subscriber_poll()
+                && participant.is_none()
+                && rights.to(Right::Read).names_any(principal) =>
+            {
+                None
+            }
             Action::EnableVotes if participant.is_some_and(|id| rights.may_respond(principal, id)) => None,
             Action::EnableVotes => Some(Right::Act),
             // The replica meant here is a client: one copy of a replicated service. It needs no further right for the
@@ -290,7 +299,7 @@ impl Order {
     /// Begins what a BACKLOG asks for. `Ok` does not say that it is done: the client sees that from the state.
     fn act_on_backlog(&mut self, now: Now, pending: &Pending) -> Result<(), Declined> {
         let client = &pending.waiter.reply;
-        if let Some(right) = self.missing_right(client.principal, &pending.message) {
+        if let Some(right) = self.missing_right(client.principal, pending) {
             let why = Why::Lacks(right, pending.message.subject().participant());
             self.out.guard.denials.note(now.local, client.principal, client.address, why);
             return Err(Declined::Forbidden);

@@ -9,12 +9,15 @@
 //! | `log`, `check`, `coverage` | what they did; whether that was right; whether it was enough |
 //! | `tests`, `scripts` | which rules random schedules need; the cases that are too rare for those |
 //! | `differing` | scripts in which replicas have other functions or arguments than their peers, or are late |
+//! | `behind` | scripts of replicas that stay behind a standby |
 //! | `windows`, `steps` | scripts of replicas that speculate; what all these scripts are made of |
 //!
 //! The crate's head lists the invariants I50 to I56.
 //! Once the faults end, every call must end, and every replica must catch up and withdraw its report.
 //! **Not here**: SQL, wrong declarations before shards are partners, expiry of results, and upgrades of servers.
 mod bank;
+#[cfg(test)]
+mod behind;
 mod callers;
 mod check;
 mod coverage;

@@ -44,6 +44,8 @@ pub(super) struct Replica {
     pub(super) trust_through: OrderNo,
     pub(super) together: Vec<NodeId>,
     pub(super) speculates: bool,
+    /// The name of the standby that a script keeps it behind.
+    pub(super) behind: Option<&'static str>,
     pub(super) abilities: Abilities,
     /// It is of a release that votes, but cannot read windows.
     pub(super) predates_windows: bool,
@@ -80,6 +82,7 @@ impl Replica {
             trust_through: OrderNo::default(),
             together: if plan.coupling == Coupling::Together { plan.shard_ids() } else { Vec::new() },
             speculates: plan.speculates(),
+            behind: None,
             abilities: Abilities::All,
             predates_windows: plan.speculation == Speculation::BesideOlder && index == plan.replicas - 1,
             has_forgotten_partner: false,
@@ -236,7 +239,10 @@ impl World {
         let together = replica.together.iter().copied().filter(|shard| Some(*shard) != forgotten).collect();
         let warnings = Arc::clone(&replica.warnings);
         let on_warning = move |text: &str| warnings.lock().expect("there is one thread").push(text.to_owned());
-        let connector = self.cluster.connector("responder").on_warning(on_warning);
+        let mut connector = self.cluster.connector("responder").on_warning(on_warning);
+        if let Some(standby) = replica.behind {
+            connector = connector.behind(standby).expect("the name is valid");
+        }
         let program =
             Program { connector, cursor, plan: self.plan, health, trust_through, together, speculates, function };
         let host = Surroundings {

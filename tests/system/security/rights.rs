@@ -1,13 +1,16 @@
 //! Rights are separate, come with a key, and change while servers run. Revocations outlive older files.
 use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
 
 use ordain::{
-    NodeId, ParticipantSeq, Position, Registry, RegistryError, SendError, Span, Subscription, SubscriptionError,
+    Bookmark, Connector, NodeId, ParticipantSeq, Position, Registry, RegistryError, SendError, Span, Subscription,
+    SubscriptionError,
 };
 
 use crate::support::data::{connect, registry_at, send, servers};
 use crate::support::keys::{REMOTE, assert_refused, assert_served, expect};
-use crate::support::{Cluster, STEADY, wait_for, wait_until};
+use crate::support::{Cluster, Run, STEADY, releases, wait_for, wait_until};
 
 const SMALL: &str = "ledger.profile=laptop";
 const ONE: NodeId = NodeId::new(1);
@@ -62,6 +65,46 @@ fn reading_acting_and_administering_are_separate() {
     }
     shard.ack(ONE, first).unwrap();
     deploy.remove(ONE).unwrap();
+}
+
+/// The principal `shard` may read only participant 1, and the standby has the first of its two transactions.
+fn read_behind_a_standby(cluster: &Cluster) -> Result<u64, SubscriptionError> {
+    let mut client = connect(cluster, "gateway");
+    for tx in 1..=2 {
+        send(&mut client, tx, 1, 9).unwrap();
+    }
+    expect(cluster, "participant add all --cursor site-b --after 1 --timeout 60s", 0, "");
+    let connector = Connector::from(servers(cluster, "shard")).behind("site-b").unwrap();
+    let mut feed = connector.subscribe(Some(ONE), Bookmark::START)?;
+    Ok(feed.next_batch(10, LONG)?.position().seq.get())
+}
+
+#[test]
+fn any_reader_stays_behind_a_standby() {
+    let cluster = Cluster::start_with(1, &[SMALL, STEADY, "read.allowed=shard=1"]);
+    assert_eq!(read_behind_a_standby(&cluster).unwrap(), 1);
+
+    let query = "query participant 1 --follow --limit 2 --json --timeout 60s --config ordain.toml --behind";
+    Run::of(&mut cluster.command(&format!("{query} site/b"))).expect(2, "a cursor's name has");
+    let mut printer = cluster.command(&format!("{query} site-b")).stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(printer.stdout.take().unwrap()).lines();
+    assert!(lines.next().unwrap().unwrap().contains("\"order\":1,"));
+    assert!(printer.try_wait().unwrap().is_none(), "the second transaction is withheld");
+    expect(&cluster, "participant ack all 2 --cursor site-b --timeout 60s", 0, "");
+    assert!(lines.next().unwrap().unwrap().contains("\"order\":2,"));
+    assert!(printer.wait().unwrap().success());
+}
+
+#[ignore = "long"]
+#[test]
+fn a_reader_is_told_if_it_may_not_see_the_standby_with_past_release() {
+    releases::only(releases::SEVENTH, |program| {
+        let restricted = Cluster::start_by(program, 3, &[SMALL, STEADY, "read.allowed=shard=1"]);
+        let error = read_behind_a_standby(&restricted).unwrap_err();
+        assert!(error.to_string().contains("upgrade the servers, or grant that right"), "{error}");
+        let open = Cluster::start_by(program, 3, &[SMALL, STEADY]);
+        assert_eq!(read_behind_a_standby(&open).unwrap(), 1);
+    });
 }
 
 #[test]
@@ -217,7 +260,7 @@ fn keygen_lets_a_key_give_outcomes_on_an_open_cluster_and_takes_no_right_from_ot
     let ticket = send(&mut connect(&cluster, "gateway"), 1, 1, 9).unwrap().ticket();
     unlisted.ack(ONE, ParticipantSeq::new(1)).unwrap();
 
-    let open = |name, participant| ordain::Connector::from(servers(&cluster, name)).outcomes(participant).unwrap();
+    let open = |name, participant| Connector::from(servers(&cluster, name)).outcomes(participant).unwrap();
     for name in ["unlisted", "other"] {
         let mut forger = open(name, Some(ONE));
         forger.poll(LONG).unwrap();

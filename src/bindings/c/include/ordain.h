@@ -111,6 +111,9 @@ typedef struct ordain_options {
     void *context;
     uint64_t instance; /* the instance that the cluster must run; 0: whichever a majority names */
     uint64_t silence_limit_ms; /* ordain_next_batch gives ORDAIN_UNREACHABLE after so long without a server; 0: never */
+    /* The name of a standby, or NULL. A subscription then returns only what that standby has stored. If it withholds a
+     * transaction for silence_limit_ms, ordain_next_batch gives ORDAIN_UNAVAILABLE. */
+    const char *behind;
 } ordain_options;
 
 typedef struct ordain_tx_id {

@@ -25,6 +25,7 @@ pub struct COptions {
     context: *mut c_void,
     instance: u64,
     silence_limit_ms: u64,
+    behind: *const c_char,
 }
 
 const FOLLOW_NAMES: usize = 1;
@@ -87,6 +88,10 @@ pub(crate) unsafe fn read_settings(config: Option<&Config>, options: *const COpt
     let mut connector = resolve(servers, &identity)?.with_instance(Instance::new(options.instance));
     if options.flags & IN_ORDER != 0 {
         connector = connector.in_order();
+    }
+    if !options.behind.is_null() {
+        // SAFETY: the caller's promise.
+        connector = connector.behind(unsafe { text(options.behind, "options.behind") }?)?;
     }
     // Programs size their buffers by ORDAIN_DATA_MAX, so none may be handed more unasked.
     let takes_long_data = options.flags & LONG_DATA != 0;

@@ -1,8 +1,8 @@
 //! Turns the plain values of other languages into the client's types, and says what is wrong with them.
 use ordain::types::{HISTORY_MAX, PARTICIPANTS_MAX};
 use ordain::{
-    Ask, Batch, Client, CursorId, CursorOptions, Lookup, NodeId, Options, ParticipantSeq, Place, Reader, RetryToken,
-    SendError, Span, TxId, WaitFor,
+    Ask, Batch, Client, Connector, CursorId, CursorOptions, Lookup, NodeId, Options, ParticipantSeq, Place, Reader,
+    RetryToken, SendError, Span, TxId, WaitFor,
 };
 
 use crate::error::{Code, Error, Fact, Result};
@@ -25,6 +25,17 @@ impl From<ClientOptions> for Options {
             in_flight_max: if given.in_flight_max == 0 { default.in_flight_max } else { given.in_flight_max },
             ..default
         }
+    }
+}
+
+/// Keeps a connector's subscriptions and services behind a standby, if one is named.
+///
+/// # Errors
+/// If the name is invalid.
+pub fn behind(connector: Connector, standby: Option<&str>) -> Result<Connector> {
+    match standby {
+        Some(name) => Ok(connector.behind(name)?),
+        None => Ok(connector),
     }
 }
 

@@ -9,7 +9,7 @@ mod process;
 pub mod serve;
 pub mod shared;
 
-pub use arguments::{ClientOptions, Query, Request, cursor_id, cursor_options};
+pub use arguments::{ClientOptions, Query, Request, behind, cursor_id, cursor_options};
 pub use error::{Code, Error, Fact, Result};
 pub use guarded::{Guarded, catch};
 pub use ordain;

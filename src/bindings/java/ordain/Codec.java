@@ -51,6 +51,15 @@ final class Codec {
         return ByteBuffer.allocate(4 + bytes.length).putInt(bytes.length).put(bytes);
     }
 
+    /** A text that may be null. */
+    static ByteBuffer optionalText(String text) {
+        if (text == null) {
+            return ByteBuffer.allocate(4).putInt(0);
+        }
+        ByteBuffer given = text(text).flip();
+        return ByteBuffer.allocate(4 + given.limit()).putInt(1).put(given);
+    }
+
     static ByteBuffer bookmark(Position position) {
         Objects.requireNonNull(position, "position");
         return ByteBuffer.allocate(16).putLong(position.seq()).putLong(position.instance());

@@ -213,43 +213,45 @@ public final class Service {
         private final long togetherSinceNs;
         private final long trustThrough;
         private final boolean speculate;
+        private final String behind;
 
         /** The defaults. */
         public Options() {
-            this(-1, new int[0], 0, 0, false);
+            this(-1, new int[0], 0, 0, false, null);
         }
 
-        private Options(
-                long keepResultsNs, int[] together, long togetherSinceNs, long trustThrough, boolean speculate) {
+        private Options(long keepResultsNs, int[] together, long togetherSinceNs, long trustThrough, boolean speculate,
+                String behind) {
             this.keepResultsNs = keepResultsNs;
             this.together = together;
             this.togetherSinceNs = togetherSinceNs;
             this.trustThrough = trustThrough;
             this.speculate = speculate;
+            this.behind = behind;
         }
 
         /** How long results are stored. The default is seven days. */
         public Options withKeepResults(Duration keepResults) {
-            return new Options(
-                    Codec.nanos("keepResults", keepResults), together, togetherSinceNs, trustThrough, speculate);
+            long nanos = Codec.nanos("keepResults", keepResults);
+            return new Options(nanos, together, togetherSinceNs, trustThrough, speculate, behind);
         }
 
         /** Shards, this one among them, at which a call succeeds at all or at none. All need the same list. */
         public Options withTogether(long... shards) {
             int[] ids = Arrays.stream(shards).mapToInt(Codec::participant).toArray();
-            return new Options(keepResultsNs, ids, togetherSinceNs, trustThrough, speculate);
+            return new Options(keepResultsNs, ids, togetherSinceNs, trustThrough, speculate, behind);
         }
 
         /** For shards that have applied calls before: the timestamp from which they commit together. */
         public Options withTogetherSinceNs(long timestamp) {
             OrdainException.within("togetherSinceNs", timestamp, 0, Long.MAX_VALUE);
-            return new Options(keepResultsNs, together, timestamp, trustThrough, speculate);
+            return new Options(keepResultsNs, together, timestamp, trustThrough, speculate, behind);
         }
 
         /** An order number up to which this replica's results are not compared. The database keeps it. */
         public Options withTrustThrough(long order) {
             OrdainException.within("trustThrough", order, 0, Long.MAX_VALUE);
-            return new Options(keepResultsNs, together, togetherSinceNs, order, speculate);
+            return new Options(keepResultsNs, together, togetherSinceNs, order, speculate, behind);
         }
 
         /**
@@ -259,13 +261,22 @@ public final class Service {
          * on.
          */
         public Options withSpeculate(boolean isOn) {
-            return new Options(keepResultsNs, together, togetherSinceNs, trustThrough, isOn);
+            return new Options(keepResultsNs, together, togetherSinceNs, trustThrough, isOn, behind);
+        }
+
+        /**
+         * Applies only what the standby of this name has stored, so that the database survives a failover to that
+         * standby. Remove the option after the failover. The default is null, for none.
+         */
+        public Options withBehind(String standby) {
+            return new Options(keepResultsNs, together, togetherSinceNs, trustThrough, speculate, standby);
         }
 
         private ByteBuffer encode() {
-            ByteBuffer out = ByteBuffer.allocate(32 + 4 * together.length);
+            ByteBuffer standby = Codec.optionalText(behind).flip();
+            ByteBuffer out = ByteBuffer.allocate(32 + standby.limit() + 4 * together.length);
             out.putLong(keepResultsNs).putLong(togetherSinceNs).putLong(trustThrough);
-            out.putInt(speculate ? 1 : 0).putInt(together.length);
+            out.putInt(speculate ? 1 : 0).put(standby).putInt(together.length);
             for (int id : together) {
                 out.putInt(id);
             }

@@ -27,12 +27,13 @@ public final class Subscription implements AutoCloseable {
     private boolean hasOfferedAck;
 
     private Subscription(Config config, long participant, ByteBuffer from) {
-        this(config, Codec.cursor(participant, ""), from);
+        this(config, Codec.cursor(participant, ""), from, null);
     }
 
-    private Subscription(Config config, ByteBuffer cursor, ByteBuffer from) {
-        ByteBuffer input =
-                Codec.config(config, 0, cursor.position() + from.position()).put(cursor.flip()).put(from.flip());
+    private Subscription(Config config, ByteBuffer cursor, ByteBuffer from, String behind) {
+        ByteBuffer standby = Codec.optionalText(behind);
+        ByteBuffer input = Codec.config(config, 0, cursor.position() + from.position() + standby.position());
+        input.put(cursor.flip()).put(from.flip()).put(standby.flip());
         ByteBuffer opened = Native.run(Native.OPEN_SUBSCRIPTION, input);
         empty = Codec.batch(opened);
         handle = new Handle(opened.getLong());
@@ -55,7 +56,15 @@ public final class Subscription implements AutoCloseable {
      * there is none, a later call fails with {@link ErrorCode#GONE}.
      */
     public static Subscription ofCursor(Config config, long participant, String name, String bookmark) {
-        return new Subscription(config, Codec.cursor(participant, name), Codec.bookmark(bookmark));
+        return ofCursor(config, participant, name, bookmark, null);
+    }
+
+    /**
+     * The same, but it returns only what the standby with the name {@code behind} has stored, unless that is null. The
+     * cursor's name may be empty.
+     */
+    public static Subscription ofCursor(Config config, long participant, String name, String bookmark, String behind) {
+        return new Subscription(config, Codec.cursor(participant, name), Codec.bookmark(bookmark), behind);
     }
 
     /** Subscribes to all transactions. Sequence numbers are then order numbers. */

@@ -63,6 +63,11 @@ impl<'a> Input<'a> {
         cursor_id(participant, name)
     }
 
+    /// 0, or 1 and a text.
+    pub(crate) fn optional_text(&mut self) -> Result<Option<String>> {
+        if self.u32()? == 0 { Ok(None) } else { Ok(Some(self.text()?.to_owned())) }
+    }
+
     /// A position, or -1 and a bookmark's text.
     pub(crate) fn bookmark(&mut self) -> Result<Bookmark> {
         match self.optional()? {

@@ -162,6 +162,7 @@ fn open(operation: i32, input: &mut Input<'_>, out: &mut Output) -> Result<Objec
         op::OPEN_SUBSCRIPTION => {
             let cursor = input.cursor()?;
             let from = input.bookmark()?;
+            let connector = ordain_binding::behind(connector.clone(), input.optional_text()?.as_deref())?;
             out.batch_head(from, 0);
             Object::Subscription(SharedSubscription::open(|| Ok(connector.subscribe_at(cursor, from)?))?)
         }

@@ -123,6 +123,7 @@ impl JavaHost {
             together_since: Timestamp::new(input.u64()?),
             trust_through: OrderNo::new(input.u64()?),
             speculate: input.u32()? == 1,
+            behind: input.optional_text()?,
             together: read_participants(input)?,
         };
         serve(&connector, &options, self)

@@ -115,6 +115,22 @@ public final class ServiceTest {
         }
     }
 
+    private static void replicaStaysBehindAStandby() throws Exception {
+        var db = DriverManager.getConnection("jdbc:sqlite::memory:");
+        Service.Function echo = (open, call) -> call.data();
+        var invalid = new Service.Options().withBehind("site/b").withTogether(15, 16);
+        refuses(ErrorCode.INVALID_ARGUMENT, "site/b", () -> Service.serve(CONFIG, 15, "a", db, echo, invalid));
+        var options = new Service.Options().withBehind("missing").withKeepResults(Duration.ofDays(1));
+        var replica = new Thread(() -> Service.serve(CONFIG, 15, "a", db, echo, options));
+        replica.start();
+        try (var client = Client.connect(CONFIG)) {
+            var result = client.callAsync(UUID.randomUUID(), new long[] {15}, new byte[1]);
+            returns("held", result.completeOnTimeout("held".getBytes(), 2, TimeUnit.SECONDS).join());
+        } finally {
+            replica.interrupt();
+        }
+    }
+
     private interface Action {
         void run() throws Exception;
     }
@@ -235,6 +251,7 @@ public final class ServiceTest {
         }
         verdictsCross();
         shardsPassAPrice();
+        replicaStaysBehindAStandby();
         callsByHand();
         freshReads();
         resumeExcusesNoLaterFailure();

@@ -34,7 +34,8 @@ pub(crate) struct Subscription(SharedSubscription);
 #[pymethods]
 impl Subscription {
     #[new]
-    #[pyo3(signature = (servers, key, participant, position = None, *, instance = None, silence_limit = None, cursor = ""))]
+    #[pyo3(signature = (servers, key, participant, position = None, *, instance = None, silence_limit = None, cursor = "", behind = None))]
+    #[expect(clippy::too_many_arguments, reason = "they are those of `ordain.Subscription`")]
     fn new(
         servers: &Bound<'_, PyAny>,
         key: PathBuf,
@@ -43,11 +44,13 @@ impl Subscription {
         instance: Option<&Bound<'_, PyAny>>,
         silence_limit: Option<f64>,
         cursor: &str,
+        behind: Option<&str>,
     ) -> PyResult<Self> {
         let id = crate::registry::cursor_id(servers.py(), participant, cursor)?;
         let from = position.map_or(Ok(Bookmark::START), self::position)?;
         let limit = silence_limit.map(|seconds| span_of_seconds(servers.py(), Some(seconds))).transpose()?;
         let connector = connector(servers, &key, instance)?;
+        let connector = or_raise(servers.py(), ordain_binding::behind(connector, behind))?;
         let open = || {
             let mut feed = connector.subscribe_at(id, from)?;
             feed.set_silence_limit(limit);

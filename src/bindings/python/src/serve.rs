@@ -215,6 +215,7 @@ pub(crate) fn _serve(
     together_since_ns: &Bound<'_, PyAny>,
     trust_through: &Bound<'_, PyAny>,
     speculate: bool,
+    behind: Option<String>,
     host: Py<PyAny>,
 ) -> PyResult<()> {
     let py = servers.py();
@@ -226,6 +227,7 @@ pub(crate) fn _serve(
         together_since: Timestamp::new(number(together_since_ns, "together_since_ns")?),
         trust_through: OrderNo::new(number(trust_through, "trust_through")?),
         speculate,
+        behind,
     };
     let connector = connector(servers, &key, None)?;
     let mut host = PyHost { host, exit: None };

@@ -241,3 +241,19 @@ def test_a_call_that_hangs_is_named_on_standard_error(cluster, capfd):
         client.send(uuid.uuid4(), [7], b"")
     with contextlib.closing(sqlite3.connect(":memory:")) as db, pytest.raises(SystemExit, match="participant fail 7 1"):
         ordain.serve(*cluster.address, 7, db, hang, replica="a")
+
+
+def test_a_replica_behind_a_standby_applies_only_what_that_has_stored(cluster):
+    applied = set()
+    db = sqlite3.connect(":memory:", check_same_thread=False)
+    with contextlib.closing(db), ordain.Client(*cluster.address, timeout=60) as client:
+        stored = client.send(uuid.uuid4(), [1], b"stored").order
+        client.send(uuid.uuid4(), [1], b"missing")
+        with replica(cluster, db, lambda _, call: applied.add(call.data), behind="site-b") as served:
+            time.sleep(0.5)
+            assert not applied
+            cluster.run("participant", "add", "all", "--cursor", "site-b", "--after", str(stored))
+            while not applied and not served.done():
+                time.sleep(0.01)
+            time.sleep(0.2)
+            assert applied == {b"stored"}

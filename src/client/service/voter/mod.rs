@@ -184,9 +184,10 @@ impl Voter {
         self.is_in_touch() && !self.lateness.may_be_overlooked()
     }
 
-    /// Whether an outage keeps it, and so perhaps its peers, from the votes.
+    /// Whether an outage, or the standby that it stays behind, keeps it from the votes.
     pub(super) fn is_cut_off(&self) -> bool {
-        self.subscription.unserved() >= OUT_OF_TOUCH
+        mutate!(CountHoldAsOutage => return self.subscription.silence() >= OUT_OF_TOUCH);
+        self.subscription.unserved().max(self.subscription.hold()) >= OUT_OF_TOUCH
     }
 
     /// All replicas have the ids of the calls after this one.

@@ -277,6 +277,7 @@ impl World {
                 let (page, bytes) = self.page(at, from, read.query.limit.into(), outgoing.reply_max);
                 self.reply(at, |body| updated!(page, id = read.query.id, bytes = &bytes).put(body));
             }
+            (_, Message::Question(question)) => panic!("no subscriber here stays behind a standby: {question:?}"),
             (_, Message::Ack(backlog)) => {
                 let Action::Change(Change::Ack { seq }) = backlog.action else { panic!("{backlog:?}") };
                 assert!(seq.get() <= self.last, "acknowledged before it was handed out");

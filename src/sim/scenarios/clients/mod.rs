@@ -1,4 +1,5 @@
 //! Scenarios in which the library's clients and readers call whole servers (S277, S278).
+mod behind;
 mod health_checks;
 mod uploads;
 

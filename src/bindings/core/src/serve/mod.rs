@@ -67,6 +67,8 @@ pub struct Options {
     pub trust_through: OrderNo,
     /// Whether the shards that commit together vote on many calls at once.
     pub speculate: bool,
+    /// The name of the standby to stay behind.
+    pub behind: Option<String>,
 }
 
 /// Warns once of each hazard in the schema, also of those that a migration brings.
@@ -104,7 +106,8 @@ pub fn serve(connector: &Connector, options: &Options, host: &mut dyn Host) -> R
         return Err(Error::argument("the replica's name is empty; give each replica a name of its own"));
     }
     let cursor = crate::cursor_id(Some(options.participant), &options.replica)?;
-    let served = crate::catch(|| run(connector, cursor, options, host));
+    let connector = crate::behind(connector.clone(), options.behind.as_deref())?;
+    let served = crate::catch(|| run(&connector, cursor, options, host));
     let rolled_back = host.rollback();
     // If both have failed, the first error is the cause.
     served?;

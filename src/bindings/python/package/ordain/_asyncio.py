@@ -414,9 +414,17 @@ class AsyncSubscription(PerProcess):
         instance: int | None = None,
         silence_limit: float | None = None,
         cursor: str = "",
+        behind: str | None = None,
     ) -> None:
         self._native = Subscription(
-            servers, key, participant, position, instance=instance, silence_limit=silence_limit, cursor=cursor
+            servers,
+            key,
+            participant,
+            position,
+            instance=instance,
+            silence_limit=silence_limit,
+            cursor=cursor,
+            behind=behind,
         )
         self._has_offered_ack = False
         self._fd = self._native.fileno()

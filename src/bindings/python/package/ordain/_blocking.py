@@ -211,13 +211,23 @@ class Subscription(_native.Subscription, _Closing):
         instance: int | None = None,
         silence_limit: float | None = None,
         cursor: str = "",
+        behind: str | None = None,
     ) -> "Self":
         """A `participant` of None reads the whole order. After `silence_limit` seconds without service, waits raise.
 
-        Acknowledgements move the cursor with the name `cursor`.
+        Acknowledgements move the cursor with the name `cursor`. With `behind`, only transactions that the standby of
+        that name has stored are returned.
         """
         self = super().__new__(
-            cls, servers, key, participant, position, instance=instance, silence_limit=silence_limit, cursor=cursor
+            cls,
+            servers,
+            key,
+            participant,
+            position,
+            instance=instance,
+            silence_limit=silence_limit,
+            cursor=cursor,
+            behind=behind,
         )
         _open[id(self)] = self
         return self

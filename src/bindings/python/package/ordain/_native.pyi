@@ -204,6 +204,7 @@ class Subscription:
         instance: int | None = None,
         silence_limit: float | None = None,
         cursor: str = "",
+        behind: str | None = None,
     ) -> Self: ...
     def ack(self, position: Position | str) -> None:
         """Tells the servers that a registered participant's transactions up to `position` are durable."""
@@ -314,5 +315,6 @@ def _serve(
     together_since_ns: int,
     trust_through: int,
     speculate: bool,
+    behind: str | None,
     host: object,
 ) -> None: ...

@@ -186,6 +186,7 @@ def serve(
     together_since_ns: int = 0,
     trust_through: int = 0,
     speculate: bool = False,
+    behind: str | None = None,
 ) -> None:
     """Runs one replica of a participant, until `stop` is set or an exception says why it cannot go on.
 
@@ -216,12 +217,15 @@ def serve(
 
     `trust_through` is an order number up to which this replica's results are not compared with its peers'. The
     database keeps it.
+
+    With `behind`, the replica applies only what the standby of that name has stored, so that its database survives a
+    failover to that standby. Remove the option after the failover.
     """
     if not callable(function):
         raise TypeError(f"function must be callable, not {type(function).__name__}")
     if not isinstance(speculate, bool):
         raise TypeError(f"speculate must be True or False, not {type(speculate).__name__}")
-    options = keep_results, list(together), together_since_ns, trust_through, speculate
+    options = keep_results, list(together), together_since_ns, trust_through, speculate, behind
     database = database_of(db)
     host = _Host(database, function, stop)
     try:
