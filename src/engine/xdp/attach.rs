@@ -7,7 +7,6 @@
 //! **Limits**: [`QUEUES_MAX`], [`RELEASE_TIMEOUT`]. **Not here**: whether AF_XDP is wanted (`path`).
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
@@ -20,6 +19,7 @@ use super::netlink::Netlink;
 use super::policies::{Policies, Redirects};
 use super::program::{self, Rule, SocketMap};
 use super::socket::{self, FRAME, Receiver, Sender, Sizes};
+use super::switch::{Meter, Switch};
 use super::{Bypass, XdpError, neighbours};
 use crate::device;
 
@@ -33,6 +33,7 @@ struct Device {
     name: String,
     index: u32,
     addresses: Vec<IpAddr>,
+    is_veth: bool,
 }
 
 /// An ordinary socket that the device serves.
@@ -71,11 +72,12 @@ impl Device {
             return Err(XdpError::new(reason, format!("use such an address, or {USE_IO_URING}")));
         };
         let link = Netlink::open().and_then(|mut netlink| netlink.link(index(name)));
-        if let Some(error) = link.ok().and_then(|link| XdpError::stacked(name, &link.kind)) {
+        let kind = link.map(|link| link.kind).unwrap_or_default();
+        if let Some(error) = XdpError::stacked(name, &kind) {
             return Err(error);
         }
         let addresses = all.iter().filter(|(other, _)| other == name).map(|(_, ip)| *ip).collect();
-        Ok(Self { name: name.clone(), index: index(name), addresses })
+        Ok(Self { name: name.clone(), index: index(name), addresses, is_veth: kind == "veth" })
     }
 
     fn failed(&self, what: &'static str) -> impl Fn(io::Error) -> XdpError {
@@ -237,11 +239,13 @@ pub(crate) fn attach(workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Resu
     // The policies are applied before the program runs, so that no datagram passes them by.
     let policies = Policies::read(served.iter().map(|it| it.socket.local()).collect(), &redirects);
     let policies = policies.map_err(device.failed("read the IPsec policies and routing rules for"))?;
-    let link = program::attach(&program, device.index).map_err(|cause| device.not_attached(mtu, cause))?;
+    let switch = Switch::attach(program, device.index).map_err(|cause| device.not_attached(mtu, cause))?;
+    if device.is_veth {
+        switch.follow_traffic(device.name.clone()).map_err(device.failed("start the thread for the traffic of"))?;
+    }
 
     let mode = if is_zero_copy { "zero-copy" } else { "copy" };
     let description = format!("af_xdp {mode} on {}, {queues} of {all_queues} queues", device.name);
-    let link = Arc::new(link);
     let watch =
         neighbours::Watch { netlink, policies, device: device.index, name: device.name.clone(), queues: all_queues };
     let neighbours = watch.start(redirects, workers.len());
@@ -256,7 +260,7 @@ pub(crate) fn attach(workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Resu
             readable,
             device: device.index,
             description: description.clone(),
-            _link: Arc::clone(&link),
+            meter: Meter::new(&switch),
         });
     }
     Ok(bypasses)

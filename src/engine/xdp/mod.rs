@@ -3,6 +3,7 @@
 //! **Map.**
 //! - `attach` sets all this up on one network device; `error` says why it could not; `capabilities` are needed only then.
 //! - `program` is the XDP program, which picks our datagrams from the device's traffic and timestamps them.
+//! - `switch` takes the program off a veth device while that receives in bulk.
 //! - `socket` has the rings and the frames that are shared with the kernel; `packet` reads and writes headers.
 //! - `neighbours` knows the next hop to each destination; it asks the kernel through `netlink`.
 //! - `policies` leaves to the kernel what IPsec policies and routing rules cover; `selectors` reads those.
@@ -27,11 +28,11 @@ mod policies;
 mod program;
 mod selectors;
 mod socket;
+mod switch;
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsRawFd as _, OwnedFd};
-use std::sync::Arc;
+use std::os::fd::AsRawFd as _;
 
 use nix::sys::epoll::Epoll;
 use ordain_os::clock;
@@ -43,6 +44,7 @@ pub use self::capabilities::give_up_capabilities;
 pub use self::error::XdpError;
 use self::neighbours::Neighbours;
 use self::socket::{FRAME, Kicked, Receiver, Sender};
+use self::switch::Meter;
 use super::backend::{Backend, Counters, Io, Received, SendRefused, SocketId};
 use super::uring::Uring;
 
@@ -64,8 +66,7 @@ pub(super) struct Bypass {
     /// The device's index: the zone of link-local addresses.
     device: u32,
     description: String,
-    /// The program stays attached until the last worker has closed this, or the process has died.
-    _link: Arc<OwnedFd>,
+    meter: Meter,
 }
 
 impl Bypass {
@@ -230,7 +231,9 @@ impl Backend for Xdp {
         // While the ordinary sockets have input too, the frames get only half, so that neither starves the other.
         let share = if self.uring.more() { max.div_ceil(2) } else { max };
         let count = if self.has_frames() { self.receive_frames(share, take) } else { 0 };
-        count + self.uring.receive(max - count, take)
+        let count = count + self.uring.receive(max - count, take);
+        self.bypass.meter.report(self.uring.counters());
+        count
     }
 
     fn more(&mut self) -> bool {

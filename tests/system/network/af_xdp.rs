@@ -70,6 +70,36 @@ fn as_user(cluster: &Cluster, capabilities: &str) -> Command {
     command
 }
 
+/// The server has given up its capabilities by the time it must attach the program again.
+#[ignore = "long"]
+#[test]
+fn bulk_takes_the_stack_and_small_datagrams_bypass_it_again_afterwards() {
+    in_own_network(|_| {
+        let mut cluster = Cluster::prepare(1, &SETTINGS).on_af_xdp();
+        cluster.spawn_by(as_user(&cluster, "+ipc_lock,+bpf,+net_admin,+net_raw"), 1, &[]);
+        cluster.wait_log(1, "ready: instance");
+        let trace = cluster.file("trace");
+        let small = [Load::endless(&cluster, 200, &trace, &[])];
+        assert_served(&small);
+        assert!(has_program(&cluster, 1));
+
+        let bulk = Load::start(&cluster, &["--rate", "300", "--data-bytes", "32000", "--duration", "600s"]);
+        cluster.wait_log(1, "eth0 receives in bulk");
+        assert!(!has_program(&cluster, 1));
+        assert_served(&small);
+        drop(bulk);
+        cluster.wait_log(1, "eth0 bypasses the network stack again");
+        let bypassed = || -> u64 {
+            let blocks = fresh(&cluster, 1)["metrics"].clone();
+            blocks.as_object().unwrap().values().filter_map(|worker| worker["bypass_received"].as_u64()).sum()
+        };
+        let before = bypassed();
+        wait_until("requests past the stack", || bypassed() > before + 100);
+        let [small] = small;
+        small.assert_nothing_lost();
+    });
+}
+
 #[test]
 fn rights_are_needed_at_start_only() {
     in_own_network(|_| {
