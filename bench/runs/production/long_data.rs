@@ -1,6 +1,7 @@
 //! `long_data`: what long data gains, and what one writer of it does to the other clients, in the production setting.
 //!
-//! **Throughput.** Loads of 1 KiB and of 8 KB take turns on one cluster, as in `production`.
+//! **Throughput.** Loads of 1 KiB and of 8 KB take turns on one cluster, as in `production`. Both offer the same bytes
+//! per second, and more than either gets, so that the offer favours neither.
 //! **Floods.** A light client sends short transactions to all servers, while another principal offers far more data than
 //! the cluster can take. A busy host causes suspicions too, and so does any flood. So the light client also runs alone,
 //! and beside a flood of 1 KiB. Each of the three gets a new cluster.
@@ -26,6 +27,10 @@ use crate::support::{Args, Failure, Found};
 const SHORT_BYTES: u64 = 1_024;
 const USUAL_BYTES: u64 = 8_000;
 const LONGEST_BYTES: u64 = 64_000;
+/// The bytes per second with which the warm-up begins. Each round then offers `OVERLOAD` times what the last has ordered.
+const FIRST_OFFER: f64 = 100e6;
+const OVERLOAD: f64 = 2.5;
+const WARM_UP_ROUNDS: u32 = 3;
 /// The queue holds as much as a device's usual 1,000 packets.
 const SLOW_LINK: &str = "root tbf rate 100mbit burst 3028 limit 1514000";
 const THROUGHPUT: &str = "throughput";
@@ -86,49 +91,58 @@ fn heavy_load(site: &Site, bytes: u64, per_s: f64, millis: u64) -> Result<Job, F
     Job::start(&site.cluster, "heavy", &arguments)
 }
 
-/// One size of transactions, and what its turns have added up to.
+/// What the turns of one size of transactions have added up to.
 #[derive(Default)]
-struct Size {
-    bytes: u64,
-    /// The rate that is offered.
-    per_s: f64,
-    ordered: f64,
+struct Turns {
+    ordered_bytes: f64,
     seconds: f64,
 }
 
-impl Size {
-    /// Finds a rate at which a turn works off what is offered in two fifths of its time.
-    fn warmed_up(site: &Site, bytes: u64) -> Result<Self, Failure> {
-        let mut trial = Self { bytes, per_s: count(Network::Loopback.flood_rate() / bytes), ..Self::default() };
-        trial.take_turn(site)?;
-        Ok(Self { bytes, per_s: 2.5 * trial.ordered / trial.seconds, ..Self::default() })
-    }
-
-    fn take_turn(&mut self, site: &Site) -> Result<(), Failure> {
-        let report = heavy_load(site, self.bytes, self.per_s, TURN_MS * 2 / 5)?.report()?;
-        self.ordered += report.of("/ordered");
+impl Turns {
+    /// Adds a turn that offers `bytes_per_s` in transactions of `bytes`.
+    fn take(&mut self, site: &Site, bytes: u64, bytes_per_s: f64) -> Result<(), Failure> {
+        let report = heavy_load(site, bytes, bytes_per_s / count(bytes), TURN_MS)?.report()?;
+        self.ordered_bytes += report.of("/ordered") * count(bytes);
         self.seconds += report.of("/ordered") / report.of("/ordered_per_s");
         Ok(())
     }
 
-    fn megabytes_per_s(&self) -> f64 {
-        self.ordered * count(self.bytes) / self.seconds / 1e6
+    fn bytes_per_s(&self) -> f64 {
+        self.ordered_bytes / self.seconds
     }
+}
+
+/// Warms the cluster up, and returns an offer in bytes per second that saturates it with both sizes. A far higher one
+/// would measure how fast the load skips requests.
+fn saturating_offer(site: &Site) -> Result<f64, Failure> {
+    let mut offer = FIRST_OFFER;
+    for _ in 0..WARM_UP_ROUNDS {
+        let mut best: f64 = 0.0;
+        for bytes in [SHORT_BYTES, USUAL_BYTES] {
+            let mut trial = Turns::default();
+            trial.take(site, bytes, offer)?;
+            best = best.max(trial.bytes_per_s());
+        }
+        offer = OVERLOAD * best;
+    }
+    Ok(offer)
 }
 
 fn throughput(turns: u32) -> Result<Metrics, Failure> {
     let site = Site::production(Path::new(TMPFS))?;
-    let mut short = Size::warmed_up(&site, SHORT_BYTES)?;
-    let mut long = Size::warmed_up(&site, USUAL_BYTES)?;
+    let offer = saturating_offer(&site)?;
+    let mut short = Turns::default();
+    let mut long = Turns::default();
     for _ in 0..turns {
-        short.take_turn(&site)?;
-        long.take_turn(&site)?;
+        short.take(&site, SHORT_BYTES, offer)?;
+        long.take(&site, USUAL_BYTES, offer)?;
     }
     still_writes(&site.cluster)?;
     Ok(Metrics::from([
-        ("with_1024_mb_per_s", short.megabytes_per_s()),
-        ("with_8000_mb_per_s", long.megabytes_per_s()),
-        ("ratio", long.megabytes_per_s() / short.megabytes_per_s()),
+        ("offered_mb_per_s", offer / 1e6),
+        ("with_1024_mb_per_s", short.bytes_per_s() / 1e6),
+        ("with_8000_mb_per_s", long.bytes_per_s() / 1e6),
+        ("ratio", long.bytes_per_s() / short.bytes_per_s()),
     ]))
 }
 
