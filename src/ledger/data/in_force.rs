@@ -59,9 +59,10 @@ impl Ledger {
         self.records.quarters_after(order)
     }
 
-    /// The oldest record that would stay if these limits came into force.
+    /// The oldest record that would stay if the servers were configured with these limits.
     #[must_use]
-    pub fn retained_under(&self, limits: &Limits, data: DataLimits) -> OrderNo {
+    pub fn retained_under(&self, limits: &Limits, offer: DataLimits) -> OrderNo {
+        let data = self.at_least_for_long_data(offer);
         let mut first = self.last_order().next();
         let mut parts = 0;
         let mut bytes = 0;
@@ -108,7 +109,8 @@ impl Ledger {
         must_grow.then(|| self.data.limits.unwrap_or(self.at_least_for_long_data(DataLimits::LEAST)))
     }
 
-    /// R-FIT: raises limits to the least that long data needs, once that is in force.
+    /// R-FIT: the limits that are in force if the servers offer `limits`. Once long data is in force, they are raised to
+    /// the least that it needs.
     pub(super) fn at_least_for_long_data(&self, limits: DataLimits) -> DataLimits {
         mutate!(RetainTooLittle in self.data.backlogs.mutation => return limits);
         if self.has_long_data() { limits.with(DataLimits::LEAST_WITH_LONG_DATA, usize::max) } else { limits }

@@ -316,6 +316,16 @@ fn s347_the_longest_data_is_retained_whatever_the_servers_offer() {
 }
 
 #[test]
+fn s347_the_forecast_of_retention_uses_the_limit_that_would_be_in_force() {
+    let mut ledger = new_ledger(None);
+    deliver(&mut ledger, &steps(0, 1, LONG_DATA_MAX));
+    assert_eq!(ledger.retained_under(&LIMITS, DataLimits::LEAST).get(), 1);
+
+    let mutated = ledger.with_mutation(Mutation::new(RemovedRule::RetainTooLittle));
+    assert_eq!(mutated.retained_under(&LIMITS, DataLimits::LEAST).get(), 2);
+}
+
+#[test]
 #[should_panic = "retained data would be overwritten"]
 fn s347_without_its_rule_a_small_ring_stops_the_server() {
     deliver(&mut new_ledger(Some(RemovedRule::RetainTooLittle)), &steps(0, 1, LONG_DATA_MAX));
