@@ -24,6 +24,8 @@ pub enum Fix {
     SendClientsElsewhere,
     /// A retry of long data begins at a random piece.
     RetryFromRandomPiece,
+    /// Long data that times out repeatedly is sent in ever smaller bursts.
+    PaceLongRetries,
     /// A client takes `data_too_long` for long data as the word of one server only.
     DoubtDataTooLong,
     /// `data_too_long` covers all attempts that went to the same process.

@@ -142,6 +142,8 @@ pub(super) enum Queue {
     Nowhere,
     /// Waiting to be sent to the server in `asked`.
     Out,
+    /// Between two bursts of an attempt at the server in `asked` (`data`).
+    Paused,
     /// Waiting for an answer from the server in `asked`, at this backoff level. At level `CONFIRMING`, waiting
     /// for that server to confirm or correct its provisional answer.
     Wait(u8),
@@ -156,7 +158,7 @@ pub(super) enum Queue {
 impl Queue {
     /// Whether a server has the request, or is about to get it.
     pub(super) const fn is_at_server(self) -> bool {
-        matches!(self, Self::Out | Self::Wait(_) | Self::Sessionless)
+        matches!(self, Self::Out | Self::Paused | Self::Wait(_) | Self::Sessionless)
     }
 }
 
@@ -212,13 +214,15 @@ pub(super) struct InFlight {
     pub(super) sent: LocalTime,
     /// Latest send.
     pub(super) resent: LocalTime,
-    /// When the latest attempt times out.
+    /// When the latest attempt times out, or its pause ends.
     pub(super) expires: LocalTime,
     /// The server first asked.
     pub(super) first: ServerId,
     /// The server asked last, or to be asked next.
     pub(super) asked: ServerId,
     pub(super) attempts: u32,
+    /// Attempts that have got neither an answer nor a refusal in time.
+    pub(super) timeouts: u8,
     /// Where the latest attempt ended in its datagram: a lower bound on the datagram's length.
     pub(super) datagram_len: u16,
     /// Attempts at the current server since it was chosen.

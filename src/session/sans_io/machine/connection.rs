@@ -79,7 +79,7 @@ impl Machine {
                 }
             }
         }
-        if flight.asked != server || !matches!(flight.queue, Queue::Wait(_)) {
+        if flight.asked != server || !matches!(flight.queue, Queue::Wait(_) | Queue::Paused) {
             return;
         }
         if change == IdChange::ServerRestarted && flight.attempts_here > 1 {

@@ -121,8 +121,9 @@ impl Machine {
             }
         };
         let Some(head) = self.head() else { return Some(request) };
-        // While the head backs off, a follower would only be refused as out of turn.
-        let may_follow = head.queue.is_at_server() && request.get() - head.request.get() < self.order.window;
+        // While the head backs off or pauses, a follower would only be refused as out of turn.
+        let is_head_ahead = head.queue.is_at_server() && head.queue != Queue::Paused;
+        let may_follow = is_head_ahead && request.get() - head.request.get() < self.order.window;
         may_follow.then_some(request)
     }
 

@@ -102,6 +102,8 @@ pub struct Machine {
     pool: Pool,
     /// Requests that are still to be sent, by server.
     out: [List; SERVERS_MAX],
+    /// Requests between two bursts of their long data, by server.
+    paused: [List; SERVERS_MAX],
     /// Sessions whose OPEN is still to be sent, by server.
     opens: [VecDeque<u32>; SERVERS_MAX],
     /// Sessions whose OPEN was sent, oldest first.
@@ -195,6 +197,7 @@ impl Machine {
             sessions: Sessions::new(homes),
             pool: Pool::new(requests, config.participants_max),
             out: [List::EMPTY; SERVERS_MAX],
+            paused: [List::EMPTY; SERVERS_MAX],
             opens: std::array::from_fn(|_| VecDeque::new()),
             opening: VecDeque::with_capacity(config.sessions),
             open_attempts: 0,
@@ -426,6 +429,7 @@ impl Machine {
                 self.retry_all_due(server_index, now);
             }
         }
+        self.end_pauses(now);
         self.retry_refused(now);
         self.assign_sessions(now);
         self.send_held(now);
@@ -494,6 +498,7 @@ impl Machine {
         let opening = self.opening.front().map(|(_, sent)| sent.plus(self.open_timeout()));
         let silent = (0..self.config.servers).map(|server_index| self.silent_at(server_index));
         let others = silent.chain(self.refused_due()).chain(self.backpressure).chain(self.latest.due());
+        let waits = waits.chain(self.pause_due());
         waits.chain(age).chain(opening).chain(others).chain(self.order.due).min().unwrap_or(LocalTime::NEVER)
     }
 
@@ -615,6 +620,7 @@ impl Machine {
     fn list(&mut self, queue: Queue, server_index: usize) -> Option<(&mut Links, &mut List)> {
         let list = match queue {
             Queue::Out => &mut self.out[server_index],
+            Queue::Paused => &mut self.paused[server_index],
             Queue::Wait(level) => &mut self.wait[server_index][usize::from(level)],
             Queue::Refused(level) => &mut self.refused[usize::from(level)],
             Queue::Sessionless => &mut self.sessionless,

@@ -336,7 +336,7 @@ impl Machine {
         match flight.queue {
             // This server will not confirm or correct its provisional answer.
             Queue::Wait(CONFIRMING) => self.resend(slot, self.first_healthy(next(server, self.config.servers))),
-            Queue::Wait(_) => self.back_off(slot, now, wait),
+            Queue::Wait(_) | Queue::Paused => self.back_off(slot, now, wait),
             Queue::Out | Queue::Refused(_) | Queue::Sessionless | Queue::Held | Queue::Nowhere => {}
         }
     }

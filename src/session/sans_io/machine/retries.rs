@@ -140,8 +140,8 @@ impl Machine {
     /// waiting for the window that this very request blocks.
     fn opens_for_retry(&self, server: ServerId) -> LocalTime {
         let server_index = server.index();
-        let is_idle =
-            self.wait[server_index].iter().chain([&self.out[server_index]]).all(|list| list.first().is_none());
+        let unsent = [&self.out[server_index], &self.paused[server_index]];
+        let is_idle = self.wait[server_index].iter().chain(unsent).all(|list| list.first().is_none());
         if is_idle { self.credits[server_index].opens_when_idle() } else { self.credits[server_index].opens_at() }
     }
 
@@ -235,6 +235,8 @@ impl Machine {
                 Ok(server) => {
                     self.suspect_size(slot, now);
                     self.note_urgency(slot, server, now);
+                    let flight = self.pool.get_mut(slot);
+                    flight.timeouts = flight.timeouts.saturating_add(1);
                     self.resend(slot, server);
                 }
                 Err(until) => {

@@ -18,6 +18,7 @@ use ordain_wire::{
     BodyWriter, ClientEnvelope, ENVELOPE_LEN, Full, OVERHEAD, PAYLOAD_MIN, Participants, body_max, serial,
 };
 
+use super::data::ends_burst;
 use super::{Machine, next};
 use crate::outbox::{Outbox, Path};
 use crate::sans_io::backoff::{LEVELS, backoff};
@@ -233,6 +234,10 @@ impl Machine {
             }
             let is_complete = self.pool.get_mut(slot).note_written(server, bytes);
             if !is_complete {
+                if ends_burst(self.pool.get(slot), bytes) {
+                    self.pause(slot, now);
+                    break;
+                }
                 // The next piece goes into this datagram too, if it fits whole.
                 continue;
             }

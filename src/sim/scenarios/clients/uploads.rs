@@ -1,5 +1,5 @@
 //! Long data between users and servers: uploads and their buffers, retries, and readers that cannot take it
-//! (R-UPLOAD, R-UPLOAD-BUFFER, R-TOO-LONG, R-LONG-RETRY, R-READS-LONG).
+//! (R-UPLOAD, R-UPLOAD-BUFFER, R-TOO-LONG, R-LONG-RETRY, R-LONG-PACE, R-READS-LONG).
 //!
 //! A script sets its situation up with `assert!`, which must hold with the mutation too. It judges with `hold!`.
 use std::cell::Cell;
@@ -193,6 +193,82 @@ fn a_path_that_drops_the_end_of_each_burst() {
     for fix in [Fix::RetryFromRandomPiece, Fix::KeepPiecesAcrossAttempts] {
         needs_fix(fix, "never became whole", ONE_SERVER, only_the_start_of_each_attempt_arrives);
     }
+}
+
+/// What clients send passes a link that drops whatever exceeds its queue or its MTU.
+#[derive(Clone, Copy, Debug)]
+struct SlowLink {
+    bytes_per_ms: usize,
+    queue_bytes: usize,
+    mtu: usize,
+}
+
+impl SlowLink {
+    /// 10 Mbit/s, with a queue of 20 short datagrams.
+    const SHALLOW: Self = Self { bytes_per_ms: 1_250, queue_bytes: 12_000, mtu: 1_500 };
+
+    /// Cuts the path for 300 ms, and then gives an upload three seconds.
+    fn carry_after_outage(self, cluster: &mut Testbed, upload: &Task<Results>) -> Result<(), Broken> {
+        let user = upload.user;
+        cluster.lose(move |datagram| datagram.is_from_user(user) && datagram.has_piece(|_| true));
+        cluster.run(300 * MS);
+        let queued = Rc::new(Cell::new(0));
+        let queue = Rc::clone(&queued);
+        cluster.lose(move |datagram| {
+            if !datagram.is_from_user(user) {
+                return false;
+            }
+            let len = datagram.bytes.len();
+            let fits = len <= self.mtu && queue.get() + len <= self.queue_bytes;
+            if fits {
+                queue.set(queue.get() + len);
+            }
+            !fits
+        });
+        let deadline = cluster.now + 3 * SECOND;
+        while !upload.is_done() && cluster.now < deadline {
+            cluster.run(MS);
+            queued.set(queued.get().saturating_sub(self.bytes_per_ms));
+        }
+        let is_ordered = upload.is_done();
+        cluster.finish([upload]);
+        hold!(is_ordered, "R-LONG-PACE", "the data did not get through {self:?}");
+        Ok(())
+    }
+}
+
+fn send_longest_over(link: SlowLink, cluster: &mut Testbed) -> Result<(), Broken> {
+    cluster.turn_long_data_on();
+    let tx = cluster.new_tx();
+    let upload = cluster.spawn(move |connector| send_together(&mut connect(connector), &[tx], LONG_DATA_MAX));
+    link.carry_after_outage(cluster, &upload)?;
+    assert!(cluster.read_data(tx) == data_of(tx, LONG_DATA_MAX));
+    Ok(())
+}
+
+#[test]
+fn the_longest_data_gets_through_a_slow_link_with_a_short_queue() {
+    const NARROW: SlowLink = SlowLink { mtu: 600, ..SlowLink::SHALLOW };
+    const SLOWER: SlowLink = SlowLink { bytes_per_ms: 250, queue_bytes: 2_400, ..SlowLink::SHALLOW };
+    let needs_pacing = |script| needs_fix(Fix::PaceLongRetries, "did not get through", THREE_SERVERS, script);
+    needs_pacing(|cluster| send_longest_over(SlowLink::SHALLOW, cluster));
+    needs_pacing(|cluster| send_longest_over(NARROW, cluster));
+    needs_pacing(|cluster| send_longest_over(SLOWER, cluster));
+}
+
+#[test]
+fn a_sender_keeps_its_order_while_its_long_data_is_paced() {
+    needs_fix(Fix::PaceLongRetries, "did not get through", THREE_SERVERS, |cluster| {
+        cluster.turn_long_data_on();
+        let ids = cluster.new_ids(2);
+        let upload = cluster.spawn(move |connector| {
+            let options = Options { timeout: Span::secs(60), ..Options::default() };
+            let results = send_together(&mut connector.connect_in_order(options).unwrap(), &ids, LONG_DATA_MAX);
+            assert!(matches!(results[..], [Ok(2), Ok(3)]), "{results:?}");
+            results
+        });
+        SlowLink::SHALLOW.carry_after_outage(cluster, &upload)
+    });
 }
 
 /// Each retry completes its data before its last pieces arrive.
