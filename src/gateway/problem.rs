@@ -24,7 +24,8 @@ pub(crate) struct Problem {
 fn status_of(error: &Error) -> StatusCode {
     match error.code {
         Code::InvalidArgument => StatusCode::BAD_REQUEST,
-        Code::DataTooLong => StatusCode::PAYLOAD_TOO_LARGE,
+        // Callers take 413 to mean that the transaction has no place.
+        Code::DataTooLong if !error.may_have_place => StatusCode::PAYLOAD_TOO_LARGE,
         Code::Forbidden => StatusCode::FORBIDDEN,
         Code::Gone | Code::WindowExceeded | Code::PastTheEnd => StatusCode::GONE,
         Code::BeyondCut | Code::RolledBack | Code::InstanceChanged => StatusCode::GONE,

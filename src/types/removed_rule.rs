@@ -243,6 +243,8 @@ pub enum RemovedRule {
     GrowBeyondLimit,
     /// R-FIT: `retain_data` stays as low as it was offered (S347).
     RetainTooLittle,
+    /// R-TOO-LONG: the limit on data also refuses the repeat of a transaction that has a place.
+    LimitRepeats,
     /// R-DATA: data comes into force although a member does not support it (S101).
     DataWithoutSupport,
     /// R-DATA: an older build may join after data is in force (S102).

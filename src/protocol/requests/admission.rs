@@ -37,9 +37,9 @@ const NO_DELAY: Span = Span::new(0);
 const END: RequestNo = RequestNo::new(u64::MAX);
 
 /// Why admission refuses a request for now, and when its client may send it again.
-struct Deferral {
-    why: Why,
-    retry_after: Span,
+pub(super) struct Deferral {
+    pub(super) why: Why,
+    pub(super) retry_after: Span,
 }
 
 impl Deferral {
@@ -143,7 +143,7 @@ impl<W: Copy> Replica<W> {
             return;
         }
         if !new.data.is_empty()
-            && let Err(deferral) = self.prepare_for_data(now, key, new.data)
+            && let Err(deferral) = self.prepare_for_data(now, new)
         {
             self.refuse(key, waiter, deferral.why, Some(deferral.retry_after), out);
             return;
@@ -272,9 +272,10 @@ impl<W: Copy> Replica<W> {
     /// R-DATA: a request may have data if all members can follow it and the agreed limits go before it. The first such
     /// request has those limits appended.
     #[inline(never)]
-    fn prepare_for_data(&mut self, now: Now, key: RequestKey, data: &[u8]) -> Result<(), Deferral> {
-        if data.len() > DATA_MAX {
-            self.prepare_for_long_data(now, key, data.len())?;
+    fn prepare_for_data(&mut self, now: Now, new: &Submission<'_>) -> Result<(), Deferral> {
+        let key = new.request.key();
+        if new.data.len() > DATA_MAX {
+            self.prepare_for_long_data(now, new)?;
         }
         // A retry of a request in flight is not stamped again, and its first copy has passed these checks.
         if self.ledger.data_limits().is_some() || self.in_flight.contains(&key) {
@@ -294,14 +295,11 @@ impl<W: Copy> Replica<W> {
     /// R-LONG: a request may have long data within this server's limit, once that is in force. The first such request
     /// has it put in force.
     #[inline(never)]
-    fn prepare_for_long_data(&mut self, now: Now, key: RequestKey, len: usize) -> Result<(), Deferral> {
-        if self.in_flight.contains(&key) {
+    fn prepare_for_long_data(&mut self, now: Now, new: &Submission<'_>) -> Result<(), Deferral> {
+        if self.in_flight.contains(&new.request.key()) {
             return Ok(());
         }
-        // Another server may have a higher limit, and may have admitted an earlier attempt. So no refusal is final.
-        if len > self.data_max() {
-            return Err(Deferral::new(Cause::DataTooLong, NO_DELAY));
-        }
+        self.check_length(now, new.request.tx, new.since, new.data.len())?;
         if !self.has_quorum(now) {
             return Err(Deferral::new(Refusal::NoQuorum, UNAVAILABLE));
         }
@@ -310,6 +308,31 @@ impl<W: Copy> Replica<W> {
             Err(Declined::Unsupported) => Err(Deferral::new(Cause::DataUnsupported, NO_DELAY)),
             Err(_) => Err(Deferral::new(Refusal::Overloaded, NO_ROOM)),
         }
+    }
+
+    /// R-TOO-LONG: applies this server's limit to a transaction with `len` bytes of data, if the transaction is new. One
+    /// that may have got a place under a higher limit goes on, to be answered like any other repeat.
+    ///
+    /// Another server may have a higher limit, and may have admitted an earlier attempt. So no refusal is final.
+    pub(super) fn check_length(&self, now: Now, tx: TxId, token: Option<OrderNo>, len: usize) -> Result<(), Deferral> {
+        if len <= self.data_max() {
+            return Ok(());
+        }
+        let too_long = Deferral::new(Cause::DataTooLong, NO_DELAY);
+        mutate!(LimitRepeats in self.settings.mutation() => return Err(too_long));
+        if !self.keeps_up_with_majority(now) || self.streams.may_hold_unawaited() {
+            // The transaction may have a place that this ledger does not show yet.
+            return Err(Deferral::new(Refusal::NoQuorum, UNAVAILABLE));
+        }
+        let may_be_repeat = self.ledger.has_id(tx) || has_forgotten_ids_after(&self.ledger, token);
+        if !may_be_repeat || !self.ledger.has_long_data() {
+            return Err(too_long);
+        }
+        if len > self.data_max_of_ring() {
+            // A repeat is answered through an entry, for which there will never be room. The outcome stays unknown.
+            return Err(Deferral::new(Refusal::WindowExceeded, NO_DELAY));
+        }
+        Ok(())
     }
 
     /// R-TURN: a request is in turn if its predecessor is in flight here or has a place. The ledger checks that too,

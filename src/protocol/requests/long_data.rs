@@ -7,7 +7,7 @@
 //! **Invariants**: no other request's pieces come between those of one request. All are stamped in one step, and
 //! nothing is admitted while entries wait to be stamped again.
 //! **Limits**: `write.data_max`, and what the ring of this server's stream holds beside its reserve (R-ROOM).
-use ordain_types::{Cause, DATA_MAX, LONG_DATA_MAX, OrderNo, Refusal, Span, mutate};
+use ordain_types::{DATA_MAX, LONG_DATA_MAX, OrderNo, Refusal, Span, TxId, mutate};
 use ordain_wire::Features;
 use ordain_wire::command::{Declined, LeadingPiece};
 
@@ -15,6 +15,18 @@ use super::in_flight::RequestKey;
 use crate::interface::io::{Now, Outbox, Request};
 use crate::ledger::InSession;
 use crate::replica::Replica;
+
+/// What each piece of long data says about its request.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct UploadHead {
+    pub key: RequestKey,
+    pub tx: TxId,
+    /// The order number of its retry token.
+    pub since: Option<OrderNo>,
+    /// The length of the whole data.
+    pub len: usize,
+}
 
 impl<W: Copy> Replica<W> {
     /// Lets this server admit up to so many bytes of data, within `DATA_MAX..=LONG_DATA_MAX`. Without this call it
@@ -26,24 +38,29 @@ impl<W: Copy> Replica<W> {
     /// The most bytes of data that this server admits. It refuses more as `data_too_long`.
     #[must_use]
     pub fn data_max(&self) -> usize {
-        self.commands.data_max.min(self.streams.pieces_max() * DATA_MAX)
+        self.commands.data_max.min(self.data_max_of_ring())
     }
 
-    /// Refuses a request whose data of `len` bytes exceeds the limit, so that it needs no buffer. Returns whether it
+    /// The most bytes of data that the ring of this server's stream can ever hold for one request.
+    pub(super) fn data_max_of_ring(&self) -> usize {
+        self.streams.pieces_max() * DATA_MAX
+    }
+
+    /// Refuses a request whose data exceeds the limit, so that it needs no buffer. Returns whether it
     /// has. Any other is judged when it is whole.
     #[doc(hidden)]
     pub fn refuse_upload_if_too_long(
         &mut self,
-        key: RequestKey,
-        len: usize,
+        now: Now,
+        upload: &UploadHead,
         waiter: W,
         out: &mut impl Outbox<W>,
     ) -> bool {
-        if len <= self.data_max() || self.refuses_all_requests() || self.is_owed_outcome(key) {
+        let Err(deferral) = self.check_length(now, upload.tx, upload.since, upload.len) else { return false };
+        if self.refuses_all_requests() || self.is_owed_outcome(upload.key) {
             return false;
         }
-        // Another server may have another limit, so this is not final.
-        self.refuse(key, waiter, Cause::DataTooLong, Some(Span::default()), out);
+        self.refuse(upload.key, waiter, deferral.why, Some(deferral.retry_after), out);
         true
     }
 

@@ -26,7 +26,8 @@ pub(crate) mod deadline_mode;
 pub mod digests;
 pub(crate) mod idempotency;
 pub mod in_flight;
-mod long_data;
+#[doc(hidden)]
+pub mod long_data;
 pub(crate) mod participant_expiry;
 mod provisional;
 pub(crate) mod submission;

@@ -98,6 +98,7 @@ impl Checks {
         let id = server + 1;
         let Attempt { body, since, client, .. } = attempt(&key, waiter, workload)?;
         let may_be_forbidden = workload.were_revoked.contains(client);
+        let may_be_too_long = workload.lowest_data_max.is_some_and(|lowest| body.data.len() > lowest);
         let why = refused.why;
         let has_cause = match why {
             Refusal::Overloaded | Refusal::NotMember | Refusal::NoQuorum => !refused.is_final,
@@ -106,9 +107,9 @@ impl Checks {
                 let has_left_window =
                     self.model.answer(&key).is_some_and(|order| order < retained_from) || workload.is_overtaken(&key);
                 // It may have a place that is no longer retained, or its id has a place and its sender may lack the
-                // right.
+                // right, or its server the room.
                 let is_late = since.is_some_and(|since| since.get() + 1 < retained_from)
-                    || (may_be_forbidden && self.numbers.has(body.tx));
+                    || ((may_be_forbidden || may_be_too_long) && self.numbers.has(body.tx));
                 (has_left_window || is_late || self.model.was_refused(&key, body.tx, why, 0)) && !refused.is_final
             }
             Refusal::WrongInstance => self.instances > 1,
@@ -130,9 +131,7 @@ impl Checks {
                     || workload.may_lack_long_data && body.data.len() > DATA_MAX;
                 may_be_unsupported && !refused.is_final
             }
-            _ if Cause::of(why, refused.detail) == Some(Cause::DataTooLong) => {
-                workload.lowest_data_max.is_some_and(|lowest| body.data.len() > lowest) && !refused.is_final
-            }
+            _ if Cause::of(why, refused.detail) == Some(Cause::DataTooLong) => may_be_too_long && !refused.is_final,
             _ => may_be_forbidden && Cause::of(why, refused.detail) == Some(Cause::Forbidden),
         };
         hold!(has_cause, "refusals", "server {id} refuses {key:?} as {why} (final: {}) for no cause", refused.is_final);

@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use ordain_protocol::ledger::InSession;
 use ordain_protocol::replica::{Now, Replica};
 use ordain_protocol::requests::in_flight::RequestKey;
+use ordain_protocol::requests::long_data::UploadHead;
 use ordain_types::{DATA_MAX, LocalTime, Span, mutate};
 
 pub(in crate::order) use self::buffers::LongData;
@@ -102,7 +103,8 @@ fn begin(replica: &mut Replica<Waiter>, now: Now, slot: &RequestSlot, waiter: Wa
     if out.uploads.is_of_refused_attempt(now.local, id, slot.is_retry) {
         return;
     }
-    let is_too_long = replica.refuse_upload_if_too_long(id.key, slot.piece().total, waiter, out);
+    let head = UploadHead { key: id.key, tx: slot.tx, since: slot.since, len: slot.piece().total };
+    let is_too_long = replica.refuse_upload_if_too_long(now, &head, waiter, out);
     if is_too_long {
         out.uploads.note_refusal(now.local, id, slot.is_retry);
         return;

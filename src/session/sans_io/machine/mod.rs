@@ -743,8 +743,11 @@ impl Machine {
             submitted: flight.submitted,
             sent: flight.sent,
             attempts: flight.attempts,
-            // A refusal at a gap only travels as `not_member`, and that word would mislead.
-            said: flight.last_refusal.filter(|verdict| !verdict.is_at_gap()).map(|verdict| verdict.refusal),
+            // A refusal at a gap only travels as `not_member`, and `data_too_long` as `malformed`. Both would mislead.
+            said: flight
+                .last_refusal
+                .filter(|verdict| !verdict.is_at_gap() && flight.data_max == 0)
+                .map(|verdict| verdict.refusal),
             early,
             token,
             loss,

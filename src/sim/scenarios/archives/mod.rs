@@ -36,7 +36,7 @@ pub(super) fn needs_fix(fix: Fix, words: &str, setup: Setup, script: Script) {
 }
 
 /// The same for a rule of the protocol.
-fn needs_rule(rule: RemovedRule, words: &str, setup: Setup, script: Script) {
+pub(super) fn needs_rule(rule: RemovedRule, words: &str, setup: Setup, script: Script) {
     assert_needed(Mutated::NONE, Mutation::new(rule), words, setup, script);
 }
 

@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use ordain_client::{Ask, Bookmark, Choice, Client, Connector, Options, QueryError, Reader, SendError, SubmitError};
 use ordain_protocol::ledger::DataLimits;
+use ordain_protocol::mutations::RemovedRule;
 use ordain_types::{Cause, DATA_MAX, Fix, LONG_DATA_MAX, OrderNo, SessionId, Span, TxId};
 use ordain_wire::auth::principal_id;
 use ordain_wire::bulk::{Extras, Seal};
@@ -19,7 +20,7 @@ use ordain_wire::{BodyWriter, ClientEnvelope, ENVELOPE_LEN, Notice};
 
 use crate::check::{Broken, hold};
 use crate::cluster::{Cluster, MS, Transit, identity};
-use crate::scenarios::archives::needs_fix;
+use crate::scenarios::archives::{needs_fix, needs_rule};
 use crate::scenarios::testbed::users::{End, PARTICIPANT, Task, read_to_end, subscribe};
 use crate::scenarios::testbed::{OFF, SECOND, Setup, Testbed, id};
 use crate::script::{A, B};
@@ -31,6 +32,7 @@ const THREE_SERVERS: Setup = setup(&[OFF; 3]);
 const BUFFERS: usize = 32;
 const SHARE: usize = 8;
 const TWO_PIECES: usize = 2 * DATA_MAX;
+const FIFTY_PIECES: usize = 50 * DATA_MAX;
 
 type Results = Vec<Result<u64, SendError>>;
 
@@ -237,23 +239,23 @@ impl SlowLink {
     }
 }
 
-fn send_longest_over(link: SlowLink, cluster: &mut Testbed) -> Result<(), Broken> {
+fn send_over(link: SlowLink, cluster: &mut Testbed) -> Result<(), Broken> {
     cluster.turn_long_data_on();
     let tx = cluster.new_tx();
-    let upload = cluster.spawn(move |connector| send_together(&mut connect(connector), &[tx], LONG_DATA_MAX));
+    let upload = cluster.spawn(move |connector| send_together(&mut connect(connector), &[tx], FIFTY_PIECES));
     link.carry_after_outage(cluster, &upload)?;
-    assert!(cluster.read_data(tx) == data_of(tx, LONG_DATA_MAX));
+    assert!(cluster.read_data(tx) == data_of(tx, FIFTY_PIECES));
     Ok(())
 }
 
 #[test]
-fn the_longest_data_gets_through_a_slow_link_with_a_short_queue() {
+fn long_data_gets_through_a_slow_link_with_a_short_queue() {
     const NARROW: SlowLink = SlowLink { mtu: 600, ..SlowLink::SHALLOW };
     const SLOWER: SlowLink = SlowLink { bytes_per_ms: 250, queue_bytes: 2_400, ..SlowLink::SHALLOW };
     let needs_pacing = |script| needs_fix(Fix::PaceLongRetries, "did not get through", THREE_SERVERS, script);
-    needs_pacing(|cluster| send_longest_over(SlowLink::SHALLOW, cluster));
-    needs_pacing(|cluster| send_longest_over(NARROW, cluster));
-    needs_pacing(|cluster| send_longest_over(SLOWER, cluster));
+    needs_pacing(|cluster| send_over(SlowLink::SHALLOW, cluster));
+    needs_pacing(|cluster| send_over(NARROW, cluster));
+    needs_pacing(|cluster| send_over(SLOWER, cluster));
 }
 
 #[test]
@@ -263,7 +265,8 @@ fn a_sender_keeps_its_order_while_its_long_data_is_paced() {
         let ids = cluster.new_ids(2);
         let upload = cluster.spawn(move |connector| {
             let options = Options { timeout: Span::secs(60), ..Options::default() };
-            let results = send_together(&mut connector.connect_in_order(options).unwrap(), &ids, LONG_DATA_MAX);
+            let results =
+                send_together(&mut connector.clone().in_order().connect(options).unwrap(), &ids, FIFTY_PIECES);
             assert!(matches!(results[..], [Ok(2), Ok(3)]), "{results:?}");
             results
         });
@@ -501,6 +504,34 @@ fn a_lower_limit_after_a_restart_says_nothing_of_earlier_attempts() {
         assert!(matches!(error.into_latest(), SendError::DataTooLong { len: 3_001, max: 3_000, .. }));
         Ok(())
     });
+}
+
+/// A transaction gets a place, and the limit is lowered. After `others` more transactions, a new process repeats it.
+fn repeat_under_a_lower_limit(cluster: &mut Testbed, others: usize) -> Result<(), Broken> {
+    const LEN: usize = 5 * DATA_MAX;
+    cluster.turn_long_data_on();
+    let token = cluster.token();
+    let send = |cluster: &mut Testbed, tx: TxId| {
+        cluster.call(move |connector| connect(connector).send_with(token, tx, &[PARTICIPANT], &data_of(tx, LEN)))
+    };
+    let tx = cluster.new_tx();
+    let place = send(cluster, tx).unwrap().order;
+    cluster.roles(A).allow_data(TWO_PIECES);
+    cluster.send(others);
+
+    let repeat = send(cluster, tx).map(|place| place.order);
+    hold!(repeat.as_ref().ok() == Some(&place), "R-TOO-LONG", "it has a place, but its sender was told {repeat:?}");
+    let new_tx = cluster.new_tx();
+    let refused = send(cluster, new_tx);
+    assert!(matches!(refused, Err(SendError::DataTooLong { len: LEN, max: TWO_PIECES, .. })), "{refused:?}");
+    Ok(())
+}
+
+#[test]
+fn a_repeat_gets_its_place_after_the_limit_was_lowered() {
+    needs_rule(RemovedRule::LimitRepeats, "was told", THREE_SERVERS, |cluster| repeat_under_a_lower_limit(cluster, 1));
+    let archived = Setup { retain_entries: 128, ..setup(&[Some(4 << 20)]) };
+    needs_rule(RemovedRule::LimitRepeats, "was told", archived, |cluster| repeat_under_a_lower_limit(cluster, 400));
 }
 
 /// No piece of a flood of the longest data arrives.
