@@ -2,7 +2,8 @@
 //!
 //! **Limits**: a server reports the [`FULLEST`] cursors, so the size of its metrics does not depend on how many
 //! participants are registered. They include all that a verdict or an alert needs: the whole order if it is near its
-//! quota, the oldest cursor, and a stopped replica and a full backlog if there are any.
+//! quota, the oldest cursor, and a stopped replica and a full backlog if there are any. A standby's cursor comes before
+//! all that are not near their quota, because an alert fires if it is missing.
 //! `ordain participant list` shows all.
 use std::time::Duration;
 
@@ -93,6 +94,7 @@ struct Rank {
     is_stopped: bool,
     is_full: bool,
     is_near: bool,
+    is_of_order: bool,
     share: u64,
 }
 
@@ -115,6 +117,7 @@ impl Ranking {
             is_stopped: votes::is_stopped(state.cursor) && has_room_for_stopped(),
             is_full: is_slowest && state.is_full(),
             is_near,
+            is_of_order: state.cursor.participant().is_none(),
             share: share(&state),
         };
         if let Some(at) = self.0.iter().position(|other| other.is_none_or(|(other, _)| other < rank)) {
@@ -353,6 +356,18 @@ mod tests {
         assert_eq!((order.registered_participants.get(), order.backlog_quotas_bytes.get()), (21, 2_016 << 10));
         publish([state(4, 0, 16)].into_iter(), NOW, &order);
         assert_eq!(read().iter().map(|lag| (lag.participant, lag.age_s)).collect::<Vec<_>>(), [(Some(4), None)]);
+    }
+
+    #[test]
+    fn a_standby_that_keeps_up_is_published_beside_any_number_of_slower_cursors() {
+        let mut ranking = Ranking::default();
+        for id in 0..20 {
+            ranking.offer(state(id, 50, 100), CursorPace::Slowest);
+        }
+        let mut standby = state(0, 0, 100);
+        standby.cursor = CursorId::new(None, "site-b").unwrap();
+        ranking.offer(standby, CursorPace::Ahead);
+        assert!(ranking.rows_with(Some(state(21, 1, 100))).contains(&Some(standby)));
     }
 
     #[test]
