@@ -38,6 +38,7 @@ put "$binary" usr/bin/ordain 755
 strip --remove-section=.comment "$root/usr/bin/ordain"
 put systemd/ordain@.service usr/lib/systemd/system/ordain@.service
 put systemd/ordain-gateway@.service usr/lib/systemd/system/ordain-gateway@.service
+put systemd/ordain-standby@.service usr/lib/systemd/system/ordain-standby@.service
 put systemd/ordain-tune.service usr/lib/systemd/system/ordain-tune.service
 mkdir "$root/usr/lib/systemd/system/multi-user.target.wants"
 ln -s ../ordain-tune.service "$root/usr/lib/systemd/system/multi-user.target.wants/"

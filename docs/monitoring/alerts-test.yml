@@ -880,6 +880,84 @@ tests:
     alert_rule_test:
       - {eval_time: 10m, alertname: OrdainNotScraped}
 
+  - name: a standby stops following, its cursor is dropped, and it comes back
+    interval: 1m
+    input_series:
+      - series: 'ordain_orders{job="ordain",server="1"}'
+        values: "1x30"
+      - series: 'ordain_backlog_age_seconds{job="ordain",server="1",participant="all",cursor="site-b"}'
+        values: "0.05x4 60+60x4 stale _x5 0.05x10"
+      - series: 'ordain_backlog_age_seconds{job="ordain",server="1",participant="all",cursor="audit"}'
+        values: "60x9 stale"
+    alert_rule_test:
+      - {eval_time: 4m, alertname: OrdainStandbyLags}
+      - eval_time: 8m
+        alertname: OrdainStandbyLags
+        exp_alerts:
+          - exp_labels: {severity: warning, job: ordain, cursor: site-b}
+            exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainstandbylags
+              summary: The standby site-b is 4m 0s behind.
+              description: A failover would lose that much. Check the follower's log, and the link between the sites.
+      - {eval_time: 9m, alertname: OrdainStandbyGone}
+      - eval_time: 14m
+        alertname: OrdainStandbyGone
+        exp_alerts:
+          - exp_labels: {severity: critical, job: ordain, cursor: site-b}
+            exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainstandbygone
+              summary: The cluster no longer has the cursor of the standby site-b.
+              description: The standby is out of date, and participants behind it are waiting. Start its follower.
+      - {eval_time: 18m, alertname: OrdainStandbyGone}
+      - {eval_time: 18m, alertname: OrdainStandbyLags}
+
+  - name: the standby of a cluster that is down is not reported as gone
+    interval: 1m
+    input_series:
+      - series: 'ordain_orders{job="ordain",server="1"}'
+        values: "1x4 stale"
+      - series: 'ordain_backlog_age_seconds{job="ordain",server="1",participant="all",cursor="site-b"}'
+        values: "0.05x4 stale"
+    alert_rule_test:
+      - {eval_time: 12m, alertname: OrdainStandbyGone}
+
+  - name: one follower pauses for a drill, one is stopped, and one finds that the first site has returned
+    interval: 1m
+    input_series:
+      - series: 'node_systemd_unit_state{job="node",instance="drill",name="ordain-standby@site-b.service",state="active"}'
+        values: "1x4 0x2 1x10"
+      - series: 'node_systemd_unit_state{job="node",instance="drill",name="ordain-standby@site-b.service",state="failed"}'
+        values: "0x18"
+      - series: 'node_systemd_unit_state{job="node",instance="stopped",name="ordain-standby@site-b.service",state="active"}'
+        values: "1x4 0x14"
+      - series: 'node_systemd_unit_state{job="node",instance="watches",name="ordain-standby@site-b.service",state="active"}'
+        values: "1x14 0x3"
+      - series: 'node_systemd_unit_state{job="node",instance="watches",name="ordain-standby@site-b.service",state="failed"}'
+        values: "0x14 1x3"
+      - series: 'node_systemd_unit_state{job="node",instance="watches",name="other.service",state="failed"}'
+        values: "1x18"
+    alert_rule_test:
+      - {eval_time: 8m, alertname: OrdainStandbyDown}
+      - eval_time: 12m
+        alertname: OrdainStandbyDown
+        exp_alerts:
+          - exp_labels:
+              {severity: warning, job: node, instance: stopped, name: ordain-standby@site-b.service, state: active}
+            exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainstandbydown
+              summary: The follower ordain-standby@site-b.service at stopped is not running.
+              description: Check its log, and start it. After a failover, it watches for the first site's return.
+      - {eval_time: 14m, alertname: OrdainStandbyFailed}
+      - eval_time: 15m
+        alertname: OrdainStandbyFailed
+        exp_alerts:
+          - exp_labels:
+              {severity: critical, job: node, instance: watches, name: ordain-standby@site-b.service, state: failed}
+            exp_annotations:
+              runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainstandbyfailed
+              summary: The follower ordain-standby@site-b.service at watches has failed.
+              description: After a failover, this means that the first site has returned. Read the follower's log now.
+
   - name: a gateway that has never answered is not taken for a server
     interval: 1m
     input_series:

@@ -533,6 +533,52 @@ groups:
           summary: The key file of server {{ $labels.server }} is invalid or out of date.
           description: Its log says why. Copy the newest key file there, and reload.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainkeyfilerefused
+      - alert: OrdainStandbyLags
+        # Only its name tells a standby's cursor from that of another reader of the whole order.
+        expr: |
+          max by (job, cluster, namespace, cursor) (
+            ordain_backlog_age_seconds{participant="all",cursor=~"(site|standby).*"}
+          ) > 10
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: The standby {{ $labels.cursor }} is {{ $value | humanizeDuration }} behind.
+          description: A failover would lose that much. Check the follower's log, and the link between the sites.
+          runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainstandbylags
+      - alert: OrdainStandbyGone
+        # A cursor is remembered for a day. Other alerts cover a cluster that does not order, or is not scraped.
+        expr: |
+          group by (job, cluster, namespace, cursor) (
+            last_over_time(ordain_backlog_age_seconds{participant="all",cursor=~"(site|standby).*"}[1d])
+          )
+          unless on (job, cluster, namespace, cursor) ordain_backlog_age_seconds{participant="all"}
+          and on (job, cluster, namespace) ordain_orders == 1
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: The cluster no longer has the cursor of the standby {{ $labels.cursor }}.
+          description: The standby is out of date, and participants behind it are waiting. Start its follower.
+          runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainstandbygone
+      - alert: OrdainStandbyDown
+        # This alert and the next need node_exporter's systemd collector on the standby's host.
+        expr: max_over_time(node_systemd_unit_state{name=~"ordain-standby@.+",state="active"}[3m]) == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: The follower {{ $labels.name }} at {{ $labels.instance }} is not running.
+          description: Check its log, and start it. After a failover, it watches for the first site's return.
+          runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainstandbydown
+      - alert: OrdainStandbyFailed
+        expr: node_systemd_unit_state{name=~"ordain-standby@.+",state="failed"} == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: The follower {{ $labels.name }} at {{ $labels.instance }} has failed.
+          description: After a failover, this means that the first site has returned. Read the follower's log now.
+          runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainstandbyfailed
       - alert: OrdainGatewayDown
         expr: ordain:gateway_up == 0
         for: 1m

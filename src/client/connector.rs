@@ -180,7 +180,7 @@ impl Connector {
 
     /// Keeps subscriptions and services behind the standby of this name: they hand out no transaction, call or vote that
     /// the standby has not stored. A participant at the second site then needs no older copy of its database after a
-    /// failover.
+    /// failover. `docs/operate/standby.md` is the guide.
     ///
     /// While the standby's cursor is missing or stalled, everything after it is withheld, with a
     /// [warning](Connector::on_warning) after 10 s. A successor does not have the cursor, so remove this option after a

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Installs the package on three hosts with a real systemd; has them order, lose a server, change keys, upgrade, reboot,
-# restart all at once, and be rid of it. One also runs a gateway. First, it runs the README's commands on such hosts.
+# restart all at once, and be rid of it. One also runs a gateway and a standby. First, it runs the README's commands on
+# such hosts.
 # The hosts are containers in network namespaces of their own. Needs root, and Debian's systemd-container and mmdebstrap.
 #   run.sh PROGRAM      the ordain to package, such as target/debug/ordain
 # Where it cannot run it says why, and fails if ORDAIN_TEST_REQUIRED is set. ORDAIN_TEST_RATE: requests a second.
@@ -181,13 +182,15 @@ on 1 systemctl is-active --quiet ordain-buffers.service || fail "the unit for so
 on 1 systemctl show --property=Wants sysinit.target | grep ordain-buffers >/dev/null || fail "no buffers at boot"
 [ -z "$(on 1 systemctl list-units --plain --no-legend 'ordain@*')" ] || fail "the installation started a server"
 on 1 systemd-analyze verify --man=no ordain@1.service ordain-tune.service ordain-buffers.service \
-  ordain-gateway@shop.service 2>"$work/verify" || fail "$(cat "$work/verify")"
+  ordain-gateway@shop.service ordain-standby@site-b.service 2>"$work/verify" || fail "$(cat "$work/verify")"
 [ ! -s "$work/verify" ] || fail "systemd-analyze verify: $(cat "$work/verify")"
 # The rating counts adjtimex three times as a way to set the clock. Without CAP_SYS_TIME, the call can only read.
 on 1 systemd-analyze security --no-pager --offline=true --threshold=21 /usr/lib/systemd/system/ordain@.service \
   >"$work/security" 2>&1 || fail "$(tail -1 "$work/security")"
 on 1 systemd-analyze security --no-pager --offline=true --threshold=16 /usr/lib/systemd/system/ordain-gateway@.service \
   >"$work/security" 2>&1 || fail "the gateway: $(tail -1 "$work/security")"
+on 1 systemd-analyze security --no-pager --offline=true --threshold=16 /usr/lib/systemd/system/ordain-standby@.service \
+  >"$work/security" 2>&1 || fail "the standby: $(tail -1 "$work/security")"
 
 # ---- what goes wrong is logged, with its fix ----
 told() {
@@ -285,6 +288,40 @@ until_true 60 "the gateway orders with a list of servers" gateway_orders
 say "the manual's commands install a gateway that orders"
 # A client with the old key would keep the change of the cluster key from ending.
 on 3 systemctl stop ordain-gateway@shop
+
+# ---- a standby; host 3 stands in for the second site ----
+standby=ordain-standby@site-b
+standby_dir=/var/lib/ordain-standby/site-b
+standby_says() { on 3 journalctl -u $standby -o cat | grep -e "$1" >/dev/null; }
+standby_shows() { on 3 systemctl show -P "$1" $standby; }
+standby_follows() {
+  client order --config "$etc/ordain.toml" --participants 4200000001 >/dev/null &&
+    until_true 60 "the standby has all" has_standby_all
+}
+has_standby_all() { on 1 ordain participant list --json | grep '"site-b"' | grep '"transactions":0,'; }
+on 3 systemctl start $standby 2>/dev/null && fail "a standby started without its configuration"
+until_true 60 "the standby's log names the missing file" standby_says /etc/ordain/primary.toml
+on 3 cp /etc/ordain/ordain.toml /etc/ordain/primary.toml
+echo 'ORDAIN_OPTIONS=--size 1GiB' >"$work/3/root/etc/ordain/standby-site-b.env"
+on 3 systemctl -q enable --now $standby || fail "the standby does not start"
+standby_follows || fail "the standby does not follow"
+was=$(standby_shows MainPID)
+on 3 grep -q '^CapBnd:.0*$' "/proc/$was/status" || fail "the follower can gain capabilities"
+on 3 nsenter -t "$was" -m test -e /var/lib/ordain/state-3 && fail "the follower sees a server's state"
+on 3 systemctl kill -s KILL --kill-who=main $standby
+standby_follows || fail "the follower is not back after SIGKILL"
+on 3 systemctl stop $standby
+[ "$(standby_shows Result)" = success ] || fail "the follower does not stop cleanly"
+# Root restores for servers that are elsewhere, while the first site still runs. The follower must report that.
+typed 3 "sed 's/10.0.0./10.0.0.10/' /etc/ordain/ordain.toml >/etc/ordain/elsewhere.toml"
+parent=$(on 1 ordain status --json | grep -o '"instance":"[0-9a-f]*"' | cut -d '"' -f 4 | sort -u)
+typed 3 "ordain restore $standby_dir --config /etc/ordain/elsewhere.toml --yes $parent --out successor"
+on 3 systemctl start --no-block $standby
+until_true 60 "the follower reports the first site" standby_says 'TWO CLUSTERS'
+until_true 60 "the follower's unit stays failed" on 3 systemctl is-failed $standby
+on 3 systemctl reset-failed $standby
+on 1 ordain participant remove all --cursor site-b >/dev/null
+say "a standby follows, and reports a first site that runs after a failover"
 
 # ---- a cleaner removes the state directory ----
 on 2 mv /var/lib/ordain/state-2 /var/lib/ordain/gone
@@ -488,6 +525,8 @@ done
 [ "$(gateway_pid)" = 0 ] || fail "purging leaves the gateway running"
 [ -z "$(on 3 find /etc/systemd/system -name 'ordain-gateway@*')" ] || fail "purging leaves the gateway enabled"
 [ -n "$(on 3 find /var/lib -path '/var/lib/ordain-purged.*' -name '*.journal')" ] || fail "purging deleted the saved state"
+[ -z "$(on 3 find /etc/systemd/system -name 'ordain-standby@*')" ] || fail "purging leaves the standby enabled"
+[ -n "$(on 3 find $standby_dir -name '*.backup' -user root)" ] || fail "purging deleted the standby"
 on 3 getent passwd ordain >/dev/null && fail "purging leaves the user ordain"
 client order --config "$etc/ordain.toml" --participants 4200000001,4200000002 >/dev/null || fail "the others do not go on without host 3"
 say "removed from host 3; the others go on"

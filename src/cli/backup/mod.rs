@@ -40,7 +40,7 @@ const HELP: &str = "Examples:
   ordain backup last.backup --config d/ordain.toml --server 1      from the last survivor
   ordain backup /mnt/copies --keep 14      names the file by the time, and deletes old ones
   ordain backup - | gpg --encrypt --recipient ops > monday.backup.gpg
-  ordain backup /var/lib/ordain/standby --follow site-b --size 100GiB --config first-site.toml      a standby
+  ordain backup /var/lib/ordain-standby/site-b --follow site-b --size 100GiB --config primary.toml      a standby
 
 The file holds what the servers keep at one position of the order: records, data, sequences, remembered ids, \
 registrations and backlogs. It includes every transaction that was answered before the command began. Ordering \
@@ -59,7 +59,8 @@ With --follow, the command runs until it is stopped, and keeps the directory rea
 site. It takes a backup, writes each later transaction beside it, and acknowledges what it has synced on a cursor of the \
 whole order, so `ordain participant list` shows its lag. By default the cluster drops that cursor rather than wait for \
 it. With --quota, the cluster refuses transactions while the standby is missing that much, which bounds the loss. Once \
-the directory has been restored, the command only watches, and fails if the first site answers.
+the directory has been restored, the command only watches, and fails if the first site answers. docs/operate/standby.md \
+is the guide.
 
 Exit status: 0 written and synced, or the follower was told to stop; 1 the servers' release has no backups, the follower's \
 directory or cursor is in use, or the first site does not continue the directory's history or has returned after a \
