@@ -28,6 +28,7 @@ mod monitoring;
 mod network;
 mod operations;
 mod recovery;
+mod second_site;
 mod security;
 mod services;
 mod stored;

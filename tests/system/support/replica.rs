@@ -39,6 +39,11 @@ impl Disk {
         (committed.bookmark.clone(), committed.votes.clone())
     }
 
+    /// How many calls are committed.
+    pub(crate) fn calls(&self) -> usize {
+        self.0.lock().unwrap().records.len()
+    }
+
     /// The balance, once so many calls are committed.
     pub(crate) fn balance_after(&self, calls: usize) -> i64 {
         wait_for("the commits", || {
@@ -117,9 +122,13 @@ pub(crate) fn start_cluster() -> Cluster {
 }
 
 pub(crate) fn open(cluster: &Cluster, service: NodeId, name: &str, disk: &Disk) -> Service<Account> {
+    open_with(&servers(cluster, "local").into(), service, name, disk)
+}
+
+pub(crate) fn open_with(connector: &Connector, service: NodeId, name: &str, disk: &Disk) -> Service<Account> {
     let balance = disk.0.lock().unwrap().balance;
     let account = Account { balance, is_full: false, dies_after_commit: false, before: balance, disk: disk.clone() };
-    Connector::from(servers(cluster, "local")).service(CursorId::new(Some(service), name).unwrap(), account).unwrap()
+    connector.service(CursorId::new(Some(service), name).unwrap(), account).unwrap()
 }
 
 /// Dropping it ends the replica, which must not have stopped.
