@@ -7,11 +7,11 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use clap::Parser as _;
-use runs::production::{client, long_data};
+use runs::production::{client, long_data, standby};
 use runs::stages;
 use support::{Args, Failure, Measure, floor};
 
-const BENCHMARKS: [(&str, Measure, &str); 20] = [
+const BENCHMARKS: [(&str, Measure, &str); 21] = [
     ("bindings", runs::bindings::run, "the clients in C, Python and Java, beside Rust's"),
     ("bounds", runs::bounds::run, "fails if a bound on speed or processor time is missed, beside a baseline (as root)"),
     ("calls", runs::calls::run, "calls beside sends, from Rust and Python"),
@@ -30,6 +30,7 @@ const BENCHMARKS: [(&str, Measure, &str); 20] = [
     ("production", runs::production::run, "the main one: encrypted and journaled, with subscribers and with calls"),
     ("recovery", runs::recovery::run, "how long a backup takes, what it costs clients, and the pause of a resize"),
     ("stages", stages::run, "an entry's instructions and time, stage by stage, without sockets"),
+    ("standby", standby::run, "a standby 20 ms away: its lag, its cost to clients, and a failover to it (as root)"),
     ("tail", runs::journal::tail::run, "the longest waits through ten checkpoints, beside the host's own stalls"),
     ("together", runs::together::run, "shards that commit together, on SQLite and PostgreSQL, beside two-phase commit"),
 ];

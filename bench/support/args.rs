@@ -39,7 +39,7 @@ pub(crate) struct Args {
     /// Measure these cases or sections alone (bounds, long_data, production, figures) [default: all]
     #[arg(long, value_name = "CASE,..", value_delimiter = ',')]
     pub(crate) cases: Vec<String>,
-    /// A directory on the disk that is measured (figures, gateway, journal, production, tail, together) [default: that of this program, under target/]
+    /// A directory on the disk that is measured (figures, gateway, journal, production, standby, tail, together) [default: that of this program, under target/]
     #[arg(long, value_name = "DIR")]
     disk: Option<PathBuf>,
     /// Records that a restarted server reads (journal), or that a ledger has (recovery, tail)

@@ -64,7 +64,12 @@ pub(crate) const PLAIN: Shape = Shape {
 
 /// Opens the sessions of a load.
 pub(crate) fn generator(cluster: &Cluster, shape: Shape) -> Result<Generator, Failure> {
-    connect(&cluster.addresses(), shape, Files::default())
+    connected(&cluster.addresses(), shape)
+}
+
+/// The same, for a thread that cannot borrow the cluster.
+pub(crate) fn connected(cluster: &Addresses, shape: Shape) -> Result<Generator, Failure> {
+    connect(cluster, shape, Files::default())
 }
 
 fn connect(cluster: &Addresses, shape: Shape, files: Files) -> Result<Generator, Failure> {

@@ -14,7 +14,7 @@ use crate::runs::bindings::output;
 use crate::runs::corosync::Corosync;
 use crate::runs::crash::{self, Loss};
 use crate::runs::journal::{self, etcd, restart, scratch, still_writes};
-use crate::runs::production::{self, jetstream, replica, timeline};
+use crate::runs::production::{self, jetstream, replica, standby, timeline};
 use crate::runs::redis::{Asked, Redis};
 use crate::runs::{calls, case2, clock, crossing, networks, overload, recovery, together};
 use crate::support::Failure;
@@ -46,7 +46,7 @@ const PEERS: [Need; 6] = [
 ];
 
 /// Those that are compared follow each other, since a host drifts.
-pub(super) const SECTIONS: [Section; 16] = [
+pub(super) const SECTIONS: [Section; 17] = [
     Section { page: README, ..section("production", Some(3), &REPLICAS, production) },
     section("peak", Some(3), &[], peak),
     section("peers", Some(1), &PEERS, peers),
@@ -63,6 +63,7 @@ pub(super) const SECTIONS: [Section; 16] = [
     section("overload", Some(1), &[], overload),
     section("networks", Some(1), &[Need::Root], networks),
     section("recovery", Some(3), &[], recovery),
+    section("standby", Some(3), &[Need::Root], standby),
     section("postgres", None, &[Need::Postgres, Example("ordain", "postgres")], postgres),
     section("together", Some(3), &REPLICAS, together),
     section("crossing", Some(3), &[], crossing),
@@ -284,6 +285,22 @@ fn networks(run: &Run<'_>) -> Text {
         Ok(format!("{ms} | {} | {}", of("above_client_ms")?, of("crash_pause_ms")?))
     });
     table("round trip between servers, ms | p50 less the client's own round trip, ms | pause after a kill, ms", rows)
+}
+
+fn standby(run: &Run<'_>) -> Text {
+    let load = standby::Load::of(run.args);
+    let runs = run.repeated(|| standby::round(run.disk, load, &mut String::new()))?;
+    let rows = [
+        ("the standby's lag at p50, ms", "lag_p50_ms", 1.0),
+        ("its lag at p99, ms", "lag_p99_ms", 1.0),
+        ("the clients' p50 without a standby, ms", "p50_without_us", 1e3),
+        ("their p50 with a standby, ms", "p50_with_us", 1e3),
+        ("ratio of these two", "p50_ratio", 1.0),
+        ("answered transactions that a failover loses", "lost", 1.0),
+        ("time from the kill to the successor's first answer, s", "failover_s", 1.0),
+    ];
+    let rows = rows.map(|(label, name, unit)| row(label, &runs, &[(name, unit)]));
+    table(&format!("at {} transactions per second | result", whole(load.rate)), rows)
 }
 
 fn recovery(run: &Run<'_>) -> Text {

@@ -6,7 +6,7 @@
 //! **Why sums.** Only some turns have a checkpoint, so a median would leave those out.
 //! **Limits**: one host has all processes, and the three journals share a disk.
 //! **Also here**, for `figures`: calls through a database (`replica`), and the plot of a crash (`timeline`).
-//! The benchmark `long_data` has the same servers.
+//! The benchmarks `long_data` and `standby` have the same servers.
 
 pub(crate) mod client;
 pub(super) mod jetstream;
@@ -14,6 +14,7 @@ pub(crate) mod long_data;
 pub(super) mod replica;
 mod side;
 mod site;
+pub(crate) mod standby;
 pub(super) mod timeline;
 
 use std::fmt::Write as _;

@@ -28,19 +28,32 @@ impl Site {
         Self::start(support::ordain(), is_today, Case { is_on_disk: true, ..SENDS }, disk)
     }
 
+    /// The same, with more settings.
+    pub(super) fn production_with(settings: &[&str], disk: &Path) -> Result<Self, Failure> {
+        let is_today = true;
+        Self::start_on(&[], settings, support::ordain(), is_today, Case { is_on_disk: true, ..SENDS }, disk)
+    }
+
     /// The same, with a server on each of these hosts, which are numbered from 1.
     pub(super) fn production_on_hosts(hosts: &[Host], disk: &Path) -> Result<Self, Failure> {
         let is_today = true;
-        Self::start_on(hosts, support::ordain(), is_today, Case { is_on_disk: true, ..SENDS }, disk)
+        Self::start_on(hosts, &[], support::ordain(), is_today, Case { is_on_disk: true, ..SENDS }, disk)
     }
 
     /// Starts the servers, with their journals under `journals`, and waits until they are ready.
     pub(super) fn start(ordain: &Path, is_today: bool, case: Case, journals: &Path) -> Result<Self, Failure> {
-        Self::start_on(&[], ordain, is_today, case, journals)
+        Self::start_on(&[], &[], ordain, is_today, case, journals)
     }
 
     /// The same, with a server on each of `hosts`. Without any, the servers use the loopback.
-    fn start_on(hosts: &[Host], ordain: &Path, is_today: bool, case: Case, journals: &Path) -> Result<Self, Failure> {
+    fn start_on(
+        hosts: &[Host],
+        more: &[&str],
+        ordain: &Path,
+        is_today: bool,
+        case: Case,
+        journals: &Path,
+    ) -> Result<Self, Failure> {
         let dir = if case.is_on_disk { scratch(journals)? } else { tempfile::tempdir()? };
         let journals = scratch(journals)?;
         let journal_dir = format!("journal.dir={}", journals.path().join("{id}").display());
@@ -53,7 +66,7 @@ impl Site {
             &journal_dir,
         ];
         let map = case.map(is_today).map(|map| format!("engine.map={map}"));
-        let settings: Vec<&str> = settings.into_iter().chain(map.as_deref()).collect();
+        let settings: Vec<&str> = settings.into_iter().chain(map.as_deref()).chain(more.iter().copied()).collect();
         let program = ordain.to_owned();
         let cluster = Cluster::empty(dir, 3, &settings).with_program(move || process::command(&program));
         fs::create_dir(cluster.dir())?;
