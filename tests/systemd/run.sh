@@ -298,7 +298,7 @@ standby_follows() {
   client order --config "$etc/ordain.toml" --participants 4200000001 >/dev/null &&
     until_true 60 "the standby has all" has_standby_all
 }
-has_standby_all() { on 1 ordain participant list --json | grep '"site-b"' | grep '"transactions":0,'; }
+has_standby_all() { on 1 ordain participant list --json | grep '"site-b"' | grep '"transactions":0[,}]'; }
 on 3 systemctl start $standby 2>/dev/null && fail "a standby started without its configuration"
 until_true 60 "the standby's log names the missing file" standby_says /etc/ordain/primary.toml
 on 3 cp /etc/ordain/ordain.toml /etc/ordain/primary.toml
@@ -312,10 +312,10 @@ on 3 systemctl kill -s KILL --kill-who=main $standby
 standby_follows || fail "the follower is not back after SIGKILL"
 on 3 systemctl stop $standby
 [ "$(standby_shows Result)" = success ] || fail "the follower does not stop cleanly"
-# Root restores for servers that are elsewhere, while the first site still runs. The follower must report that.
+# Root fails over during a split, for which a network of its own stands. Afterwards the follower finds the first site.
 typed 3 "sed 's/10.0.0./10.0.0.10/' /etc/ordain/ordain.toml >/etc/ordain/elsewhere.toml"
 parent=$(on 1 ordain status --json | grep -o '"instance":"[0-9a-f]*"' | cut -d '"' -f 4 | sort -u)
-typed 3 "ordain restore $standby_dir --config /etc/ordain/elsewhere.toml --yes $parent --out successor"
+typed 3 "unshare --net ordain restore $standby_dir --config /etc/ordain/elsewhere.toml --yes $parent --out successor"
 on 3 systemctl start --no-block $standby
 until_true 60 "the follower reports the first site" standby_says 'TWO CLUSTERS'
 until_true 60 "the follower's unit stays failed" on 3 systemctl is-failed $standby
