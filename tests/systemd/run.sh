@@ -315,7 +315,8 @@ on 3 systemctl stop $standby
 # Root fails over during a split, for which a network of its own stands. Afterwards the follower finds the first site.
 typed 3 "sed 's/10.0.0./10.0.0.10/' /etc/ordain/ordain.toml >/etc/ordain/elsewhere.toml"
 parent=$(on 1 ordain status --json | grep -o '"instance":"[0-9a-f]*"' | cut -d '"' -f 4 | sort -u)
-typed 3 "unshare --net ordain restore $standby_dir --config /etc/ordain/elsewhere.toml --yes $parent --out successor"
+typed 3 "unshare --net ordain restore $standby_dir --config /etc/ordain/elsewhere.toml --yes $parent \
+  --set state_dir=/root/elsewhere-{id} --out successor"
 on 3 systemctl start --no-block $standby
 until_true 60 "the follower reports the first site" standby_says 'TWO CLUSTERS'
 until_true 60 "the follower's unit stays failed" on 3 systemctl is-failed $standby
