@@ -16,6 +16,8 @@ pub enum Fix {
     StopAtFailure,
     /// A client sends health checks to the servers that it avoids.
     CheckAvoidedServers,
+    /// A refused request is retried at an avoided server that may have admitted it.
+    AskAwaitedServers,
     /// A client passes over an avoided server even if its program prefers that one.
     PassOverPreferredServer,
     /// A client goes on avoiding a server that replies, but has not followed the order.

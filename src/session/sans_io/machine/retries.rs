@@ -1,8 +1,8 @@
 //! Which server a request goes to, and when it is retried.
 //!
 //! **First** a request goes to its session's home server, if that has credit (`credits`), else to another that has.
-//! An avoided server gets no request while there is another, even if the program prefers it. `health_checks` finds out
-//! when it is back.
+//! An avoided server gets no new request while there is another, even if the program prefers it. `health_checks` finds
+//! out when it is back.
 //! **A slow request** is retried at the same server while that server is alive. There the retry is merged with the
 //! first attempt; at another server it would create one more entry for all servers. The request moves only after
 //! [`ATTEMPTS_HERE`] attempts, or at once if the server is [`FAR_SLOWER`] than another. A server may respond and yet
@@ -16,17 +16,18 @@
 //! retry, because they may have been lost.
 //! **A refused request** waits as long as the server advised, plus jitter, so that clients which were refused together
 //! do not retry together. If the server could not serve at all, the request goes round all servers that respond,
-//! avoided or not. One that has turned it away may be the first that can serve it.
+//! avoided or not. One that has turned it away may be the first that can serve it. If it was refused for a reason that
+//! waiting does not cure, its round includes the avoided servers that respond and may have admitted an attempt.
 //!
 //! **Invariants.** Refused requests come before new ones. Every request ends by its timeout.
 //! **Not here**: what a refusal means (`refusals`).
 
-use ordain_types::{LocalTime, ServerId, Span, mutate};
+use ordain_types::{LocalTime, Refusal, ServerId, Span, mutate};
 
 use super::{Machine, Route, next, server};
 use crate::sans_io::backoff::{CONFIRMING, LEVELS, REFUSED_LEVELS, backoff};
 use crate::sans_io::credits::CREDIT_TTL;
-use crate::sans_io::in_flight::Queue;
+use crate::sans_io::in_flight::{InFlight, Queue};
 use crate::sans_io::retry_budget::{ELSEWHERE, HERE};
 use crate::sans_io::server_health::RETRIES_SPAN;
 use crate::sans_io::types::{RefusalDetails, SubmitError};
@@ -376,8 +377,9 @@ impl Machine {
     ///
     /// 1. If the last server could not serve at all, the next that responds. An avoided one may be the first to
     ///    recover.
-    /// 2. The next healthy server with credit, as for a new request.
-    /// 3. A server whose credit is held only by requests that wait for a session. Those may be waiting for this very
+    /// 2. An avoided server whose reply the request needs in order to end, if it is that server's turn.
+    /// 3. The next healthy server with credit, as for a new request.
+    /// 4. A server whose credit is held only by requests that wait for a session. Those may be waiting for this very
     ///    request to end and make room in its session, so to wait for their credit would be a deadlock.
     fn target_after_refusal(&mut self, slot: u32, now: LocalTime) -> Option<ServerId> {
         // The servers that respond may be a minority, so the others need a chance to show that they are back.
@@ -389,6 +391,9 @@ impl Machine {
         {
             return Some(server);
         }
+        if let Some(server) = self.awaited_before_next_healthy(flight, following, now) {
+            return Some(server);
+        }
         let next_healthy = self.first_healthy(following);
         if let Ok(server) = self.pick(next_healthy, now) {
             return Some(server);
@@ -398,10 +403,30 @@ impl Machine {
         (credit_at <= now).then_some(server)
     }
 
-    /// `first`, or the next server that is not silent and has credit for a retry.
+    /// R-AWAITED: an avoided server that may have admitted an attempt, among those from `first` up to the next healthy
+    /// one. The healthy servers keep their turns, because one of them may learn that the request has a place.
+    ///
+    /// The healthy servers may refuse this request for ever, and it cannot end while such a server has not replied to
+    /// it. A health check does not help, since its reply says nothing about the request.
+    fn awaited_before_next_healthy(&self, flight: &InFlight, first: ServerId, now: LocalTime) -> Option<ServerId> {
+        mutate!(AskAwaitedServers => return None);
+        if flight.last_refusal?.refusal == Refusal::Overloaded {
+            // A healthy server will order the request once it has capacity.
+            return None;
+        }
+        let awaited = flight.may_be_admitted_at();
+        let mut passed_over = self.round_robin(first).take_while(|server| !self.is_eligible(*server));
+        passed_over.find(|server| awaited.contains(*server) && self.can_take_retry(*server, now))
+    }
+
+    /// `first`, or the next server that can take a retry.
     fn first_responding(&self, first: ServerId, now: LocalTime) -> Option<ServerId> {
-        let responds = |server: &ServerId| self.health[server.index()].silent_since.is_none();
-        self.round_robin(first).filter(responds).find(|server| self.opens_for_retry(*server) <= now)
+        self.round_robin(first).find(|server| self.can_take_retry(*server, now))
+    }
+
+    /// Whether a server is not silent, and has credit for a retry. It may be avoided.
+    fn can_take_retry(&self, server: ServerId, now: LocalTime) -> bool {
+        self.health[server.index()].silent_since.is_none() && self.opens_for_retry(server) <= now
     }
 
     /// When the next refused request is due and a server has credit, unless a datagram changes that.

@@ -1,5 +1,5 @@
 //! Long data between users and servers: uploads and their buffers, retries, and readers that cannot take it
-//! (R-UPLOAD, R-UPLOAD-BUFFER, R-TOO-LONG, R-LONG-RETRY, R-LONG-PACE, R-READS-LONG).
+//! (R-UPLOAD, R-UPLOAD-BUFFER, R-TOO-LONG, R-AWAITED, R-LONG-RETRY, R-LONG-PACE, R-READS-LONG).
 //!
 //! A script sets its situation up with `assert!`, which must hold with the mutation too. It judges with `hold!`.
 use std::cell::Cell;
@@ -532,6 +532,43 @@ fn a_repeat_gets_its_place_after_the_limit_was_lowered() {
     needs_rule(RemovedRule::LimitRepeats, "was told", THREE_SERVERS, |cluster| repeat_under_a_lower_limit(cluster, 1));
     let archived = Setup { retain_entries: 128, ..setup(&[Some(4 << 20)]) };
     needs_rule(RemovedRule::LimitRepeats, "was told", archived, |cluster| repeat_under_a_lower_limit(cluster, 400));
+}
+
+/// A request is lost on its way to A, and is too long for the other servers. A then responds to clients again, but stays
+/// cut off from its peers, so the client goes on avoiding it.
+fn lose_attempt_at_cut_off_server(cluster: &mut Testbed) -> Result<(), Broken> {
+    for server in 0..cluster.settings.servers {
+        cluster.roles(server).allow_data(if server == A { LONG_DATA_MAX } else { 3_000 });
+    }
+    let ids = cluster.new_ids(1);
+    let upload = cluster.spawn(move |connector| {
+        let options = Options { timeout: Span::secs(10), choice: Choice::Server(id(A)), ..Options::default() };
+        let mut client = connector.connect(options).unwrap();
+        // Let the client finish connecting to A, so that it knows which process gets its attempts.
+        for _ in 0..10 {
+            client.poll(Span::millis(1)).unwrap();
+        }
+        send_together(&mut client, &ids, 3_001)
+    });
+    cluster.lose(|datagram| datagram.is_of_server(A) && datagram.has_piece(|_| true));
+    cluster.run_until("the first attempt", |it| !it.lost.is_empty());
+    cluster.lose(|datagram| datagram.is_of_server(A));
+    cluster.run(2 * SECOND);
+    assert!(!upload.is_done(), "A may have admitted the request");
+
+    cluster.lose(|datagram| datagram.is_of_server(A) && matches!(datagram.to, Endpoint::ForPeers(..)));
+    cluster.run(2 * SECOND);
+    let has_ended = upload.is_done();
+    let error = cluster.join(&upload).remove(0).unwrap_err();
+    hold!(has_ended, "R-AWAITED", "A responds, but the request waited for its timeout: {error}");
+    // A has refused only the retry, which leaves the first attempt in doubt.
+    assert!(error.is_undecided(), "{error:?}");
+    Ok(())
+}
+
+#[test]
+fn a_refused_request_is_retried_at_an_avoided_server_that_may_have_admitted_it() {
+    needs_fix(Fix::AskAwaitedServers, "waited for its timeout", THREE_SERVERS, lose_attempt_at_cut_off_server);
 }
 
 /// No piece of a flood of the longest data arrives.
