@@ -279,7 +279,9 @@ impl<H: Host> Follower<H> {
                 return Ok(());
             }
             Err(SubscriptionError::Gone { .. }) => {
-                self.machine.on_break(Break::Gone);
+                // The subscription may have moved to a successor on its way, and only that can give a backup.
+                let running = feed.0.position().instance;
+                self.machine.on_break(if running == tip.instance { Break::Gone } else { Break::Successor(running) });
                 return Ok(());
             }
             Err(error) => return Err(why_unfollowable(error)),
@@ -293,6 +295,9 @@ impl<H: Host> Follower<H> {
         }
         if !batch.is_empty() {
             self.write(Lane::Newest, instance, tip.mark(), batch.encoded())?;
+        }
+        if feed.0.is_at_end() {
+            self.machine.on_end_of_order();
         }
         if self.machine.may_acknowledge(batch.position().seq.get(), self.recorder.held()) {
             feed.0.acknowledge(batch.bookmark()).map_err(why_unfollowable)?;
@@ -437,14 +442,7 @@ impl<H: Host> Follower<H> {
             Done::Fetched(fetched) => {
                 let (occasion, last_before) = self.fetching.take().expect("a backup was begun");
                 match fetched.map(|loaded| *loaded) {
-                    Ok((base, _)) if base.tip.order < last_before => {
-                        self.on_no_backup(now, "its server was behind this directory".to_owned())?;
-                    }
-                    Ok((base, recovered)) => {
-                        self.check_draft(&base, &recovered)?;
-                        self.machine.on_draft(&base);
-                        self.draft = Some(Draft { base, recovered, occasion });
-                    }
+                    Ok((base, recovered)) => self.on_draft(now, Draft { base, recovered, occasion }, last_before)?,
                     Err(NoBackup::NotNow(why)) => self.on_no_backup(now, why)?,
                     Err(NoBackup::Never(stop)) => {
                         // The reason for the stop matters more, and the next process removes the draft too.
@@ -479,6 +477,14 @@ impl<H: Host> Follower<H> {
             RegistryError::Query(QueryError::Unreachable) if self.listed.is_none() && self.has_other_key() => {
                 return Err(Stop::OtherKey);
             }
+            RegistryError::Query(error @ QueryError::InstanceChanged(running)) => {
+                // A follower without room reads nothing, so no subscription would tell it. The backup is checked instead.
+                let is_full = self.recorder.bytes_from(0) > self.machine.room_for_files();
+                if is_full && self.tip().is_some_and(|tip| tip.instance != running) {
+                    self.machine.on_break(Break::Successor(running));
+                }
+                error.to_string()
+            }
             RegistryError::Query(QueryError::Unreachable) => {
                 "the first site does not answer, or has another cluster key by now".to_owned()
             }
@@ -492,6 +498,17 @@ impl<H: Host> Follower<H> {
 
     fn has_other_key(&self) -> bool {
         self.machine.base().is_some_and(|base| !self.host.has_key(base.header.cluster))
+    }
+
+    /// `last_before` is the directory's last number when the backup began.
+    fn on_draft(&mut self, now: LocalTime, draft: Draft, last_before: u64) -> Result<(), Stop> {
+        self.check_draft(&draft.base, &draft.recovered)?;
+        if draft.base.tip.order < last_before {
+            return self.on_no_backup(now, "its server was behind this directory".to_owned());
+        }
+        self.machine.on_draft(&draft.base);
+        self.draft = Some(draft);
+        Ok(())
     }
 
     fn on_no_backup(&mut self, now: LocalTime, why: String) -> Result<(), Stop> {

@@ -16,8 +16,8 @@ use ordain_wire::data::cursor::CursorId;
 use super::base::{Base, Cursors, Need};
 use super::report::{Event, Occasion, Stop};
 
-/// Without a quota, a full backlog drops the cursor unless it has just moved. So it holds no transaction up.
-const DROP_AFTER: Span = Span::millis(1);
+/// Without a quota, the cursor has the shortest rule. So a full backlog drops it, and refuses nothing for its sake.
+const DROP_AFTER: Span = Span::new(1);
 /// The size at which servers close their files too.
 const FILE_SIZE_MAX: u64 = 32 << 20;
 /// A restore replays all files after the backup while clients wait, so they grow no larger.
@@ -131,7 +131,11 @@ pub(super) struct Machine {
     may_add: bool,
     /// Why the last attempt to add the cursor has failed.
     add_failure: Option<String>,
+    /// The subscription has reached the end of the order since the last listing began.
+    has_caught_up: bool,
     broken: Option<Break>,
+    /// The break that the last backup was meant to mend.
+    mending: Option<Break>,
     /// A reason for a backup that the files do not show.
     wanted: Option<Occasion>,
     /// How many this process has taken.
@@ -157,7 +161,9 @@ impl Machine {
             cursor: Cursor::Unknown,
             may_add: false,
             add_failure: None,
+            has_caught_up: false,
             broken: None,
+            mending: None,
             wanted: None,
             backups_taken: 0,
             is_backing_up: false,
@@ -266,6 +272,10 @@ impl Machine {
         self.broken = Some(reason);
     }
 
+    pub(super) const fn on_end_of_order(&mut self) {
+        self.has_caught_up = true;
+    }
+
     pub(super) const fn want_backup(&mut self, occasion: Occasion) {
         self.wanted = Some(occasion);
     }
@@ -277,6 +287,7 @@ impl Machine {
         }
         let occasion = self.occasion(now, stock)?;
         self.is_backing_up = true;
+        self.mending = self.broken;
         Some(occasion)
     }
 
@@ -323,8 +334,11 @@ impl Machine {
         self.is_backing_up = false;
         self.next_needs_from = None;
         self.back_up_at = now.plus(self.settings.retry_pause);
-        // The first site may have changed again meanwhile. A new subscription finds out.
-        self.broken = None;
+        // The first site may have changed again meanwhile, and a new subscription finds out. But a break that has come
+        // since this backup began may be why it has failed, and needs a backup of its own.
+        if self.broken == self.mending {
+            self.broken = None;
+        }
     }
 
     /// The inquiry that must begin now, if any, which counts as in flight. With `is_served`, a server has accepted the
@@ -334,10 +348,14 @@ impl Machine {
             return None;
         }
         let secured = self.secured(held);
-        let may_add = std::mem::take(&mut self.may_add) && is_served;
+        // The servers let a cursor begin in their archives. With a quota, they would then refuse transactions until the
+        // follower had read all of that.
+        let is_near_enough = self.settings.quota.is_none() || self.has_caught_up;
+        let may_add = std::mem::take(&mut self.may_add) && is_served && is_near_enough;
         let inquiry = if may_add && let Some(secured) = secured {
             Inquiry::Add(self.terms().with_after(ParticipantSeq::new(secured)))
         } else if now >= self.list_at {
+            self.has_caught_up = false;
             Inquiry::List
         } else if self.needed_from().is_none() && now >= self.locate_at {
             Inquiry::Locate(self.base.as_ref()?.needs.clone())
