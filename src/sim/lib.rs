@@ -10,8 +10,8 @@
 //! **Map.** `net`, `clock` and `workload` simulate the environment, and `outbox` collects a replica's output. `check`
 //! checks the invariants; `model` is its reference ledger. `runs` plays many schedules. The tests are in `mutations`
 //! (removed rules), `scenarios` (scripts for the harness in `script`) and `timed` (scripts that depend on timing).
-//! `services` has schedules and invariants of its own. They run on `cluster`, as do disasters and the scripts that need
-//! whole servers. `coroutine` runs blocking programs.
+//! `services` and `standby` have schedules and invariants of their own. They run on `cluster`, as do disasters and the
+//! scripts that need whole servers. `coroutine` runs blocking programs.
 //! **Invariants**: all randomness comes from one seed; nothing on the host (time, hash order, floating point) affects a
 //! run.
 //! **Limits**: the cluster sizes in [`SERVERS`], and the faults in [`Faults`].
@@ -65,6 +65,15 @@
 //! | I54 | a replica votes on a call only when all earlier ones have a vote |
 //! | I55 | a fresh read sees a prefix of that execution, with every call that any server had delivered when it began; the exceptions are those of I52 |
 //! | I56 | unless a fault may fail it, a call is declined or fails for a reason that the serial execution gives; a decline names a shard that declines; a healthy replica doubts no call that it declines |
+//!
+//! | | checked in the schedules of `standby` |
+//! |---|---|
+//! | I60 | once the directory has a backup, it can be restored at every moment, also after a power cut; the successor is a prefix of the first site's order, with all that the follower has acknowledged or logged as restorable, and all that a reader behind the standby was handed; no logged lag is too small |
+//! | I61 | a successor gets all that its cursors need, up to what the follower has acknowledged; in the end it has the first site's cursors, with all that they need |
+//! | I62 | the follower stops only for a fault that there was; if the first site has lost what the directory has, the directory keeps it, and the cursor does not pass it |
+//! | I63 | a directory that has ended acknowledges nothing more, and reports the first site but not the successor; a drill changes nothing |
+//! | I64 | a successor does not have the follower's cursor |
+//! | I65 | a standby without a quota causes no refusal; once its cursor lies within a backlog with a quota, a failover loses no more than that |
 //!
 //! # Scenarios
 //! The rules (R-..) are those of `docs/internals/protocol.md`. Each scenario passes with all rules, and fails with its
@@ -262,6 +271,7 @@ mod runs;
 #[cfg(test)]
 mod script;
 pub mod services;
+pub mod standby;
 mod workload;
 pub mod world;
 

@@ -616,7 +616,7 @@ fn simulation_tells_how_recovery_times_are_distributed() {
 #[test]
 fn a_simulation_that_keeps_going_tells_its_rate() {
     let dir = scratch();
-    for faults in ["loss", "services"] {
+    for faults in ["loss", "services", "standby"] {
         let args = ["sim", "--schedules", "5", "--faults", faults, "--seed", "3", "--keep-going", "--json"];
         let told: serde_json::Value = serde_json::from_str(&ordain(dir.path(), &args).out).unwrap();
         let rate = serde_json::json!({"schedules": 5, "violations": 0, "text": "below 3 in 5", "groups": []});

@@ -4,8 +4,8 @@
 //! **Invariants**: a violation, or an assertion of a replica, exits with 1 and prints the command that replays it.
 //! **Not here**: the simulator ([`ordain_sim`]).
 
+mod clusters;
 mod rate;
-mod services;
 
 use std::process::ExitCode;
 
@@ -17,6 +17,7 @@ use ordain_protocol::mutations::Mutation;
 use ordain_sim::{self as sim, AfterViolation, Campaign, Findings, Report, Tally, Violation};
 use serde::Serialize;
 
+use self::clusters::Kind;
 use crate::error::{Error, Status};
 use crate::flags::number;
 use crate::out;
@@ -64,6 +65,11 @@ The values of --faults:
          mistakes, servers fail, and an operator fails calls and restores. All
          is compared with a serial execution. From 1000 schedules on, the run
          also fails if it has tried any of this too rarely.
+  standby
+         A standby's follower crashes, loses power and is cut off, while servers
+         fail and cursors change. Its directory is restored again and again.
+         Schedules end with a failover and the first site's return, or with a
+         rollback or a restore there. A run fails as for services.
 
 With any value, some schedules have data, registered participants and subscribers.
 
@@ -127,6 +133,8 @@ enum Faults {
     Production,
     // Replicas of services, and their callers.
     Services,
+    // A standby at a second site, and its restore.
+    Standby,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -185,7 +193,11 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         Faults::Services if args.mode == Mode::Deadline => {
             return Err(Error::usage("services act only on final answers; leave out --mode deadline"));
         }
-        Faults::Services => return services::run(seed, schedules, args.servers, after, args.json),
+        Faults::Standby if args.mode == Mode::Deadline => {
+            return Err(Error::usage("a standby gets only final answers; leave out --mode deadline"));
+        }
+        Faults::Services => return clusters::run(Kind::Services, seed, schedules, args.servers, after, args.json),
+        Faults::Standby => return clusters::run(Kind::Standby, seed, schedules, args.servers, after, args.json),
         Faults::None => sim::Faults::None,
         Faults::Loss => sim::Faults::Loss,
         Faults::Crash => sim::Faults::Crash,

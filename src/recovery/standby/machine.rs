@@ -134,7 +134,7 @@ pub(super) struct Machine {
     /// The subscription has reached the end of the order since the last listing began.
     has_caught_up: bool,
     broken: Option<Break>,
-    /// The break that the last backup was meant to mend.
+    /// The break for which the last backup was begun.
     mending: Option<Break>,
     /// A reason for a backup that the files do not show.
     wanted: Option<Occasion>,

@@ -1,7 +1,7 @@
 //! A cluster of whole servers: the real roles, journals and archives, with one clock and one network.
 //!
-//! The schedules of `services`, the disasters in `world::disasters` and the scripts on `scenarios::testbed` all run on
-//! it. They bring their own users, faults and checks. Each lets time pass with [`Cluster::advance`], hands the datagrams
+//! The schedules of `services` and `standby`, the disasters in `world::disasters` and the scripts on
+//! `scenarios::testbed` all run on it. They bring their own users, faults and checks. Each lets time pass with [`Cluster::advance`], hands the datagrams
 //! that have arrived to its users, and runs the users that are due.
 //!
 //! | file | job |
