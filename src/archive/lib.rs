@@ -55,6 +55,6 @@ pub use jobs::{
 pub use loose::Loose;
 pub use memory::Memory;
 pub use name::{Kind, Name};
-pub use recorder::{End, Lane, Recorder};
+pub use recorder::{End, Extent, Lane, Recorder};
 pub use store::Limits;
 pub use worker::{Link, Worker, link};

@@ -8,6 +8,7 @@
 use std::io;
 use std::ops::ControlFlow;
 
+use ordain_disk::is_media_error;
 use ordain_types::{Instance, Timestamp, TxId, mutate};
 use ordain_wire::transaction::{TransactionView, len_of};
 
@@ -54,18 +55,47 @@ fn split(mut transactions: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || transactions.split_off(..len_of(transactions.first_chunk()?)))
 }
 
+/// A file, and the last number that it should have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Extent {
+    pub name: Name,
+    pub last: u64,
+}
+
+impl Extent {
+    /// Reads the whole file, and says whether it is damaged. One that has been deleted meanwhile is not.
+    pub fn is_damaged(self, files: &mut Box<dyn Files>) -> io::Result<bool> {
+        let is_sound = match self.name.kind {
+            Kind::Open => {
+                Piece::before_tear(files, self.name).map(|piece| piece.is_some_and(|piece| piece.has(self.last)))
+            }
+            _ => scan::check(files, self.name).map(|()| true),
+        };
+        match is_sound {
+            Ok(is_sound) => Ok(!is_sound),
+            Err(fault) if fault.has_vanished() => Ok(false),
+            Err(Fault::Io(cause)) if !is_media_error(&cause) => Err(cause),
+            Err(_) => Ok(true),
+        }
+    }
+}
+
 /// A file that is no longer written.
 #[derive(Debug)]
 struct Stored {
     name: Name,
     bytes: u64,
     numbers: Numbers,
+    /// The last number that it should have. A damaged file may have less.
+    last: u64,
+    /// None of its numbers counts as held. It stays until they are replaced, since a part of it may be sound.
+    is_damaged: bool,
 }
 
 impl Stored {
-    /// The name of a damaged file may promise more than it has.
-    fn last(&self) -> u64 {
-        self.name.last.max(self.numbers.last().unwrap_or(0))
+    fn new(name: Name, bytes: u64, numbers: Numbers) -> Self {
+        let last = name.last.max(numbers.last().unwrap_or(0));
+        Self { name, bytes, numbers, last, is_damaged: false }
     }
 }
 
@@ -98,7 +128,7 @@ impl Recorder {
                 _ => Piece::read(&mut files, name, u64::MAX),
             };
             let numbers = numbers_in(&piece.map_err(|fault| fault.naming(name))?);
-            stored.push(Stored { name, bytes: files.size(&name)?, numbers });
+            stored.push(Stored::new(name, files.size(&name)?, numbers));
         }
         let newest = match stored.iter().max_by_key(|file| file.numbers.last()) {
             Some(file) => read_end(&mut files, file)?.map(|end| (file.name.instance, end)),
@@ -130,15 +160,38 @@ impl Recorder {
             // An earlier repair may have been interrupted after it had closed its copy.
             let closed = self.stored.iter().filter(|file| file.name.kind == Kind::Closed);
             let in_closed_files: Numbers = closed.flat_map(|file| file.numbers.ranges()).collect();
-            if !torn.numbers.without(&in_closed_files).is_empty() {
-                self.copy(&torn)?;
+            if !torn.numbers.without(&in_closed_files).is_empty()
+                && let Err(fault) = self.copy(&torn)
+            {
+                self.remove_failed_copies(torn.name);
+                return Err(fault);
             }
-            self.files.remove(&Deletion { name: torn.name, reason: Reason::Duplicate, bytes: torn.bytes })?;
+            self.delete(&torn, Reason::Duplicate)?;
         }
         Ok(())
     }
 
+    /// Each start would otherwise leave another on a full disk. If this fails too, the next repair removes them.
+    fn remove_failed_copies(&mut self, torn: Name) {
+        for name in self.files.list().unwrap_or_default() {
+            let was_found = name == torn || self.stored.iter().any(|file| file.name == name);
+            if name.kind == Kind::Open && !was_found {
+                drop(self.files.remove(&Deletion { name, reason: Reason::Scrap, bytes: 0 }));
+            }
+        }
+    }
+
+    fn delete(&mut self, file: &Stored, reason: Reason) -> io::Result<()> {
+        match self.files.remove(&Deletion { name: file.name, reason, bytes: file.bytes }) {
+            Err(cause) if cause.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
     fn copy(&mut self, torn: &Stored) -> Result<(), Fault> {
+        if self.room()? < torn.bytes {
+            return Err(Fault::Io(io::ErrorKind::StorageFull.into()));
+        }
         let mut transactions = Vec::new();
         let mut count = 0;
         scan::for_each(&mut self.files, torn.name, torn.bytes, &mut |encoded, transaction| {
@@ -221,18 +274,48 @@ impl Recorder {
     pub fn close(&mut self, lane: Lane) -> io::Result<()> {
         let Some(writer) = self.writers[lane as usize].take() else { return Ok(()) };
         let (name, bytes) = writer.close(&mut self.files)?;
-        let index = self.stored.partition_point(|file| file.name.first <= name.first);
-        self.stored.insert(index, Stored { name, bytes, numbers: (name.first..=name.last).into() });
+        self.store(Stored::new(name, bytes, (name.first..=name.last).into()));
         Ok(())
+    }
+
+    fn store(&mut self, file: Stored) {
+        let index = self.stored.partition_point(|other| other.name.first <= file.name.first);
+        self.stored.insert(index, file);
+    }
+
+    /// Counts none of a file's numbers as held from now on. Returns what it should have had, if it is still a file of
+    /// this name.
+    pub fn distrust(&mut self, name: Name) -> Option<Extent> {
+        let open = self.writers.iter_mut().find_map(|lane| lane.take_if(|writer| writer.name == name));
+        if let Some(writer) = open {
+            self.store(Stored::new(name, writer.len.into(), (name.first..=writer.last).into()));
+        }
+        let file = self.stored.iter_mut().find(|file| file.name == name && !file.is_damaged)?;
+        file.numbers = Numbers::default();
+        file.is_damaged = true;
+        let last = file.last;
+        self.count_held();
+        Some(Extent { name, last })
+    }
+
+    /// Deletes the damaged files whose numbers from `keep_from` on are all in other files.
+    pub fn delete_replaced(&mut self, keep_from: u64) -> io::Result<()> {
+        loop {
+            let lacking = |file: &Stored| Numbers::from(file.name.first.max(keep_from)..=file.last).without(&self.held);
+            let replaced = self.stored.iter().position(|file| file.is_damaged && lacking(file).is_empty());
+            let Some(index) = replaced else { return Ok(()) };
+            let damaged = self.stored.remove(index);
+            self.delete(&damaged, Reason::Duplicate)?;
+        }
     }
 
     /// Deletes the oldest files until all take at most `bytes`, but none that has the number `keep_from` or a later one.
     pub fn shrink_to(&mut self, bytes: u64, keep_from: u64) -> io::Result<()> {
         while self.bytes_from(0) > bytes
-            && let Some(index) = self.stored.iter().position(|file| file.last() < keep_from)
+            && let Some(index) = self.stored.iter().position(|file| file.last < keep_from)
         {
             let old = self.stored.remove(index);
-            self.files.remove(&Deletion { name: old.name, reason: Reason::Size, bytes: old.bytes })?;
+            self.delete(&old, Reason::Size)?;
             self.count_held();
         }
         Ok(())
@@ -241,7 +324,7 @@ impl Recorder {
     /// The size of the files that have the number `first` or a later one.
     #[must_use]
     pub fn bytes_from(&self, first: u64) -> u64 {
-        let stored = self.stored.iter().filter(|file| file.last() >= first).map(|file| file.bytes);
+        let stored = self.stored.iter().filter(|file| file.last >= first).map(|file| file.bytes);
         let open = self.writers.iter().flatten().filter(|writer| writer.last >= first);
         stored.chain(open.map(|writer| writer.len.into())).sum()
     }
@@ -262,10 +345,28 @@ impl Recorder {
         self.stored.iter().map(|file| file.name).chain(self.writers.iter().flatten().map(|writer| writer.name))
     }
 
-    /// A file that somebody else has deleted, if there is one.
-    pub fn find_vanished(&mut self) -> io::Result<Option<Name>> {
+    /// The files that are not known to be damaged, each with its size.
+    fn trusted(&self) -> impl Iterator<Item = (Extent, u64)> {
+        let stored = self.stored.iter().filter(|file| !file.is_damaged).map(|file| (file.name, file.last, file.bytes));
+        let open = self.writers.iter().flatten().map(|writer| (writer.name, writer.last, writer.len.into()));
+        stored.chain(open).map(|(name, last, bytes)| (Extent { name, last }, bytes))
+    }
+
+    /// What those files should have.
+    pub fn extents(&self) -> impl Iterator<Item = Extent> {
+        self.trusted().map(|(extent, _)| extent)
+    }
+
+    /// Those of them that somebody else has deleted or cut short.
+    pub fn find_shrunk(&mut self) -> io::Result<Vec<Name>> {
         let listed = self.files.list()?;
-        Ok(self.names().find(|name| listed.binary_search(name).is_err()))
+        let mut shrunk = Vec::new();
+        for (Extent { name, .. }, bytes) in Vec::from_iter(self.trusted()) {
+            if listed.binary_search(&name).is_err() || self.files.size(&name)? < bytes {
+                shrunk.push(name);
+            }
+        }
+        Ok(shrunk)
     }
 
     /// The transaction with this number, if a file has it.

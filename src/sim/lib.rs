@@ -69,7 +69,7 @@
 //! | | checked in the schedules of `standby` |
 //! |---|---|
 //! | I60 | once the directory has a backup, it can be restored at every moment, also after a power cut; the successor is a prefix of the first site's order, with all that the follower has acknowledged or logged as restorable, and all that a reader behind the standby was handed; no logged lag is too small |
-//! | I61 | a successor gets all that its cursors need, up to what the follower has acknowledged; in the end it has the first site's cursors, with all that they need |
+//! | I61 | once the follower has added its cursor, a successor gets all that its cursors need; in the end it has the first site's cursors, with all that they need |
 //! | I62 | the follower stops only for a fault that there was; if the first site has lost what the directory has, the directory keeps it, and the cursor does not pass it |
 //! | I63 | a directory that has ended acknowledges nothing more, and reports the first site but not the successor; a drill changes nothing |
 //! | I64 | a successor does not have the follower's cursor |

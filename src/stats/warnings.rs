@@ -24,7 +24,9 @@ const SECOND_GONE: Span = Span::secs(2);
 /// A limit is near from this percentage on.
 const NEAR_PERCENT: u64 = 80;
 
-pub(crate) fn is_near(used: u64, limit: u64) -> bool {
+/// Whether so much of a limit is in use that it deserves a warning.
+#[must_use]
+pub fn is_near(used: u64, limit: u64) -> bool {
     used.saturating_mul(100) >= limit.saturating_mul(NEAR_PERCENT)
 }
 

@@ -456,6 +456,14 @@ pub enum Fix {
     KeepFilesForCursors,
     /// A standby fetches the older transactions that its backup's cursors need.
     FetchFilesForCursors,
+    /// A standby keeps its earlier backup in force until the files have what the next one's cursors need.
+    KeepFallback,
+    /// A standby compares its cursor with its files before it writes any more.
+    ListBeforeFollowing,
+    /// A standby notices a file that was deleted or cut short.
+    CheckFileSizes,
+    /// A standby reads the files that a restore needs, at its start and regularly.
+    VerifyFiles,
     /// A standby takes a backup when the cursors change.
     BackUpChangedCursors,
     /// A standby names its last transaction when it subscribes.

@@ -19,7 +19,9 @@ use ordain_os::resolver::resolve_all;
 use ordain_os::{clock, poll};
 use ordain_recovery::Level;
 use ordain_recovery::site::Site;
-use ordain_recovery::standby::{Directory, Event, Follower, Host, Marker, Settings, Stop, watch};
+use ordain_recovery::standby::{
+    Directory, Event, Follower, Host, Marker, Settings, Stop, Verification, check_can_watch, watch,
+};
 use ordain_server::key_rotation::revocations::Revoked;
 use ordain_types::{Instance, LocalTime, Span};
 use sd_notify::NotifyState;
@@ -117,14 +119,22 @@ impl Follow<'_> {
 
     fn process(&self) -> Process<'_> {
         let has_watchdog = sd_notify::watchdog_enabled().is_some();
-        Process { site: self.site, watchdog_at: if has_watchdog { LocalTime::default() } else { LocalTime::NEVER } }
+        Process {
+            dir: self.dir,
+            site: self.site,
+            watchdog_at: if has_watchdog { LocalTime::default() } else { LocalTime::NEVER },
+        }
     }
 
-    /// Asks each address of the first site in turn. It holds no lock, so the restore can be repeated meanwhile.
+    /// Asks each address of the first site with each key. It holds no lock, so the restore can be repeated meanwhile.
     fn watch(&self, folder: &Directory, successor: Instance, stop: &Interrupt) -> Result<Next, Error> {
-        let config = &self.site.config;
-        let identity = Identity::derive(&config.cluster_key()?, LOCAL)?;
-        let first_site = Cluster { payload_max: config.settings().wire.payload, ..Cluster::new(Vec::new(), &identity) };
+        check_can_watch(folder, &self.site.key_ids()).map_err(|why| self.stopped(why))?;
+        // The successor may have changed the key since, and the first site has not heard of that.
+        let payload_max = self.site.config.settings().wire.payload;
+        let mut by_key = Vec::new();
+        for key in self.site.ring.keys() {
+            by_key.push(Cluster { payload_max, ..Cluster::new(Vec::new(), &Identity::derive(key, LOCAL)?) });
+        }
         let status = format!(
             "{} was restored as instance {successor}, so this only watches for the first site",
             self.dir.display()
@@ -132,13 +142,15 @@ impl Follow<'_> {
         tracing::info!("{status}");
         notify(&[NotifyState::Ready, NotifyState::Status(&status)]);
         let mut process = self.process();
-        let mut addresses = Vec::new();
+        let mut questions = Vec::new();
         while !stop.is_set() {
-            if addresses.is_empty() {
-                addresses = self.addresses();
+            if questions.is_empty() {
+                for at in self.addresses() {
+                    questions.extend(by_key.iter().map(|first_site| (first_site, at)));
+                }
             }
-            if let Some(at) = addresses.pop()
-                && watch(folder, &first_site, at, WATCH_WAIT).map_err(|why| self.stopped(why))?.is_none()
+            if let Some((first_site, at)) = questions.pop()
+                && watch(folder, first_site, at, WATCH_WAIT).map_err(|why| self.stopped(why))?.is_none()
             {
                 return Ok(Next::Reconsider);
             }
@@ -162,6 +174,7 @@ impl Follow<'_> {
             Stop::OtherName(_)
             | Stop::ForeignFile(_)
             | Stop::OtherKey
+            | Stop::CannotWatch
             | Stop::BackupTooLarge { .. }
             | Stop::CursorsNeedMore { .. }
             | Stop::Cursor(RegistryError::NoMemory { .. }) => Status::Usage,
@@ -182,6 +195,7 @@ impl Follow<'_> {
 }
 
 struct Process<'a> {
+    dir: &'a Path,
     site: &'a Site,
     watchdog_at: LocalTime,
 }
@@ -212,6 +226,11 @@ impl Host for Process<'_> {
     fn spawn(&mut self, errand: Box<dyn FnOnce() + Send>) -> io::Result<()> {
         // Nothing joins the thread: it sends its result, and a stop need not wait for that.
         thread::Builder::new().name("errand".to_owned()).spawn(errand).map(drop)
+    }
+
+    fn verify(&mut self, verification: Verification) -> io::Result<()> {
+        let dir = self.dir.to_owned();
+        self.spawn(Box::new(move || verification(Box::new(Dir::read_only(&dir)))))
     }
 
     fn report(&mut self, event: &Event) {

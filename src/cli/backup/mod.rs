@@ -19,7 +19,7 @@ use ordain_server::config::units::{self, Measure};
 use ordain_server::key_rotation::revocations::Revoked;
 use ordain_stats::backlogs::size;
 use ordain_types::{Instance, ServerId, ServerSet, Span};
-use ordain_wire::command::QUOTA_MIN;
+use ordain_wire::command::QUOTA_FOR_ANY_DATA;
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::snapshot::Head;
 
@@ -70,6 +70,8 @@ failed; 77 permission.";
 /// The size of a standby's directory, unless one is given, and the least.
 const SIZE_DEFAULT: u64 = 10 << 30;
 const SIZE_MIN: u64 = 1 << 20;
+/// With a smaller quota, the cluster would refuse the longest transactions for good.
+const QUOTA_MIN: u64 = QUOTA_FOR_ANY_DATA as u64;
 
 /// How often a server is asked for a new snapshot after it has given one up.
 const ATTEMPTS: u32 = 3;
@@ -87,12 +89,12 @@ pub(super) struct Args {
     /// Be a standby: keep the directory FILE up to date with the order, under this name for its cursor
     #[arg(long, value_name = "NAME", value_parser = cursor, conflicts_with_all = ["keep", "server", "instance"])]
     follow: Option<CursorId>,
-    /// With --follow, the space that the directory may take. Its oldest history is deleted first [default: 10GiB]
+    /// With --follow, the space that the directory may take. The oldest files that no restore needs go first [default: 10GiB]
     #[arg(long, value_name = "SIZE", requires = "follow", value_parser = |text: &str| bytes(text, SIZE_MIN))]
     size: Option<u64>,
     /// With --follow, make the cluster refuse transactions while the standby is missing this much, such as 16MiB
     /// [default: the cluster never waits for the standby]
-    #[arg(long, value_name = "SIZE", requires = "follow", value_parser = |text: &str| bytes(text, QUOTA_MIN as u64))]
+    #[arg(long, value_name = "SIZE", requires = "follow", value_parser = |text: &str| bytes(text, QUOTA_MIN))]
     quota: Option<u64>,
     /// The configuration [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE")]

@@ -70,7 +70,13 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, Error> {
             out::quoted(&args.file)
         )));
     }
-    let confirmed = &args.confirmed.yes;
+    let mut confirmed = args.confirmed.yes.clone();
+    if args.retire {
+        // A host may return only after further restores, and all that the successor descends from has ended.
+        let ancestors = own.ledger().ancestry().cuts().iter().map(|cut| cut.parent);
+        confirmed.extend(ancestors.filter(|ancestor| *ancestor != header.parent));
+    }
+    let confirmed = &confirmed;
     let intent = if args.retire { Intent::Retire } else { Intent::Install };
     complete(Install { site: &site, id: args.server.id, confirmed, header: &header, file: &args.file, intent }, own)?;
     Ok(Status::Done.into())

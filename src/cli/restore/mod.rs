@@ -55,8 +55,8 @@ interrupted, repeat it; if it had finished, it changes nothing, says why, and ex
 docs/operate/recovery.md.
 
 To fail over to a standby, stop its follower, and give its directory as the source. The restore marks that directory as \
-ended, so that the follower never acknowledges again, and leaves the follower's cursor out of the successor. Under \
-another cluster key it is a drill, and leaves the directory as it is.
+ended, so that the follower never acknowledges again, and leaves the follower's cursor out of the successor. To \
+rehearse that instead, add --drill.
 
 Given only a successor's file, it does what `ordain install-successor` does, unless --yes names that successor.
 
@@ -82,6 +82,10 @@ pub(super) struct Args {
     /// offset [default: the end]
     #[arg(long, value_name = "NUMBER|TIME", value_parser = point, conflicts_with = "lossless")]
     to: Option<Point>,
+    /// Rehearse the restore of a standby's directory, and leave that as it is, so that its follower can go on. The
+    /// configuration must have another cluster key
+    #[arg(long)]
+    drill: bool,
     /// Only write the restored state to this file, for `ordain install-successor` on each host; - is standard output
     #[arg(long, value_name = "FILE", conflicts_with = "id")]
     out: Option<PathBuf>,
@@ -100,6 +104,7 @@ impl Args {
             site,
             sources: &self.sources,
             request: Request { to: self.to, is_lossless: self.lossless, confirmed: &self.confirmed.yes },
+            is_drill: self.drill,
             id: self.server.id,
             out: self.out.as_deref(),
             overrides: &self.server.set,

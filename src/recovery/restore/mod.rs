@@ -41,6 +41,8 @@ pub struct Restore<'a> {
     pub site: &'a Site,
     pub sources: &'a [PathBuf],
     pub request: Request<'a>,
+    /// The standbys among the sources go on following.
+    pub is_drill: bool,
     /// The server, if the operator has named one.
     pub id: Option<u8>,
     /// Where the successor's file goes, unless the command installs it.
@@ -69,13 +71,34 @@ impl Restore<'_> {
     /// Keeps the followers of the standbys among the sources from running, for as long as the result lives. Fails if
     /// one runs. Call it before [`Self::plan`], or the follower could acknowledge more than the plan has.
     pub fn lock_standbys(&self) -> Result<Vec<File>, Error> {
-        standbys_among(self.sources)?.iter().map(|found| standby::lock(found, self.site.notices)).collect()
+        let notices = self.site.notices;
+        let standbys = standbys_among(self.sources)?;
+        if self.is_drill && standbys.is_empty() {
+            return Err(Error::usage("--drill is for a standby's directory, and no source is one; leave it out"));
+        }
+        let mut locks = Vec::new();
+        for found in &standbys {
+            locks.push(standby::lock(found, notices)?);
+            let dir = found.folder.0.display();
+            if self.is_drill {
+                found.check_drill(&self.site.key_ids())?;
+                notices.note(format_args!("this is a drill, so {dir} is left as it is, and its follower can go on"));
+            } else {
+                notices.note(format_args!(
+                    "{dir} is a standby's, so a restore ends its following; to rehearse, add --drill"
+                ));
+            }
+        }
+        Ok(locks)
     }
 
     /// R-STANDBY-END: this comes before anything of the successor is written.
     fn end_standbys(&self, successor: &Successor) -> Result<(), Error> {
+        if self.is_drill {
+            return Ok(());
+        }
         for standby in standbys_among(self.sources)? {
-            standby.end(successor, &self.site.key_ids(), self.site.notices)?;
+            standby.end(successor, self.site.notices)?;
         }
         Ok(())
     }

@@ -46,7 +46,7 @@ pub struct Directories {
 /// over. If `--to` takes the history of `only` back to an ancestor's backup, that ancestor takes its place.
 pub(super) fn parent(
     paths: &[PathBuf],
-    request: Request<'_>,
+    mut request: Request<'_>,
     site: &Site,
     only: Option<Instance>,
 ) -> Result<(Parent, Directories), Error> {
@@ -55,6 +55,10 @@ pub(super) fn parent(
     let backups = list_backup_directories(paths, &mut state_paths, &mut archives, notices)?;
     for standby in standbys_among(paths)? {
         archives.note_standby(&standby.folder.0, standby.marker.cursor, notices)?;
+        // Any other source may have what the directory lacks.
+        if paths == [standby.folder.0.clone()] {
+            request = standby.request(request, notices);
+        }
     }
     let mut instance_to_read = only;
     // Until a successor has a backup of its own, its file takes the place of its parent's.

@@ -7,6 +7,7 @@
 //! | [`parent`], `replay` | how far archives continue that, and so where the cut lies (R-CUT) |
 //! | [`inherited`] | which archive files the successor needs |
 //! | `left_behind` | what the host holds beyond the cut |
+//! | `cursors` | which cursors the operator is warned of |
 //! | [`plan`] | whether the restore may go on, and what it makes |
 //! | [`install`] | which servers get the successor's first state (R-INSTALL) |
 //!
@@ -14,6 +15,7 @@
 //! for messages.
 
 pub mod choice;
+mod cursors;
 pub mod inherited;
 pub mod install;
 pub(crate) mod left_behind;

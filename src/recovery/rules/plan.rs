@@ -12,6 +12,7 @@ use ordain_server::startup::holding::Holding;
 use ordain_types::{Instance, Timestamp, majority_of, mutate};
 use ordain_wire::history::Ancestry;
 
+use super::cursors::warn_of_cursors;
 use super::inherited::InheritedArchives;
 use super::left_behind::LeftBehind;
 use super::parent::Parent;
@@ -84,6 +85,7 @@ impl<F: Files> Plan<F> {
             left_behind.check(is_lossless, notices)?;
             check_lost_branch(&inherited, is_lossless, notices)?;
             check_cursor_needs(&inherited, is_lossless, notices)?;
+            warn_of_cursors(recovered.ledger(), notices);
             // If --to has set the cut, the operator has chosen to lose what follows.
             if first_lost_at.is_none() {
                 check_later_archive(&inherited, is_lossless, notices)?;

@@ -83,7 +83,7 @@ pub(super) struct Need {
     pub(super) seq: u64,
 }
 
-/// A backup that has been loaded, and so is known to be sound.
+/// A backup that has been loaded, and so was sound at that time.
 #[derive(Clone, Debug)]
 pub(super) struct Base {
     pub(super) name: String,
@@ -97,6 +97,8 @@ pub(super) struct Base {
     pub(super) needs: Vec<Need>,
     /// The lowest order number that a restore from it needs of the files, once the needs are located.
     pub(super) needed_from: Option<u64>,
+    /// Its file has been damaged since it was loaded.
+    pub(super) is_damaged: bool,
 }
 
 impl Base {
@@ -120,6 +122,7 @@ impl Base {
             cursors: Cursors::of(ledger.backlogs(), own),
             needed_from: if needs.is_empty() { Some(last.get() + 1) } else { None },
             needs,
+            is_damaged: false,
         };
         Ok((base, recovered))
     }

@@ -1,6 +1,6 @@
 //! R-STANDBY-END: what a restore does to a standby's directory, and the watch for the first site afterwards.
 //!
-//! **Invariant**: no successor is written under the cluster's key while the directory's follower could still acknowledge.
+//! **Invariant**: no successor but a drill's is written while the directory's follower could still acknowledge.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -20,9 +20,10 @@ use super::folder::{Directory, Folder};
 use super::marker::{self, Marker};
 use super::report::Stop;
 use crate::backup::{file, folder as backups};
-use crate::error::{Error, refused};
+use crate::error::{Error, misused, refused};
 use crate::notices::Notices;
 use crate::paths::{dirs_under, is_same_path};
+use crate::rules::{Point, Request};
 
 /// A backup's header lies within so many bytes.
 const HEADER_BYTES_MAX: u64 = 128 << 10;
@@ -87,27 +88,48 @@ pub(crate) fn lock(standby: &Standby<Directory>, notices: Notices) -> Result<Fil
 }
 
 impl<F: Folder> Standby<F> {
-    /// Marks the directory as ended if `successor` continues its history, and is no drill. A drill has none of the keys
-    /// that the directory's backups were written under. `keys` are the ids of the successor's.
-    pub fn end(&self, successor: &Successor, keys: &[u64], notices: Notices) -> Result<(), Error> {
+    /// R-STANDBY-KEEP: what the operator's request means if this directory is the only source.
+    pub fn request<'a>(&self, given: Request<'a>, notices: Notices) -> Request<'a> {
+        let Some(number) = self.marker.through.filter(|_| given.to.is_none() && !given.is_lossless) else {
+            return given;
+        };
+        notices.warn(format_args!(
+            "{}: the follower was still fetching what its newest backup's cursors need, so the restore ends at number \
+             {number}, which covers all that it has acknowledged. A later --to keeps more of the order, but \
+             participants would miss transactions",
+            self.folder.path().display()
+        ));
+        Request { to: Some(Point::Number(number)), ..given }
+    }
+
+    /// Fails if the cluster's clients would accept a successor with these keys. The following must then end.
+    pub fn check_drill(&self, keys: &[u64]) -> Result<(), Error> {
+        let dir = self.folder.path().display();
+        let headers = headers(&self.folder).map_err(|cause| Error::io(&dir, cause))?;
+        if headers.is_empty() {
+            return Err(refused(format!("--drill: {dir} has no sound backup; start its follower, which takes one")));
+        }
+        if headers.iter().any(|header| keys.contains(&header.cluster)) {
+            return Err(misused(format!(
+                "--drill needs another cluster key than that of the backup in {dir}, or clients could take the drill \
+                 for the cluster. Make a configuration for it with `ordain init`"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Marks the directory as ended if `successor` continues its history.
+    pub fn end(&self, successor: &Successor, notices: Notices) -> Result<(), Error> {
         mutate!(EndStandby => return Ok(()));
         let dir = self.folder.path().display();
-        let mut headers = self.headers().map_err(|cause| Error::io(&dir, cause))?;
+        let mut headers = headers(&self.folder).map_err(|cause| Error::io(&dir, cause))?;
         // Without a sound backup of its own, the directory may still have given its archive files.
         let has_backup = !headers.is_empty();
         headers.retain(|header| successor.ledger().ancestry().has(header.instance));
         if has_backup && headers.is_empty() {
             return Ok(());
         }
-        if has_backup && !headers.iter().any(|header| keys.contains(&header.cluster)) {
-            notices.note(format_args!(
-                "this is a drill, since the configuration has another cluster key than the backup in {dir}. That \
-                 directory is left as it is, so its follower can go on"
-            ));
-            return Ok(());
-        }
-        let ended = Marker { ended_by: Some(successor.configuration().instance), ..self.marker };
-        match ended.write(&self.folder) {
+        match self.marker.end(&self.folder, successor.configuration().instance) {
             Ok(()) => notices.note(format_args!(
                 "{dir} is marked as ended. Start its follower again: it now only watches for the first site"
             )),
@@ -116,19 +138,32 @@ impl<F: Folder> Standby<F> {
                 "{dir} is read-only, so it cannot be marked as ended. Never start its follower again: it would let the \
                  first site go on"
             )),
-            Err(cause) => return Err(Error::io(format_args!("nothing was restored: marking {dir} as ended"), cause)),
+            Err(cause) => {
+                let failed = Error::io(format_args!("nothing was restored: marking {dir} as ended"), cause);
+                return Err(failed.advise(
+                    "Delete nothing in it. Free other space on its disk; or restore a copy of it, and never start its \
+                     follower again",
+                ));
+            }
         }
         Ok(())
     }
+}
 
-    fn headers(&self) -> io::Result<Vec<Header>> {
-        let mut headers = Vec::new();
-        for name in self.folder.list()?.iter().filter(|name| backups::is_name(name)) {
-            // The restore has reported a backup that it cannot read.
-            headers.extend(skim(self.folder.open(name)?.take(HEADER_BYTES_MAX)).map(|(header, _)| header));
-        }
-        Ok(headers)
+fn headers(folder: &dyn Folder) -> io::Result<Vec<Header>> {
+    let mut headers = Vec::new();
+    for name in folder.list()?.iter().filter(|name| backups::is_name(name)) {
+        // The restore reports a backup that it cannot read.
+        headers.extend(skim(folder.open(name)?.take(HEADER_BYTES_MAX)).map(|(header, _)| header));
     }
+    Ok(headers)
+}
+
+/// Fails if the first site would answer none of the keys with these ids. Its silence would look like its loss.
+pub fn check_can_watch(folder: &dyn Folder, keys: &[u64]) -> Result<(), Stop> {
+    let headers = headers(folder)?;
+    let has_key = headers.is_empty() || headers.iter().any(|header| keys.contains(&header.cluster));
+    if has_key { Ok(()) } else { Err(Stop::CannotWatch) }
 }
 
 /// Asks one address of the first site, for at most `wait`, and fails if a server there runs another instance than the

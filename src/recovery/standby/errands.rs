@@ -18,6 +18,7 @@ use super::base::{Base, Need};
 use super::folder::Folder;
 use super::machine::{Listing, Settings};
 use super::report::Stop;
+use super::verifier::Subject;
 use crate::backup::fetch::{Source, explain};
 use crate::notices::Notices;
 
@@ -32,6 +33,8 @@ pub(super) enum Done {
     Added(Result<BacklogState, RegistryError>),
     Located(Result<Option<u64>, QueryError>),
     Fetched(Result<Box<(Base, RecoveredState)>, NoBackup>),
+    /// Whether it is damaged.
+    Verified(Subject, io::Result<bool>),
 }
 
 pub(super) enum NoBackup {

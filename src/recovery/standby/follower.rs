@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
 use ordain_archive::chain::Mark;
-use ordain_archive::{End, Files, Lane, Recorder};
+use ordain_archive::{End, Files, Lane, Name, Recorder};
 use ordain_client::{Connector, QueryError, RegistryError, Subscription, SubscriptionError};
 use ordain_journal::backup::{BackupError, Header};
 use ordain_os::{clock, poll};
@@ -23,6 +23,7 @@ use super::folder::Folder;
 use super::machine::{Break, Inquiry, Listing, Machine, Settings, Stock};
 use super::marker::{self, Marker};
 use super::report::{Event, Occasion, Stop};
+use super::verifier::{Subject, Verification, Verifier};
 use crate::backup::folder as backups;
 
 /// Transactions gather in the socket for this long between two syncs. That saves wake-ups too.
@@ -40,6 +41,8 @@ pub trait Host {
     fn has_key(&self, id: u64) -> bool;
     /// Runs an errand beside the follower.
     fn spawn(&mut self, errand: Box<dyn FnOnce() + Send>) -> io::Result<()>;
+    /// The same for the reading of a file.
+    fn verify(&mut self, verification: Verification) -> io::Result<()>;
     fn report(&mut self, event: &Event);
 }
 
@@ -72,12 +75,16 @@ pub struct Follower<H> {
     machine: Machine,
     recorder: Recorder,
     errands: Errands,
+    verifier: Verifier,
     /// There is none until the servers have answered for the first time.
     marker: Option<Marker>,
-    /// Backups that are older than the base, or damaged. They go once a new one is synced.
+    /// Backups that are older than the base, or damaged. They go once a restore can do without them.
     outdated: Vec<String>,
     /// The instance in the last listing, and whether there has been one.
     listed: Option<Instance>,
+    /// The servers have answered a listing. Until then the files stay as they were found: they tell how far this
+    /// directory may have moved the cursor, and the next process must come to the same verdict (R-STANDBY-ACK).
+    has_answer: bool,
     newest: Option<Feed>,
     older: Option<Older>,
     /// Why the backup that is in flight is taken, and the directory's last number when it began.
@@ -112,9 +119,11 @@ impl<H: Host> Follower<H> {
             machine: Machine::new(settings, now),
             recorder: Recorder::open(files, settings.file_size(), ordain_client::seed())?,
             errands: Errands { connector, folder, settings },
+            verifier: Verifier::new(now, settings.verify_every),
             marker,
             outdated: Vec::new(),
             listed: None,
+            has_answer: false,
             newest: None,
             older: None,
             fetching: None,
@@ -125,6 +134,11 @@ impl<H: Host> Follower<H> {
             sync_at: now,
         };
         follower.find_base()?;
+        if let Some(marker) = marker {
+            // A file that was cut short still says in its name how far it went.
+            let newest = follower.recorder.extents().map(|extent| extent.last).fold(follower.last_number(), u64::max);
+            follower.machine.resume(marker, newest);
+        }
         follower.errands.folder.remove(DRAFT)?;
         // After a full disk, a lower --size must free space before the repair needs some.
         follower.recorder.shrink_to(follower.machine.room_for_files(), follower.machine.keep_from())?;
@@ -164,10 +178,10 @@ impl<H: Host> Follower<H> {
             return Err(Stop::ForeignFile(other.to_string()));
         }
         folder.sync(&base.name)?;
-        // A restore tells a failover from a drill by the backup's key. And a second backup is a leftover of a crash.
+        // The backup tells a drill and the watch which key the first site has. A second one is a leftover of a crash.
         if base.header.cluster != self.host.header(base.tip.instance).cluster {
             self.machine.want_backup(Occasion::Key);
-        } else if !self.outdated.is_empty() {
+        } else if !self.outdated.is_empty() && self.marker.is_some_and(|marker| marker.through.is_none()) {
             self.machine.want_backup(Occasion::Age);
         }
         let age = clock::realtime().since(base.header.written);
@@ -202,19 +216,26 @@ impl<H: Host> Follower<H> {
         {
             self.publish(draft)?;
         }
+        if self.machine.end_fallback(self.recorder.held()) {
+            self.change_marker(|marker| marker.through = None)?;
+            self.remove_outdated()?;
+        }
         let has_room = self.make_room()?;
+        self.begin_verification()?;
         self.begin_errands()?;
         let now = clock::monotonic();
         if now < self.sync_at {
             poll::pause(self.sync_at.since(now)).map_err(Stop::Host)?;
         }
         // The next backup is what makes room, so what it waits for is fetched in any case.
-        if has_room || self.draft.is_some() {
+        if self.has_answer && (has_room || self.machine.next_needs_from().is_some()) {
             self.fetch_older()?;
         }
         let wait = if self.older.is_some() { SYNC_EVERY } else { WAIT_MAX };
+        let may_write = self.has_answer;
+        mutate!(ListBeforeFollowing => let may_write = true);
         match self.tip() {
-            Some(tip) if has_room && self.machine.broken().is_none() => self.follow(tip, wait),
+            Some(tip) if may_write && has_room && self.machine.broken().is_none() => self.follow(tip, wait),
             _ => poll::pause(wait).map_err(Stop::Host),
         }
     }
@@ -233,6 +254,7 @@ impl<H: Host> Follower<H> {
     /// Deletes the oldest files that nothing needs, as far as the size asks for it. Returns whether more fit.
     fn make_room(&mut self) -> Result<bool, Stop> {
         let room = self.machine.room_for_files();
+        self.recorder.delete_replaced(self.machine.keep_from())?;
         self.recorder.shrink_to(room, self.machine.keep_from())?;
         if self.recorder.bytes_from(0) > room {
             // Only closed files can go.
@@ -299,7 +321,7 @@ impl<H: Host> Follower<H> {
         if feed.0.is_at_end() {
             self.machine.on_end_of_order();
         }
-        if self.machine.may_acknowledge(batch.position().seq.get(), self.recorder.held()) {
+        if self.machine.begin_ack(batch.position().seq.get(), self.recorder.held()) {
             feed.0.acknowledge(batch.bookmark()).map_err(why_unfollowable)?;
         }
         self.newest = Some(feed);
@@ -376,7 +398,11 @@ impl<H: Host> Follower<H> {
             }
             Some(Inquiry::Add(options)) => {
                 // The marker comes first: after a crash, the next process must know the cursor as its own.
-                self.set_marker(true)?;
+                let has_quota = self.errands.settings.quota.is_some();
+                self.change_marker(|marker| {
+                    marker.has_added = true;
+                    marker.has_quota |= has_quota;
+                })?;
                 self.spawn(move |errands| Done::Added(errands.add(followed, options)))?;
             }
             Some(Inquiry::Locate(needs)) => {
@@ -399,19 +425,66 @@ impl<H: Host> Follower<H> {
         self.spawn(move |errands| Done::Fetched(errands.back_up(&header, first_server)))
     }
 
-    /// Fails if somebody has deleted a file, since the acknowledgements would then promise too much.
+    /// R-STANDBY-VERIFY: finds the files that somebody has deleted or cut short.
     fn check_files(&mut self) -> Result<(), Stop> {
-        let listed = self.errands.folder.list()?;
-        let base = self.machine.base().map(|base| base.name.as_str());
-        let mut own = base.into_iter().chain(self.marker.map(|_| marker::NAME));
-        if let Some(name) = own.find(|name| !listed.iter().any(|other| other == name)) {
-            return Err(Stop::Vanished(name.to_owned()));
+        let folder = &self.errands.folder;
+        let listed = folder.list()?;
+        if self.marker.is_some() && !listed.iter().any(|name| name == marker::NAME) {
+            return Err(Stop::Vanished(marker::NAME.to_owned()));
         }
-        self.recorder.find_vanished()?.map_or(Ok(()), |name| Err(Stop::Vanished(name.to_string())))
+        mutate!(CheckFileSizes => return Ok(()));
+        if let Some(base) = self.machine.base()
+            && (!listed.contains(&base.name) || folder.size(&base.name)? != base.bytes)
+        {
+            self.on_damaged_backup(base.name.clone());
+        }
+        for name in self.recorder.find_shrunk()? {
+            self.on_damaged_file(name);
+        }
+        Ok(())
     }
 
-    fn set_marker(&mut self, has_added: bool) -> Result<(), Stop> {
-        let marker = Marker { cursor: self.errands.settings.cursor, has_added, ended_by: None };
+    /// R-STANDBY-VERIFY: has the next of the files read that a restore needs.
+    fn begin_verification(&mut self) -> Result<(), Stop> {
+        let needed = || {
+            mutate!(VerifyFiles => return Vec::new());
+            let keep_from = self.machine.keep_from();
+            let files = self.recorder.extents().filter(|extent| extent.last >= keep_from).map(Subject::File);
+            files.chain(self.machine.base().map(|base| Subject::Backup(base.name.clone()))).collect()
+        };
+        let Some(subject) = self.verifier.begin(clock::monotonic(), needed) else {
+            if self.verifier.is_between_passes() {
+                self.machine.on_verified();
+            }
+            return Ok(());
+        };
+        let folder = Arc::clone(&self.errands.folder);
+        let to_results = self.to_results.clone();
+        let verification = move |files| {
+            let is_damaged = subject.is_damaged(&*folder, files);
+            drop(to_results.send(Done::Verified(subject, is_damaged)));
+        };
+        self.host.verify(Box::new(verification)).map_err(Stop::Host)
+    }
+
+    fn on_damaged_backup(&mut self, name: String) {
+        if self.machine.base().is_some_and(|base| base.name == name && !base.is_damaged) {
+            self.machine.on_damaged_base();
+            self.host.report(&Event::Damaged(name));
+        }
+    }
+
+    fn on_damaged_file(&mut self, name: Name) {
+        if let Some(extent) = self.recorder.distrust(name) {
+            self.machine.on_damaged_file(extent.last);
+            self.host.report(&Event::Damaged(name.to_string()));
+        }
+    }
+
+    /// Writes the marker if this changes it, or if there is none yet.
+    fn change_marker(&mut self, change: impl FnOnce(&mut Marker)) -> Result<(), Stop> {
+        let mut marker = self.marker.unwrap_or(Marker::new(self.errands.settings.cursor));
+        change(&mut marker);
         if self.marker != Some(marker) {
             marker.write(&*self.errands.folder)?;
             self.marker = Some(marker);
@@ -425,8 +498,14 @@ impl<H: Host> Follower<H> {
             Done::Listed(Ok(listing)) => self.on_listing(now, &listing)?,
             Done::Listed(Err(error)) => self.on_no_listing(now, error)?,
             Done::Added(Ok(cursor)) => {
-                let ready = self.machine.on_added(now, &cursor, self.last_number())?;
+                let ready = self.machine.on_added(now, &cursor)?;
+                let has_quota = self.errands.settings.quota.is_some();
+                self.change_marker(|marker| marker.has_quota = has_quota)?;
                 self.host.report(&ready);
+            }
+            Done::Added(Err(RegistryError::NoArchive)) => {
+                self.machine.on_quota_kept(now);
+                self.host.report(&Event::QuotaStays(self.errands.settings.cursor));
             }
             Done::Added(Err(
                 error @ (RegistryError::NoMemory { .. } | RegistryError::TooMany | RegistryError::OrderForbidden),
@@ -439,6 +518,14 @@ impl<H: Host> Follower<H> {
             Done::Located(Ok(lowest)) => self.machine.on_located(lowest),
             // The listings report servers that do not answer.
             Done::Located(Err(_)) => self.machine.on_not_located(now),
+            Done::Verified(subject, is_damaged) => {
+                self.verifier.on_read();
+                match (subject, is_damaged?) {
+                    (Subject::Backup(name), true) => self.on_damaged_backup(name),
+                    (Subject::File(extent), true) => self.on_damaged_file(extent.name),
+                    (_, false) => {}
+                }
+            }
             Done::Fetched(fetched) => {
                 let (occasion, last_before) = self.fetching.take().expect("a backup was begun");
                 match fetched.map(|loaded| *loaded) {
@@ -460,11 +547,12 @@ impl<H: Host> Follower<H> {
             return self.on_no_listing(now, QueryError::InstanceChanged(listing.instance).into());
         }
         let has_added = self.marker.is_some_and(|marker| marker.has_added);
-        for event in self.machine.on_listing(now, listing, self.last_number(), has_added)? {
+        for event in self.machine.on_listing(now, listing, has_added)? {
             self.host.report(&event);
         }
         self.listed = Some(listing.instance);
-        self.set_marker(has_added)
+        self.has_answer = true;
+        self.change_marker(|_| {})
     }
 
     /// A standby waits for the first site for as long as it takes, unless a mistake is the likelier cause.
@@ -472,6 +560,8 @@ impl<H: Host> Follower<H> {
         if self.marker.is_none() || matches!(error, RegistryError::OrderForbidden | RegistryError::Forbidden(_)) {
             return Err(Stop::Unreachable(error));
         }
+        // Only a subscription finds out whether another instance continues the directory.
+        self.has_answer |= matches!(error, RegistryError::Query(QueryError::InstanceChanged(_)));
         let why = match error {
             RegistryError::Query(error @ QueryError::Version { .. }) => return Err(Stop::Query(error)),
             RegistryError::Query(QueryError::Unreachable) if self.listed.is_none() && self.has_other_key() => {
@@ -517,20 +607,36 @@ impl<H: Host> Follower<H> {
         Ok(self.errands.folder.remove(DRAFT)?)
     }
 
-    /// R-STANDBY-KEEP: gives a synced draft its name, and only then deletes the backups before it.
+    /// R-STANDBY-KEEP: gives a synced draft its name, and only then deletes the backups before it, except a fallback.
     fn publish(&mut self, Draft { mut base, recovered, occasion }: Draft) -> Result<(), Stop> {
         // The subscription has gone on while the draft has waited.
         self.check_draft(&base, &recovered)?;
         let folder = Arc::clone(&self.errands.folder);
-        let taken = folder.list()?;
+        let mut taken = folder.list()?;
+        // Somebody may have deleted the base, and its name is about to be removed.
+        taken.extend(self.machine.base().map(|old| old.name.clone()));
         base.name = backups::next_name(|name| taken.iter().any(|other| other == name));
+        self.machine.fall_back_for(&base, self.recorder.held());
+        let through = self.machine.fallback_reach();
+        self.change_marker(|marker| marker.through = through)?;
         folder.rename(DRAFT, &base.name)?;
-        self.outdated.extend(self.machine.base().map(|old| old.name.clone()));
-        for name in std::mem::take(&mut self.outdated) {
-            folder.remove(&name)?;
+        match self.machine.base() {
+            // It was still waiting to take over from the fallback.
+            Some(old) if through.is_some_and(|through| old.tip.order > through) => folder.remove(&old.name)?,
+            old => self.outdated.extend(old.map(|old| old.name.clone())),
+        }
+        if through.is_none() {
+            self.remove_outdated()?;
         }
         self.host.report(&Event::BackedUp { path: folder.path().join(&base.name), last: base.tip.order, occasion });
         self.machine.on_backup(clock::monotonic(), base);
+        Ok(())
+    }
+
+    fn remove_outdated(&mut self) -> Result<(), Stop> {
+        for name in std::mem::take(&mut self.outdated) {
+            self.errands.folder.remove(&name)?;
+        }
         Ok(())
     }
 

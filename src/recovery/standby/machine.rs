@@ -2,7 +2,8 @@
 //!
 //! It is given the time and what the files hold, and has no disk, socket or clock.
 //! **Terms.** The *base* is the backup that a restore would start from. The *reach* is the last number that a restore
-//! would have. An *inquiry* is a short call to the servers.
+//! would have. An *inquiry* is a short call to the servers. The *fallback* is the backup before the base, which a restore
+//! uses for as long as the files lack what the base's cursors need.
 //! **Limits**: one backup and one inquiry are in flight at a time.
 
 use std::ops::RangeInclusive;
@@ -14,10 +15,12 @@ use ordain_wire::command::BacklogState;
 use ordain_wire::data::cursor::CursorId;
 
 use super::base::{Base, Cursors, Need};
+use super::marker::Marker;
 use super::report::{Event, Occasion, Stop};
 
 /// Without a quota, the cursor has the shortest rule. So a full backlog drops it, and refuses nothing for its sake.
 const DROP_AFTER: Span = Span::new(1);
+const NOT_READY: &str = "the standby is not ready yet";
 /// The size at which servers close their files too.
 const FILE_SIZE_MAX: u64 = 32 << 20;
 /// A restore replays all files after the backup while clients wait, so they grow no larger.
@@ -35,6 +38,8 @@ pub struct Settings {
     /// How often the cursors are listed, and the lag is reported.
     pub list_every: Span,
     pub back_up_every: Span,
+    /// How often the files that a restore needs are read again.
+    pub verify_every: Span,
     /// The pause before something is tried again.
     pub retry_pause: Span,
 }
@@ -49,6 +54,7 @@ impl Settings {
             timeout,
             list_every: Span::secs(10),
             back_up_every: Span::secs(3_600),
+            verify_every: Span::secs(600),
             retry_pause: Span::secs(1),
         }
     }
@@ -106,15 +112,25 @@ enum Cursor {
     Unknown,
     Missing,
     /// An earlier process has added it, perhaps with other terms.
-    Inherited,
+    Inherited {
+        acked: u64,
+    },
     Own,
+}
+
+/// What a restore from the backup before the base has, and needs.
+#[derive(Clone, Copy, Debug)]
+struct Fallback {
+    reach: u64,
+    keep_from: u64,
 }
 
 /// What was true when an inquiry began.
 #[derive(Clone, Copy, Debug)]
 struct Asked {
     reach: Option<u64>,
-    secured: Option<u64>,
+    /// The same, if it may be promised; or why not.
+    secured: Result<u64, &'static str>,
     backups_taken: u64,
 }
 
@@ -122,6 +138,15 @@ struct Asked {
 pub(super) struct Machine {
     settings: Settings,
     base: Option<Base>,
+    fallback: Option<Fallback>,
+    /// The last number that any damaged file should have had.
+    damaged_through: u64,
+    /// All that a restore needs has been read once by this process.
+    is_verified: bool,
+    /// No follower of this directory has moved the cursor further.
+    promised: u64,
+    /// An earlier process has set a quota, which this one does not have.
+    must_lift_quota: bool,
     /// The lowest number that the next backup's cursors need, while that waits to replace the base.
     next_needs_from: Option<u64>,
     /// The numbers that the servers have called gone.
@@ -156,6 +181,11 @@ impl Machine {
         Self {
             settings,
             base: None,
+            fallback: None,
+            damaged_through: 0,
+            is_verified: false,
+            promised: 0,
+            must_lift_quota: false,
             next_needs_from: None,
             unavailable: Numbers::default(),
             cursor: Cursor::Unknown,
@@ -177,6 +207,14 @@ impl Machine {
         }
     }
 
+    /// Takes what earlier processes have left. `newest` is the directory's last number before this one has written any.
+    pub(super) fn resume(&mut self, marker: Marker, newest: u64) {
+        self.promised = newest;
+        self.must_lift_quota = marker.has_quota && self.settings.quota.is_none();
+        // The needs of the fallback are no longer known, so all files stay.
+        self.fallback = marker.through.map(|reach| Fallback { reach, keep_from: 0 });
+    }
+
     pub(super) const fn base(&self) -> Option<&Base> {
         self.base.as_ref()
     }
@@ -193,8 +231,14 @@ impl Machine {
 
     /// R-STANDBY-ACK: the base, and the synced files that continue it without a gap.
     pub(super) fn reach(&self, held: &Numbers) -> Option<u64> {
-        let last = self.base.as_ref()?.tip.order;
+        let last = self.base.as_ref().filter(|base| !base.is_damaged)?.tip.order;
         Some(held.range_of(last + 1).map_or(last, |run| *run.end()))
+    }
+
+    /// The reach, unless the directory has, or has had, numbers behind a gap. A restore would then refuse it.
+    fn whole_reach(&self, held: &Numbers) -> Option<u64> {
+        let newest = held.last().unwrap_or(0).max(self.damaged_through);
+        self.reach(held).filter(|reach| newest <= *reach)
     }
 
     fn needed_from(&self) -> Option<u64> {
@@ -208,18 +252,70 @@ impl Machine {
         needed.without(held).without(&self.unavailable).ranges().next()
     }
 
-    /// The reach, once a restore would also have all that the cursors need. Until then their participants would lose
-    /// transactions, so nothing more is promised.
-    fn secured(&self, held: &Numbers) -> Option<u64> {
-        let is_complete = self.missing_from(self.needed_from()?, held).is_none();
-        if is_complete { self.reach(held) } else { None }
+    /// Whether the files have all that the base's cursors need, as far as the servers do.
+    fn has_needs(&self, held: &Numbers) -> bool {
+        self.needed_from().is_some_and(|first| self.missing_from(first, held).is_none())
     }
 
-    /// Whether the subscription may acknowledge its position, `order`.
-    pub(super) fn may_acknowledge(&self, order: u64, held: &Numbers) -> bool {
-        let is_reached = self.secured(held).is_some_and(|secured| order <= secured);
+    /// The reach, once a restore would also have all that the cursors need. Until then their participants would lose
+    /// transactions, so nothing more is promised.
+    fn secured(&self, held: &Numbers) -> Result<u64, &'static str> {
+        if self.base.is_none() {
+            return Err(NOT_READY);
+        }
+        let reach = self.whole_reach(held).ok_or("files are damaged or missing")?;
+        let is_complete = self.fallback.is_none() && self.has_needs(held);
+        if is_complete { Ok(reach) } else { Err("what the cursors need is still being fetched") }
+    }
+
+    /// Says whether the subscription must acknowledge its position, `order`, and counts that as done.
+    pub(super) fn begin_ack(&mut self, order: u64, held: &Numbers) -> bool {
+        let is_reached = self.secured(held).is_ok_and(|secured| order <= secured);
         mutate!(AckOnlyWithinReach => let is_reached = true);
-        is_reached && matches!(self.cursor, Cursor::Inherited | Cursor::Own)
+        let may_acknowledge = is_reached && matches!(self.cursor, Cursor::Inherited { .. } | Cursor::Own);
+        if may_acknowledge {
+            self.promised = self.promised.max(order);
+        }
+        may_acknowledge
+    }
+
+    /// The number at which a restore must end, while there is a fallback.
+    pub(super) fn fallback_reach(&self) -> Option<u64> {
+        self.fallback.map(|fallback| fallback.reach)
+    }
+
+    /// R-STANDBY-KEEP: makes the base the fallback if the next one has overtaken the files, and its cursors need numbers
+    /// in between. Those may lie behind a gap, or be a successor's, so they cannot be written before it has its name.
+    pub(super) fn fall_back_for(&mut self, next: &Base, held: &Numbers) {
+        mutate!(KeepFallback => return);
+        let needed = Numbers::from(next.needed_from.unwrap_or(0)..=next.tip.order);
+        let is_lacking = !needed.without(held).without(&self.unavailable).is_empty();
+        if is_lacking
+            && self.fallback.is_none()
+            && let Some(reach) = self.whole_reach(held)
+        {
+            self.fallback = Some(Fallback { reach, keep_from: self.needed_from().unwrap_or(0) });
+        }
+    }
+
+    /// Gives the fallback up if the base no longer needs it, and says whether it has.
+    pub(super) fn end_fallback(&mut self, held: &Numbers) -> bool {
+        let is_needless = self.whole_reach(held).is_some() && self.has_needs(held);
+        is_needless && self.fallback.take().is_some()
+    }
+
+    pub(super) fn on_damaged_file(&mut self, last: u64) {
+        self.damaged_through = self.damaged_through.max(last);
+    }
+
+    pub(super) const fn on_damaged_base(&mut self) {
+        if let Some(base) = &mut self.base {
+            base.is_damaged = true;
+        }
+    }
+
+    pub(super) const fn on_verified(&mut self) {
+        self.is_verified = true;
     }
 
     /// The bytes that the files may take. Two backups fit beside them, and so does the next batch.
@@ -232,7 +328,8 @@ impl Machine {
     pub(super) fn keep_from(&self) -> u64 {
         mutate!(KeepFilesAfterBackup => return u64::MAX);
         mutate!(KeepFilesForCursors => return self.base.as_ref().map_or(0, |base| base.tip.order + 1));
-        self.needed_from().unwrap_or(0).min(self.next_needs_from.unwrap_or(u64::MAX))
+        let of_others = [self.next_needs_from, self.fallback.map(|fallback| fallback.keep_from)];
+        of_others.into_iter().flatten().fold(self.needed_from().unwrap_or(0), u64::min)
     }
 
     /// Whether more of the order may be written, after all has been deleted that may be. Fails if no backup would make
@@ -240,7 +337,7 @@ impl Machine {
     pub(super) fn has_room(&self, stock: Stock<'_>) -> Result<bool, Stop> {
         let room = self.room_for_files();
         let is_base_current = self.backups_taken > 0 && stock.bytes_after_base == 0;
-        let needed_from = match self.next_needs_from {
+        let needed_from = match self.next_needs_from() {
             Some(first) if stock.bytes_for_next > room => first,
             None if is_base_current && stock.bytes > room => self.keep_from(),
             _ => return Ok(stock.bytes <= room),
@@ -254,8 +351,9 @@ impl Machine {
         self.missing_from(self.next_needs_from.or(self.needed_from())?, held)
     }
 
-    pub(super) const fn next_needs_from(&self) -> Option<u64> {
-        self.next_needs_from
+    /// The lowest number that a backup needs while it waits to take over from an earlier one.
+    pub(super) fn next_needs_from(&self) -> Option<u64> {
+        self.next_needs_from.or(self.fallback.and(self.needed_from()))
     }
 
     /// A draft is synced and located. It waits until the files have what it needs of the base's numbers: a backlog that
@@ -299,13 +397,14 @@ impl Machine {
             None if self.cursor == Cursor::Unknown => return None,
             None => {}
         }
-        let Some(reach) = self.reach(stock.held) else { return Some(Occasion::First) };
-        if stock.held.last().is_some_and(|newest| newest > reach) {
-            return Some(Occasion::Gap);
+        let Some(base) = &self.base else { return Some(Occasion::First) };
+        if self.whole_reach(stock.held).is_none() {
+            let is_damaged = base.is_damaged || self.damaged_through > base.tip.order;
+            return Some(if is_damaged { Occasion::Damage } else { Occasion::Gap });
         }
         let room = self.room_for_files();
-        // Until the needs are located, nothing may be deleted, and another backup would not change that.
-        let is_full = stock.bytes > room && self.needed_from().is_some();
+        // Until the needs are located and the fallback has ended, nothing may be deleted, even after another backup.
+        let is_full = stock.bytes > room && self.needed_from().is_some() && self.fallback.is_none();
         if is_full || stock.bytes_after_base > REPLAY_MAX.min(room / 2) {
             return Some(Occasion::Space);
         }
@@ -347,12 +446,16 @@ impl Machine {
         if self.asked.is_some() {
             return None;
         }
-        let secured = self.secured(held);
+        // What an earlier process has written counts for the log only once it has been read.
+        let secured = if self.is_verified { self.secured(held) } else { Err("the files are still being verified") };
         // The servers let a cursor begin in their archives. With a quota, they would then refuse transactions until the
         // follower had read all of that.
         let is_near_enough = self.settings.quota.is_none() || self.has_caught_up;
         let may_add = std::mem::take(&mut self.may_add) && is_served && is_near_enough;
-        let inquiry = if may_add && let Some(secured) = secured {
+        // The reply makes the standby ready, so a restore must first reach the cursor that is there.
+        let acked = if let Cursor::Inherited { acked } = self.cursor { acked } else { 0 };
+        let inquiry = if may_add && let Some(secured) = secured.ok().filter(|secured| *secured >= acked) {
+            self.promised = self.promised.max(secured);
             Inquiry::Add(self.terms().with_after(ParticipantSeq::new(secured)))
         } else if now >= self.list_at {
             self.has_caught_up = false;
@@ -362,7 +465,8 @@ impl Machine {
         } else {
             return None;
         };
-        self.asked = Some(Asked { reach: self.reach(held), secured, backups_taken: self.backups_taken });
+        let reach = self.fallback_reach().or(self.reach(held));
+        self.asked = Some(Asked { reach, secured, backups_taken: self.backups_taken });
         Some(inquiry)
     }
 
@@ -371,6 +475,9 @@ impl Machine {
         const NEVER: Span = Span::new(0);
         match self.settings.quota {
             Some(bytes) => CursorOptions::default().with_quota(bytes).with_drop_after(NEVER),
+            None if self.must_lift_quota => {
+                CursorOptions::default().with_quota(CursorOptions::NO_QUOTA).with_drop_after(DROP_AFTER)
+            }
             None => CursorOptions::default().with_drop_after(DROP_AFTER),
         }
     }
@@ -379,22 +486,20 @@ impl Machine {
         self.asked.take().expect("a result comes only for an inquiry that was begun")
     }
 
-    /// Takes a listing of the instance that is followed. `newest` is the directory's last number, and `has_added` is
-    /// from its marker.
+    /// Takes a listing of the instance that is followed. `has_added` is from the marker.
     pub(super) fn on_listing(
         &mut self,
         now: LocalTime,
         listing: &Listing,
-        newest: u64,
         has_added: bool,
     ) -> Result<Vec<Event>, Stop> {
         let asked = self.end_inquiry();
         let own = listing.cursors.iter().find(|state| state.cursor == self.settings.cursor);
         let mut events = Vec::new();
         if let Some(own) = own {
-            self.check_is_own(own, newest, has_added)?;
+            self.check_is_own(own, has_added)?;
             if self.cursor != Cursor::Own {
-                self.cursor = Cursor::Inherited;
+                self.cursor = Cursor::Inherited { acked: own.acked.get() };
             }
         } else {
             if has_added && self.cursor != Cursor::Missing {
@@ -413,23 +518,23 @@ impl Machine {
         }
         // The reach is from before the barrier, and the last number from behind it, so the lag errs on the high side.
         let lag = match (own, asked.secured) {
-            (Some(own), Some(secured)) => Ok(own.last.get().saturating_sub(secured)),
-            (_, None) if asked.reach.is_some() => Err("what the cursors need is still being fetched".to_owned()),
-            _ => Err(self.add_failure.clone().unwrap_or_else(|| "the standby is not ready yet".to_owned())),
+            (Some(own), Ok(secured)) => Ok(own.last.get().saturating_sub(secured)),
+            (_, Err(why)) => Err(why.to_owned()),
+            (None, Ok(_)) => Err(self.add_failure.clone().unwrap_or_else(|| NOT_READY.to_owned())),
         };
         events.extend(self.report(now, asked.reach, lag));
         Ok(events)
     }
 
     /// R-STANDBY-ACK: a cursor that somebody else moves would say nothing about this directory.
-    fn check_is_own(&self, cursor: &BacklogState, newest: u64, has_added: bool) -> Result<(), Stop> {
+    fn check_is_own(&self, cursor: &BacklogState, has_added: bool) -> Result<(), Stop> {
         mutate!(RefuseForeignCursor => return Ok(()));
         let name = self.settings.cursor.name().to_owned();
         if !has_added {
             return Err(Stop::ForeignCursor(name));
         }
-        if cursor.acked.get() > newest {
-            return Err(Stop::CursorAhead { name, acked: cursor.acked.get(), newest });
+        if cursor.acked.get() > self.promised {
+            return Err(Stop::CursorAhead { name, acked: cursor.acked.get(), newest: self.promised });
         }
         Ok(())
     }
@@ -457,9 +562,10 @@ impl Machine {
         Some(Event::Lag { reach, lag })
     }
 
-    pub(super) fn on_added(&mut self, now: LocalTime, cursor: &BacklogState, newest: u64) -> Result<Event, Stop> {
+    pub(super) fn on_added(&mut self, now: LocalTime, cursor: &BacklogState) -> Result<Event, Stop> {
         self.end_inquiry();
-        self.check_is_own(cursor, newest, true)?;
+        self.check_is_own(cursor, true)?;
+        self.must_lift_quota = false;
         self.cursor = Cursor::Own;
         self.add_failure = None;
         self.list_at = now;
@@ -470,6 +576,13 @@ impl Machine {
     pub(super) fn on_not_added(&mut self, why: String) {
         self.end_inquiry();
         self.add_failure = Some(why);
+    }
+
+    /// Servers without archives have a quota for every backlog, so the next attempt leaves it as it is.
+    pub(super) fn on_quota_kept(&mut self, now: LocalTime) {
+        self.end_inquiry();
+        self.must_lift_quota = false;
+        self.list_at = now;
     }
 
     /// An acknowledgement has found no cursor. A listing confirms that.

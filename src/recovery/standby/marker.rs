@@ -1,6 +1,7 @@
 //! The file `standby`, which makes a directory a standby's. `docs/reference/backup-format.md` specifies it.
 //!
-//! **Invariant**: it is replaced as a whole, and only by the process that has locked the directory.
+//! **Invariant**: only the process that has locked the directory writes it. It is replaced as a whole, except that a
+//! restore appends its line if the disk is full.
 //! **Why text without a checksum.** An operator gives a failover up by deleting one of its lines.
 
 use std::fmt;
@@ -23,11 +24,19 @@ pub struct Marker {
     pub cursor: CursorId,
     /// The follower has asked the servers to add the cursor. Until then, a cursor of that name is somebody else's.
     pub has_added: bool,
+    /// The follower has asked for a quota, and so must lift it when it is started without one.
+    pub has_quota: bool,
+    /// The newest backup's cursors need more than the files have yet, so a restore ends at this earlier number.
+    pub through: Option<u64>,
     /// The successor that a restore has made of the directory.
     pub ended_by: Option<Instance>,
 }
 
 impl Marker {
+    pub(super) const fn new(cursor: CursorId) -> Self {
+        Self { cursor, has_added: false, has_quota: false, through: None, ended_by: None }
+    }
+
     /// `None` if the directory is not a standby's.
     pub fn read(folder: &dyn Folder) -> io::Result<Option<Self>> {
         let file = match folder.open(NAME) {
@@ -58,13 +67,14 @@ impl Marker {
             return None;
         }
         let cursor = CursorId::new(None, lines.next()?.strip_prefix("cursor ")?).ok()?;
-        let mut marker = Self { cursor, has_added: false, ended_by: None };
+        let mut marker = Self::new(cursor);
         for line in lines {
-            if line == "added" {
-                marker.has_added = true;
-            } else {
-                let successor = u64::from_str_radix(line.strip_prefix("ended ")?, 16).ok()?;
-                marker.ended_by = Some(Instance::new(successor));
+            match line.split_once(' ').unwrap_or((line, "")) {
+                ("added", "") => marker.has_added = true,
+                ("quota", "") => marker.has_quota = true,
+                ("through", number) => marker.through = Some(number.parse().ok()?),
+                ("ended", id) => marker.ended_by = Some(Instance::new(u64::from_str_radix(id, 16).ok()?)),
+                _ => return None,
             }
         }
         Some(marker)
@@ -76,6 +86,20 @@ impl Marker {
         folder.sync(DRAFT)?;
         folder.rename(DRAFT, NAME)
     }
+
+    /// Adds the line `ended`. A full disk has no block for a new file, but the line fits into that of the old one.
+    pub(super) fn end(self, folder: &dyn Folder, successor: Instance) -> io::Result<()> {
+        let ended = Self { ended_by: Some(successor), ..self };
+        match ended.write(folder) {
+            Err(cause) if matches!(cause.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
+                folder.remove(DRAFT)?;
+                // An editor may have left the last line without its end.
+                folder.append(NAME, format!("\nended {:016x}\n", successor.get()).as_bytes())?;
+                folder.sync(NAME)
+            }
+            written => written,
+        }
+    }
 }
 
 impl fmt::Display for Marker {
@@ -83,6 +107,12 @@ impl fmt::Display for Marker {
         writeln!(f, "{FIRST_LINE}\ncursor {}", self.cursor.name())?;
         if self.has_added {
             writeln!(f, "added")?;
+        }
+        if self.has_quota {
+            writeln!(f, "quota")?;
+        }
+        if let Some(number) = self.through {
+            writeln!(f, "through {number}")?;
         }
         self.ended_by.map_or(Ok(()), |successor| writeln!(f, "ended {:016x}", successor.get()))
     }
@@ -94,11 +124,11 @@ mod tests {
 
     #[test]
     fn the_documented_text_is_read_and_any_other_is_refused() {
-        let text = "ordain standby 1\ncursor site-b\nadded\nended 00c0ffee00c0ffee\n";
+        let text = "ordain standby 1\ncursor site-b\nadded\nquota\nthrough 431\nended 00c0ffee00c0ffee\n";
         let ended = Marker::parse(text).unwrap();
         assert_eq!(ended.cursor, CursorId::new(None, "site-b").unwrap());
         assert_eq!(ended.ended_by, Some(Instance::new(0x00c0_ffee_00c0_ffee)));
-        assert!(ended.has_added);
+        assert!(ended.has_added && ended.has_quota && ended.through == Some(431));
         assert_eq!(ended.to_string(), text);
 
         let edited = text.replace("ended 00c0ffee00c0ffee", "");

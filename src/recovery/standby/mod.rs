@@ -8,6 +8,7 @@
 //! | `machine` | the follower's decisions, without I/O |
 //! | `follower` | carries them out, on a subscription and a disk |
 //! | `errands` | the blocking calls to the servers, which run beside the following |
+//! | `verifier` | reads the files again, and so finds damage before a restore does |
 //! | `base` | what the follower remembers of a backup |
 //! | `folder`, `marker` | the directory's backups; the file that makes it a standby's |
 //! | `ending` | what a restore does to the directory, and the watch for the first site afterwards |
@@ -23,11 +24,13 @@ mod follower;
 mod machine;
 mod marker;
 mod report;
+mod verifier;
 
-pub use ending::{Standby, watch};
+pub use ending::{Standby, check_can_watch, watch};
 pub(crate) use ending::{lock, standbys_among};
 pub use folder::{Directory, Folder};
 pub use follower::{Follower, Host};
 pub use machine::Settings;
 pub use marker::Marker;
 pub use report::{Event, Occasion, Stop};
+pub use verifier::Verification;

@@ -18,6 +18,7 @@ use crate::notices::Level;
 pub enum Occasion {
     First,
     Gap,
+    Damage,
     Successor,
     Cursors,
     Key,
@@ -30,6 +31,7 @@ impl fmt::Display for Occasion {
         f.write_str(match self {
             Self::First => "the directory had none",
             Self::Gap => "transactions after the last one were missing",
+            Self::Damage => "a file was damaged",
             Self::Successor => "the first site was restored",
             Self::Cursors => "the cursors have changed",
             Self::Key => "the cluster key has changed",
@@ -50,6 +52,10 @@ pub enum Event {
     },
     BackupFailed(String),
     DamagedBackup(String),
+    /// The name of a file that was sound once.
+    Damaged(String),
+    /// The servers cannot lift the quota that an earlier follower has set.
+    QuotaStays(CursorId),
     Ready {
         cursor: CursorId,
         acked: u64,
@@ -82,6 +88,17 @@ impl fmt::Display for Event {
             }
             Self::BackupFailed(why) => write!(f, "a backup has failed, and will be repeated: {why}"),
             Self::DamagedBackup(why) => write!(f, "{why}. It is replaced by the next backup"),
+            Self::Damaged(name) => write!(
+                f,
+                "DAMAGE: {name} is damaged or missing; check the disk. If a restore needs it, nothing is acknowledged \
+                 until the first site has replaced it"
+            ),
+            Self::QuotaStays(cursor) => write!(
+                f,
+                "the servers have no archive, so an earlier --quota still limits what they keep for the standby. Change \
+                 it with `ordain participant add all --cursor {} --quota SIZE`",
+                cursor.name()
+            ),
             Self::Ready { cursor, acked } => {
                 write!(f, "the standby is ready: cursor {} is at number {acked}", cursor.name())
             }
@@ -98,7 +115,7 @@ impl fmt::Display for Event {
             Self::Lag { reach, lag } => {
                 match reach {
                     Some(reach) => write!(f, "a restore reaches number {reach}")?,
-                    None => write!(f, "the directory has no backup yet, so it cannot be restored")?,
+                    None => write!(f, "the directory has no sound backup yet, so it cannot be restored")?,
                 }
                 match lag {
                     Ok(lag) => write!(f, "; lag: at most {lag} transactions"),
@@ -143,7 +160,7 @@ pub enum Stop {
     )]
     ForeignCursor(String),
     #[error(
-        "cursor {name} is at number {acked}, but this directory ends at number {newest}. Either another follower uses \
+        "cursor {name} is at number {acked}, but this directory has come only to {newest}. Either another follower uses \
          that name, and one of the two needs another; or the directory has lost files, and you must remove the cursor \
          with `ordain participant remove all --cursor {name}`"
     )]
@@ -157,6 +174,11 @@ pub enum Stop {
          key is wrong, or it is another cluster's directory"
     )]
     OtherKey,
+    #[error(
+        "it was restored, but the follower cannot see the first site: the key file no longer has that site's cluster \
+         key. Give this configuration a key file that has it; or if all old hosts are retired, stop watching"
+    )]
+    CannotWatch,
     #[error("the standby cannot begin: {0}")]
     Unreachable(RegistryError),
     #[error("the servers do not add the standby's cursor: {0}")]
@@ -179,7 +201,9 @@ pub enum Stop {
         size(*.size_bytes)
     )]
     CursorsNeedMore { size_bytes: u64, needed_from: u64 },
-    #[error("{0} was deleted while the follower ran; start it again, and it takes a new backup if it needs one")]
+    #[error(
+        "{0} was deleted while the follower ran; put it back, or give the standby an empty directory and remove its cursor"
+    )]
     Vanished(String),
     #[error("its disk is full. What it holds can still be restored. Free some space, or lower --size")]
     DiskFull,

@@ -137,8 +137,9 @@ impl World {
 
         let former = self.promises.former_order.as_deref().filter(|former| is_prefix_of(ledger, former));
         let unmet = unmet_needs(&plan, former.unwrap_or(&self.cluster.order));
-        if let Some(lost) = unmet.into_iter().find(|number| Some(*number) <= self.promises.acked) {
-            let what = format!("a restored cursor needs number {lost}, which the standby has acknowledged and lacks");
+        // Only the first backup may be restored before the files have its needs.
+        if let Some(lost) = unmet.first().filter(|_| self.promises.acked.is_some()) {
+            let what = format!("a restored cursor needs number {lost}, which a standby that has been ready lacks");
             return Err(Broken { rule: "I61", what });
         }
         if !plan.inherited.needed().is_empty() {

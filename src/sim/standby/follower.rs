@@ -5,10 +5,11 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use ordain_archive::Memory;
 use ordain_client::Connector;
 use ordain_journal::backup::Header;
 use ordain_os::{clock, poll};
-use ordain_recovery::standby::{Event, Follower, Host, Settings, Stop, watch};
+use ordain_recovery::standby::{Event, Follower, Host, Settings, Stop, Verification, watch};
 use ordain_types::{Instance, Span};
 use ordain_wire::data::cursor::CursorId;
 
@@ -29,6 +30,7 @@ pub(super) fn cursor() -> CursorId {
 pub(super) fn settings(plan: &Plan, size: u64) -> Settings {
     let mut settings = Settings::new(cursor(), size, plan.quota, TIMEOUT);
     settings.list_every = Span::millis(400);
+    settings.verify_every = Span::secs(4);
     settings.retry_pause = Span::millis(100);
     settings.back_up_every = plan.back_up_every;
     settings
@@ -44,6 +46,7 @@ pub(super) struct Mailbox {
 }
 
 struct Process {
+    files: Memory,
     servers: Vec<SocketAddr>,
     mailbox: Rc<RefCell<Mailbox>>,
 }
@@ -68,6 +71,12 @@ impl Host for Process {
         Ok(())
     }
 
+    fn verify(&mut self, verification: Verification) -> io::Result<()> {
+        // The simulated disk never blocks.
+        verification(Box::new(self.files.clone()));
+        Ok(())
+    }
+
     fn report(&mut self, event: &Event) {
         self.mailbox.borrow_mut().events.push(event.clone());
     }
@@ -81,7 +90,8 @@ pub(super) fn run(
     mailbox: &Rc<RefCell<Mailbox>>,
 ) -> Result<(), Stop> {
     let first_site = connector.cluster();
-    let process = Process { servers: first_site.servers.clone(), mailbox: Rc::clone(mailbox) };
+    let process =
+        Process { files: disk.files.clone(), servers: first_site.servers.clone(), mailbox: Rc::clone(mailbox) };
     let folder = Arc::new(disk.folder.clone());
     let mut follower = match Follower::open(settings, connector.clone(), folder, Box::new(disk.files.clone()), process)
     {

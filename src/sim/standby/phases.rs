@@ -8,7 +8,7 @@ use ordain_wire::data::cursor::CursorId;
 
 use super::check::unmet_needs;
 use super::coverage::Tried;
-use super::follower::{self, KEY};
+use super::follower;
 use super::plan::{AMPLE, Ending, pick};
 use super::restore;
 use super::users::{Change, PARTICIPANTS};
@@ -174,7 +174,7 @@ impl World {
         let disk = self.disk.clone();
         let Some(plan) = self.check_directory(&disk)? else { return Ok(()) };
         let before = disk.version();
-        restore::execute(&disk, plan, KEY + 1).map_err(|refusal| needless(&refusal))?;
+        restore::rehearse(&disk, plan).map_err(|refusal| needless(&refusal))?;
         self.coverage.count(Tried::Drill);
         hold!(disk.version() == before, "I63", "a drill has changed the directory");
         Ok(())
@@ -357,11 +357,11 @@ impl World {
         {
             // This restore is interrupted before it has written its successor.
             disk.folder.fail_after(Some(self.rng.u32(0..5)));
-            drop(restore::execute(&disk, plan, KEY));
+            drop(restore::execute(&disk, plan));
             self.cut_power()?;
         }
         let Some(plan) = self.check_directory(&disk)? else { return Ok(None) };
-        let file = restore::execute(&disk, plan, KEY).map_err(|refusal| needless(&refusal))?;
+        let file = restore::execute(&disk, plan).map_err(|refusal| needless(&refusal))?;
         let cut = file.successor.ledger().last_order().get();
         self.note(format_args!("the directory is restored up to {cut}"));
         self.promises.ended_at = Some(cut);

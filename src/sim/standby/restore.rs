@@ -42,9 +42,11 @@ pub(super) fn plan(disk: &Disk, servers: &[SocketAddr], rng: &mut fastrand::Rng)
         let dir = disk.folder.path();
         let mut archives = Archives::default();
         archives.add_disk(dir, disk.files.clone(), Origin::Given)?;
-        archives.note_standby(dir, standby_on(disk)?.marker.cursor, NOTICES)?;
+        let standby = standby_on(disk)?;
+        archives.note_standby(dir, standby.marker.cursor, NOTICES)?;
+        let request = standby.request(Request::default(), NOTICES);
 
-        // No schedule damages a synced file, so each backup that has its name must be sound.
+        // The follower fixes any damage before the next check, so each backup that has its name must be sound.
         let mut backups = Vec::new();
         let mut states = Vec::new();
         for name in disk.folder.backups() {
@@ -56,14 +58,14 @@ pub(super) fn plan(disk: &Disk, servers: &[SocketAddr], rng: &mut fastrand::Rng)
             return Err(Error::No("the directory has no backup".to_owned()));
         }
         let configured = Configured { keys: &[KEY], addresses: servers };
-        let choice = choose(backups, configured, Request::default(), &mut archives, NOTICES)?;
+        let choice = choose(backups, configured, request, &mut archives, NOTICES)?;
         let (path, recovered) = states.into_iter().find(|(path, _)| *path == choice.base.path).expect("it is one");
-        let confirmed = [recovered.instance()];
-        let request = Request { confirmed: &confirmed, ..Request::default() };
         let mut newest = Newest::new(NOTICES);
         newest.add_file(path, choice.base.header.clone(), recovered)?;
         let sources = newest.finish::<JournalDisk>(Vec::new())?;
         let parent = Parent::at_cut(sources, archives, Some(&choice), request, NOTICES)?;
+        let confirmed = [parent.sources.recovered.instance()];
+        let request = Request { confirmed: &confirmed, ..request };
 
         let header = Header { instance, parent: confirmed[0], servers: servers.to_vec(), ..Header::default() };
         let host =
@@ -72,9 +74,15 @@ pub(super) fn plan(disk: &Disk, servers: &[SocketAddr], rng: &mut fastrand::Rng)
     })
 }
 
-/// Makes the successor, under the cluster key with the id `key`.
-pub(super) fn execute(disk: &Disk, plan: Plan<Memory>, key: u64) -> Result<Restored, Error> {
+/// Makes the successor of a drill, under another cluster key.
+pub(super) fn rehearse(disk: &Disk, plan: Plan<Memory>) -> Result<Restored, Error> {
+    standby_on(disk)?.check_drill(&[KEY + 1])?;
+    plan.approve()
+}
+
+/// Makes the successor of a failover.
+pub(super) fn execute(disk: &Disk, plan: Plan<Memory>) -> Result<Restored, Error> {
     let approved = plan.approve()?;
-    standby_on(disk)?.end(&approved.successor, &[key], NOTICES)?;
+    standby_on(disk)?.end(&approved.successor, NOTICES)?;
     Ok(approved)
 }

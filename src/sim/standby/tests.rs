@@ -1,6 +1,8 @@
 //! A standby passes its schedules, and each script fails without one of its rules.
-use ordain_archive::Files as _;
-use ordain_recovery::standby::Stop;
+use std::io::Read as _;
+
+use ordain_archive::{Files as _, Kind};
+use ordain_recovery::standby::{Folder as _, Stop};
 use ordain_types::{Fix, Mutated};
 use ordain_wire::data::cursor::CursorId;
 
@@ -76,6 +78,10 @@ needed! {
     deleting_files_that_a_cursor_needs: KeepFilesForCursors, "I61", "needs number", SMALL, fill_up_for_a_cursor;
     beginning_after_what_a_cursor_needs: FetchFilesForCursors, "I61", "needs number", Plan::CALM, begin_late;
     replacing_a_backup_that_alone_has_a_backlog: FetchFilesForCursors, "I61", "needs number", Plan::CALM, spill_a_backlog;
+    restoring_a_backup_that_has_overtaken_the_files: KeepFallback, "I61", "needs number", Plan::CALM, overtake_the_files;
+    following_before_looking_at_the_cursor: ListBeforeFollowing, "stuck", "to refuse", Plan::CALM, meet_a_rival;
+    missing_a_file_that_was_cut_short: CheckFileSizes, "I60", "is not restored", Plan::CALM, cut_files_short;
+    missing_a_damaged_file: VerifyFiles, "I60", "is not restored", Plan::CALM, damage_files;
     missing_a_new_cursor: BackUpChangedCursors, "stuck", "to catch up", Plan::CALM, add_a_cursor;
     resuming_from_a_bare_number: ResumeFromLandmark, "I60", "", Plan::RETAINS_ALL, roll_back_while_it_is_down;
     taking_a_backup_of_another_history: CheckBackupHistory, "I62", "is gone", Plan::RETAINS_ALL, roll_back_amid_a_backup;
@@ -211,6 +217,90 @@ fn spill_a_backlog(world: &mut World) -> Result<(), Broken> {
     }
     world.check_directory(&world.disk.synced())?;
     world.catch_up()
+}
+
+/// A backup arrives long before the transactions that its cursors need, and then the power fails.
+fn overtake_the_files(world: &mut World) -> Result<(), Broken> {
+    world.add_idle_cursor("away")?;
+    follow_some(world)?;
+    let first = world.disk.folder.backups();
+    world.stalls_backups = true;
+    world.add_idle_cursor("another")?;
+    world.run_until("a backup to begin", |world| world.disk.folder.has_draft())?;
+    world.processes[FOLLOWER].pause(u64::MAX);
+    world.send(80)?;
+    world.release_backups();
+    world.run_until("the backup", |world| !world.processes[ERRANDS].iter().any(|errand| errand.is_running()))?;
+    world.processes[FOLLOWER].resume(world.cluster.now);
+    while world.disk.folder.backups() == first {
+        world.run_for(MS / 100)?;
+    }
+    world.cut_power()?;
+    world.catch_up()?;
+    assert_eq!(world.disk.folder.backups().len(), 1);
+    Ok(())
+}
+
+/// Another host has taken the cursor over. The listing is slow, and the operator starts the follower twice.
+fn meet_a_rival(world: &mut World) -> Result<(), Broken> {
+    follow_some(world)?;
+    world.stop_follower()?;
+    world.promises.is_suspended = true;
+    world.send(3)?;
+    world.change_cursor(follower::cursor(), Change::Ack(world.cluster.order.len() as u64));
+    world.run_until("the rival", World::is_first_site_idle)?;
+    for _ in 0..2 {
+        world.start_follower();
+        while !world.processes[ERRANDS.start].is_running() {
+            world.run_for(MS / 100)?;
+        }
+        world.processes[ERRANDS.start].pause(world.cluster.now + 30 * MS);
+        world.run_until("the follower to refuse", |world| matches!(world.stop, Some(Stop::CursorAhead { .. })))?;
+    }
+    Ok(())
+}
+
+/// Spoils a closed file, an open one and the backup in turn. Each must be replaced within `wait_ns`.
+fn spoil_files(world: &mut World, spoil: fn(&mut Vec<u8>), wait_ns: u64) -> Result<(), Broken> {
+    for kind in [Some(Kind::Closed), Some(Kind::Open), None] {
+        follow_some(world)?;
+        world.stop_follower()?;
+        follow_some(world)?;
+        let mut bytes = Vec::new();
+        if let Some(kind) = kind {
+            let files = &mut world.disk.files;
+            let name = files.list().unwrap().into_iter().rfind(|name| name.kind == kind).unwrap();
+            bytes.resize(files.size(&name).unwrap().try_into().unwrap(), 0);
+            files.read(&name, 0, &mut bytes).unwrap();
+            spoil(&mut bytes);
+            files.delete(&name).unwrap();
+            files.create(&name).and_then(|()| files.append(&name, &bytes)).and_then(|()| files.sync(&name)).unwrap();
+        } else {
+            let folder = &world.disk.folder;
+            let name = folder.backups().remove(0);
+            folder.open(&name).unwrap().read_to_end(&mut bytes).unwrap();
+            spoil(&mut bytes);
+            folder.create(&name).and_then(|()| folder.append(&name, &bytes)).and_then(|()| folder.sync(&name)).unwrap();
+        }
+        world.promises.is_suspended = true;
+        world.run_for(wait_ns)?;
+        world.promises.is_suspended = false;
+        // A power cut could bring the damaged backup back. The command passes over that, but this check would not.
+        world.check_directory(&world.disk.clone())?;
+    }
+    Ok(())
+}
+
+fn cut_files_short(world: &mut World) -> Result<(), Broken> {
+    spoil_files(world, |bytes| bytes.truncate(bytes.len() / 2), 150 * MS)
+}
+
+fn damage_files(world: &mut World) -> Result<(), Broken> {
+    let flip = |bytes: &mut Vec<u8>| {
+        let middle = bytes.len() / 2;
+        bytes[middle] ^= 1;
+    };
+    spoil_files(world, flip, 700 * MS)
 }
 
 fn add_a_cursor(world: &mut World) -> Result<(), Broken> {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ordain::{Bookmark, CursorId, Span};
+use ordain_keys::keyring::Keyring;
 use ordain_server::launch::Process;
 use ordain_types::LONG_DATA_MAX;
 use ordain_wire::command::BacklogState;
@@ -95,7 +96,7 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 fn drill(site: &Site, dir: &str) -> u64 {
     site.expect("rm -rf drill drill.needed; test -e drill.key || ordain keygen drill.key", 0, "");
     let restore =
-        format!("ordain restore {dir} --yes $ID --out drill --set key=drill.key --set state_dir=drill-{{id}}");
+        format!("ordain restore {dir} --drill --yes $ID --out drill --set key=drill.key --set state_dir=drill-{{id}}");
     let said = site.expect(&restore, 0, "this is a drill");
     let (_, cut) = said.split_once("cut      number ").unwrap();
     cut.split(',').next().unwrap().parse().unwrap()
@@ -149,6 +150,66 @@ fn a_failover_keeps_what_was_acknowledged_and_a_returning_first_site_is_reported
 }
 
 #[test]
+fn a_failover_under_a_new_key_ends_the_following_and_names_the_cursors_that_may_stop_the_successor() {
+    let mut site = Site::start(1, &[JOURNAL, BACKLOG]);
+    site.expect("ordain participant add 1 --quota 16KiB", 0, "");
+    site.expect("ordain participant add all --cursor site-c --quota 1MiB", 0, "");
+    let mut follower = ready(&site.cluster, "");
+    let mut client = site.client();
+    for tx in 1..=13 {
+        send(&mut client, tx, 1, 1_000).unwrap();
+    }
+    site.expect("ordain participant ack 1 13", 0, "");
+    follower.wait_acked(&site.cluster, 13);
+    follower.stop();
+
+    let elsewhere = "--set key=new.key --set state_dir=new-{id}";
+    site.expect("ordain keygen new.key", 0, "");
+    let said = site.expect(&format!("ordain restore standby --yes $ID --out first {elsewhere}"), 0, "marked as ended");
+    assert!(said.contains("`ordain participant remove all --cursor site-c`"), "{said}");
+    assert!(said.contains("participant 1 begins with") && said.contains("`ordain participant remove 1`"), "{said}");
+
+    site.expect(&format!("{FOLLOW} --set key=new.key"), 2, "cannot see the first site");
+    let old = Keyring::read(&site.path("cluster.key")).unwrap();
+    let switched = old.add_key(ordain_keys::generate().unwrap()).unwrap().switch().unwrap();
+    fs::write(site.path("new.key"), switched.expose()).unwrap();
+    Follower::start(&site.cluster, "--set key=new.key").expect_exit(1, "TWO CLUSTERS");
+
+    // The old host returns only after a second restore.
+    site.stop_all();
+    let (before, _) = said.split_once(&format!(" continues {}", site.instance)).unwrap();
+    let first = before.rsplit(' ').next().unwrap();
+    site.expect(&format!("ordain restore first --yes {first} --out second {elsewhere}"), 0, "");
+    site.expect("ordain install-successor second --retire", 0, "is retired");
+}
+
+#[test]
+fn a_restart_lifts_the_quota_and_replaces_damaged_files() {
+    let site = Site::start(1, &[JOURNAL, BACKLOG, "archive.size=16MiB"]);
+    let mut follower = ready(&site.cluster, "--quota 1MiB");
+    site.send(1..=20);
+    follower.wait_acked(&site.cluster, 20);
+    follower.stop();
+    assert!(!cursor(&site.cluster).unwrap().is_archived);
+    let is_archive = |path: &Path| path.extension().is_some_and(|extension| extension == "archive");
+    let (path, mut bytes) = contents(&site.path("standby")).into_iter().find(|(path, _)| is_archive(path)).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(&path, bytes).unwrap();
+
+    let mut follower = ready(&site.cluster, "");
+    let said = follower.said();
+    let (before_ready, _) = said.split_once("the standby is ready").unwrap();
+    assert!(before_ready.contains("DAMAGE") && before_ready.contains("wrote a backup"), "{said}");
+    assert!(cursor(&site.cluster).unwrap().is_archived);
+    site.send(21..=21);
+    follower.wait_acked(&site.cluster, 21);
+    follower.stop();
+    assert!(!path.exists());
+    assert_eq!(drill(&site, "standby"), 21);
+}
+
+#[test]
 fn mistakes_get_an_error_and_change_nothing() {
     let mut site = Site::start(1, &[JOURNAL, BACKLOG]);
     let (mut manager, program) = Manager::new();
@@ -167,6 +228,8 @@ fn mistakes_get_an_error_and_change_nothing() {
 
     let before = contents(&site.path("standby"));
     assert_eq!(drill(&site, "standby"), 5);
+    site.expect("ordain restore standby --drill --yes $ID", 2, "--drill needs another cluster key");
+    site.expect(&format!("{FOLLOW} --quota 64KiB"), 2, "136 KiB or more");
     site.expect("ordain backup standby --follow site-c", 2, "give --follow site-b");
     site.expect(&format!("{FOLLOW} --size 100KiB"), 2, "1 MiB or more");
     let wrong_key = "--follow site-b --timeout 200ms --set key=drill.key";
@@ -175,6 +238,7 @@ fn mistakes_get_an_error_and_change_nothing() {
     site.expect("ordain backup second --follow site-c --timeout 60s --quota 1GiB", 2, "ledger.backlog");
     site.expect("mkdir plain && ordain backup plain --timeout 60s", 0, "");
     site.expect("ordain backup plain --follow site-d", 2, "a directory of its own");
+    site.expect("ordain restore plain --drill", 2, "no source is one");
 
     site.lose(&[1]);
     site.start_all();
@@ -206,7 +270,10 @@ fn a_follower_stays_within_its_size_or_says_that_it_is_too_small() {
 fn a_dead_follower_is_dropped_and_comes_back_with_a_new_backup() {
     let site = Site::start(1, &[NO_ARCHIVE, "ledger.backlog=2MiB", "ledger.retain_entries=1000"]);
     site.expect("ordain participant remove 1", 0, "");
-    ready(&site.cluster, "").stop();
+    ready(&site.cluster, "--quota 256KiB").stop();
+    let follower = ready(&site.cluster, "");
+    assert!(follower.said().contains("an earlier --quota still limits"), "{}", follower.said());
+    follower.stop();
     let mut client = site.client();
     for tx in 1..=1_200 {
         send(&mut client, tx, 1, 1_000).unwrap();
@@ -240,7 +307,14 @@ fn a_directory_is_restored_after_a_power_cut_and_with_a_full_disk() {
         site.send(51..=51);
         follower.expect_exit(69, "its disk is full");
         assert_eq!(drill(&site, "disk/standby"), 50);
+        let before = contents(&site.path("disk/standby"));
+        start().expect_exit(69, "its disk is full");
+        assert!(contents(&site.path("disk/standby")) == before);
+        disk.fill();
+        let restore = "ordain restore disk/standby --yes $ID --out successor --set key=drill.key --set state_dir=new";
+        site.expect(restore, 0, "is marked as ended");
         disk.make_room();
+        site.expect("grep ended disk/standby/standby && sed -i /ended/d disk/standby/standby", 0, "");
         start().wait_acked(&site.cluster, 51);
     });
 }
