@@ -141,6 +141,8 @@ pub(super) struct Machine {
     fallback: Option<Fallback>,
     /// The last number that any damaged file should have had.
     damaged_through: u64,
+    /// Damage was found after the last inquiry began, so its reach may be too high.
+    has_new_damage: bool,
     /// All that a restore needs has been read once by this process.
     is_verified: bool,
     /// No follower of this directory has moved the cursor further.
@@ -183,6 +185,7 @@ impl Machine {
             base: None,
             fallback: None,
             damaged_through: 0,
+            has_new_damage: false,
             is_verified: false,
             promised: 0,
             must_lift_quota: false,
@@ -306,12 +309,14 @@ impl Machine {
 
     pub(super) fn on_damaged_file(&mut self, last: u64) {
         self.damaged_through = self.damaged_through.max(last);
+        self.has_new_damage = true;
     }
 
     pub(super) const fn on_damaged_base(&mut self) {
         if let Some(base) = &mut self.base {
             base.is_damaged = true;
         }
+        self.has_new_damage = true;
     }
 
     pub(super) const fn on_verified(&mut self) {
@@ -466,6 +471,7 @@ impl Machine {
             return None;
         };
         let reach = self.fallback_reach().or(self.reach(held));
+        self.has_new_damage = false;
         self.asked = Some(Asked { reach, secured, backups_taken: self.backups_taken });
         Some(inquiry)
     }
@@ -555,7 +561,7 @@ impl Machine {
     }
 
     fn report(&mut self, now: LocalTime, reach: Option<u64>, lag: Result<u64, String>) -> Option<Event> {
-        if now < self.report_at {
+        if now < self.report_at || self.has_new_damage {
             return None;
         }
         self.report_at = now.plus(self.settings.list_every);
