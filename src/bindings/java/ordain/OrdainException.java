@@ -72,7 +72,8 @@ public final class OrdainException extends RuntimeException {
     }
 
     /**
-     * For {@link ErrorCode#BACKLOGGED} and {@link ErrorCode#DATA_TOO_LONG}, the participant whose backlog is the reason.
+     * For {@link ErrorCode#BACKLOGGED} and {@link ErrorCode#DATA_TOO_LONG}, the participant whose backlog is the
+     * reason.
      * For {@link ErrorCode#DECLINED}, the shard whose function has declined the call, if that is known.
      */
     public OptionalLong participant() {
