@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use ordain_client::Connector;
 use ordain_client::query::QueryError;
-use ordain_client::query::backup::Incomplete;
+use ordain_client::query::backup::{Incomplete, Pace};
 use ordain_journal::backup::Header;
 use ordain_recovery::backup::fetch::{Contents, Source, explain};
 use ordain_recovery::backup::file::{self, Draft};
@@ -247,7 +247,7 @@ impl Transfer<'_> {
     fn fetch(&mut self, source: &Source<'_>) -> Result<Contents, Incomplete> {
         let mut draft = Draft::new(self.path, self.header)?;
         let mut unsynced = 0;
-        let contents = source.fetch(&mut |chunk| {
+        let contents = source.fetch(Pace::Gentle, &mut |chunk| {
             // A file can be begun again, but what goes to standard output cannot be taken back.
             self.has_used_stdout = file::is_standard(self.path);
             unsynced += chunk.len();

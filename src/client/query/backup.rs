@@ -14,11 +14,29 @@ use super::error::QueryError;
 use super::link::Heard;
 use super::reader::{BATCH, PAGE_SIZES, Reader, page_slots};
 
-/// Few, since clients' requests wait behind them.
-const IN_FLIGHT: u64 = 16;
 const INITIAL_TIMEOUT: Span = Span::millis(10);
 /// After so long without progress, shorter datagrams are tried.
 const SHRINK_AFTER: Span = Span::secs(1);
+
+/// How much a backup asks of the server and of the path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pace {
+    /// It gives way as soon as the round trips grow, since clients' requests wait behind its own.
+    Gentle,
+    /// It gives way only to loss and to refusals. A snapshot must be sent faster than new records arrive, and on a long
+    /// path a few milliseconds of jitter keep a gentle one below that.
+    Urgent,
+}
+
+impl Pace {
+    /// The chunks that may be in flight although the round trips show a queue.
+    const fn in_flight(self) -> u64 {
+        match self {
+            Self::Gentle => 16,
+            Self::Urgent => 512,
+        }
+    }
+}
 
 /// Why a backup is not whole.
 #[derive(Debug)]
@@ -73,9 +91,9 @@ impl Fetch {
 impl Reader {
     /// Passes the rows of a snapshot of this reader's server to `store`, in order. The reader must have its instance.
     #[doc(hidden)]
-    pub fn backup(mut self, mut store: impl FnMut(&[u8]) -> io::Result<()>) -> Result<(), Incomplete> {
+    pub fn backup(mut self, pace: Pace, mut store: impl FnMut(&[u8]) -> io::Result<()>) -> Result<(), Incomplete> {
         let slots = page_slots(&self.link);
-        let transfer = Transfer::new(slots, IN_FLIGHT, RttEstimator::new(INITIAL_TIMEOUT));
+        let transfer = Transfer::new(slots, pace.in_flight(), RttEstimator::new(INITIAL_TIMEOUT));
         let mut fetch = Fetch { id: 0, transfer, chunks: vec![Vec::new(); slots], obstacle: QueryError::Unreachable };
         // The first reply names the snapshot and its real end. Until then, only the first position is asked for.
         fetch.transfer.seek(0..1);

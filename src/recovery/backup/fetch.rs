@@ -4,7 +4,7 @@
 
 use std::io;
 
-use ordain_client::query::backup::Incomplete;
+use ordain_client::query::backup::{Incomplete, Pace};
 use ordain_client::query::{QueryError, Reader, Registry};
 use ordain_client::{Connector, RegistryError};
 use ordain_protocol::restore::LateAcks;
@@ -46,13 +46,13 @@ impl Source<'_> {
     }
 
     /// Makes one attempt to pass the rows of a snapshot to `store`.
-    pub fn fetch(&self, store: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> Result<Contents, Incomplete> {
+    pub fn fetch(&self, pace: Pace, store: &mut dyn FnMut(&[u8]) -> io::Result<()>) -> Result<Contents, Incomplete> {
         let mut contents = Contents::default();
         let mut late_acks = LateAcks::default();
         // From the first cursor that `late_acks` concerns, chunks are kept here and written last, so that `record_acks`
         // can add what was acknowledged during the transfer.
         let mut deferred_chunks = Vec::new();
-        self.reader()?.backup(|chunk| {
+        self.reader()?.backup(pace, |chunk| {
             let mut is_deferred = !deferred_chunks.is_empty();
             for row in rows(chunk).map_while(Result::ok) {
                 late_acks.note(&row);

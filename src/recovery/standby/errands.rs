@@ -5,7 +5,7 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use ordain_client::query::backup::Incomplete;
+use ordain_client::query::backup::{Incomplete, Pace};
 use ordain_client::query::{Reader, Registry};
 use ordain_client::{Connector, CursorOptions, QueryError, RegistryError};
 use ordain_journal::backup::{BackupError, Header, Writer};
@@ -101,7 +101,12 @@ impl Errands {
             // The follower fetches all that the backup's cursors need, so a notice about them would be in error.
             let notices = Notices::IGNORED;
             let source = Source { connector: &self.connector, server, instance: header.instance, timeout, notices };
-            let problem = match self.write_draft(&source, header) {
+            let written = match self.write_draft(&source, header, Pace::Gentle) {
+                // The load may stay this high, and a standby without new backups would fill up.
+                Err(Incomplete::Overtaken) => self.write_draft(&source, header, Pace::Urgent),
+                written => written,
+            };
+            let problem = match written {
                 Ok(()) => return self.load_draft(),
                 Err(Incomplete::Store(cause)) if cause.kind() == io::ErrorKind::FileTooLarge => {
                     let backup_max = self.settings.backup_max();
@@ -116,12 +121,18 @@ impl Errands {
         Err(if is_supported { NoBackup::NotNow(problems.join("; ")) } else { NoBackup::Never(Stop::Unsupported) })
     }
 
-    fn write_draft(&self, source: &Source<'_>, header: &Header) -> Result<(), Incomplete> {
+    fn write_draft(&self, source: &Source<'_>, header: &Header, pace: Pace) -> Result<(), Incomplete> {
         source.catch_up()?;
         self.folder.create(DRAFT)?;
-        let draft = Draft { folder: &*self.folder, bytes: 0, synced: 0, bytes_max: self.settings.backup_max() };
+        let sync_every = match pace {
+            Pace::Gentle => SYNC_EVERY,
+            // A slow sync could take longer than the server keeps the snapshot's oldest records.
+            Pace::Urgent => u64::MAX,
+        };
+        let bytes_max = self.settings.backup_max();
+        let draft = Draft { folder: &*self.folder, bytes: 0, synced: 0, sync_every, bytes_max };
         let mut writer = Writer::new(draft, header)?;
-        source.fetch(&mut |rows| writer.rows(rows))?;
+        source.fetch(pace, &mut |rows| writer.rows(rows))?;
         writer.finish()?;
         mutate!(SyncBackupFirst => return Ok(()));
         Ok(self.folder.sync(DRAFT)?)
@@ -146,6 +157,7 @@ struct Draft<'a> {
     folder: &'a dyn Folder,
     bytes: u64,
     synced: u64,
+    sync_every: u64,
     bytes_max: u64,
 }
 
@@ -156,7 +168,7 @@ impl Write for Draft<'_> {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         self.folder.append(DRAFT, bytes)?;
-        if self.bytes - self.synced >= SYNC_EVERY {
+        if self.bytes - self.synced >= self.sync_every {
             self.flush()?;
         }
         Ok(bytes.len())

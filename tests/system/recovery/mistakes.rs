@@ -2,7 +2,7 @@
 use std::fs;
 
 use ordain::{QueryError, Reader};
-use ordain_client::query::backup::Incomplete;
+use ordain_client::query::backup::{Incomplete, Pace};
 
 use super::site::{Site, TIMEOUT};
 use crate::support::outage::JOURNAL;
@@ -12,7 +12,7 @@ fn a_backup_needs_the_cluster_key_and_replaces_no_file() {
     let site = Site::start(1, &[]);
     site.send(1..=50);
     let reader = Reader::open_with(&site.connector(), None, TIMEOUT).unwrap().with_instance(site.client().instance());
-    let refused = reader.backup(|_| panic!("a client got rows"));
+    let refused = reader.backup(Pace::Gentle, |_| panic!("a client got rows"));
     assert!(matches!(refused, Err(Incomplete::Query(QueryError::Refused(..)))), "{refused:?}");
 
     site.expect("ordain backup file --timeout 60s && stat -c %a file", 0, "with 50 records, from server 1\n600");
