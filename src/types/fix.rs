@@ -470,6 +470,12 @@ pub enum Fix {
     ResumeFromLandmark,
     /// A standby accepts no backup of another history.
     CheckBackupHistory,
+    /// A standby puts no transaction behind a backup that has a later entry.
+    CheckBackupTime,
+    /// A standby does not stop for a backup that may be from before a rollback.
+    DiscardStaleBackup,
+    /// A standby does not take one server's word that a transaction which a cursor needs is missing.
+    LocateAtMajority,
     /// A restore marks a standby's directory as ended.
     EndStandby,
     /// A standby does not follow into a directory that has ended.

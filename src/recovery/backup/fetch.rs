@@ -32,7 +32,7 @@ pub struct Source<'a> {
 }
 
 impl Source<'_> {
-    fn reader(&self) -> Result<Reader, QueryError> {
+    pub(crate) fn reader(&self) -> Result<Reader, QueryError> {
         Ok(Reader::open_with(self.connector, Some(self.server), self.timeout)?.with_instance(self.instance))
     }
 

@@ -81,6 +81,8 @@ impl Cursors {
 pub(super) struct Need {
     pub(super) participant: Option<NodeId>,
     pub(super) seq: u64,
+    /// The time of the backup. A later transaction has been given that number anew.
+    pub(super) as_of: Timestamp,
 }
 
 /// A backup that has been loaded, and so was sound at that time.
@@ -110,7 +112,9 @@ impl Base {
         let ledger = recovered.ledger();
         let last = ledger.last_order();
         let end = ledger.record(last).and_then(|record| record.with_encoded(End::of));
-        let needs = ledger.sequences_in_archives().map(|(participant, seqs)| Need { participant, seq: *seqs.start() });
+        let as_of = ledger.time();
+        let needs =
+            ledger.sequences_in_archives().map(|(participant, seqs)| Need { participant, seq: *seqs.start(), as_of });
         let needs: Vec<_> = needs.collect();
         let base = Self {
             name: name.to_owned(),
@@ -135,6 +139,13 @@ impl Base {
     /// Whether it is of this instance, or of a successor of that.
     pub(super) fn continues(&self, instance: Instance) -> bool {
         instance == self.tip.instance || self.ancestry.has(instance)
+    }
+
+    /// R-STANDBY-HISTORY: whether a transaction comes after its last one, yet before its last entry. A rollback lies
+    /// between the two then, even if they share all numbers, and a restore could not replay the transaction.
+    pub(super) fn has_passed_over(&self, order: u64, ts: Timestamp) -> bool {
+        mutate!(CheckBackupTime => return false);
+        order > self.tip.order && ts < self.time
     }
 
     /// Whether a restore would prefer it to another backup of its lineage.

@@ -10,7 +10,7 @@ use ordain_client::query::{Reader, Registry};
 use ordain_client::{Connector, CursorOptions, QueryError, RegistryError};
 use ordain_journal::backup::{BackupError, Header, Writer};
 use ordain_protocol::restore::RecoveredState;
-use ordain_types::{Instance, ParticipantSeq, ServerSet, mutate};
+use ordain_types::{Instance, ParticipantSeq, ServerId, ServerSet, mutate};
 use ordain_wire::command::BacklogState;
 use ordain_wire::records::Lookup;
 
@@ -31,7 +31,7 @@ const SYNC_EVERY: u64 = 4 << 20;
 pub(super) enum Done {
     Listed(Result<Listing, RegistryError>),
     Added(Result<BacklogState, RegistryError>),
-    Located(Result<Option<u64>, QueryError>),
+    Located(Result<Option<u64>, String>),
     Fetched(Result<Box<(Base, RecoveredState)>, NoBackup>),
     /// Whether it is damaged.
     Verified(Subject, io::Result<bool>),
@@ -67,40 +67,50 @@ impl Errands {
         Registry::from(self.reader(instance)?).add_cursor(self.settings.cursor, options)
     }
 
-    /// The lowest order number among these needs. What the servers no longer have, a cursor has acknowledged since the
-    /// backup, or it is lost; so the next transaction that they do have stands in for it.
-    pub(super) fn locate(&self, instance: Instance, needs: &[Need]) -> Result<Option<u64>, QueryError> {
-        let mut reader = self.reader(instance)?;
-        let mut orders = Vec::new();
-        for &Need { participant, mut seq } in needs {
-            let Some(participant) = participant else {
-                orders.push(seq);
-                continue;
-            };
-            let mut records = Vec::new();
-            loop {
-                let page = reader.page(Lookup::Participant(participant, ParticipantSeq::new(seq)), 1, &mut records)?;
-                // A page may only say which numbers are gone.
-                if !records.is_empty() || page.next <= seq {
-                    break;
-                }
-                seq = page.next;
+    /// R-STANDBY-KEEP: the lowest order number among these needs.
+    pub(super) fn locate(&self, instance: Instance, needs: &[Need]) -> Result<Option<u64>, String> {
+        let first_answer = self.reader(instance).and_then(|reader| place_all(reader, needs));
+        match first_answer.map_err(|error| error.to_string())? {
+            Place::Exact(lowest) => Ok(lowest),
+            Place::Gone(_) | Place::Unknown => {
+                mutate!(LocateAtMajority => return Ok(None));
+                self.locate_at_majority(instance, needs)
             }
-            orders.extend(records.first().map(|record| record.order.get()));
         }
-        Ok(orders.into_iter().min())
+    }
+
+    /// One server may be behind, or have a shorter archive than the others. So each is asked behind a barrier.
+    fn locate_at_majority(&self, instance: Instance, needs: &[Need]) -> Result<Option<u64>, String> {
+        let servers = ServerSet::all(self.connector.cluster().servers.len());
+        let mut stand_ins = Vec::new();
+        let mut problems = Vec::new();
+        for server in servers {
+            let source = self.source(server, instance);
+            match source.catch_up().and_then(|()| place_all(source.reader()?, needs)) {
+                Ok(Place::Exact(lowest)) => return Ok(lowest),
+                Ok(Place::Gone(lowest)) => stand_ins.push(lowest),
+                Ok(Place::Unknown) => problems.push(format!("server {server} has another sequence by now")),
+                Err(error) => problems.push(format!("server {server}: {error}")),
+            }
+        }
+        let is_majority = stand_ins.len() > servers.len() / 2;
+        if is_majority { Ok(stand_ins.into_iter().flatten().min()) } else { Err(problems.join("; ")) }
+    }
+
+    fn source(&self, server: ServerId, instance: Instance) -> Source<'_> {
+        // The follower fetches all that a backup's cursors need, so a notice about them would be in error.
+        let notices = Notices::IGNORED;
+        Source { connector: &self.connector, server, instance, timeout: self.settings.timeout, notices }
     }
 
     /// Writes, syncs and loads the draft of a backup. The servers are tried in turn, from the one with index `first`.
     pub(super) fn back_up(&self, header: &Header, first: usize) -> Result<Box<(Base, RecoveredState)>, NoBackup> {
-        let Settings { timeout, size, .. } = self.settings;
+        let size = self.settings.size;
         let servers = ServerSet::all(self.connector.cluster().servers.len());
         let mut problems = Vec::new();
         let mut is_supported = false;
         for server in servers.into_iter().cycle().skip(first % servers.len()).take(servers.len()) {
-            // The follower fetches all that the backup's cursors need, so a notice about them would be in error.
-            let notices = Notices::IGNORED;
-            let source = Source { connector: &self.connector, server, instance: header.instance, timeout, notices };
+            let source = self.source(server, header.instance);
             let written = match self.write_draft(&source, header, Pace::Gentle) {
                 // The load may stay this high, and a standby without new backups would fill up.
                 Err(Incomplete::Overtaken) => self.write_draft(&source, header, Pace::Urgent),
@@ -150,6 +160,52 @@ impl Errands {
         }
         Ok(Box::new((base, recovered)))
     }
+}
+
+/// What a server says about the lowest order number among some needs.
+enum Place {
+    Exact(Option<u64>),
+    /// It no longer has a transaction. A cursor has acknowledged that since the backup, or it is lost; so the next one
+    /// that the server does have stands in for it.
+    Gone(Option<u64>),
+    /// A transaction is not in its sequence. The server is behind, or was rolled back, or the participant was removed.
+    Unknown,
+}
+
+fn place_all(mut reader: Reader, needs: &[Need]) -> Result<Place, QueryError> {
+    let mut orders = Vec::new();
+    let mut is_any_gone = false;
+    for need in needs {
+        match place(&mut reader, need)? {
+            Place::Exact(order) => orders.extend(order),
+            Place::Gone(order) => {
+                is_any_gone = true;
+                orders.extend(order);
+            }
+            Place::Unknown => return Ok(Place::Unknown),
+        }
+    }
+    let lowest = orders.into_iter().min();
+    Ok(if is_any_gone { Place::Gone(lowest) } else { Place::Exact(lowest) })
+}
+
+fn place(reader: &mut Reader, need: &Need) -> Result<Place, QueryError> {
+    let Some(participant) = need.participant else { return Ok(Place::Exact(Some(need.seq))) };
+    let mut records = Vec::new();
+    let mut seq = need.seq;
+    let page = loop {
+        let page = reader.page(Lookup::Participant(participant, ParticipantSeq::new(seq)), 1, &mut records)?;
+        // A page may only say which numbers are gone.
+        if !records.is_empty() || page.next <= seq {
+            break page;
+        }
+        seq = page.next;
+    };
+    if page.from.max(seq) > need.seq {
+        return Ok(Place::Gone(records.first().map(|record| record.order.get())));
+    }
+    let needed = records.first().filter(|record| record.ts <= need.as_of);
+    Ok(needed.map_or(Place::Unknown, |record| Place::Exact(Some(record.order.get()))))
 }
 
 /// The file of a backup that is being fetched.

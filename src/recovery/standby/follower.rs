@@ -68,6 +68,8 @@ struct Draft {
     base: Base,
     recovered: RecoveredState,
     occasion: Occasion,
+    /// The directory's last number when the backup began.
+    last_before: u64,
 }
 
 pub struct Follower<H> {
@@ -315,6 +317,13 @@ impl<H: Host> Follower<H> {
             self.machine.on_break(Break::Successor(instance));
             return Ok(());
         }
+        // It may have been on its way since before a rollback, while the base is from after that.
+        if let (Some(base), Some(first)) = (self.machine.base(), batch.iter().next())
+            && base.has_passed_over(first.order.get(), first.ts)
+        {
+            self.machine.on_break(Break::Gone);
+            return Ok(());
+        }
         if !batch.is_empty() {
             self.write(Lane::Newest, instance, tip.mark(), batch.encoded())?;
         }
@@ -529,7 +538,7 @@ impl<H: Host> Follower<H> {
             Done::Fetched(fetched) => {
                 let (occasion, last_before) = self.fetching.take().expect("a backup was begun");
                 match fetched.map(|loaded| *loaded) {
-                    Ok((base, recovered)) => self.on_draft(now, Draft { base, recovered, occasion }, last_before)?,
+                    Ok((base, recovered)) => self.on_draft(now, Draft { base, recovered, occasion, last_before })?,
                     Err(NoBackup::NotNow(why)) => self.on_no_backup(now, why)?,
                     Err(NoBackup::Never(stop)) => {
                         // The reason for the stop matters more, and the next process removes the draft too.
@@ -590,10 +599,9 @@ impl<H: Host> Follower<H> {
         self.machine.base().is_some_and(|base| !self.host.has_key(base.header.cluster))
     }
 
-    /// `last_before` is the directory's last number when the backup began.
-    fn on_draft(&mut self, now: LocalTime, draft: Draft, last_before: u64) -> Result<(), Stop> {
-        self.check_draft(&draft.base, &draft.recovered)?;
-        if draft.base.tip.order < last_before {
+    fn on_draft(&mut self, now: LocalTime, draft: Draft) -> Result<(), Stop> {
+        let Some(draft) = self.check_draft(draft)? else { return Ok(()) };
+        if draft.base.tip.order < draft.last_before {
             return self.on_no_backup(now, "its server was behind this directory".to_owned());
         }
         self.machine.on_draft(&draft.base);
@@ -608,9 +616,9 @@ impl<H: Host> Follower<H> {
     }
 
     /// R-STANDBY-KEEP: gives a synced draft its name, and only then deletes the backups before it, except a fallback.
-    fn publish(&mut self, Draft { mut base, recovered, occasion }: Draft) -> Result<(), Stop> {
+    fn publish(&mut self, draft: Draft) -> Result<(), Stop> {
         // The subscription has gone on while the draft has waited.
-        self.check_draft(&base, &recovered)?;
+        let Some(Draft { mut base, occasion, .. }) = self.check_draft(draft)? else { return Ok(()) };
         let folder = Arc::clone(&self.errands.folder);
         let mut taken = folder.list()?;
         // Somebody may have deleted the base, and its name is about to be removed.
@@ -640,12 +648,23 @@ impl<H: Host> Follower<H> {
         Ok(())
     }
 
-    fn check_draft(&mut self, base: &Base, recovered: &RecoveredState) -> Result<(), Stop> {
-        let checked = self.check_history(base, recovered);
-        if checked.is_err() {
-            self.errands.folder.remove(DRAFT)?;
+    /// Returns a draft if it continues the directory, and otherwise removes it.
+    fn check_draft(&mut self, draft: Draft) -> Result<Option<Draft>, Stop> {
+        // The files may then be from after a rollback, and the draft from before it. The subscription or the next backup
+        // finds out which of them the first site has lost.
+        let may_be_stale = self.last_number() > draft.last_before;
+        mutate!(DiscardStaleBackup => let may_be_stale = false);
+        match self.check_history(&draft.base, &draft.recovered) {
+            Ok(()) => Ok(Some(draft)),
+            Err(Stop::RolledBack(_)) if may_be_stale => {
+                self.on_no_backup(clock::monotonic(), "the first site was rolled back meanwhile".to_owned())?;
+                Ok(None)
+            }
+            Err(stop) => {
+                self.errands.folder.remove(DRAFT)?;
+                Err(stop)
+            }
         }
-        checked
     }
 
     /// R-STANDBY-HISTORY: fails unless a new backup continues the directory. The first site may have been rolled back
@@ -664,7 +683,9 @@ impl<H: Host> Follower<H> {
         // The subscription has usually passed the backup by now, and then a file has the backup's last transaction.
         let in_file = self.recorder.mark_at(base.tip.order)?;
         let differs_in_file = in_file.zip(base.tip.mark()).is_some_and(|(ours, theirs)| ours != theirs);
-        if differs_in_file || tip.is_ruled_out_by(recovered.ledger()) {
+        let next = self.recorder.mark_at(base.tip.order + 1)?.or(tip.mark());
+        let has_passed_over = next.is_some_and(|next| base.has_passed_over(next.order, next.ts));
+        if differs_in_file || has_passed_over || tip.is_ruled_out_by(recovered.ledger()) {
             return Err(Stop::RolledBack(tip.order));
         }
         Ok(())

@@ -91,7 +91,7 @@ pub(super) struct Stock<'a> {
 /// Why the subscription cannot go on before there is a new backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Break {
-    /// The servers no longer have the next transaction.
+    /// The servers no longer have the next transaction, or the one that has come cannot follow the base.
     Gone,
     /// A restore would refuse the files of a successor of which it has no backup.
     Successor(Instance),

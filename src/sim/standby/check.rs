@@ -1,5 +1,6 @@
 //! Restores the directory, and compares the result with the order and with what the follower has promised.
-use ordain_archive::Memory;
+use ordain_archive::{End, Memory, Recorder};
+use ordain_os::simulated;
 use ordain_protocol::ledger::Ledger;
 use ordain_recovery::rules::plan::Plan;
 use ordain_types::{DATA_MAX, OrderNo};
@@ -83,7 +84,32 @@ pub(super) fn unmet_needs(plan: &Plan<Memory>, order: &[Ordered]) -> Vec<u64> {
     unmet
 }
 
+/// The last transaction of each backup, and that of the files, each with its number.
+fn ends_on(disk: &Disk) -> Vec<(u64, Landmark)> {
+    let mut ends = Vec::new();
+    for name in disk.folder.backups() {
+        let (_, recovered) = restore::read_backup(&disk.folder, &name).expect("a restore has read it");
+        let ledger = recovered.ledger();
+        ends.extend(ledger.record(ledger.last_order()).and_then(|record| record.with_encoded(End::of)));
+    }
+    let files = Recorder::open(Box::new(disk.files.clone()), u64::MAX, 0).expect("a restore has read them");
+    ends.extend(files.newest().map(|(_, end)| end));
+    ends.into_iter().map(|End { mark, tx }| (mark.order, Landmark::of(OrderNo::new(mark.order), mark.ts, tx))).collect()
+}
+
 impl World {
+    /// Whether a backup or the files end with a transaction that the first site has had, and has lost. A restore need
+    /// not show that, since it ends earlier while there is a fallback.
+    pub(super) fn holds_lost_transaction(&self) -> bool {
+        let Some(former) = &self.promises.former_order else { return false };
+        let ends = simulated::Host::default().run(|| ends_on(&self.disk.synced()));
+        ends.into_iter().any(|(number, landmark)| {
+            let index = usize::try_from(number - 1).expect("the order is short");
+            let is_in = |order: &[Ordered]| order.get(index).is_some_and(|known| known.landmark() == landmark);
+            is_in(former) && !is_in(&self.cluster.order)
+        })
+    }
+
     /// The highest number that anybody relies on the directory for.
     fn promised(&self) -> Option<u64> {
         let read = Some(self.seen.read.get()).filter(|read| *read > 0);

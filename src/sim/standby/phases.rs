@@ -247,9 +247,8 @@ impl World {
         })?;
         if self.has_stopped_for_history() {
             self.coverage.count(Tried::StopForHistory);
-            let plan = self.check_directory(&self.disk.synced())?;
-            let is_ahead = plan.is_some_and(|plan| plan.recovered.ledger().last_order().get() > self.ordered());
-            hold!(self.promises.is_stranded || is_ahead, "I62", "the follower stops, though the first site has all");
+            self.check_directory(&self.disk.synced())?;
+            hold!(self.holds_lost_transaction(), "I62", "the follower stops, though the first site has all");
         }
         Ok(())
     }

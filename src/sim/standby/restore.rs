@@ -30,7 +30,7 @@ fn standby_on(disk: &Disk) -> Result<Standby<MemoryFolder>, Error> {
     Ok(Standby { folder: disk.folder.clone(), marker })
 }
 
-fn read_backup(folder: &MemoryFolder, name: &str) -> Result<(Header, RecoveredState), Error> {
+pub(super) fn read_backup(folder: &MemoryFolder, name: &str) -> Result<(Header, RecoveredState), Error> {
     let file = folder.open(name).expect("it was listed");
     backup::read(file, ordain_client::seed(), |_| true).map_err(|error| Error::No(format!("{name}: {error}")))
 }

@@ -12,12 +12,15 @@ use super::users::{Change, PARTICIPANTS};
 use super::world::{ERRANDS, FOLLOWER, World};
 use super::{follower, replay, run, run_all};
 use crate::check::{Broken, hold};
-use crate::cluster::MS;
+use crate::cluster::{MS, Transit};
+use crate::world::datagrams::Endpoint;
 use crate::{AfterViolation, Faults, Schedule};
 
 type Script = fn(&mut World) -> Result<(), Broken>;
 
 const WITH_QUOTA: Plan = Plan { quota: Some(16 << 10), ..Plan::CALM };
+/// Its backlogs soon move to the archives.
+const RETAINS_AND_SPILLS: Plan = Plan { data_max: Plan::CALM.data_max, ..Plan::RETAINS_ALL };
 const SMALL: Plan = Plan { size: TIGHT, ..Plan::CALM };
 
 #[test]
@@ -85,6 +88,10 @@ needed! {
     missing_a_new_cursor: BackUpChangedCursors, "stuck", "to catch up", Plan::CALM, add_a_cursor;
     resuming_from_a_bare_number: ResumeFromLandmark, "I60", "", Plan::RETAINS_ALL, roll_back_while_it_is_down;
     taking_a_backup_of_another_history: CheckBackupHistory, "I62", "is gone", Plan::RETAINS_ALL, roll_back_amid_a_backup;
+    taking_a_backup_that_the_files_cannot_follow: CheckBackupTime, "I60", "differ", Plan::RETAINS_ALL, roll_back_to_a_backup;
+    writing_what_cannot_follow_the_backup: CheckBackupTime, "I60", "differ", SMALL, deliver_after_a_rollback;
+    stopping_for_a_stale_backup: DiscardStaleBackup, "I62", "has all", RETAINS_AND_SPILLS, roll_back_behind_a_draft;
+    believing_a_server_that_is_behind: LocateAtMajority, "I61", "needs number", Plan::CALM, begin_beside_a_stale_server;
     restoring_without_a_mark: EndStandby, "I63", "has ended at", WITH_QUOTA, fail_over;
     following_despite_the_mark: StayEnded, "I63", "has ended at", WITH_QUOTA, fail_over;
     missing_the_first_site: ReportFirstSite, "stuck", "the alarm", WITH_QUOTA, fail_over;
@@ -101,6 +108,23 @@ impl World {
     fn add_idle_cursor(&mut self, name: &str) -> Result<(), Broken> {
         self.change_cursor(CursorId::new(Some(PARTICIPANTS[0]), name).unwrap(), Change::Add { after: None });
         self.run_until("the cursor", Self::is_first_site_idle)
+    }
+
+    /// Has a backup begin, and stall before it has its snapshot.
+    fn stall_a_backup(&mut self) -> Result<(), Broken> {
+        self.stalls_backups = true;
+        self.add_idle_cursor("new")?;
+        self.run_until("a backup to begin", |world| world.disk.folder.has_draft())
+    }
+
+    fn finish_backup(&mut self) -> Result<(), Broken> {
+        self.release_backups();
+        self.run_until("the backup", |world| !world.processes[ERRANDS].iter().any(|errand| errand.is_running()))
+    }
+
+    /// The follower's errands still hear from the servers.
+    fn deafen_subscriptions(&mut self) {
+        self.cluster.is_lost = Box::new(|datagram| matches!(datagram.to, Endpoint::User(FOLLOWER, _)));
     }
 
     fn release_backups(&mut self) {
@@ -340,6 +364,97 @@ fn roll_back_amid_a_backup(world: &mut World) -> Result<(), Broken> {
     world.run_until("the backup", |world| !world.processes[ERRANDS].iter().any(|errand| errand.is_running()))?;
     world.processes[FOLLOWER].resume(world.cluster.now);
     expect_rollback_noticed(world)
+}
+
+/// The files and the backup have no number in dispute, but the backup's last entry is later than the files' next.
+fn roll_back_to_a_backup(world: &mut World) -> Result<(), Broken> {
+    world.catch_up()?;
+    world.stall_a_backup()?;
+    let snapshot = world.snapshot()?;
+    world.send(10)?;
+    world.run_until("the files", |world| world.cursor().is_some_and(|cursor| cursor.acked == cursor.last))?;
+    world.processes[FOLLOWER].pause(u64::MAX);
+    world.take_first_site_back(snapshot, Ending::Rollback)?;
+    world.finish_backup()?;
+    world.processes[FOLLOWER].resume(world.cluster.now);
+    expect_rollback_noticed(world)
+}
+
+/// The same, but the follower is full, so a lost transaction waits in its socket until the backup has made room.
+fn deliver_after_a_rollback(world: &mut World) -> Result<(), Broken> {
+    world.catch_up()?;
+    world.stalls_backups = true;
+    let snapshot = loop {
+        let snapshot = world.snapshot()?;
+        world.send(1)?;
+        world.run_for(10 * MS)?;
+        let plan = world.check_directory(&world.disk.synced())?.unwrap();
+        if plan.recovered.ledger().last_order().get() < world.cluster.order.len() as u64 {
+            break snapshot;
+        }
+    };
+    world.take_first_site_back(snapshot, Ending::Rollback)?;
+    world.release_backups();
+    world.run_until("the backup", |world| world.coverage.has(Tried::BackupForSpace))?;
+    world.run_for(20 * MS)?;
+    world.catch_up()
+}
+
+/// Only a draft has what the rollback takes, and the files go on in the new history before it is complete.
+fn roll_back_behind_a_draft(world: &mut World) -> Result<(), Broken> {
+    world.add_idle_cursor("away")?;
+    world.send(80)?;
+    world.catch_up()?;
+    let snapshot = world.snapshot()?;
+    world.deafen_subscriptions();
+    world.send(3)?;
+    world.stall_a_backup()?;
+    world.release_backups();
+    while !world.disk.synced().folder.has_draft() {
+        world.run_for(MS / 100)?;
+    }
+    for errand in world.processes[ERRANDS].iter_mut().filter(|errand| errand.is_running()) {
+        errand.pause(u64::MAX);
+    }
+    world.take_first_site_back(snapshot, Ending::Rollback)?;
+    world.join_sites();
+    world.send(5)?;
+    world.run_until("the files", |world| world.cursor().is_some_and(|cursor| cursor.acked == cursor.last))?;
+    world.release_backups();
+    world.run_for(50 * MS)?;
+    world.catch_up()
+}
+
+/// The server that readers ask first is cut off from its peers, and has none of what a cursor needs.
+fn begin_beside_a_stale_server(world: &mut World) -> Result<(), Broken> {
+    world.add_idle_cursor("away")?;
+    world.cluster.is_lost =
+        Box::new(|&Transit { from, to, .. }| [from, to].iter().any(|end| matches!(end, Endpoint::ForPeers(0, _))));
+    world.send(80)?;
+    world.start_follower();
+    world.run_until("the cursor", |world| world.cursor().is_some())?;
+    world.check_directory(&world.disk.synced())?;
+    assert!(world.coverage.has(Tried::CheckWithNeeds));
+    Ok(())
+}
+
+/// A restore ends at the fallback, so only the newest backup shows that the follower is right to stop.
+#[test]
+fn a_rollback_is_noticed_that_only_a_waiting_backup_shows() {
+    let script: Script = |world| {
+        world.add_idle_cursor("away")?;
+        follow_some(world)?;
+        let snapshot = world.snapshot()?;
+        world.deafen_subscriptions();
+        world.send(80)?;
+        world.add_idle_cursor("new")?;
+        world.run_until("a fallback", |world| world.disk.folder.backups().len() == 2)?;
+        assert!(!world.holds_lost_transaction());
+        world.take_first_site_back(snapshot, Ending::Rollback)?;
+        world.join_sites();
+        expect_rollback_noticed(world)
+    };
+    play(RETAINS_AND_SPILLS, script).unwrap();
 }
 
 fn fail_over(world: &mut World) -> Result<(), Broken> {
