@@ -231,7 +231,7 @@
 //! | S264 | readers and late retries meet holes, busy disks, and archives that are full, silent or off | R-GONE, R-LATE | `scenarios` |
 //! | S265 | a datagram of a fetch is lost, late or duplicated | `server::order::archive` | `mutations` |
 //! | S266 | a rollback gives numbers again that the archives have | `archive::store` | `mutations` |
-//! | S267 | one archive lacks what another has | R-GONE | `mutations` |
+//! | S267 | one archive lacks what another has | R-GONE | `scenarios` |
 //! | S268 | hosts are replaced one after another, while a cursor needs the archives | R-HELD | `mutations` |
 //! | S269 | the disks of all archives stall, for seconds or for longer than senders wait | R-STALL, R-HOLE | `scenarios` |
 //! | S270 | a server restarts from its journal while a slow one makes D long | R-SUSPECT | `scenarios` |

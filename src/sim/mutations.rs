@@ -189,7 +189,6 @@ caught! {
     s154_acknowledgements_taken_for_granted: ConfirmAck, All, 200, "I22", "is confirmed";
     s155_a_reference_that_keeps_its_estimated_rate: ResetRate, All, 200, "I23", "Reference";
     s265_fetched_bytes_joined_out_of_turn: CheckFetchPosition, Production, 200, "I39", "";
-    s267_gone_on_the_word_of_one_archive: AskPeersBeforeGone, Production, 200, "I40", "said to be gone";
     s268_hosts_replaced_before_the_archives_are_whole: AwaitWholeArchives, Production, 200, "I41", "archives have";
 }
 

@@ -47,6 +47,21 @@ fn overflow_all(cluster: &mut Testbed) -> u64 {
     last
 }
 
+/// The short archives have deleted the first number, and C still has it.
+#[test]
+fn s267_gone_on_the_word_of_one_archive() {
+    needs_fix(Fix::AskPeersBeforeGone, "told Gone", Setup::of(&[SHORT, SHORT, AMPLE]), |cluster| {
+        cluster.send(150);
+        cluster.run(SECOND);
+        let holders = [A, B, C].map(|server| cluster.archived(server).contains(&1));
+        assert_eq!(holders, [false, false, true], "only C has the number");
+        let told = cluster.read(A, 1);
+        hold!(told != Told::Gone, "R-GONE", "a reader is told {told:?} of what C has");
+        assert_eq!(cluster.read(C, 1), Told::Transaction);
+        Ok(())
+    });
+}
+
 /// A's disk is slow, so its thread judges a read by what C had said before its restart.
 #[test]
 fn a_full_archive_that_stores_again_after_a_restart_is_not_held_to_its_word() {
