@@ -1,10 +1,11 @@
 //! What a follower remembers of the backup that a restore would start from, and of the newest transaction.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use ordain_archive::End;
 use ordain_archive::chain::Mark;
-use ordain_client::{Bookmark, Position};
+use ordain_client::{Bookmark, Position, SubscriptionError};
 use ordain_journal::backup::{self, BackupError, Header};
 use ordain_protocol::ledger::Ledger;
 use ordain_protocol::restore::RecoveredState;
@@ -44,6 +45,35 @@ impl Tip {
         let Some(own) = self.mark() else { return false };
         let nearest = self.order.max(ledger.retained_from().get()).min(ledger.last_order().get());
         mark_at(ledger, OrderNo::new(nearest)).is_some_and(|theirs| theirs.contradicts(own))
+    }
+}
+
+/// Why the servers are not known to have the directory's newest transaction.
+#[derive(Debug)]
+pub(super) enum Doubt {
+    Lost,
+    Restored,
+    Silence,
+    Failed(String),
+}
+
+impl From<SubscriptionError> for Doubt {
+    fn from(error: SubscriptionError) -> Self {
+        match error {
+            SubscriptionError::RolledBack { .. } => Self::Lost,
+            other => Self::Failed(other.to_string()),
+        }
+    }
+}
+
+impl fmt::Display for Doubt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Lost => write!(f, "the first site no longer has this directory's newest transaction"),
+            Self::Restored => write!(f, "the first site has been restored"),
+            Self::Silence => write!(f, "no server has confirmed this directory's newest transaction"),
+            Self::Failed(why) => write!(f, "this directory's newest transaction could not be confirmed: {why}"),
+        }
     }
 }
 

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use ordain_client::query::backup::{Incomplete, Pace};
 use ordain_client::query::{Reader, Registry};
-use ordain_client::{Connector, CursorOptions, QueryError, RegistryError};
+use ordain_client::{Connector, CursorOptions, QueryError, RegistryError, Subscription, SubscriptionError};
 use ordain_journal::backup::{BackupError, Header, Writer};
 use ordain_protocol::restore::RecoveredState;
-use ordain_types::{Instance, ParticipantSeq, ServerId, ServerSet, mutate};
+use ordain_types::{Instance, ParticipantSeq, ServerId, ServerSet, Span, mutate};
 use ordain_wire::command::BacklogState;
 use ordain_wire::records::Lookup;
 
-use super::base::{Base, Need};
+use super::base::{Base, Doubt, Need, Tip};
 use super::folder::Folder;
 use super::machine::{Listing, Settings};
 use super::report::Stop;
@@ -26,11 +26,15 @@ use crate::notices::Notices;
 pub(super) const DRAFT: &str = "backup.partial";
 /// The archive files on the same disk wait for each sync of a draft, so these are kept short.
 const SYNC_EVERY: u64 = 4 << 20;
+/// How often a check of the history looks whether a server has said that nothing follows.
+const CONFIRM_WAIT: Span = Span::millis(5);
 
 /// The result of an errand.
 pub(super) enum Done {
     Listed(Result<Listing, RegistryError>),
     Added(Result<BacklogState, RegistryError>),
+    /// The cursor does not count as added, since the servers may have another history.
+    Unconfirmed(Doubt),
     Located(Result<Option<u64>, String>),
     Fetched(Result<Box<(Base, RecoveredState)>, NoBackup>),
     /// Whether it is damaged.
@@ -57,14 +61,76 @@ impl Errands {
         Ok(self.connector.reader(self.settings.timeout)?.with_instance(instance))
     }
 
-    pub(super) fn list(&self, instance: Instance) -> Result<Listing, RegistryError> {
-        let mut registry = Registry::from(self.reader(instance)?);
+    /// Lists the cursors. `tip` is the directory's newest transaction, if it has any.
+    pub(super) fn list(&self, tip: Option<Tip>) -> Result<Listing, RegistryError> {
+        let mut registry = Registry::from(self.reader(tip.map_or(Instance::NONE, |tip| tip.instance))?);
         let cursors = registry.cursors_with_votes()?;
-        Ok(Listing { instance: registry.instance(), cursors })
+        // Only the follower's own cursor yields a lag. The check comes second, so that it covers a rollback between them.
+        let has_own = cursors.iter().any(|state| state.cursor == self.settings.cursor);
+        let doubt = tip.filter(|_| has_own).and_then(|tip| self.confirm(tip).err());
+        Ok(Listing { instance: registry.instance(), cursors, doubt })
     }
 
-    pub(super) fn add(&self, instance: Instance, options: CursorOptions) -> Result<BacklogState, RegistryError> {
-        Registry::from(self.reader(instance)?).add_cursor(self.settings.cursor, options)
+    /// R-STANDBY-CONFIRM: each attempt lies between two checks of the history, since the request has only a bare number.
+    pub(super) fn add(&self, tip: Tip, options: CursorOptions) -> Done {
+        self.add_between_checks(tip, options).map_or_else(Done::Unconfirmed, Done::Added)
+    }
+
+    fn add_between_checks(
+        &self,
+        tip: Tip,
+        options: CursorOptions,
+    ) -> Result<Result<BacklogState, RegistryError>, Doubt> {
+        let Settings { cursor, timeout, retry_pause, .. } = self.settings;
+        // An attempt should give up sooner than a first site can be rolled back. Only a slow path gets more time.
+        let mut patience = retry_pause.min(timeout);
+        let mut confirmed_by = self.confirm(tip)?;
+        loop {
+            let server = confirmed_by.ok_or(Doubt::Silence)?;
+            let source = Source { timeout: patience, ..self.source(server, tip.instance) };
+            let reader = source.reader().map_err(RegistryError::from);
+            let added = reader.and_then(|reader| Registry::from(reader).add_cursor(cursor, options));
+            confirmed_by = self.confirm_or_withdraw(tip)?;
+            let is_late =
+                matches!(added, Err(RegistryError::Undecided | RegistryError::Query(QueryError::Unreachable)));
+            if !is_late || patience >= timeout {
+                return Ok(added);
+            }
+            patience = Span::new(patience.get().saturating_mul(2)).min(timeout);
+        }
+    }
+
+    /// The check after an attempt, which may have reached another history.
+    fn confirm_or_withdraw(&self, tip: Tip) -> Result<Option<ServerId>, Doubt> {
+        let confirmed = self.confirm(tip);
+        if matches!(confirmed, Err(Doubt::Lost)) {
+            // If this fails, the message with which the follower stops tells the operator to remove the cursor.
+            drop(self.withdraw(tip));
+        }
+        confirmed
+    }
+
+    /// Removes the cursor if it stands at a transaction that the servers have lost.
+    fn withdraw(&self, lost: Tip) -> Result<(), RegistryError> {
+        let own = self.settings.cursor;
+        let mut registry = Registry::from(self.reader(lost.instance)?);
+        let cursors = registry.cursors_with_votes()?;
+        if cursors.iter().any(|state| state.cursor == own && state.acked.get() == lost.order) {
+            registry.remove_cursor(own)?;
+        }
+        Ok(())
+    }
+
+    /// R-STANDBY-CONFIRM: fails unless the servers accept the landmark of `tip` now. Returns the server that has, if it
+    /// is known. The subscription is a new one, because the follower's own may not have heard of a rollback yet.
+    fn confirm(&self, tip: Tip) -> Result<Option<ServerId>, Doubt> {
+        let mut subscription = self.connector.subscribe_at(self.settings.cursor, tip.bookmark())?;
+        let confirmed = await_acceptance(&mut subscription, self.settings.timeout);
+        let server = subscription.server();
+        let running = subscription.position().instance;
+        subscription.abandon();
+        confirmed?;
+        if running == tip.instance { Ok(server) } else { Err(Doubt::Restored) }
     }
 
     /// R-STANDBY-KEEP: the lowest order number among these needs.
@@ -160,6 +226,20 @@ impl Errands {
         }
         Ok(Box::new((base, recovered)))
     }
+}
+
+/// Waits for a reply that a server gives only after it has checked the subscription's landmark.
+fn await_acceptance(subscription: &mut Subscription, timeout: Span) -> Result<(), Doubt> {
+    // The waits are counted, so that a time in which this process was stopped is not taken for the servers' silence.
+    for _ in 0..timeout.get().div_ceil(CONFIRM_WAIT.get()) {
+        match subscription.next_batch(1, CONFIRM_WAIT) {
+            Ok(batch) if batch.is_empty() && !subscription.is_at_end() => {}
+            // The follower may have acknowledged the next transaction meanwhile, and so have freed it.
+            Ok(_) | Err(SubscriptionError::Gone { .. }) => return Ok(()),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Err(Doubt::Silence)
 }
 
 /// What a server says about the lowest order number among some needs.

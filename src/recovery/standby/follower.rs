@@ -398,12 +398,13 @@ impl<H: Host> Follower<H> {
 
     fn begin_errands(&mut self) -> Result<(), Stop> {
         let now = clock::monotonic();
-        let followed = self.tip().map_or(Instance::NONE, |tip| tip.instance);
+        let tip = self.tip();
+        let followed = tip.map_or(Instance::NONE, |tip| tip.instance);
         let is_served = self.newest.as_ref().is_some_and(|feed| feed.0.server().is_some());
         match self.machine.begin_inquiry(now, self.recorder.held(), is_served) {
             Some(Inquiry::List) => {
                 self.check_files()?;
-                self.spawn(move |errands| Done::Listed(errands.list(followed)))?;
+                self.spawn(move |errands| Done::Listed(errands.list(tip)))?;
             }
             Some(Inquiry::Add(options)) => {
                 // The marker comes first: after a crash, the next process must know the cursor as its own.
@@ -412,7 +413,8 @@ impl<H: Host> Follower<H> {
                     marker.has_added = true;
                     marker.has_quota |= has_quota;
                 })?;
-                self.spawn(move |errands| Done::Added(errands.add(followed, options)))?;
+                let tip = tip.expect("a cursor is added only once there is a base");
+                self.spawn(move |errands| errands.add(tip, options))?;
             }
             Some(Inquiry::Locate(needs)) => {
                 self.spawn(move |errands| Done::Located(errands.locate(followed, &needs)))?
@@ -524,6 +526,7 @@ impl<H: Host> Follower<H> {
                     .on_not_added("more is missing here, or kept for other cursors, than fits the quota".into());
             }
             Done::Added(Err(error)) => self.machine.on_not_added(format!("the cursor could not be added: {error}")),
+            Done::Unconfirmed(doubt) => self.machine.on_not_added(doubt.to_string()),
             Done::Located(Ok(lowest)) => self.machine.on_located(lowest),
             // The listings report servers that do not answer.
             Done::Located(Err(_)) => self.machine.on_not_located(now),

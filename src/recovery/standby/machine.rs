@@ -14,7 +14,7 @@ use ordain_types::{Instance, LocalTime, ParticipantSeq, Span, mutate};
 use ordain_wire::command::BacklogState;
 use ordain_wire::data::cursor::CursorId;
 
-use super::base::{Base, Cursors, Need};
+use super::base::{Base, Cursors, Doubt, Need};
 use super::marker::Marker;
 use super::report::{Event, Occasion, Stop};
 
@@ -74,6 +74,8 @@ impl Settings {
 pub(super) struct Listing {
     pub(super) instance: Instance,
     pub(super) cursors: Vec<BacklogState>,
+    /// Why the numbers of the follower's cursor may be of another history than the directory's.
+    pub(super) doubt: Option<Doubt>,
 }
 
 /// What the archive files hold.
@@ -446,7 +448,7 @@ impl Machine {
     }
 
     /// The inquiry that must begin now, if any, which counts as in flight. With `is_served`, a server has accepted the
-    /// subscription's bookmark, so it has the directory's history.
+    /// subscription's bookmark, so an attempt to add the cursor is likely to succeed.
     pub(super) fn begin_inquiry(&mut self, now: LocalTime, held: &Numbers, is_served: bool) -> Option<Inquiry> {
         if self.asked.is_some() {
             return None;
@@ -524,7 +526,10 @@ impl Machine {
         }
         // The reach is from before the barrier, and the last number from behind it, so the lag errs on the high side.
         let lag = match (own, asked.secured) {
-            (Some(own), Ok(secured)) => Ok(own.last.get().saturating_sub(secured)),
+            (Some(own), Ok(secured)) => match &listing.doubt {
+                None => Ok(own.last.get().saturating_sub(secured)),
+                Some(doubt) => Err(doubt.to_string()),
+            },
             (_, Err(why)) => Err(why.to_owned()),
             (None, Ok(_)) => Err(self.add_failure.clone().unwrap_or_else(|| NOT_READY.to_owned())),
         };

@@ -87,6 +87,7 @@ needed! {
     missing_a_damaged_file: VerifyFiles, "I60", "is not restored", Plan::CALM, damage_files;
     missing_a_new_cursor: BackUpChangedCursors, "stuck", "to catch up", Plan::CALM, add_a_cursor;
     resuming_from_a_bare_number: ResumeFromLandmark, "I60", "", Plan::RETAINS_ALL, roll_back_while_it_is_down;
+    adding_the_cursor_to_another_history: ResumeFromLandmark, "I62", "the cursor is at", Plan::RETAINS_ALL, roll_back_amid_an_add;
     taking_a_backup_of_another_history: CheckBackupHistory, "I62", "is gone", Plan::RETAINS_ALL, roll_back_amid_a_backup;
     taking_a_backup_that_the_files_cannot_follow: CheckBackupTime, "I60", "differ", Plan::RETAINS_ALL, roll_back_to_a_backup;
     writing_what_cannot_follow_the_backup: CheckBackupTime, "I60", "differ", SMALL, deliver_after_a_rollback;
@@ -346,6 +347,32 @@ fn roll_back_while_it_is_down(world: &mut World) -> Result<(), Broken> {
     world.stop_follower()?;
     world.take_first_site_back(snapshot, Ending::Rollback)?;
     world.send(30)?;
+    expect_rollback_noticed(world)
+}
+
+/// The follower decides to add its cursor, and is frozen. Its errand goes on when another history has that number.
+fn roll_back_amid_an_add(world: &mut World) -> Result<(), Broken> {
+    world.send(3)?;
+    let snapshot = world.snapshot()?;
+    follow_some(world)?;
+    world.change_cursor(follower::cursor(), Change::Remove);
+    // The turn that reports the loss also begins the errand.
+    while !world.coverage.has(Tried::CursorDropped) {
+        world.run_for(MS / 100)?;
+    }
+    assert!(world.cursor().is_none() && world.processes[ERRANDS].iter().any(|errand| errand.is_running()));
+    for process in world.processes[..ERRANDS.end].iter_mut().filter(|process| process.is_running()) {
+        process.pause(u64::MAX);
+    }
+    world.take_first_site_back(snapshot, Ending::Rollback)?;
+    world.send(30)?;
+    world.release_backups();
+    world.work_until("the errand", |world| {
+        let acked = world.cursor().map(|cursor| cursor.acked);
+        hold!(acked.is_none(), "I62", "the cursor is at {acked:?} of another history");
+        Ok(!world.processes[ERRANDS].iter().any(|errand| errand.is_running()))
+    })?;
+    world.processes[FOLLOWER].resume(world.cluster.now);
     expect_rollback_noticed(world)
 }
 
