@@ -16,6 +16,8 @@ pub enum Fix {
     StopAtFailure,
     /// A client sends health checks to the servers that it avoids.
     CheckAvoidedServers,
+    /// A client checks a silent server even while it avoids all the others too.
+    CheckSilentAmongAvoided,
     /// A refused request is retried at an avoided server that may have admitted it.
     AskAwaitedServers,
     /// A client passes over an avoided server even if its program prefers that one.

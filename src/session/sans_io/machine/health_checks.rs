@@ -3,7 +3,8 @@
 //! **How.** A *health check* is an OPEN whose session is never used. Every release answers it, and it costs a server no
 //! memory, because a session exists only from its first request on.
 //! **When.** Checks leave when a request passes a server over, or is retried. So they need no timer, and an idle client
-//! sends none. While all servers are avoided, none is passed over, and the requests themselves go round.
+//! sends none. While all servers are avoided, the requests themselves go round, but refused ones still pass a silent
+//! server over. So that is checked then too, unless all are silent.
 //! **A server may reply and yet order nothing**, for example while it is cut off from its peers. It then adds DRAINING
 //! to its OPENED. Older releases do not, so an avoided server must also show that it has followed the order.
 //! **Invariants.** The reply to a check tells of its server's health and instance, and of nothing else.
@@ -30,7 +31,7 @@ impl Machine {
     pub(super) fn check_avoided(&mut self, now: LocalTime) {
         mutate!(CheckAvoidedServers => return);
         for server in self.round_robin(ServerId::default()) {
-            if self.is_eligible(server) {
+            if !self.may_be_passed_over(server) {
                 continue;
             }
             let is_preferred = self.config.choice == Choice::Server(server);

@@ -131,6 +131,15 @@ impl Machine {
         !avoid(server) || self.round_robin(server).all(avoid)
     }
 
+    /// Whether some requests leave this server out because of its health. Only a health check may then bring it back, so
+    /// this must cover both ways to choose a server: [`Self::is_eligible`] and [`Self::can_take_retry`].
+    pub(super) fn may_be_passed_over(&self, server: ServerId) -> bool {
+        mutate!(CheckSilentAmongAvoided => return !self.is_eligible(server));
+        let is_silent = |server: ServerId| self.health[server.index()].silent_since.is_some();
+        let is_left_out_after_refusal = is_silent(server) && !self.round_robin(server).all(is_silent);
+        !self.is_eligible(server) || is_left_out_after_refusal
+    }
+
     /// When some server will have credit for one more request, unless a datagram changes that.
     pub(super) fn opens_at(&self) -> LocalTime {
         let eligible = self.round_robin(ServerId::default()).filter(|server| self.is_eligible(*server));

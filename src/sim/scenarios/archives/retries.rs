@@ -1,7 +1,7 @@
 //! R-LATE: what a repeat or a late retry is told, and what that costs.
 use std::sync::{Arc, Mutex};
 
-use ordain_client::{Options, OrderError, RetryToken, SendError};
+use ordain_client::{Choice, Options, OrderError, RetryToken, SendError};
 use ordain_protocol::mutations::{Mutation, RemovedRule};
 use ordain_types::{Fix, Refusal, Span, TxId};
 use ordain_wire::archive::ArchiveMessage;
@@ -11,7 +11,7 @@ use super::{needs_fix, needs_rule};
 use crate::check::{Broken, hold};
 use crate::cluster::MS;
 use crate::scenarios::testbed::users::{Attempt, DATA, PARTICIPANT, Task, Told};
-use crate::scenarios::testbed::{AMPLE, FULL, OFF, SECOND, SHORT, Setup, Testbed};
+use crate::scenarios::testbed::{AMPLE, FULL, OFF, SECOND, SHORT, Setup, Testbed, id};
 use crate::script::{A, B, C};
 use crate::world::archives::disk::Condition;
 use crate::world::datagrams::Endpoint;
@@ -447,6 +447,35 @@ fn a_retry_that_was_turned_away_does_not_stay_at_a_server_without_a_quorum() {
         cluster.heal();
         assert_eq!(cluster.join(&retry).result.unwrap(), place);
         hold!(refusals > 4, "R-LATE", "the retry stays at A: B and C get it {refusals} times in a second");
+        Ok(())
+    });
+}
+
+/// Only A has an archive, and it misses the retry. B and C turn the retry away, so the client avoids all three servers.
+#[test]
+fn a_silent_server_is_checked_while_all_others_turn_a_retry_away() {
+    needs_fix(Fix::CheckSilentAmongAvoided, "never asks A again", Setup::of(&[AMPLE, OFF, OFF]), |cluster| {
+        let (tx, token, place) = forgotten_transaction(cluster);
+        let retry = cluster.spawn(move |connector| {
+            let options = Options { timeout: Span::secs(4), choice: Choice::Server(id(A)), ..Options::default() };
+            connector.connect(options).unwrap().send_with(token, tx, &[PARTICIPANT], DATA)
+        });
+        let user = retry.user;
+        cluster.lose(move |datagram| datagram.is_of_user(user) && datagram.is_of_server(A));
+        cluster.run(2 * SECOND);
+        let is_turned_away =
+            |message: &ToClient<'_>| matches!(message, ToClient::Refused(it) if it.reason == Refusal::NotMember);
+        for server in [B, C] {
+            assert!(
+                cluster.arrived.iter().any(|datagram| datagram.is_of_server(server) && datagram.tells(is_turned_away))
+            );
+        }
+        assert!(!retry.is_done());
+
+        cluster.heal();
+        let told = cluster.join(&retry).map(|place| place.order.get());
+        hold!(told.is_ok(), "R-HEALTH-CHECK", "the client never asks A again, and is told {told:?}");
+        assert_eq!(told.unwrap(), place);
         Ok(())
     });
 }
