@@ -110,7 +110,12 @@ mod tests {
     fn the_status_says_what_to_do() {
         let seq = ParticipantSeq::new;
         let after_timeout = |latest| SendError::StillUndecided(Box::new(latest));
-        let cases: [(Error, u16, &str); 19] = [
+        let too_long = |may_have_place| {
+            let mut error = Error::from(OutcomeError::TooLong(1 << 20));
+            error.may_have_place = may_have_place;
+            error
+        };
+        let cases: [(Error, u16, &str); 20] = [
             (SendError::Submit(SubmitError::Participants { got: 0, most: 64 }).into(), 400, "invalid_argument"),
             (SendError::Forbidden.into(), 403, "forbidden"),
             (OrderError::WindowExceeded.into(), 410, "window_exceeded"),
@@ -118,13 +123,14 @@ mod tests {
             (OutcomeError::Lost.into(), 410, "rolled_back"),
             (OutcomeError::Expired.into(), 410, "gone"),
             (SubscriptionError::PastTheEnd { position: seq(9), last: seq(2) }.into(), 410, "past_the_end"),
-            (OutcomeError::TooLong(1 << 20).into(), 413, "data_too_long"),
+            (too_long(false), 413, "data_too_long"),
             (OrderError::TxDiffers.into(), 422, "tx_differs"),
             (OutcomeError::Declined("sold out".into()).into(), 422, "declined"),
             (OutcomeError::Failed("bug".into()).into(), 422, "failed"),
             (SendError::Submit(SubmitError::Full).into(), 429, "full"),
             (OrderError::Overloaded(Span::millis(5)).into(), 429, "overloaded"),
             (after_timeout(SendError::Backlogged(NodeId::new(7))).into(), 429, "backlogged"),
+            (too_long(true), 500, "data_too_long"),
             (OrderError::ParticipantsFull.into(), 500, "participants_full"),
             (SendError::DataUnsupported.into(), 500, "unsupported"),
             (OrderError::Deadline(Some(Refusal::NoQuorum)).into(), 503, "timeout"),
