@@ -271,28 +271,63 @@ mod tests {
         (stamps.wall_steps(), closely)
     }
 
-    /// Another system clock stands in for the device, and stamps datagrams slightly before the kernel does.
-    #[test]
-    fn a_device_is_believed_beside_the_kernel_and_not_against_it() {
+    fn by_device() -> Option<Timestamp> {
+        Some(Timestamp::new(clock::monotonic().get()))
+    }
+
+    /// The device's clock has one sample, so the next stamp can be converted.
+    fn stamps_with_device() -> Stamps {
         let device = DeviceClock::from_system_clock(libc::CLOCK_MONOTONIC);
         let mut stamps = Stamps::new((0, None), Ok(device));
-        let by_device = || Some(Timestamp::new(clock::monotonic().get()));
-        let off = |stamp: Option<Timestamp>, ns: i64| stamp.map(|at| Timestamp::new(at.get().wrapping_add_signed(ns)));
         assert_eq!(stamps.device(), (Device::Silent, 0));
         stamps.arrival_time(ReceiveStamps { kernel: Some(wall_now()), device: by_device() });
-        let mut used = 0;
-        let mut narrower = 0;
-        for _ in 0..200 {
+        stamps
+    }
+
+    /// How many datagrams were dated by the device, and how many of them more precisely than by the kernel.
+    #[derive(Default)]
+    struct Round {
+        used: u64,
+        narrower: u64,
+    }
+
+    /// The device stamps each datagram 30 µs before the kernel does. No date may be too early. There is no count if the
+    /// thread was preempted, since that rightly widens the error bound of all later stamps.
+    fn date_20_datagrams() -> Option<Round> {
+        const LEAD: Span = Span::micros(30);
+        let began = clock::oscillator();
+        let mut stamps = stamps_with_device();
+        let mut longest = clock::oscillator().since(began);
+        let mut round = Round::default();
+        for _ in 0..20 {
             let before = clock::oscillator();
             let device = by_device();
-            wait(Span::micros(30));
+            wait(LEAD);
             let kernel = Some(wall_now());
             let (_, came) = stamps.arrival_time(ReceiveStamps { kernel, device });
             assert!(came >= before, "{before:?} {came:?}");
-            used += u64::from(stamps.device().0 == Device::Used);
-            narrower += u64::from(came.since(before) < Span::micros(30));
+            round.used += u64::from(stamps.device().0 == Device::Used);
+            round.narrower += u64::from(came.since(before) < LEAD);
+            longest = longest.max(clock::oscillator().since(before));
+        }
+        (longest < Span::micros(55)).then_some(round)
+    }
+
+    /// Another system clock stands in for the device, and stamps datagrams slightly before the kernel does.
+    #[test]
+    fn a_device_is_believed_beside_the_kernel_and_not_against_it() {
+        let undisturbed_rounds = (0..100_000).filter_map(|_| date_20_datagrams()).take(10);
+        let mut used = 0;
+        let mut narrower = 0;
+        for round in undisturbed_rounds {
+            used += round.used;
+            narrower += round.narrower;
         }
         assert!(used > 150 && narrower > 100, "{used} {narrower}");
+
+        let mut stamps = stamps_with_device();
+        let off = |stamp: Option<Timestamp>, ns: i64| stamp.map(|at| Timestamp::new(at.get().wrapping_add_signed(ns)));
+        stamps.arrival_time(ReceiveStamps { kernel: Some(wall_now()), device: by_device() });
         let refused = stamps.device().1;
         let mut is_refused = |kernel, device| {
             let before = clock::oscillator();
