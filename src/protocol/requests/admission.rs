@@ -550,7 +550,7 @@ impl<W: Copy> Replica<W> {
         out.refuse(waiter, &Refused { detail: ordain_wire::client::Refused::ARCHIVE_GAP, ..refused });
     }
 
-    /// R-LATE: if there is no quorum, tells that to a late retry which waits here and has come again, so that its client
+    /// R-LATE: if there is no quorum, tells that to a late retry which waits here, or is about to, so that its client
     /// asks another server. As for a request in flight, the refusal is of this copy alone, and denies no place.
     pub fn refuse_repeat_without_quorum(&mut self, now: Now, key: RequestKey, waiter: W, out: &mut impl Outbox<W>) {
         if self.has_quorum(now) {

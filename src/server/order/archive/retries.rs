@@ -254,7 +254,12 @@ impl Out {
             return;
         }
         let (stage, after) = match first_step {
-            FirstStep::SearchAfter(after) => (Stage::Searching, after),
+            FirstStep::SearchAfter(after) => {
+                if self.turn_away_without_quorum(replica, now, key, waiter) {
+                    return;
+                }
+                (Stage::Searching, after)
+            }
             FirstStep::Submit => {
                 replica.submit(now, submission, Tail::default(), waiter, self);
                 if !may_be_withheld(replica, key, request.tx) {
@@ -273,9 +278,7 @@ impl Out {
         let new = Waiting { slot, contents, long_data, waiter, stage, after, is_id_taken: false, until, entries: 0 };
         if let Some(known) = late.waiting.iter_mut().find(|retry| retry.key() == key) {
             known.replace_by_repeat(new);
-            // If there is no quorum, the client is told so, and can try another server.
-            mutate!(TellHeldRetryNoQuorum => return);
-            replica.refuse_repeat_without_quorum(now, key, waiter, self);
+            self.turn_away_without_quorum(replica, now, key, waiter);
         } else if late.needs_no_turn(replica.ledger(), &new) && late.waiting.len() < late.waiting.capacity() {
             late.waiting.push_front(new);
         } else if late.has_room_for(request.principal) {
@@ -283,6 +286,20 @@ impl Out {
         } else {
             self.metrics.late_retries_dropped.add(1);
         }
+    }
+
+    /// Recording a retry's place takes a quorum. Without one, this tells the client to try another server, and returns
+    /// true.
+    fn turn_away_without_quorum(
+        &mut self,
+        replica: &mut Replica<Waiter>,
+        now: Now,
+        key: RequestKey,
+        waiter: Waiter,
+    ) -> bool {
+        mutate!(TellHeldRetryNoQuorum => return false);
+        replica.refuse_repeat_without_quorum(now, key, waiter, self);
+        !replica.has_quorum(now)
     }
 
     /// Sends a retry the place that the archive has found, without histories, in as many replies as its participants
