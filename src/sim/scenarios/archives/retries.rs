@@ -419,35 +419,48 @@ fn a_server_that_has_lost_its_quorum_says_so_to_a_retry_that_waits_there() {
     });
 }
 
-/// B and C turn the retry away while they cannot read their files. A, which is cut off from them, is then the only
-/// server that the client does not avoid. It checks an avoided server only once a second.
+/// B and C turn a late retry away while they cannot read their files, and A has the given fault. The retry must keep
+/// coming to B and C, since they may be the first to recover.
+fn turn_retry_away(cluster: &mut Testbed, fault_of_a: fn(&mut Testbed)) -> Result<(), Broken> {
+    let tx = cluster.new_tx();
+    let token = cluster.token();
+    let place = cluster.attempt(tx, DATA, None).result.unwrap();
+    cluster.send(2 * PAST_IDS);
+    fault_of_a(cluster);
+    for server in [B, C] {
+        cluster.machines[server].disk.condition.set(Condition::FilesUnreadable);
+    }
+    let retry = cluster.begin_attempt(tx, DATA, Some(token));
+    cluster.run(3 * SECOND);
+    assert!(!retry.is_done());
+
+    let before = cluster.arrived.len();
+    cluster.run(SECOND);
+    let is_turned_away =
+        |message: &ToClient<'_>| matches!(message, ToClient::Refused(it) if it.reason == Refusal::NotMember);
+    let refusals = cluster.arrived[before..].iter().filter(|datagram| datagram.tells(is_turned_away)).count();
+    for machine in &cluster.machines {
+        machine.disk.repair();
+    }
+    cluster.heal();
+    assert_eq!(cluster.join(&retry).result.unwrap(), place);
+    hold!(refusals > 4, "R-LATE", "the retry stays at A: B and C get it {refusals} times in a second");
+    Ok(())
+}
+
 #[test]
 fn a_retry_that_was_turned_away_does_not_stay_at_a_server_without_a_quorum() {
-    needs_fix(Fix::AskAllThatRespond, "stays at A", Setup::of(&[AMPLE; 3]), |cluster| {
-        let tx = cluster.new_tx();
-        let token = cluster.token();
-        let place = cluster.attempt(tx, DATA, None).result.unwrap();
-        cluster.send(2 * PAST_IDS);
-        cluster.lose(|datagram| matches!(datagram.to, Endpoint::ForPeers(..)) && datagram.is_of_server(A));
-        for server in [B, C] {
-            cluster.machines[server].disk.condition.set(Condition::FilesUnreadable);
-        }
-        let retry = cluster.begin_attempt(tx, DATA, Some(token));
-        cluster.run(3 * SECOND);
-        assert!(!retry.is_done());
+    needs_fix(Fix::TellHeldRetryNoQuorum, "stays at A", Setup::of(&[AMPLE; 3]), |cluster| {
+        turn_retry_away(cluster, |cluster| {
+            cluster.lose(|datagram| matches!(datagram.to, Endpoint::ForPeers(..)) && datagram.is_of_server(A));
+        })
+    });
+}
 
-        let before = cluster.arrived.len();
-        cluster.run(SECOND);
-        let is_turned_away =
-            |message: &ToClient<'_>| matches!(message, ToClient::Refused(it) if it.reason == Refusal::NotMember);
-        let refusals = cluster.arrived[before..].iter().filter(|datagram| datagram.tells(is_turned_away)).count();
-        for machine in &cluster.machines {
-            machine.disk.repair();
-        }
-        cluster.heal();
-        assert_eq!(cluster.join(&retry).result.unwrap(), place);
-        hold!(refusals > 4, "R-LATE", "the retry stays at A: B and C get it {refusals} times in a second");
-        Ok(())
+#[test]
+fn a_retry_that_was_turned_away_does_not_stay_at_a_silent_server() {
+    needs_fix(Fix::AskAllThatRespond, "stays at A", Setup::of(&[AMPLE; 3]), |cluster| {
+        turn_retry_away(cluster, |cluster| cluster.lose(|datagram| datagram.is_of_server(A)))
     });
 }
 
