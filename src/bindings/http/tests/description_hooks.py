@@ -1,4 +1,4 @@
-"""Tells schemathesis what no schema can describe: the texts that only a gateway issues, and which service runs."""
+"""Tells schemathesis what no schema can describe: the texts that only a gateway issues, and what runs at the site."""
 
 import os
 from typing import Any
@@ -6,6 +6,7 @@ from typing import Any
 import schemathesis
 
 SERVICE = 7
+STANDBY = "site-b"
 
 
 @schemathesis.hook
@@ -32,5 +33,7 @@ def before_call(context: schemathesis.HookContext, case: schemathesis.Case[Any],
         case.query["participants"] = [SERVICE]
     elif case.path == "/v1/read" and isinstance(case.body, dict):
         case.body = case.body | {"wait_ms": 0}
+        if case.body.get("behind"):
+            case.body["behind"] = STANDBY
     elif case.path == "/v1/fresh" and isinstance(case.body, dict):
         case.body = case.body | {"participant": SERVICE}

@@ -4,6 +4,7 @@ import json
 import sys
 from pathlib import Path
 
+from harness import wait_for
 from site_under_test import ADDRESSES, EFFORT, ORDAIN, SEED, Site
 
 HERE = Path(__file__).parent
@@ -12,6 +13,8 @@ HERE = Path(__file__).parent
 def test_valid_requests_are_accepted_and_invalid_ones_rejected_as_described(site: Site) -> None:
     site.start_replica(ADDRESSES, "shop.key")
     assert site.settled("POST", "/v1/call?participants=7", b"", site.first_attempt()).status == 200
+    site.start("standby", ORDAIN, "backup", "standby", "--follow", "site-b", "--config", "ordain.toml")
+    wait_for("the standby is ready", lambda: "the standby is ready" in site.log("standby"))
     # On a busy machine, the default timeout could end a request with a 503.
     site.kill("gateway-1")
     files = ["--key", "shop.key", "--secret-file", "shop.secret"]
