@@ -1,6 +1,8 @@
-//! The README's plot: a sender's latency in the production setting, while a server is killed and started again.
+//! The plot of percentiles: a sender's latency in the production setting, while a server is frozen and later resumes.
+//! The host's own stalls are drawn below it.
 //!
 //! **Why not `ordain load`.** Its log has one row a second, in which the pause of a crash is lost.
+//! **Why a freeze.** A virtual machine stalls when it returns a killed server's memory to its host.
 //! **Invariants**: a latency counts from when its transaction was due, so stalls are included. Every transaction gets
 //! its place, and the server is back before the plot ends.
 use std::fs::File;
@@ -17,6 +19,7 @@ use super::site::Site;
 use crate::runs::bindings::output;
 use crate::runs::journal::still_writes;
 use crate::support::process::{self, wait_for};
+use crate::support::stalls::{self, Stall, with_stalls};
 use crate::support::{self, Failure};
 
 /// The time from one transaction to the next: 20,000 a second.
@@ -24,9 +27,9 @@ const INTERVAL: Span = Span::micros(50);
 /// The time that one point of the timeline covers.
 const POINT: Span = Span::millis(100);
 const WARMUP: Span = Span::secs(3);
-const KILL_AT: Span = Span::secs(3);
-const RESTART_AT: Span = Span::secs(6);
-const DURATION: Span = Span::secs(12);
+const FREEZE_AT: Span = Span::secs(3);
+const RESUME_AT: Span = Span::secs(6);
+const DURATION: Span = Span::secs(10);
 const VICTIM: u8 = 3;
 const TIMEOUT: Span = Span::secs(30);
 
@@ -37,37 +40,53 @@ pub(crate) fn plot(disk: &Path, rounds: u32) -> Result<Vec<u8>, Failure> {
     plot.args(["hist", "plot"]).current_dir(&logs);
     for round in 1..=rounds {
         // The legend shows the names of the logs.
-        let name = format!("the sender's wait for its answer, round {round}");
+        let name = format!("round {round}");
         write_log(&logs.path().join(&name), &play(disk)?)?;
         plot.arg(name);
     }
     output(&mut plot)
 }
 
-/// Returns the latencies of one round, in the order in which their transactions were due.
-fn play(disk: &Path) -> Result<Vec<Span>, Failure> {
-    let mut site = Site::production(disk)?;
+struct Round {
+    begun: LocalTime,
+    /// In the order in which their transactions were due.
+    latencies: Vec<Span>,
+    stalls: Vec<Stall>,
+}
+
+fn play(disk: &Path) -> Result<Round, Failure> {
+    let site = Site::production(disk)?;
     let options = Options { in_flight_max: 8_192, timeout: TIMEOUT, insist: true, ..Options::default() };
     let mut client = site.connect(options)?;
     send_steadily(&mut client, clock::monotonic(), WARMUP)?;
     let begun = clock::monotonic();
-    let latencies = thread::scope(|scope| -> Result<_, Failure> {
-        let sender = scope.spawn(|| send_steadily(&mut client, begun, DURATION).map_err(|failure| failure.to_string()));
-        // A server ends with the thread that has started it, so that must be this one.
-        kill_and_restart(&mut site, begun)?;
-        Ok(sender.join().map_err(|_| "the sender has panicked")??)
-    })?;
+    let (latencies, stalls) = with_stalls(|| {
+        thread::scope(|scope| -> Result<_, Failure> {
+            let sender = scope.spawn(|| send_steadily(&mut client, begun, DURATION).map_err(|why| why.to_string()));
+            let rejoined = freeze_and_resume(&site, begun);
+            let latencies = sender.join().map_err(|_| "the sender has panicked")??;
+            rejoined.map(|()| latencies)
+        })
+    });
+    let latencies = latencies?;
     still_writes(&site.cluster)?;
-    Ok(latencies)
+    Ok(Round { begun, latencies, stalls })
 }
 
-fn kill_and_restart(site: &mut Site, begun: LocalTime) -> Result<(), Failure> {
-    let time_until = |offset| begun.plus(offset).since(clock::monotonic());
-    wait_for(time_until(KILL_AT), || false);
-    site.cluster.kill(VICTIM);
-    wait_for(time_until(RESTART_AT), || false);
-    site.cluster.spawn(VICTIM, &[]);
-    Ok(site.cluster.try_ready(time_until(DURATION))?)
+fn freeze_and_resume(site: &Site, begun: LocalTime) -> Result<(), Failure> {
+    let wait_until = |offset| wait_for(begun.plus(offset).since(clock::monotonic()), || false);
+    wait_until(FREEZE_AT);
+    site.cluster.signal(VICTIM, "-STOP");
+    wait_until(RESUME_AT);
+    site.cluster.signal(VICTIM, "-CONT");
+    wait_until(DURATION);
+    // A stall of the host can make a member suspected for a moment.
+    if !wait_for(Span::secs(1), || site.cluster.is_whole()) {
+        return Err(
+            format!("the frozen server has not caught up in time; it said: {}", site.cluster.log(VICTIM)).into()
+        );
+    }
+    Ok(())
 }
 
 /// Sends a transaction in each [`INTERVAL`], and returns their latencies.
@@ -104,17 +123,24 @@ fn send_steadily(client: &mut Client, begun: LocalTime, duration: Span) -> Resul
 }
 
 /// Writes an interval log. All begin at the time 0, so that the plot lays the rounds over each other.
-fn write_log(path: &Path, latencies: &[Span]) -> Result<(), Failure> {
+fn write_log(path: &Path, round: &Round) -> Result<(), Failure> {
     let mut log = Writer::begin(File::create(path)?, Timestamp::default())?;
     let per_point = usize::try_from(POINT.get() / INTERVAL.get())?;
-    for (point, latencies) in (0..).zip(latencies.chunks(per_point)) {
-        let mut histogram = ordain_hist::histogram();
+    for (point, latencies) in (0..).zip(round.latencies.chunks(per_point)) {
+        let start = Span::new(point * POINT.get());
+        let mut requests = ordain_hist::histogram();
         for latency in latencies {
-            histogram.record(latency.get())?;
+            requests.record(latency.get())?;
         }
-        log.row(None, Span::new(point * POINT.get()), POINT, &histogram)?;
+        log.row(None, start, POINT, &requests)?;
+        let mut hiccups = ordain_hist::histogram();
+        for stall in round.stalls.iter().filter(|stall| stall.due.since(round.begun).get() / POINT.get() == point) {
+            // A long stall also counts for the wake-ups that it has prevented.
+            hiccups.record_correct(stall.length.get(), stalls::TICK.get())?;
+        }
+        log.row(Some(ordain_hist::HICCUPS), start, POINT, &hiccups)?;
     }
-    log.event(KILL_AT, "one of the three servers is killed")?;
-    log.event(RESTART_AT, "it is started again, and catches up")?;
+    log.event(FREEZE_AT, "one of the three servers is frozen")?;
+    log.event(RESUME_AT, "the server resumes and catches up")?;
     Ok(())
 }
