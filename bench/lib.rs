@@ -11,7 +11,7 @@ use runs::production::{client, long_data, standby};
 use runs::stages;
 use support::{Args, Failure, Measure, floor};
 
-const BENCHMARKS: [(&str, Measure, &str); 21] = [
+const BENCHMARKS: [(&str, Measure, &str); 22] = [
     ("bindings", runs::bindings::run, "the clients in C, Python and Java, beside Rust's"),
     ("bounds", runs::bounds::run, "fails if a bound on speed or processor time is missed, beside a baseline (as root)"),
     ("calls", runs::calls::run, "calls beside sends, from Rust and Python"),
@@ -20,6 +20,7 @@ const BENCHMARKS: [(&str, Measure, &str); 21] = [
     ("crash", runs::crash::run, "how long the loss of a server delays clients"),
     ("crossing", runs::crossing::run, "the paper's crossing point: Ordain against ordering among the participants"),
     ("archive", runs::archive::run, "what the archive costs, and how fast it is read"),
+    ("failover", runs::failover::run, "how long clients wait when a server freezes, beside etcd and NATS JetStream"),
     ("figures", runs::figures::run, "measures all published figures, and writes them into the README and the manual"),
     ("gateway", runs::gateway::run, "sends over HTTP, beside etcd's HTTP interface and the library"),
     ("journal", runs::journal::run, "what the journal costs, beside etcd, and how fast it is read"),

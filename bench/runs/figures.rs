@@ -1,7 +1,7 @@
 //! `figures`: measures every published figure, and writes the tables and plots of the README and the manual.
 //!
 //! **How.** First, all sections check their tools and make their builds. Then each is measured, and written at once into
-//! its region of a page. One that fails keeps its region, which names its own commit, and does not stop the others.
+//! its region of the page. One that fails keeps its region, which names its own commit, and does not stop the others.
 //! **Invariants**: a rate comes from an unbroken [`STRETCH`] after a warm-up. A number that was not measured is an error.
 //! With `--quick`, only a copy of the pages is written. So it is with `--ordain` or `--wheel`, unless `--publish` is given.
 //! **Not here**: what is measured (`sections`), what that needs (`needs`), regions and numbers as text (`text`).
@@ -28,13 +28,14 @@ use crate::support::{self, Args, Failure, Found, VERDICT, output_of};
 const README: &str = "README.md";
 const PAGE: &str = "docs/reference/figures.md";
 const IMAGES: &str = "docs/images";
+/// The README's only region, which the section `failover` writes.
+const SUMMARY: &str = "summary";
 const STRETCH: Span = Span::secs(10);
 
-/// One region of a page.
+/// One region of [`PAGE`].
 struct Section {
     /// Its name in `--cases` and in the page's marks.
     name: &'static str,
-    page: &'static str,
     /// How many rounds a full run has, unless the benchmark has no rounds or chooses them itself.
     rounds: Option<u32>,
     needs: &'static [Need],
@@ -48,6 +49,8 @@ struct Run<'a> {
     rounds: u32,
     stretch: Span,
     disk: &'a Path,
+    /// The checkout, or the copy of its pages.
+    root: &'a Path,
     images: &'a Path,
     /// The virtual environment of [`Need::Python`].
     python: &'a Path,
@@ -64,8 +67,9 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     let is_trial = args.quick || (has_given_build && !args.publish);
     let root = if is_trial { copy_pages()? } else { Path::new(ROOT).canonicalize()? };
     for section in &wanted {
-        rewritten(&root, section, "")?;
+        rewritten(&root, PAGE, section.name, "")?;
     }
+    rewritten(&root, README, SUMMARY, "")?;
     let disk = std::path::absolute(args.disk()?)?;
     let images = root.join(IMAGES);
     let python = tempfile::tempdir()?;
@@ -76,8 +80,15 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
     for section in &wanted {
         writeln!(io::stderr(), "measuring {}", section.name)?;
         let rounds = section.rounds.map(|full| args.rounds(1, full));
-        let run =
-            Run { args, rounds: rounds.unwrap_or(1), stretch, disk: &disk, images: &images, python: python.path() };
+        let run = Run {
+            args,
+            rounds: rounds.unwrap_or(1),
+            stretch,
+            disk: &disk,
+            root: &root,
+            images: &images,
+            python: python.path(),
+        };
         let machine = Machine::now();
         let begun = clock::monotonic();
         match (section.measure)(&run) {
@@ -85,7 +96,7 @@ pub(crate) fn run(args: &Args) -> Result<Found, Failure> {
                 // A plot shows each round, so only a table has medians.
                 let medians_of = if found.starts_with('|') { rounds } else { None };
                 let region = format!("{found}\n\n{}", stamp(medians_of, &conditions, &machine)?);
-                fs::write(root.join(section.page), rewritten(&root, section, &region)?)?;
+                fs::write(root.join(PAGE), rewritten(&root, PAGE, section.name, &region)?)?;
                 let took = clock::monotonic().since(begun).get() / Span::secs(1).get();
                 let others = machine.others().ok_or("/proc/stat cannot be read")?;
                 writeln!(io::stderr(), "\n{region}\n\nthat took {took} s; other programs used {others:.2} CPUs\n")?;
@@ -120,12 +131,10 @@ fn copy_pages() -> Result<PathBuf, Failure> {
     Ok(copy)
 }
 
-/// The text of a section's page, with this in its region.
-fn rewritten(root: &Path, section: &Section, region: &str) -> Result<String, Failure> {
-    let page = fs::read_to_string(root.join(section.page)).map_err(|error| error.to_string());
-    Ok(page
-        .and_then(|page| text::rewrite(&page, section.name, region))
-        .map_err(|why| format!("{}: {why}", section.page))?)
+/// The text of a page, with this in the region `name`.
+fn rewritten(root: &Path, page: &str, name: &str, region: &str) -> Result<String, Failure> {
+    let old = fs::read_to_string(root.join(page)).map_err(|error| error.to_string());
+    Ok(old.and_then(|old| text::rewrite(&old, name, region)).map_err(|why| format!("{page}: {why}"))?)
 }
 
 /// The commit, the date and the machine.

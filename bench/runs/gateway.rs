@@ -139,7 +139,8 @@ fn of_ordain(dir: &Path, seconds: u64, engine: &mut String) -> Result<Metrics, F
 }
 
 fn of_etcd(dir: &Path, seconds: u64) -> Result<Metrics, Failure> {
-    let (_members, leader) = etcd::start(dir)?;
+    let members = etcd::Members::start(dir, &[])?;
+    let leader = members.port(members.leader()?);
     let url = format!("http://127.0.0.1:{leader}/v3/kv/put");
     best_rate(|connections| wrk(dir, PUTS, connections, seconds, &[&url]))
 }

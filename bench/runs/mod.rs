@@ -13,6 +13,7 @@ pub(super) mod clock;
 pub(super) mod corosync;
 pub(super) mod crash;
 pub(super) mod crossing;
+pub(super) mod failover;
 pub(super) mod figures;
 pub(super) mod gateway;
 pub(super) mod journal;

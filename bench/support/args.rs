@@ -12,7 +12,7 @@ pub(crate) struct Args {
     /// One line, for programs; otherwise indented, for people
     #[arg(long)]
     pub(crate) json: bool,
-    /// Fewer and shorter rounds: ends within 40 s (bounds, long_data, networks, tail, together: two minutes; figures: five)
+    /// Fewer and shorter rounds: ends within 40 s (bounds, failover, long_data, networks, tail, together: two minutes; figures: five)
     #[arg(long)]
     pub(crate) quick: bool,
     /// The `ordain` that is measured [default: target/dist/ordain]
@@ -27,7 +27,7 @@ pub(crate) struct Args {
     /// Rounds of everything that is interleaved
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) rounds: Option<u32>,
-    /// Write the plot here (case2, crossing)
+    /// Write the plot here (case2, crossing, failover)
     #[arg(long, value_name = "FILE.svg")]
     pub(crate) plot: Option<PathBuf>,
     /// An older `ordain`, measured in the same rounds (journal, networks, overload, production)
@@ -39,7 +39,7 @@ pub(crate) struct Args {
     /// Measure these cases or sections alone (bounds, long_data, production, figures) [default: all]
     #[arg(long, value_name = "CASE,..", value_delimiter = ',')]
     pub(crate) cases: Vec<String>,
-    /// A directory on the disk that is measured (figures, gateway, journal, production, standby, tail, together) [default: that of this program, under target/]
+    /// A directory on the disk that is measured (failover, figures, gateway, journal, production, standby, tail, together) [default: that of this program, under target/]
     #[arg(long, value_name = "DIR")]
     disk: Option<PathBuf>,
     /// Records that a restarted server reads (journal), or that a ledger has (recovery, tail)

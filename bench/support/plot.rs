@@ -89,7 +89,7 @@ pub(crate) fn svg(axes: &Axes, lines: &[Line]) -> String {
     }
     let row = TOP + 26.0 + 20.0 * f64::from(u32::try_from(lines.len()).unwrap_or(0));
     put(format!("<path d=\"M{} {}h10l-5 9z\" fill=\"white\" stroke=\"black\"/>", RIGHT + 15.0, row - 8.0));
-    put(format!("<text x=\"{}\" y=\"{row}\">none found: below this</text>", RIGHT + 32.0));
+    put(format!("<text x=\"{}\" y=\"{row}\">no misses: upper bound</text>", RIGHT + 32.0));
     out.push_str("</svg>\n");
     out
 }

@@ -140,8 +140,8 @@ pub(super) fn plot(sweeps: &[Sweep]) -> String {
         Panel { title, is_logarithmic: false, curves }
     };
     let panels = [
-        panel("Ordain's throughput / Skeen's on dedicated machines, derived from processor times", DEDICATED),
+        panel("Ordain's throughput / Skeen's on dedicated machines, estimated from CPU times", DEDICATED),
         panel("Ordain's throughput / Skeen's as measured, nodes and servers on one machine", MEASURED),
     ];
-    curves::svg("nodes of a transaction, its Tx host counted (medians; bars span all rounds)", &panels)
+    curves::svg("nodes per transaction, including its sender (medians; bars span all rounds)", &panels)
 }

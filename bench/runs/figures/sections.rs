@@ -8,12 +8,14 @@ use serde_json::Value;
 
 use super::needs::Need::{self, Example, Program};
 use super::needs::example;
-use super::text::{cell, cell_at, number, rounded, table, whole, wrap};
-use super::{PAGE, README, Run, Section};
+use super::text::{cell, cell_at, number, rounded, spread, table, whole, wrap};
+use super::{README, Run, SUMMARY, Section, rewritten};
 use crate::runs::bindings::output;
 use crate::runs::corosync::Corosync;
 use crate::runs::crash::{self, Loss};
+use crate::runs::failover::{self, Comparison, plot::duration};
 use crate::runs::journal::{self, etcd, restart, scratch, still_writes};
+use crate::runs::production::client::DATA_BYTES;
 use crate::runs::production::{self, jetstream, replica, standby, timeline};
 use crate::runs::redis::{Asked, Redis};
 use crate::runs::{calls, case2, clock, crossing, networks, overload, recovery, together};
@@ -31,23 +33,25 @@ const fn section(
     needs: &'static [Need],
     measure: fn(&Run<'_>) -> Text,
 ) -> Section {
-    Section { name, page: PAGE, rounds, needs, measure }
+    Section { name, rounds, needs, measure }
 }
 
 const PYTHON: Need = Program("python3", "python3-venv");
+const ETCD: Need = Program("etcd", "etcd-server");
+const NATS: Need = Program("nats-server", "nats-server");
 const REPLICAS: [Need; 3] = [PYTHON, Need::Python, Need::Postgres];
 const PEERS: [Need; 6] = [
     Program("redis-server", "redis-server"),
     Program("redis-cli", "redis-tools"),
-    Program("etcd", "etcd-server"),
-    Program("nats-server", "nats-server"),
+    ETCD,
+    NATS,
     Need::Root,
     Need::Corosync,
 ];
 
 /// Those that are compared follow each other, since a host drifts.
-pub(super) const SECTIONS: [Section; 17] = [
-    Section { page: README, ..section("production", Some(3), &REPLICAS, production) },
+pub(super) const SECTIONS: [Section; 18] = [
+    section("production", Some(3), &REPLICAS, production),
     section("peak", Some(3), &[], peak),
     section("peers", Some(1), &PEERS, peers),
     section("light", Some(1), &[], light),
@@ -58,6 +62,7 @@ pub(super) const SECTIONS: [Section; 17] = [
         &[Program("valgrind", "valgrind"), Example("ordain-measure", "budget")],
         instructions,
     ),
+    section("failover", Some(3), &[ETCD, NATS], failover),
     section("crashes", Some(3), &[], crashes),
     section("latency", Some(3), &[], latency),
     section("overload", Some(1), &[], overload),
@@ -115,26 +120,27 @@ fn production(run: &Run<'_>) -> Text {
     let measure = |mode| production::sustained(mode, run.disk, run.stretch, run.rounds);
     let through = |database| replica::sustained(database, run.python, run.disk, run.stretch, run.rounds);
     let cases = [
-        ("a Python replica commits it to SQLite, and returns a result", through("sqlite")?),
-        ("a Python replica commits it to PostgreSQL, and returns a result", through("postgres")?),
+        ("a Python replica commits it to SQLite and returns a result", through("sqlite")?),
+        ("a Python replica commits it to PostgreSQL and returns a result", through("postgres")?),
         ("a participant without a database returns a result", measure("calls")?),
         ("two subscribers read and acknowledge it", measure("subscribers")?),
-        ("nobody reads it", measure("sends")?),
+        ("it is ordered, but nobody reads it", measure("sends")?),
     ];
     let rows = cases.map(|(label, runs)| row(label, &runs, &[("per_s", 1.0), ("cpu_ns", 1e3)]));
-    let rates = table("after a transaction is ordered | transactions a second | CPU time of each, us", rows)?;
+    let rates =
+        table("what happens to each transaction | transactions per second | CPU time per transaction, µs", rows)?;
     let light = measure("light")?;
     let answer = cell(&light, "answer_p50_us", 1e3)?;
     let subscriber = cell(&light, "subscriber_p50_us", 1e3)?;
     let latency = format!(
-        "One at a time, at up to 1,000 a second, the median latency is {answer} ms to its place, and {subscriber} ms \
-         to a subscriber."
+        "With one transaction in flight, and at most 1,000 per second, the median latency is {answer} ms until the \
+         sender has its answer, and {subscriber} ms until a subscriber has the transaction."
     );
     Ok(format!("{rates}\n\n{}", wrap(&latency)))
 }
 
 /// What a cluster of `peak` does. Each includes those before it. The archive would be next, but that is the production
-/// setting, which has its rate in the README.
+/// setting, which has a section of its own.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 enum Features {
     Bare,
@@ -145,12 +151,12 @@ enum Features {
 
 fn peak(run: &Run<'_>) -> Text {
     let cases = [
-        ("bare: no data, encryption, journal or archive", 3, Features::Bare),
-        ("with 256 bytes of data", 3, Features::Data),
-        ("with data and encryption", 3, Features::Encryption),
-        ("with data, encryption and the journal", 3, Features::Journal),
-        ("bare, 5 servers", 5, Features::Bare),
-        ("bare, 7 servers", 7, Features::Bare),
+        ("in memory, without payload", 3, Features::Bare),
+        ("in memory, with a 256-byte payload", 3, Features::Data),
+        ("in memory, with payload and encryption", 3, Features::Encryption),
+        ("with payload, encryption and the journal", 3, Features::Journal),
+        ("in memory, without payload, on 5 servers", 5, Features::Bare),
+        ("in memory, without payload, on 7 servers", 7, Features::Bare),
     ];
     let all = run.interleaved(cases, |(_, servers, features)| {
         let dir = scratch(run.disk)?;
@@ -164,7 +170,7 @@ fn peak(run: &Run<'_>) -> Text {
         still_writes(&cluster).map(|()| metrics)
     })?;
     let rows = all.map(|((label, ..), runs)| row(label, &runs, &[("ordered_per_s", 1.0), ("cpu_us", 1.0)]));
-    table("setting | transactions a second | CPU time of each, us", rows)
+    table("configuration | transactions per second | CPU time per transaction, µs", rows)
 }
 
 fn peers(run: &Run<'_>) -> Text {
@@ -175,33 +181,39 @@ fn peers(run: &Run<'_>) -> Text {
     let in_redis = |asked, pipelined| {
         redis.run(asked, pipelined, Span::new(stretch.get() / 10)).and_then(|_| redis.run(asked, pipelined, stretch))
     };
-    let in_etcd = || {
-        let mut metrics = etcd::measure(scratch(run.disk)?.path(), LIGHT, stretch)?;
-        metrics.insert("per_s", metrics["ordered_per_s"]);
-        Ok(metrics)
-    };
     let in_corosync = || {
         let large = corosync.run(1_024, 0, seconds)?;
         let small = corosync.run(64, 0, seconds)?;
         Ok(if large["per_s"] > small["per_s"] { large } else { small })
     };
-    let nats = jetstream::version().ok_or("nats-server names no version")?.replace("nats-server: v", "");
+    let nats = jetstream::version().ok_or("nats-server names no version")?;
     let rows = [
-        (format!("Redis {}, `INCR` | bare", redis.version()), run.repeated(|| in_redis(Asked::Incr, 328))?),
-        (format!("Redis {}, a script | bare", redis.version()), run.repeated(|| in_redis(Asked::Script, 16))?),
-        (format!("corosync {} | bare", corosync.version()), run.repeated(in_corosync)?),
-        (format!("etcd {} | with the journal", etcd::version()?), run.repeated(in_etcd)?),
         (
-            format!("NATS JetStream {nats} | with the journal"),
-            run.repeated(|| jetstream::sustained(run.disk, stretch))?,
+            format!("Redis {}, `INCR` | in memory, without payload", redis.version()),
+            run.repeated(|| in_redis(Asked::Incr, 328))?,
         ),
+        (
+            format!("Redis {}, a script | in memory, without payload", redis.version()),
+            run.repeated(|| in_redis(Asked::Script, 16))?,
+        ),
+        (format!("corosync {} | in memory, without payload", corosync.version()), run.repeated(in_corosync)?),
+        (format!("etcd {}, {DATA_BYTES}-byte puts | with the journal", etcd::version()?), etcd_rates(run)?),
+        (format!("NATS JetStream {nats} | with the journal"), jetstream::sustained(run.disk, stretch, run.rounds)?),
     ];
     let rows = rows.map(|(label, runs)| row(&label, &runs, &[("per_s", 1.0), ("cpu_us", 1.0)]));
-    table("system | Ordain's nearest setting | requests a second | CPU time of each, us", rows)
+    table("system | Ordain's closest configuration | requests per second | CPU time per request, µs", rows)
+}
+
+fn etcd_rates(run: &Run<'_>) -> Result<Vec<Metrics>, Failure> {
+    let mut runs = etcd::sustained(scratch(run.disk)?.path(), DATA_BYTES, run.stretch, run.rounds)?;
+    for metrics in &mut runs {
+        metrics.insert("per_s", metrics["ordered_per_s"]);
+    }
+    Ok(runs)
 }
 
 fn light(run: &Run<'_>) -> Text {
-    let all = run.interleaved([("Ordain", true), ("bare sockets", false)], |(_, is_ordain)| {
+    let all = run.interleaved([("Ordain", true), ("UDP only", false)], |(_, is_ordain)| {
         if is_ordain {
             load::open(&cluster::start(3, &[PARK])?, Shape { sessions: 12, ..PLAIN }, LIGHT.into(), run.stretch)
         } else {
@@ -210,7 +222,7 @@ fn light(run: &Run<'_>) -> Text {
     })?;
     let metrics = [("latency_p50_us", 1.0), ("latency_p99_us", 1.0), ("cpu_us", 1.0)];
     let rows = all.map(|((label, _), runs)| row(label, &runs, &metrics));
-    table("at 1,000 a second | p50, us | p99, us | CPU time of each, us", rows)
+    table("at 1,000 requests per second | p50 latency, µs | p99 latency, µs | CPU time per request, µs", rows)
 }
 
 /// Compared with `light`, a call takes at least seven datagrams one after the other, where a send takes four.
@@ -218,12 +230,54 @@ fn python(run: &Run<'_>) -> Text {
     let measure = |is_many| calls::sustained(run.python, is_many, run.stretch);
     let runs = run.repeated(|| Ok(Metrics::from([("per_s", measure(true)?), ("p50_us", measure(false)?)])))?;
     let rows = [row("Python", &runs, &[("per_s", 1.0), ("p50_us", 1.0)])];
-    table("caller | calls a second, 4,096 in flight | p50 of one call at a time, us", rows)
+    table("caller | calls per second, with 4,096 in flight | p50 latency with one call in flight, µs", rows)
 }
 
 fn instructions(_: &Run<'_>) -> Text {
     let found = serde_json::from_slice(&output(example("run", "ordain-measure", "budget")?.args(["--", "--json"]))?)?;
-    Ok(format!("A transaction takes {} instructions.", whole(number(&found, "/budgets/all/found")?)))
+    Ok(format!("Ordering one transaction takes {} instructions.", whole(number(&found, "/budgets/all/found")?)))
+}
+
+/// Also writes the README's summary, so that its table and its plot come from the same rounds.
+fn failover(run: &Run<'_>) -> Text {
+    // The pauses come first, since the disk stays busy for a while after the highest rates.
+    let found = Comparison::measure(run.disk, run.rounds)?;
+    let rows = [
+        ("Ordain".to_owned(), &found.ordain),
+        (format!("etcd {}", found.etcd_version), &found.etcd),
+        (format!("etcd {}, tuned", found.etcd_version), &found.tuned_etcd),
+        (format!("NATS JetStream {}", found.jetstream_version), &found.jetstream),
+    ];
+    let metrics = ["pause_ms", "slowest_ms", "pause_before_ms"].map(|name| (name, 1.0));
+    let rows = rows.map(|(label, rounds)| row(&label, &rounds.metrics(), &metrics));
+    let load = whole(failover::RATE.into());
+    let head = format!(
+        "at {load} requests per second | pause, ms | slowest request, ms | longest pause before the freeze, ms"
+    );
+    let pauses = table(&head, rows)?;
+
+    let sends = production::sustained("sends", run.disk, run.stretch, run.rounds)?;
+    let systems = [
+        ("Ordain, encrypted and synced to disk", sends, &found.ordain),
+        ("etcd, synced to disk", etcd_rates(run)?, &found.etcd),
+        ("NATS JetStream, not synced", jetstream::sustained(run.disk, run.stretch, run.rounds)?, &found.jetstream),
+    ];
+    let rows = systems.iter().map(|(label, rates, _)| row(label, rates, &[("per_s", 1.0)]));
+    let rates = table("at full load, with all servers up | transactions per second", rows)?;
+    let rows = systems.iter().map(|(label, rates, rounds)| {
+        Ok(format!(
+            "{label} | {} | {}",
+            rounded(spread(rates, "per_s", 1.0)?.median),
+            duration(rounds.median().pause())
+        ))
+    });
+    let summary = table("system | transactions per second | pause after a crash", rows)?;
+
+    fs::write(run.root.join(README), rewritten(run.root, README, SUMMARY, &summary)?)?;
+    fs::write(run.images.join("failover.svg"), found.svg())?;
+    let plot =
+        "![Requests completed per 10 ms while a server fails: Ordain, etcd and NATS JetStream](../images/failover.svg)";
+    Ok(format!("{pauses}\n\n{plot}\n\n{rates}"))
 }
 
 fn crashes(run: &Run<'_>) -> Text {
@@ -233,7 +287,10 @@ fn crashes(run: &Run<'_>) -> Text {
     })?;
     let metrics = ["d_ms", "stall_ms", "stall_own_ms", "unanswered"].map(|name| (name, 1.0));
     let rows = all.map(|((label, _), runs)| row(label, &runs, &metrics));
-    let pauses = table("a server is | D, ms | pause for the others' clients, ms | for its own, ms | unanswered", rows)?;
+    let pauses = table(
+        "the server is | D, ms | pause for other servers' clients, ms | pause for its own clients, ms | unanswered requests",
+        rows,
+    )?;
     let cuts = run.repeated(|| {
         let dir = scratch(run.disk)?;
         let mut cluster = journal::start(dir.path(), true, &[])?;
@@ -242,8 +299,9 @@ fn crashes(run: &Run<'_>) -> Text {
     })?;
     let records = records(run);
     let first = cell(&cuts, "first_answer_ms", 1e3)?;
-    let cut =
-        format!("After a power cut with {records} records, the first new answer comes {first} s after the restart.");
+    let cut = format!(
+        "After a power cut, a cluster with {records} records needs {first} s from its restart to its first answer."
+    );
     Ok(format!("{pauses}\n\n{}", wrap(&cut)))
 }
 
@@ -253,7 +311,7 @@ fn records(run: &Run<'_>) -> String {
 
 fn latency(run: &Run<'_>) -> Text {
     fs::write(run.images.join("latency.svg"), timeline::plot(run.disk, run.rounds)?)?;
-    Ok("![Latency by percentile and over time](../images/latency.svg)".to_owned())
+    Ok("![Latency by percentile and over time, above the host's own hiccups](../images/latency.svg)".to_owned())
 }
 
 fn overload(run: &Run<'_>) -> Text {
@@ -268,7 +326,10 @@ fn overload(run: &Run<'_>) -> Text {
         let unanswered = cell(&runs, "unanswered", 1.0)?;
         Ok(format!("{times} | {control} | {ordered} | {p99} | {unanswered}"))
     });
-    table("offered, times the capacity | flow control | ordered a second | their p99, ms | unanswered", rows)
+    table(
+        "load as a multiple of capacity | flow control | requests ordered per second | p99 latency, ms | unanswered requests",
+        rows,
+    )
 }
 
 fn networks(run: &Run<'_>) -> Text {
@@ -284,20 +345,23 @@ fn networks(run: &Run<'_>) -> Text {
         let of = |metric| cell_at(&found, &at(metric), run.rounds);
         Ok(format!("{ms} | {} | {}", of("above_client_ms")?, of("crash_pause_ms")?))
     });
-    table("round trip between servers, ms | p50 less the client's own round trip, ms | pause after a kill, ms", rows)
+    table(
+        "round trip between servers, ms | p50 latency minus the client's round trip, ms | pause after a crash, ms",
+        rows,
+    )
 }
 
 fn standby(run: &Run<'_>) -> Text {
     let load = standby::Load::of(run.args);
     let runs = run.repeated(|| standby::round(run.disk, load, &mut String::new()))?;
     let rows = [
-        ("the standby's lag at p50, ms", "lag_p50_ms", 1.0),
-        ("its lag at p99, ms", "lag_p99_ms", 1.0),
-        ("the clients' p50 without a standby, ms", "p50_without_us", 1e3),
-        ("their p50 with a standby, ms", "p50_with_us", 1e3),
-        ("ratio of these two", "p50_ratio", 1.0),
-        ("answered transactions that a failover loses", "lost", 1.0),
-        ("time from the kill to the successor's first answer, s", "failover_s", 1.0),
+        ("p50 lag of the standby, ms", "lag_p50_ms", 1.0),
+        ("p99 lag of the standby, ms", "lag_p99_ms", 1.0),
+        ("p50 latency without a standby, ms", "p50_without_us", 1e3),
+        ("p50 latency with a standby, ms", "p50_with_us", 1e3),
+        ("ratio of the latency with a standby to that without", "p50_ratio", 1.0),
+        ("acknowledged transactions lost in a failover", "lost", 1.0),
+        ("time from the crash to the new cluster's first answer, s", "failover_s", 1.0),
     ];
     let rows = rows.map(|(label, name, unit)| row(label, &runs, &[(name, unit)]));
     table(&format!("at {} transactions per second | result", whole(load.rate)), rows)
@@ -308,9 +372,9 @@ fn recovery(run: &Run<'_>) -> Text {
     let runs =
         run.repeated(|| recovery::back_up_and_resize(run.disk, true, run.args.records, duration, &mut String::new()))?;
     let rows = [
-        ("a backup, s", "backup_s", 1.0),
-        ("the clients' p99 before it, ms", "p99_before_us", 1e3),
-        ("their p99 during backups, ms", "p99_during_us", 1e3),
+        ("duration of a backup, s", "backup_s", 1.0),
+        ("p99 latency before the backups, ms", "p99_before_us", 1e3),
+        ("p99 latency during the backups, ms", "p99_during_us", 1e3),
         ("pause for a resize from 3 servers to 5, s", "resize_up_s", 1.0),
         ("pause for a resize from 5 servers to 3, s", "resize_down_s", 1.0),
     ];
@@ -331,7 +395,7 @@ fn postgres(run: &Run<'_>) -> Text {
         return Err(format!("the example printed no table of three workloads: {said}").into());
     }
     table(
-        "clients | accounts | Ordain's rate, times that of two-phase commit | Ordain's p99, ms | the other's p99, ms",
+        "clients | accounts | throughput relative to two-phase commit | p99 with Ordain, ms | p99 with two-phase commit, ms",
         rows,
     )
 }
@@ -344,10 +408,11 @@ fn together(run: &Run<'_>) -> Text {
         row(&format!("{} | {speculate}", case.name), &case.rounds, &metrics.map(|name| (name, 1.0)))
     };
     let rows = cases.iter().map(|case| row_of(case, ["sqlite_per_s", "postgres_per_s"]));
-    let rates = table("load | `speculate` | SQLite, calls/s | PostgreSQL, calls/s", rows)?;
+    let rates =
+        table("workload | `speculate` | calls per second with SQLite | calls per second with PostgreSQL", rows)?;
     let compared = cases.iter().filter(|case| case.rounds.iter().any(|round| round.contains_key("two_phase_per_s")));
     let rows = compared.map(|case| row_of(case, ["two_phase_per_s", "times_two_phase"]));
-    let head = "load on PostgreSQL | `speculate` | two-phase commit, transfers/s | Ordain's rate as a multiple of that";
+    let head = "workload on PostgreSQL | `speculate` | transfers per second with two-phase commit | Ordain's relative throughput";
     Ok(format!("{rates}\n\n{}", table(head, rows)?))
 }
 
@@ -370,22 +435,31 @@ fn crossing(run: &Run<'_>) -> Text {
         let batched = ratio("batched", "per_s")?;
         Ok(format!("{nodes} | {paper} | {batched} | {}", ratio("idle", "latency_p50_us")?))
     });
-    let ratios =
-        table("nodes a transaction | rate, unbatched as in the paper | rate, batched | p50 at light load", rows)?;
+    let ratios = table(
+        "nodes per transaction | throughput without batching | throughput with batching | p50 latency at light load",
+        rows,
+    )?;
     let point = |rate| match found.pointer(&format!("/crossings/paper/{rate}/nodes")) {
-        Some(Value::Null) => Ok("at no size that was tried".to_owned()),
-        _ => number(&found, &format!("/crossings/paper/{rate}/nodes")).map(|nodes| format!("from {nodes:.1} nodes")),
+        Some(Value::Null) => Ok("at none of the sizes that were tried".to_owned()),
+        _ => number(&found, &format!("/crossings/paper/{rate}/nodes"))
+            .map(|nodes| format!("from {nodes:.1} nodes per transaction upward")),
     };
     let stall = |killed: &str, side: &str| {
         of("stalls", &|it| it["killed"] == killed && it["side"] == side, "/figures/longest_ms")
     };
-    let deaths =
-        [("between its transactions", "node_between_its_transactions"), ("while it sends", "node_while_it_sends")];
+    let deaths = [
+        ("between two of its transactions", "node_between_its_transactions"),
+        ("while it sends a transaction", "node_while_it_sends"),
+    ];
     let rows = deaths
         .map(|(label, killed)| Ok(format!("{label} | {} | {}", stall(killed, "skeen")?, stall(killed, "ordain")?)));
-    let stalls = table("a node dies | longest wait of unrelated transactions: baseline, ms | with Ordain, ms", rows)?;
+    let stalls = table(
+        "a node crashes | longest wait of other transactions with the baseline, ms | longest wait with Ordain, ms",
+        rows,
+    )?;
     let points = wrap(&format!(
-        "Unbatched, Ordain is ahead {} as measured, and {} as derived for dedicated machines.",
+        "Without batching, Ordain is faster than the baseline {}. On dedicated machines, we estimate that it would be \
+         faster {}.",
         point("measured")?,
         point("dedicated")?
     ));
@@ -400,8 +474,8 @@ fn case2(run: &Run<'_>) -> Text {
     let misses = whole(number(&found, "/found")?);
     let judged = whole(number(&found, "/judged")?);
     let sentence = wrap(&format!(
-        "At up to 80 % of the peak rate, {misses} of {judged} deliveries were misses. With 95 % confidence, their share \
-         is below {:.1e}.",
+        "At loads of up to 80 % of the peak throughput, {misses} of {judged} deliveries missed their deadline. With \
+         95 % confidence, the probability of a miss is below {:.1e}.",
         number(&found, "/case2/rate_max")?
     ));
     fs::write(run.images.join("case2.svg"), plot)?;
@@ -410,7 +484,7 @@ fn case2(run: &Run<'_>) -> Text {
 
 fn clock(run: &Run<'_>) -> Text {
     let found = clock::steady("park", run.stretch, &mut String::new())?;
-    let rows = [("idle", "idle"), ("20,000 requests a second", "under_load")].map(|(label, part)| {
+    let rows = [("idle", "idle"), ("20,000 requests per second", "under_load")].map(|(label, part)| {
         let of = |name| number(&found, &format!("/{part}/{name}"));
         if of("samples")? < 1.0 || of("eps_us/p99")? <= 0.0 {
             return Err("no clock was trusted".into());
@@ -419,5 +493,8 @@ fn clock(run: &Run<'_>) -> Text {
         let bound = rounded(of("eps_us/p99")?);
         Ok(format!("{label} | {error} | {bound} | {} | {}", whole(of("samples")?), whole(of("violations")?)))
     });
-    table("load | p99 of the error, us | p99 of its bound, us | samples | samples beyond the bound", rows)
+    table(
+        "load | p99 of the true error, µs | p99 of the reported bound, µs | samples | samples that exceed the bound",
+        rows,
+    )
 }

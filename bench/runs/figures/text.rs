@@ -70,10 +70,15 @@ fn ranged([median, min, max]: [f64; 3], is_one: bool) -> String {
 }
 
 /// A metric of every round, divided by `unit`.
-pub(super) fn cell(runs: &[Metrics], name: &str, unit: f64) -> Result<String, Failure> {
+pub(super) fn spread(runs: &[Metrics], name: &str, unit: f64) -> Result<Spread, Failure> {
     let of = |run: &Metrics| run.get(name).filter(|value| value.is_finite()).map(|value| value / unit);
     let values = runs.iter().map(of).collect::<Option<Vec<_>>>().filter(|values| !values.is_empty());
-    let Spread { median, min, max, runs } = Spread::of(values.ok_or_else(|| format!("{name} was not measured"))?);
+    Ok(Spread::of(values.ok_or_else(|| format!("{name} was not measured"))?))
+}
+
+/// The same as text.
+pub(super) fn cell(runs: &[Metrics], name: &str, unit: f64) -> Result<String, Failure> {
+    let Spread { median, min, max, runs } = spread(runs, name, unit)?;
     Ok(ranged([median, min, max], runs == 1))
 }
 
@@ -117,9 +122,11 @@ mod tests {
 
     #[test]
     fn the_pages_have_a_region_for_every_section() {
-        for section in &super::super::SECTIONS {
-            super::super::rewritten(super::super::ROOT.as_ref(), section, "").expect(section.name);
+        use super::super::{PAGE, README, ROOT, SECTIONS, SUMMARY, rewritten};
+        for section in &SECTIONS {
+            rewritten(ROOT.as_ref(), PAGE, section.name, "").expect(section.name);
         }
+        rewritten(ROOT.as_ref(), README, SUMMARY, "").expect(SUMMARY);
     }
 
     #[test]

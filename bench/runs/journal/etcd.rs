@@ -1,11 +1,12 @@
-//! Measures three members of etcd with their default settings, so each syncs its log: puts of 64 bytes over gRPC.
+//! Measures three members of etcd, each of which syncs its log, with puts over gRPC.
 //!
 //! **Why its own client.** Debian ships no load generator for etcd, and etcd's JSON gateway would slow it down. One
 //! kind of request needs little of HTTP/2, and leaves the processors to etcd.
 //! **In etcd's favour**: all requests go to the leader, and latency counts from the actual send.
-//! **Limits**: no flow control. The requests in flight fit in the initial window, and the answers in ours.
+//! **Limits**: of HTTP/2's flow control, only the window of etcd's side of the connection is tracked. A put fits in that
+//! of its stream, and all answers fit in ours.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::io::{self, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpStream};
 use std::os::fd::AsFd as _;
@@ -25,6 +26,7 @@ use crate::support::{Failure, output_of};
 
 pub(super) const LOAD: &str = "gRPC puts of 64 bytes on 1,000 keys, to the leader; saturated: 6 connections with 256 in \
                                flight on each; light: Poisson arrivals, timed from the send";
+const VALUE_BYTES: usize = 64;
 const CONNECTIONS: usize = 6;
 const IN_FLIGHT: usize = 256;
 
@@ -40,6 +42,8 @@ const WINDOW_UPDATE: u8 = 8;
 const END_STREAM: u8 = 1;
 const ACK: u8 = 1;
 const END_HEADERS: u8 = 4;
+/// The bytes of data that may be sent on a new connection.
+const FIRST_WINDOW: usize = 65_535;
 /// A put's headers in HPACK (RFC 7541). They enter the dynamic table, to which later requests refer.
 const FIRST_HEADERS: &[u8] = b"\x83\x86\x44\x14/etcdserverpb.KV/Put\x41\x04etcd\x5f\x10application/grpc";
 const LATER_HEADERS: &[u8] = b"\x83\x86\xc0\xbf\xbe";
@@ -52,53 +56,94 @@ pub(crate) fn version() -> Result<String, Failure> {
 
 /// The latency at `rate`, then the highest rate, of a fresh cluster with its data in `dir`.
 pub(crate) fn measure(dir: &Path, rate: u32, duration: Span) -> Result<Metrics, Failure> {
-    let (members, leader) = start(dir)?;
+    let members = Members::start(dir, &[])?;
     let warmup = Span::new(duration.get() / 4);
-    let mut connections = (0..CONNECTIONS).map(|_| Connection::open(leader)).collect::<io::Result<Vec<_>>>()?;
+    let mut connections = members.connect_to_leader(VALUE_BYTES)?;
     open(&mut connections[..1], rate, warmup)?;
     let light = open(&mut connections[..1], rate, duration)?;
     closed(&mut connections, warmup)?;
-    let meter = Meter::start(members.iter().map(Process::pid).collect());
+    let mut metrics = saturated(&members, &mut connections, duration)?;
+    metrics.extend([("light_p50_us", percentile_us(&light, 50)), ("light_p99_us", percentile_us(&light, 99))]);
+    Ok(metrics)
+}
+
+/// The highest rate of a fresh cluster with its data in `dir`, in each of several stretches after a warm-up.
+pub(crate) fn sustained(dir: &Path, value_bytes: usize, stretch: Span, rounds: u32) -> Result<Vec<Metrics>, Failure> {
+    let members = Members::start(dir, &[])?;
+    let mut connections = members.connect_to_leader(value_bytes)?;
+    closed(&mut connections, Span::new(stretch.get() / 4))?;
+    (0..rounds).map(|_| saturated(&members, &mut connections, stretch)).collect()
+}
+
+fn saturated(members: &Members, connections: &mut [Connection], duration: Span) -> Result<Metrics, Failure> {
+    let meter = Meter::start(members.pids());
     let since = clock::monotonic();
-    let answered = closed(&mut connections, duration)?;
+    let answered = closed(connections, duration)?;
     let took = clock::monotonic().since(since);
     let (own_us, servers_us) = meter.used_us();
     Ok(Metrics::from([
         ("ordered_per_s", answered * 1e9 / count(took.get())),
         ("cpu_us", (own_us + servers_us) / answered),
         ("server_cpu_us", servers_us / answered),
-        ("light_p50_us", percentile_us(&light, 50)),
-        ("light_p99_us", percentile_us(&light, 99)),
     ]))
 }
 
-/// The members, and the leader's client port.
-pub(crate) fn start(dir: &Path) -> Result<(Vec<Process>, u16), Failure> {
-    let n = u16::from(SERVERS);
-    let ports = Ports::reserve()?;
-    let base = ports.first();
-    let url = |port: u16| format!("http://127.0.0.1:{port}");
-    let all: Vec<String> = (0..n).map(|at| format!("m{at}={}", url(base + n + at))).collect();
-    let mut members = Vec::new();
-    for at in 0..n {
-        let client = url(base + at);
-        let peer = url(base + n + at);
-        let mut command = process::command("etcd");
-        command.args(["--name", &format!("m{at}"), "--initial-cluster", &all.join(",")]);
-        command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-        command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
-        command.arg("--data-dir").arg(dir.join(format!("m{at}")));
-        members.push(Process::start(&mut command, &dir.join(format!("log-{at}")))?);
+/// A cluster, whose members are numbered from 0.
+pub(crate) struct Members {
+    processes: Vec<Process>,
+    client_ports: Vec<u16>,
+    _ports: Ports,
+}
+
+impl Members {
+    /// Starts the members with these further flags, and waits until all of them serve clients.
+    pub(crate) fn start(dir: &Path, flags: &[&str]) -> Result<Self, Failure> {
+        let n = u16::from(SERVERS);
+        let ports = Ports::reserve()?;
+        let base = ports.first();
+        let url = |port: u16| format!("http://127.0.0.1:{port}");
+        let all: Vec<String> = (0..n).map(|at| format!("m{at}={}", url(base + n + at))).collect();
+        let mut processes = Vec::new();
+        for at in 0..n {
+            let client = url(base + at);
+            let peer = url(base + n + at);
+            let mut command = process::command("etcd");
+            command.args(["--name", &format!("m{at}"), "--initial-cluster", &all.join(",")]);
+            command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+            command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+            command.args(flags).arg("--data-dir").arg(dir.join(format!("m{at}")));
+            processes.push(Process::start(&mut command, &dir.join(format!("log-{at}")))?);
+        }
+        let members = Self { processes, client_ports: (base..base + n).collect(), _ports: ports };
+        if !process::wait_for(WAIT_MAX, || members.client_ports.iter().all(|port| is_leader(*port).is_ok())) {
+            let said = std::fs::read_to_string(dir.join("log-0")).unwrap_or_default();
+            return Err(format!("etcd has not started; it said: {said}").into());
+        }
+        Ok(members)
     }
-    let mut leader = None;
-    process::wait_for(WAIT_MAX, || {
-        let pages: io::Result<Vec<String>> = (base..base + n).map(metrics_page).collect();
-        let at = pages.ok().and_then(|pages| pages.iter().position(|page| page.contains("\netcd_server_is_leader 1")));
-        leader = at.and_then(|at| (base..).nth(at));
-        leader.is_some()
-    });
-    let said = || std::fs::read_to_string(dir.join("log-0")).unwrap_or_default();
-    Ok((members, leader.ok_or_else(|| format!("etcd elected no leader; it said: {}", said()))?))
+
+    /// Asks the members which of them is the leader.
+    pub(crate) fn leader(&self) -> Result<usize, Failure> {
+        let mut leader = None;
+        process::wait_for(WAIT_MAX, || {
+            leader = self.client_ports.iter().position(|port| is_leader(*port).unwrap_or(false));
+            leader.is_some()
+        });
+        Ok(leader.ok_or("etcd has elected no leader")?)
+    }
+
+    pub(crate) fn port(&self, member: usize) -> u16 {
+        self.client_ports[member]
+    }
+
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        self.processes.iter().map(Process::pid).collect()
+    }
+
+    fn connect_to_leader(&self, value_bytes: usize) -> Result<Vec<Connection>, Failure> {
+        let port = self.port(self.leader()?);
+        Ok((0..CONNECTIONS).map(|_| Connection::open(port, value_bytes)).collect::<io::Result<_>>()?)
+    }
 }
 
 fn connect(port: u16) -> io::Result<TcpStream> {
@@ -110,10 +155,14 @@ fn connect(port: u16) -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-fn metrics_page(port: u16) -> io::Result<String> {
+fn is_leader(port: u16) -> Result<bool, Failure> {
     let mut stream = connect(port)?;
-    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
-    io::read_to_string(stream)
+    stream.write_all(b"POST /v3/maintenance/status HTTP/1.0\r\nContent-Length: 2\r\n\r\n{}")?;
+    let response = io::read_to_string(stream)?;
+    let (_, body) = response.split_once("\r\n\r\n").ok_or("etcd has sent no status")?;
+    let status: serde_json::Value = serde_json::from_str(body)?;
+    let member = status["header"]["member_id"].as_str().ok_or_else(|| format!("etcd's status is {body}"))?;
+    Ok(status["leader"] == member)
 }
 
 /// Sends `rate` puts a second. Returns their latencies, sorted.
@@ -128,7 +177,7 @@ fn open(connections: &mut [Connection], rate: u32, duration: Span) -> Result<Vec
             let gap = Duration::from_secs_f64(-(1.0 - rng.f64()).ln() / f64::from(rate));
             due = due.plus(Span::new(u64::try_from(gap.as_nanos())?));
         }
-        exchange(connections, due, &mut took)?;
+        time_answers(connections, due, &mut took)?;
         if clock::monotonic() > until.plus(WAIT_MAX) {
             return Err("etcd does not keep up with the light load".into());
         }
@@ -148,7 +197,7 @@ fn closed(connections: &mut [Connection], duration: Span) -> Result<f64, Failure
                 connection.put();
             }
         }
-        exchange(connections, until, &mut took)?;
+        time_answers(connections, until, &mut took)?;
     }
     drain(connections, &mut took)?;
     Ok(count(took.len() as u64))
@@ -160,41 +209,71 @@ fn drain(connections: &mut [Connection], took: &mut Vec<Span>) -> Result<(), Fai
         if clock::monotonic() >= until {
             return Err("etcd left puts unanswered".into());
         }
-        exchange(connections, until, took)?;
+        time_answers(connections, until, took)?;
     }
     Ok(())
 }
 
-/// Sends what is queued, waits for input until `until`, and adds the latencies of the answers in it.
-fn exchange(connections: &mut [Connection], until: LocalTime, took: &mut Vec<Span>) -> Result<(), Failure> {
-    for connection in &mut *connections {
-        connection.stream.write_all(connection.output.drain(..).as_slice())?;
+/// One [`exchange`], in which no put may fail. Adds the latencies of its answers.
+fn time_answers(connections: &mut [Connection], until: LocalTime, took: &mut Vec<Span>) -> Result<(), Failure> {
+    for reply in exchange(connections, until)? {
+        took.push(reply.took.map_err(|why| format!("etcd refused a put: {why}"))?);
     }
+    Ok(())
+}
+
+/// Sends what is queued, waits for input until `until`, and returns the replies in it.
+pub(crate) fn exchange(connections: &mut [Connection], until: LocalTime) -> Result<Vec<Reply>, Failure> {
+    connections.iter_mut().try_for_each(Connection::flush)?;
     let mut polled: Vec<_> =
         connections.iter().map(|each| PollFd::new(each.stream.as_fd(), PollFlags::POLLIN)).collect();
     let wait = Duration::from_nanos(until.get().saturating_sub(clock::monotonic().get()));
     ppoll(&mut polled, Some(wait.into()), None)?;
     let readable: Vec<bool> = polled.iter().map(|each| each.any() == Some(true)).collect();
-    let mut readable = connections.iter_mut().zip(readable).filter(|(_, is_readable)| *is_readable);
-    readable.try_for_each(|(connection, _)| connection.receive(took))
+    let mut replies = Vec::new();
+    for (connection, _) in connections.iter_mut().zip(readable).filter(|(_, is_readable)| *is_readable) {
+        connection.receive(&mut replies)?;
+    }
+    Ok(replies)
 }
 
-struct Connection {
+/// How a put has ended.
+pub(crate) struct Reply {
+    pub(crate) stream: u32,
+    /// Its latency, or what etcd said instead.
+    pub(crate) took: Result<Span, String>,
+}
+
+pub(crate) struct Connection {
     stream: TcpStream,
     input: Vec<u8>,
     output: Vec<u8>,
+    /// The value of every put, with its protobuf tag and length.
+    value: Vec<u8>,
     puts: u32,
-    /// When each unanswered put was sent, by stream.
+    /// The streams of the puts that wait for the window to open.
+    unsent: VecDeque<u32>,
+    /// The bytes of data that etcd is ready to take.
+    window: usize,
+    /// When each unanswered put was made, by stream.
     waiting: HashMap<u32, LocalTime>,
 }
 
 impl Connection {
-    fn open(port: u16) -> io::Result<Self> {
-        let output = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
-        let mut connection =
-            Self { stream: connect(port)?, input: Vec::new(), output, puts: 0, waiting: HashMap::new() };
+    pub(crate) fn open(port: u16, value_bytes: usize) -> io::Result<Self> {
+        let mut connection = Self {
+            stream: connect(port)?,
+            input: Vec::new(),
+            output: b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
+            value: value_field(value_bytes),
+            puts: 0,
+            unsent: VecDeque::new(),
+            window: FIRST_WINDOW,
+            waiting: HashMap::new(),
+        };
         connection.queue(SETTINGS, 0, 0, &[]);
         connection.queue(WINDOW_UPDATE, 0, 0, &(1_u32 << 30).to_be_bytes());
+        connection.flush()?;
         Ok(connection)
     }
 
@@ -205,17 +284,31 @@ impl Connection {
         self.output.extend_from_slice(body);
     }
 
-    fn put(&mut self) {
+    /// Makes a put, which the next [`exchange`] sends. Returns its stream.
+    pub(crate) fn put(&mut self) -> u32 {
         let stream = 2 * self.puts + 1;
-        self.queue(HEADERS, END_HEADERS, stream, if self.puts == 0 { FIRST_HEADERS } else { LATER_HEADERS });
-        // gRPC's prefix for 71 bytes, then a PutRequest: field 1 is a key of 3 bytes, field 2 a value of 64.
-        let message = format!("\0\0\0\0\x47\x0a\x03{:03}\x12\x40{stream:064}", self.puts % 1_000);
-        self.queue(DATA, END_STREAM, stream, message.as_bytes());
+        self.unsent.push_back(stream);
         self.waiting.insert(stream, clock::monotonic());
         self.puts += 1;
+        stream
     }
 
-    fn receive(&mut self, took: &mut Vec<Span>) -> Result<(), Failure> {
+    fn flush(&mut self) -> io::Result<()> {
+        while let Some(&stream) = self.unsent.front() {
+            // A PutRequest, whose field 1 is a key of 3 bytes. gRPC's prefix is a zero and the length in 4 bytes.
+            let key = format!("\x0a\x03{:03}", stream / 2 % 1_000);
+            let prefix = ((key.len() + self.value.len()) as u64).to_be_bytes();
+            let message = [&prefix[3..], key.as_bytes(), &self.value].concat();
+            let Some(window) = self.window.checked_sub(message.len()) else { break };
+            self.window = window;
+            self.queue(HEADERS, END_HEADERS, stream, if stream == 1 { FIRST_HEADERS } else { LATER_HEADERS });
+            self.queue(DATA, END_STREAM, stream, &message);
+            self.unsent.pop_front();
+        }
+        self.stream.write_all(self.output.drain(..).as_slice())
+    }
+
+    fn receive(&mut self, replies: &mut Vec<Reply>) -> Result<(), Failure> {
         let mut input = std::mem::take(&mut self.input);
         let mut buffer = [0; 16_384];
         match self.stream.read(&mut buffer)? {
@@ -230,11 +323,15 @@ impl Connection {
             let stream = u32::from_be_bytes(stream);
             // A call that fails ends without a message.
             let has_ended = kind == RST_STREAM || (kind == HEADERS && flags & END_STREAM != 0);
-            if kind == GOAWAY || (has_ended && self.waiting.contains_key(&stream)) {
-                return Err(format!("etcd refused a put: {}", body.escape_ascii()).into());
+            if (kind == DATA || has_ended)
+                && let Some(made) = self.waiting.remove(&stream)
+            {
+                let took = if has_ended { Err(body.escape_ascii().to_string()) } else { Ok(now.since(made)) };
+                replies.push(Reply { stream, took });
             }
             match kind {
-                DATA => took.extend(self.waiting.remove(&stream).map(|sent| now.since(sent))),
+                GOAWAY => return Err(format!("etcd ended a connection: {}", body.escape_ascii()).into()),
+                WINDOW_UPDATE if stream == 0 => self.window += usize::try_from(u32::from_be_bytes(body.try_into()?))?,
                 SETTINGS if flags & ACK == 0 => self.queue(SETTINGS, ACK, 0, &[]),
                 PING if flags & ACK == 0 => self.queue(PING, ACK, 0, body),
                 _ => {}
@@ -243,5 +340,29 @@ impl Connection {
         }
         self.input = rest.to_vec();
         Ok(())
+    }
+}
+
+/// Field 2 of a `PutRequest`: its tag, its length in groups of 7 bits, and a value of that length.
+fn value_field(value_bytes: usize) -> Vec<u8> {
+    let mut field = vec![0x12];
+    let mut length = value_bytes;
+    while length >= 0x80 {
+        field.push(length.to_le_bytes()[0] | 0x80);
+        length >>= 7;
+    }
+    field.push(length.to_le_bytes()[0]);
+    field.resize(field.len() + value_bytes, b'Z');
+    field
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_value_states_its_length() {
+        assert_eq!(value_field(64), [&b"\x12\x40"[..], &[b'Z'; 64]].concat());
+        assert_eq!(value_field(256), [&b"\x12\x80\x02"[..], &[b'Z'; 256]].concat());
     }
 }

@@ -5,15 +5,15 @@
 //! turns of half a second, which compares them to a few percent.
 //! **Why sums.** Only some turns have a checkpoint, so a median would leave those out.
 //! **Limits**: one host has all processes, and the three journals share a disk.
-//! **Also here**, for `figures`: calls through a database (`replica`), and the plot of a crash (`timeline`).
-//! The benchmarks `long_data` and `standby` have the same servers.
+//! **Also here**, for `figures`: calls through a database (`replica`), and the plot of percentiles (`timeline`).
+//! The benchmarks `failover`, `long_data` and `standby` have the same servers.
 
 pub(crate) mod client;
 pub(super) mod jetstream;
 pub(crate) mod long_data;
 pub(super) mod replica;
 mod side;
-mod site;
+pub(super) mod site;
 pub(crate) mod standby;
 pub(super) mod timeline;
 

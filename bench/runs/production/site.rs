@@ -16,14 +16,14 @@ use crate::support::{self, Failure, process};
 /// The name of the clients' key.
 pub(super) const PRINCIPAL: &str = "app";
 
-pub(super) struct Site {
-    pub(super) cluster: Cluster,
+pub(crate) struct Site {
+    pub(crate) cluster: Cluster,
     _journals: TempDir,
 }
 
 impl Site {
     /// Today's servers in the production setting, with all their files under `disk`.
-    pub(super) fn production(disk: &Path) -> Result<Self, Failure> {
+    pub(crate) fn production(disk: &Path) -> Result<Self, Failure> {
         let is_today = true;
         Self::start(support::ordain(), is_today, Case { is_on_disk: true, ..SENDS }, disk)
     }
@@ -97,7 +97,7 @@ impl Site {
         self.cluster.file("app.key")
     }
 
-    pub(super) fn connect(&self, options: Options) -> Result<Client, Failure> {
+    pub(crate) fn connect(&self, options: Options) -> Result<Client, Failure> {
         let connector = Connector::new(&self.cluster.server_list(), &Identity::read(&self.key())?)?;
         Ok(connector.connect(options)?)
     }
