@@ -114,7 +114,9 @@ impl Dir {
         let flags = if is_new { nix::libc::O_NOFOLLOW | nix::libc::O_DIRECTORY } else { 0 };
         let dir = OpenOptions::new().read(true).custom_flags(flags).open(&self.path)?;
         dir.try_lock().map_err(|error| match error {
-            TryLockError::WouldBlock => io::Error::other("another server uses it; put `{id}` into archive.dir"),
+            TryLockError::WouldBlock => io::Error::other(
+                "another server is using this directory; put `{id}` into archive.dir, so that each server has its own",
+            ),
             TryLockError::Error(cause) => cause,
         })?;
         if is_new && let Ok(parent) = File::open(self.path.join("..")) {

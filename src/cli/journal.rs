@@ -23,12 +23,13 @@ const EXAMPLES: &str = "Examples:
   ordain journal check d/archive-1
   ordain journal check /var/lib/ordain/journal --json
 
-A torn tail is a last write that a crash interrupted. No vote depended on it, so the journal is still whole. A damaged \
-journal has lost data that was synced. An old copy looks whole, unless it lies in a state directory whose file \
-`lineage` shows its age. Of an archive or a copy of one, it checks every byte, that no number is missing, and \
-that the files of each instance are of one history.
+A torn tail is a final write that a crash interrupted. No vote depended on it, so the journal is still intact. A \
+damaged journal has lost data that was already synced. An old copy of a journal looks intact, unless it is in a state \
+directory whose `lineage` file shows that it is outdated. For an archive or a copy of one, `check` verifies every \
+byte, and also that no order number is missing and that the files of each instance belong to the same history.
 
-Exit status: 0 whole; 1 damaged, outdated, two histories, no journal, or no complete checkpoint; 2 usage, or unreadable; 77 permission.";
+Exit status: 0 intact; 1 damaged, outdated, conflicting histories, no journal, or no complete checkpoint; 2 usage \
+error or unreadable input; 77 permission denied.";
 
 /// A running server may reuse a file while it is being read.
 const ATTEMPTS: u32 = 5;
@@ -42,23 +43,24 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Verify a journal, a backup or an archive, and show what it holds; changes nothing
+    /// Verify a journal, a backup or an archive, and show its contents (read-only)
     #[command(after_help = EXAMPLES)]
     Check {
         /// A journal directory, a state directory, a journal that was moved aside, a backup, or an archive or one of its
-        /// files; - is standard input
+        /// files. Use - for standard input
         dir: PathBuf,
         /// Print one JSON object
         #[arg(long)]
         json: bool,
     },
-    /// Print the transactions, backlogs and registrations of a journal or a backup, or those of an archive; changes nothing
+    /// Print the transactions, backlogs and registrations of a journal or a backup, or those of an archive (read-only)
     #[command(after_help = export::HELP)]
     Export {
-        /// Journal directories, state directories, journals that were moved aside, or backups; or else archives; - is standard input
+        /// Journal directories, state directories, journals that were moved aside, or backups; alternatively, archives.
+        /// Use - for standard input
         #[arg(value_name = "SOURCE", required = true)]
         sources: Vec<PathBuf>,
-        /// Print one JSON object a line
+        /// Print one JSON object per line
         #[arg(long)]
         json: bool,
     },
@@ -78,7 +80,11 @@ enum Command {
 fn size(text: &str) -> Result<u64, String> {
     let bytes = units::read(text, Measure::Size).map_err(|flaw| flaw.to_string())?;
     // A number without its unit would delete nearly all.
-    if bytes >= 1 << 20 { Ok(bytes) } else { Err("give at least 1MiB, with its unit, such as 500GiB".to_owned()) }
+    if bytes >= 1 << 20 {
+        Ok(bytes)
+    } else {
+        Err("the size must be at least 1MiB and include a unit, such as 500GiB".to_owned())
+    }
 }
 
 /// The output of `--json`. Of a damaged journal, the numbers describe what can be salvaged.
@@ -142,8 +148,8 @@ fn check_journal(dir: &Path, json: bool) -> Result<Status, Error> {
     } else if report.files == 0 {
         let missing = if dir.exists() { "" } else { ": that path does not exist" };
         return Err(Error::no(format!(
-            "there is no journal in {}, and no file of an archive{missing}; give a server's journal.dir, archive.dir or \
-             state directory. With the journal off, there is a journal only after a clean stop",
+            "there is no journal in {}, and no archive file{missing}. Specify a server's journal.dir, archive.dir or \
+             state directory. If journaling is off, a journal exists only after a clean stop",
             report.dir
         )));
     } else {
@@ -165,7 +171,7 @@ fn check_backup(path: &Path, json: bool) -> Result<Status, Error> {
         let last = recovered.ledger().last_order().get();
         out::line(serde_json::json!({"whole": true, "instance": instance, "checkpoint": {"last_order": last}}))?;
     } else {
-        out::line(format_args!("{}: whole; {}", path.display(), extent(&recovered)))?;
+        out::line(format_args!("{}: intact; {}", path.display(), extent(&recovered)))?;
     }
     Ok(Status::Done)
 }
@@ -226,23 +232,28 @@ impl Report {
         let Self { records, blocks, bytes, allocated_bytes, files, torn_tail_bytes: torn, .. } = self;
         let checkpoint = self.checkpoint.as_ref();
         let verdict = match (&self.damage, checkpoint) {
-            (Some(damage), _) => format!("DAMAGED: {damage}. Check the disk, and do not put a backup in its place"),
-            (None, None) => "not whole: without a complete checkpoint there is nothing to recover".to_owned(),
-            (None, Some(_)) if self.outdated => {
-                "OUTDATED: by the file `lineage`, its server has had a newer one".to_owned()
+            (Some(damage), _) => format!("DAMAGED: {damage}. Check the disk. Do not replace the journal with a backup"),
+            (None, None) => {
+                "INCOMPLETE: the journal has no complete checkpoint, so nothing can be recovered from it".to_owned()
             }
-            (None, Some(_)) if self.in_use => "whole, as far as it was read".to_owned(),
-            (None, Some(_)) => "whole".to_owned(),
+            (None, Some(_)) if self.outdated => {
+                "OUTDATED: the file `lineage` shows that this server has had a newer journal".to_owned()
+            }
+            (None, Some(_)) if self.in_use => "intact, as far as it could be read".to_owned(),
+            (None, Some(_)) => "intact".to_owned(),
         };
         let rows = [
             ("journal", Some(self.dir.clone())),
-            ("in use", self.in_use.then(|| "a server has it open; stop that server to check all of it".to_owned())),
+            (
+                "in use",
+                self.in_use.then(|| "a server has the journal open; stop that server for a complete check".to_owned()),
+            ),
             ("server", self.server.map(|server| server.to_string())),
             ("instance", self.instance.clone()),
             ("epoch", self.epoch.map(|epoch| epoch.to_string())),
             ("checkpoint", checkpoint.map(|checkpoint| format!("up to order number {}", checkpoint.last_order))),
             (
-                "after it",
+                "followed by",
                 checkpoint.map(|checkpoint| {
                     format!("{} entries in {} frames", checkpoint.entries_after, checkpoint.frames_after)
                 }),
@@ -251,7 +262,7 @@ impl Report {
                 "",
                 checkpoint.filter(|checkpoint| checkpoint.entries_after > 0).map(|checkpoint| {
                     let most = checkpoint.last_order.saturating_add(checkpoint.entries_after);
-                    format!("these include retries and ends of sessions, so the last number is at most {most}")
+                    format!("these include retries and session ends, so the last order number is at most {most}")
                 }),
             ),
             ("read", Some(format!("{bytes} bytes (records: {records}, blocks: {blocks})"))),

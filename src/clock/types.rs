@@ -74,12 +74,15 @@ impl Reason {
     pub const fn words(self) -> &'static str {
         match self {
             Self::Starting => "just started",
-            Self::Gathering => "too few readings agree yet",
-            Self::Uncertain => "its error may exceed the limit: readings of the other clocks are missing or imprecise",
-            Self::Jumped => {
-                "this host's oscillator jumped against most others, or runs faster or slower than drift_ppm says"
+            Self::Gathering => "too few clock readings agree so far",
+            Self::Uncertain => {
+                "the clock error may exceed the limit, because readings of the other servers' clocks are missing or \
+                 imprecise"
             }
-            Self::Backwards => "this host's oscillator went backwards",
+            Self::Jumped => {
+                "this host's clock jumped relative to most other servers, or drifts more than clock.drift_ppm allows"
+            }
+            Self::Backwards => "this host's clock went backwards",
             Self::Alone => "no server with cluster time is reachable",
         }
     }

@@ -233,7 +233,7 @@ impl DirectFile {
     }
 
     fn fall_back(&mut self, cause: &io::Error) {
-        sandbox::note("O_DIRECT, so writing to its disks takes more processor time", cause);
+        sandbox::note("O_DIRECT, so disk writes use more CPU time", cause);
         self.is_direct_refused = true;
     }
 

@@ -94,7 +94,12 @@ pub struct Advised {
 impl fmt::Display for Advised {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mib = |bytes: usize| bytes >> 20;
-        write!(f, "{} MiB of tables present, {} MiB of it in huge pages", mib(self.present), mib(self.large))?;
+        write!(
+            f,
+            "{} MiB of tables present in memory, of which {} MiB are in huge pages",
+            mib(self.present),
+            mib(self.large)
+        )?;
         if self.large == 0 && self.present > 0 {
             write!(f, " (to enable them: echo madvise > /sys/kernel/mm/transparent_hugepage/enabled)")?;
         }

@@ -314,7 +314,7 @@ impl Backend for Plain {
     }
 
     fn describe(&self) -> String {
-        let why = if self.is_fallback { "; slower than io_uring, which the host refuses" } else { "" };
+        let why = if self.is_fallback { "; slower than io_uring, which this host does not allow" } else { "" };
         format!("plain sockets{}{why}", self.sockets.offloads())
     }
 

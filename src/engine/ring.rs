@@ -29,7 +29,7 @@ const PREFETCHED: usize = 256;
 
 /// The ring is full; the message was not taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the ring is full: its reader is behind")]
+#[error("the ring is full, because its reader has fallen behind")]
 pub struct Full;
 
 struct Shared<T> {

@@ -46,7 +46,7 @@ pub enum BackupError {
     NoBackup,
     #[error("it has format version {0}, and this release reads up to version {VERSION}; use the release that wrote it")]
     Version(u64),
-    #[error("it is damaged or incomplete from byte {0} on; copy it again, or use another backup")]
+    #[error("it is damaged or incomplete, starting at byte {0}; copy it again, or use another backup")]
     Damaged(u64),
     #[error(transparent)]
     Ledger(#[from] RecoveryError),
@@ -101,7 +101,9 @@ impl<W: Write> Writer<W> {
     pub fn new(mut to: W, header: &Header) -> io::Result<Self> {
         let block = header.encode();
         if block.len() > BLOCK_MAX {
-            return Err(io::Error::other("there are more revocations than a file holds; leave out the oldest source"));
+            return Err(io::Error::other(
+                "there are too many key revocations for one file; leave out the oldest source",
+            ));
         }
         to.write_all(&MAGIC)?;
         let mut writer = Self { to, block, checksum: 0 };

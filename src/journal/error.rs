@@ -22,11 +22,11 @@ pub enum Damage {
     Length { file: u64, found: u64, allocated: u64 },
     #[error("the block at byte {offset} of file {} was synced, but is no longer valid", file_name(*.file))]
     LostBlock { file: u64, offset: u32 },
-    #[error("the block at byte {offset} of file {} holds an invalid record", file_name(*.file))]
+    #[error("the block at byte {offset} of file {} contains an invalid record", file_name(*.file))]
     Record { file: u64, offset: u32 },
     #[error("file {} cannot be read, even after several attempts: {cause}", file_name(*.file))]
     Unreadable { file: u64, cause: Errno },
-    #[error("{0} does not fit the records before it")]
+    #[error("{0} is inconsistent with the records before it")]
     Inconsistent(&'static str),
 }
 
@@ -47,39 +47,41 @@ pub enum JournalError {
     )]
     Version { dir: PathBuf, version: u32 },
     #[error(
-        "the journal in {} belongs to server {found}, and this is server {me}; mount its own disk, start it with its own id, or \
-         give each server its own journal.dir",
+        "the journal in {} belongs to server {found}, but this is server {me}. Mount this server's own disk, start it \
+         with the right id, or give each server its own journal.dir",
         .dir.display()
     )]
     OtherServer { dir: PathBuf, found: u32, me: ServerId },
     #[error(
-        "the journal in {} needs {needed} more bytes ({} MiB), and its file system has {free} ({} MiB) free; free some \
-         space, lower journal.size, or set journal.dir to a larger disk",
+        "the journal in {} needs {needed} more bytes ({} MiB), but its file system has only {free} bytes ({} MiB) \
+         free; free some space, lower journal.size, or set journal.dir to a larger disk",
         .dir.display(), .needed.div_ceil(1 << 20), .free >> 20
     )]
     NoRoom { dir: PathBuf, needed: u64, free: u64 },
     #[error("the journal in {} is damaged: {damage}", .dir.display())]
     Damaged { dir: PathBuf, damage: Damage },
     #[error(
-        "{} cannot be read: {cause}; {}. If it stays unreadable, and you are sure that the journal is no old copy, delete it",
+        "{} cannot be read: {cause}; {}. If the file stays unreadable, and you are sure that the journal is not an \
+         old copy, delete the file",
         .path.display(), fix(.cause)
     )]
     UnreadLineage { path: PathBuf, cause: io::Error },
-    #[error("the journal that this server had is not in {}", .dir.display())]
+    #[error("this server's previous journal is not in {}", .dir.display())]
     Missing { dir: PathBuf },
-    #[error("the journal in {} is outdated: this server has had a newer one since", .dir.display())]
+    #[error("the journal in {} is outdated: this server has since written a newer one", .dir.display())]
     Outdated { dir: PathBuf },
-    #[error("the journal in {} is of instance {found}, and the file `instance` names {named}", .dir.display())]
+    #[error("the journal in {} belongs to instance {found}, but the file `instance` names {named}", .dir.display())]
     OtherInstance { dir: PathBuf, found: Instance, named: Instance, is_unused: bool },
     #[error(
-        "the journal in {} is of a cluster of {found} servers, and {configured} are configured; put the list of servers back, \
-         or resize the cluster with `ordain restore --lossless`. To begin a new order instead, run `ordain new-instance` for each server",
+        "the journal in {} belongs to a cluster of {found} servers, but {configured} are configured. Revert the list \
+         of servers, or resize the cluster with `ordain restore --lossless`. To start a new order instead, run \
+         `ordain new-instance` for each server",
         .dir.display()
     )]
     Servers { dir: PathBuf, found: usize, configured: usize },
     #[error(
-        "the state in {} needs {} MiB more memory than this server has, since it was written under larger limits; free some \
-         memory, and start this server again",
+        "the state in {} needs {} MiB more memory than this server has, because it was written with higher limits; \
+         free some memory, and start this server again",
         .dir.display(), .bytes.div_ceil(1 << 20)
     )]
     NoMemory { dir: PathBuf, bytes: usize },
@@ -111,8 +113,8 @@ fn fix(cause: &io::Error) -> &'static str {
             "mount the file system read-write; under systemd, add the directory to the unit's ReadWritePaths="
         }
         io::ErrorKind::FileTooLarge => "raise `ulimit -f`, or under systemd the unit's LimitFSIZE=",
-        io::ErrorKind::NotADirectory => "the path must be a directory, and the journal follows no link inside it",
-        io::ErrorKind::NotFound => "keep cleaners of old files away from journal.dir",
+        io::ErrorKind::NotADirectory => "the path must be a directory, and must not contain symbolic links",
+        io::ErrorKind::NotFound => "exclude journal.dir from any job that cleans up old files",
         _ => "check the disk and the kernel's log",
     }
 }

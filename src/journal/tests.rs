@@ -385,7 +385,7 @@ fn random_bytes_never_panic_or_invent_records() {
 fn a_newer_format_and_another_server_are_errors_and_not_damage() {
     let (disk, _) = used_journal();
     let error = Journal::open(disk.clone(), ServerId::from_index(2).unwrap(), |_, _| {}).err().unwrap();
-    assert!(error.to_string().contains("belongs to server 1, and this is server 3"), "{error}");
+    assert!(error.to_string().contains("belongs to server 1, but this is server 3"), "{error}");
     let header = FileHeader { version: 2, server: 1, journal: 0, len: 512 }.encode();
     disk.edit(|files| files.values_mut().last().unwrap()[..header.len()].copy_from_slice(&header));
     let error = Journal::open(disk, me(), |_, _| {}).err().unwrap();
@@ -602,7 +602,7 @@ fn links_are_not_followed() {
     save_records(&other, &checkpoint(1));
     fs::create_dir(&linked_dir).unwrap();
     symlink(other.join("segments"), linked_dir.join("segments")).unwrap();
-    assert!(Dir::open(&linked_dir).unwrap_err().to_string().contains("follows no link"));
+    assert!(Dir::open(&linked_dir).unwrap_err().to_string().contains("must not contain symbolic links"));
     fs::create_dir_all(linked_file.join("segments")).unwrap();
     let file = Path::new("segments").join(file_name(1));
     symlink(other.join(&file), linked_file.join(&file)).unwrap();

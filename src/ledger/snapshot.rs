@@ -104,7 +104,7 @@ impl Snapshot {
 
 /// The order has advanced so far that a record needed by the snapshot is gone. Start a new snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("the snapshot was overtaken by the end of retention")]
+#[error("the snapshot's records passed out of retention before it was complete")]
 pub struct Overtaken;
 
 /// Why received rows do not form a usable snapshot. The partial ledger is invalid, so start again.
@@ -117,7 +117,7 @@ pub enum SnapshotError {
     #[error("a {0} of the snapshot does not fit")]
     DoesNotFit(&'static str),
     /// The rows do not add up to what the head said.
-    #[error("the snapshot is not whole: {0} differ")]
+    #[error("the snapshot is incomplete: {0} differ")]
     NotWhole(&'static str),
 }
 

@@ -15,8 +15,9 @@ impl std::fmt::Display for OtherOrder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
-            "the cluster began a new order (instance {}), or runs another restore: earlier places and retry tokens may be \
-             void. Reconcile the participants, and send again only what they do not have",
+            "the cluster has started a new order (instance {}) or was restored differently, so earlier order numbers \
+             and retry tokens may be invalid. Reconcile the participants, and resend only the transactions that they \
+             do not have",
             self.0
         )
     }

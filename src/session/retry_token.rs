@@ -107,8 +107,8 @@ pub struct RetryTokenError;
 impl fmt::Display for RetryTokenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(
-            "a retry token is an instance of 16 hexadecimal digits, `-` and an order number: 79a438a57ffd58d2-1500; \
-             `-` and 30 more digits may follow",
+            "a retry token consists of an instance (16 hexadecimal digits), `-` and an order number, such as \
+             79a438a57ffd58d2-1500, optionally followed by `-` and 30 more digits",
         )
     }
 }

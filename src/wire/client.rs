@@ -234,11 +234,11 @@ enum_with_text! {
         /// More than 64 participants.
         TooManyParticipants = 2 => "more than 64 participants",
         /// A participant twice.
-        DuplicateParticipant = 3 => "a participant twice",
+        DuplicateParticipant = 3 => "a participant is listed twice",
         /// A history deeper than 16.
         DepthTooLarge = 4 => "history deeper than 16",
         /// Request number 0.
-        RequestZero = 5 => "request number 0: they start from 1",
+        RequestZero = 5 => "request number 0 is invalid: request numbers start at 1",
         /// The payload is not as long as its fields say.
         BadLength = 6 => "length does not match the participants",
         /// A flag or reserved byte that this version does not have.
@@ -248,9 +248,9 @@ enum_with_text! {
         /// The principal is a monitor. It also gets this for a query and for STOP, with request 0.
         Monitor = 10 => "a monitor's key can only read status; use a key from `ordain keygen --client`",
         /// A SEND with more data than a transaction can carry, or than one piece can.
-        DataTooLong = 11 => "more data than a transaction can carry",
+        DataTooLong = 11 => "the payload is larger than a transaction can carry",
         /// A SEND whose bytes are missing, or end beyond its total.
-        BadPiece = 13 => "a piece that is empty or ends beyond the data",
+        BadPiece = 13 => "a payload fragment is empty or extends past the end of the payload",
     }
     /// A description for error messages.
     pub const fn text;

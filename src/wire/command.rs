@@ -104,15 +104,16 @@ enum_with_text! {
         /// The acknowledged number has not been given, or this server lags.
         PastTheEnd = 4 => "the participant's sequence has not reached that number",
         /// Another change came after `seen`. Decide anew.
-        Stale = 5 => "another change came first",
+        Stale = 5 => "another change was applied first",
         /// The limit on registered participants is reached.
         TooMany = 6 => "too many participants are registered",
         /// The quotas would add up to more than `ledger.backlog`.
         NoMemory = 7 => "the quotas together would exceed ledger.backlog",
         /// The quota is below the minimum, or below what the backlog holds.
-        QuotaTooSmall = 8 => "the quota is below the minimum, or below what the participant has not acknowledged",
+        QuotaTooSmall = 8 => "the quota is below the minimum, or smaller than the participant's unacknowledged backlog",
         /// The principal lacks the right to do this for this participant.
-        Forbidden = 9 => "this principal lacks the right: see read.allowed, act.allowed and admin.allowed",
+        Forbidden = 9 => "this principal does not have the required right; see read.allowed, act.allowed and \
+                          admin.allowed",
         /// What follows the start of a new cursor is past retention, or exceeds the quota.
         Gone = 10 => "the transactions after that number are past retention, or exceed the quota",
     }

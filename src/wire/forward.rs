@@ -164,7 +164,8 @@ impl fmt::Display for ForwardError {
             Self::NotForward => write!(f, "not a forward: the first bytes do not match"),
             Self::Version(version) => write!(
                 f,
-                "a forward of version {version}, but this is version {VERSION}: use the same in Tx host and participant"
+                "the forward has version {version}, but this is version {VERSION}; use the same version in the Tx \
+                 host and the participant"
             ),
             Self::Participant { me, told } => write!(f, "a forward for participant {told}, not for {me}"),
             Self::Unknown(principal) => write!(f, "a forward of principal {principal}, whose key is not known here"),

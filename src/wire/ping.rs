@@ -86,7 +86,7 @@ impl Slow {
     pub const fn words(self) -> &'static str {
         match self {
             Self::Network => "its network is slow or loses datagrams",
-            Self::Host => "its host stalls or lacks processor time",
+            Self::Host => "its host is stalling or short of CPU time",
         }
     }
 }

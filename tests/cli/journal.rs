@@ -42,7 +42,7 @@ fn a_whole_journal_is_described_and_left_as_it_is() {
         assert_eq!(check(top.path(), given), (0, expected));
     }
     let run = ordain(top.path(), &["journal", "check", "s"]);
-    assert!(run.status == 0 && run.out.contains("torn tail   4096 bytes") && run.out.ends_with("result      whole\n"));
+    assert!(run.status == 0 && run.out.contains("torn tail   4096 bytes") && run.out.ends_with("result      intact\n"));
     assert!(contents() == before);
 }
 
@@ -90,5 +90,5 @@ fn a_journal_that_a_server_has_open_is_said_to_be_in_use() {
     let lock = File::open(top.path().join("s/journal")).unwrap();
     lock.lock().unwrap();
     assert_eq!(check(top.path(), "s").1["in_use"], true);
-    assert!(ordain(top.path(), &["journal", "check", "s"]).out.contains("a server has it open"));
+    assert!(ordain(top.path(), &["journal", "check", "s"]).out.contains("a server has the journal open"));
 }

@@ -407,7 +407,7 @@ fn blocking_client_orders_again_and_again_and_gets_one_place() {
         let wide: Vec<NodeId> = (0..64).map(NodeId::new).collect();
         assert_eq!(client.order(TxId::new([1; 16]), &wide, 16).unwrap().parts().len(), 64);
         let twice = client.order(TxId::new([2; 16]), &[NodeId::new(1), NodeId::new(1)], 0).unwrap_err();
-        assert!(twice.to_string().contains("a participant twice"), "{twice}");
+        assert!(twice.to_string().contains("a participant is listed twice"), "{twice}");
         assert!(matches!(client.order(TxId::new([2; 16]), &[], 0), Err(OrderError::Submit(_))));
     });
 }

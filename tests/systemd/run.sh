@@ -230,7 +230,7 @@ done
 on 1 systemctl start --no-block ordain@1
 sleep 6
 [ "$(on 1 systemctl show -P ActiveState ordain@1)" = activating ] || fail "the first server does not wait for others"
-on 1 systemctl show -P StatusText ordain@1 | grep -q 'waits for' || fail "the status does not say that it waits"
+on 1 systemctl show -P StatusText ordain@1 | grep -q 'waiting for' || fail "the status does not say that it waits"
 begun_start=$(now)
 on 2 systemctl start --no-block ordain@2
 on 3 systemctl start ordain@3
@@ -239,7 +239,7 @@ client order --config "$etc/ordain.toml" --participants 4200000001,4200000002 >/
 say "installed in $installed ms on three hosts; ordered $(since "$begun_start") ms after the second server's start"
 is_member() {
   [ "$(on "$1" systemctl show -P ActiveState "ordain@$1")" = active ] &&
-    on "$1" systemctl show -P StatusText "ordain@$1" | grep -q '^orders: member'
+    on "$1" systemctl show -P StatusText "ordain@$1" | grep -q '^ordering: member'
 }
 for host in 1 2 3; do until_true 60 "server $host is a member" is_member $host; done
 
@@ -327,7 +327,7 @@ say "a standby follows, and reports a first site that runs after a failover"
 # ---- a cleaner removes the state directory ----
 on 2 mv /var/lib/ordain/state-2 /var/lib/ordain/gone
 on 2 rm -r /var/lib/ordain/gone
-until_true 60 "the log warns of the removed files" log_has 2 2 'damaged, and written again' warning
+until_true 60 "the log warns of the removed files" log_has 2 2 'damaged, and have been rewritten' warning
 on 2 test -s /var/lib/ordain/state-2/instance || fail "the instance file is not back"
 until_true 60 "the log has the error of the removed journal" log_has 2 2 'journal.*does not vote any more' err
 log_has 2 2 'ready: instance' warning && fail "a line of information has the priority of a warning"

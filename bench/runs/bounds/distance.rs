@@ -90,7 +90,7 @@ fn once_set_aside(rig: &Rig<'_>, rounds: u32, table: &mut Table) -> Result<(), F
     // On the plain loopback, which has no delay.
     let healthy = Rig::of(rig.wan, cluster::start(3, &settings(&[]))?)?;
     let _steady = rig.load("steady", "--rate 500 --warmup 0s --duration 120s --timeout 30s")?;
-    within(SET_ASIDE_MAX, "server 3 to be set aside", || rig.cluster.log(1).contains("server 3 is set aside"))?;
+    within(SET_ASIDE_MAX, "server 3 to be set aside", || rig.cluster.log(1).contains("server 3 is excluded as slow"))?;
     let p90_ms = |report: &Report| report.percentile_ms("p90");
     for _ in 0..rounds {
         let baseline = brief_load(&healthy, "--rate 1000")?;

@@ -70,8 +70,8 @@ impl<F: Files> Store<F> {
         }
         if !lost.is_empty() {
             self.log.notes.push(format!(
-                "somebody has deleted the files with the numbers {lost}. This server fetches them from the others, if \
-                 they have them"
+                "the files with order numbers {lost} were deleted by another process. This server will fetch them \
+                 from the other servers, if they still have them"
             ));
             self.history.lost = self.history.lost.with(&lost);
         }

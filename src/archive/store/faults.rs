@@ -59,8 +59,8 @@ impl<F: Files> Store<F> {
             self.history.list_at = AT_ONCE;
         } else if self.view.now >= self.log.unreadable_at {
             self.log.unreadable_at = self.view.now.plus(NOTE_EVERY);
-            let fix = if what == Failed::Medium { "Check the disk" } else { "Check its type, owner and mode" };
-            self.log.notes.push(format!("{name} cannot be read or deleted: {cause}. It is tried again. {fix}"));
+            let fix = if what == Failed::Medium { "Check the disk" } else { "Check the file's type, owner and mode" };
+            self.log.notes.push(format!("{name} cannot be read or deleted: {cause}. The server will retry. {fix}"));
         }
     }
 
@@ -77,8 +77,8 @@ impl<F: Files> Store<F> {
         if now >= self.log.unreadable_at {
             self.log.unreadable_at = now.plus(NOTE_EVERY);
             self.log.notes.push(format!(
-                "a file that it has just fetched cannot be read: {cause}. The fetch is tried again. Check the disk, and \
-                 the owner and mode of new files"
+                "a file that was just fetched from another server cannot be read: {cause}. The fetch will be retried. \
+                 Check the disk, and the owner and mode of new files"
             ));
         }
         self.scrap(name)
@@ -119,9 +119,9 @@ impl<F: Files> Store<F> {
         self.history.writing = Writing::Failed { retry_at: self.view.now.plus(RETRY_AFTER) };
         let text = cause.to_string();
         if self.log.failure.as_ref() != Some(&text) {
-            self.log
-                .notes
-                .push(format!("{text}. This server archives nothing until that is fixed; it tries every second"));
+            self.log.notes.push(format!(
+                "{text}. This server cannot archive transactions until that is fixed; it retries every second"
+            ));
             self.log.failure = Some(text);
         }
     }
@@ -203,9 +203,9 @@ impl<F: Files> Store<F> {
         }
         if let Some(fork) = forks.first() {
             self.log.notes.push(format!(
-                "{} files are of another history, which a rollback of the cluster has taken back: they have {}, and the \
-                 cluster has {}. They now end in .lost: `ordain journal export` shows what they hold. Copy them, since \
-                 they are deleted first",
+                "{} files belong to another history, which was discarded by a rollback of the cluster: they have \
+                 {}, but the cluster has {}. They were renamed to end in .lost, and `ordain journal export` shows \
+                 their contents. Copy them elsewhere if you need them, because they are the first files to be deleted",
                 forks.len(),
                 fork.theirs,
                 fork.ours
@@ -218,8 +218,8 @@ impl<F: Files> Store<F> {
         let name = self.rename(spare, Kind::Damaged)?;
         self.counters.damaged_files += 1;
         self.log.notes.push(format!(
-            "a file is damaged, and is now called {name}. This server saves what is sound in it, and fetches the rest from \
-             the others. Check the disk"
+            "a file is damaged, and was renamed to {name}. This server will recover the intact parts, and fetch the \
+             rest from the other servers. Check the disk"
         ));
         Ok(())
     }

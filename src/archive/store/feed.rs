@@ -121,7 +121,7 @@ impl<F: Files> Store<F> {
         }
         if self.head().is_some() && self.log.failure.is_some() {
             self.log.failure = None;
-            self.log.notes.push("it works again".to_owned());
+            self.log.notes.push("writing works again".to_owned());
         }
         Ok(())
     }

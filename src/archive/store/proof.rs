@@ -136,9 +136,9 @@ impl<F: Files> Store<F> {
         }
         if !newly_marked.is_empty() {
             self.log.notes.push(format!(
-                "the copied files with the numbers {newly_marked} are not used yet, since a rollback may have taken \
-                 them back. Copy the files that follow them too. Or, if you are sure of their history, delete the \
-                 empty files that end in .unproven"
+                "the copied files with order numbers {newly_marked} are not used yet, because a rollback may have \
+                 discarded those transactions. Copy the files that follow them too. Or, if you are sure that they \
+                 belong to the current history, delete the empty files that end in .unproven"
             ));
         }
         for (name, marker) in obsolete {

@@ -268,8 +268,9 @@ impl<F: Files> Store<F> {
         }
         self.log.next_undecided_note_at = self.view.now.plus(NOTE_EVERY);
         self.log.notes.push(format!(
-            "participant {participant} may have expired in a hole after number {}, so readers of its earlier \
-             transactions are sent to other servers. If all have that hole, read those by their order numbers",
+            "participant {participant} may have expired during a gap in this archive after order number {}, so \
+             readers of its earlier transactions are sent to other servers. If all archives have that gap, read those \
+             transactions by their order numbers",
             file.last
         ));
     }

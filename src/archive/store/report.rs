@@ -259,9 +259,9 @@ impl<F: Files> Store<F> {
         self.log.loss_at = self.view.now.plus(NOTE_EVERY);
         let whose = need.participant.map_or_else(|| "the whole order".to_owned(), |id| format!("participant {id}"));
         let gone = &survey.gone;
-        self.log
-            .notes
-            .push(format!("the slowest cursor of {whose} needs some of the numbers {gone}, which no archive has"));
+        self.log.notes.push(format!(
+            "the slowest cursor of {whose} needs some of the transactions numbered {gone}, but no archive has them"
+        ));
     }
 
     /// The numbers among `needed` that no file has. They count in the sequence of `need`'s participant, or in the whole

@@ -68,8 +68,8 @@ impl<F: Files> Store<F> {
         self.log.has_checked_disk = true;
         if self.limit_bytes < self.limits.size {
             self.log.notes.push(format!(
-                "archive.size is {} MiB, but its disk has room for only {} MiB of archive, so old transactions will be \
-                 deleted sooner than the setting says. Free or enlarge the disk, or lower archive.size",
+                "archive.size is {} MiB, but the disk has space for only {} MiB of archive, so old transactions will \
+                 be deleted sooner than configured. Free up space, enlarge the disk, or lower archive.size",
                 self.limits.size >> 20,
                 self.limit_bytes >> 20
             ));
@@ -246,8 +246,9 @@ impl<F: Files> Store<F> {
         if self.view.now >= self.log.next_shortened_note_at {
             self.log.next_shortened_note_at = self.view.now.plus(NOTE_EVERY);
             self.log.notes.push(format!(
-                "its disk is nearly full, so it deletes its oldest files before archive.size or archive.age is reached: \
-                 so far up to number {}. Free the disk, and it fetches them from the others, or lower archive.size",
+                "the disk is nearly full, so the oldest files are being deleted before archive.size or archive.age is \
+                 reached (so far up to number {}). Free up space, and this server will fetch them again from the \
+                 other servers; or lower archive.size",
                 deleted.last
             ));
         }

@@ -450,7 +450,7 @@ fn what_a_full_disk_has_cost_is_told_is_not_gone_and_is_fetched_back() {
     // The first write has failed, and is tried again.
     let status = server.status();
     assert!(status.lost > 0 && status.counters.unasked_deletions > 0, "{status:?}");
-    assert!(server.has_noted("its disk is nearly full"));
+    assert!(server.has_noted("the disk is nearly full"));
     assert_eq!(server.presence(1), Presence::Unknown);
     files.set_capacity(None);
     assert_eq!(server.status().lost, 0);
@@ -514,7 +514,7 @@ fn a_deleted_file_is_gone_only_once_the_peers_lack_it_too() {
     assert_eq!(server.status().keeping, Keeping::Whole);
     files.delete(&middle).unwrap();
     assert_eq!((server.status().keeping, server.presence(30)), (Keeping::Partial, Presence::Unknown));
-    assert!(server.has_noted("somebody has deleted the files with the numbers 21 to 40"));
+    assert!(server.has_noted("the files with order numbers 21 to 40 were deleted"));
     server.meet(kept, 1..=25, Keeping::Partial);
     assert_eq!((server.status().keeping, server.presence(30)), (Keeping::Lost, Presence::Gone));
     // Number 40 is of another participant.
@@ -611,7 +611,7 @@ fn a_peer_with_a_lost_history_neither_fills_a_hole_nor_displaces_a_file() {
         server.meet(lost, peers_numbers.clone(), Keeping::Whole);
         server.status();
         assert_eq!(server.all().to_string(), "1 to 20, 41 to 60", "{peers_numbers:?}");
-        assert!(server.has_noted("They are not fetched"));
+        assert!(server.has_noted("Those files will not be fetched"));
     }
 }
 
@@ -651,7 +651,7 @@ fn a_file_that_is_cut_short_is_missed_without_a_reader() {
     files.delete(&middle).unwrap();
     files.create(&middle).unwrap();
     assert_eq!(server.status().keeping, Keeping::Lost);
-    assert!(server.has_noted("participant 0 needs some of the numbers 21 to 40"));
+    assert!(server.has_noted("participant 0 needs some of the transactions numbered 21 to 40"));
 }
 
 #[test]
@@ -707,7 +707,7 @@ fn with_unproven_files(files: &Memory, copied: History) -> Server {
     put_linked(files, copied, 11..=20);
     put_linked(files, copied, 21..=30);
     server.status();
-    assert!(server.has_noted("the numbers 11 to 30 are not used yet"));
+    assert!(server.has_noted("order numbers 11 to 30 are not used yet"));
     for _ in ["running", "restarted"] {
         assert_eq!([15, 25].map(|order| server.presence(order)), [Presence::Unknown; 2]);
         server = Server::start(files, AMPLE, None, 60);

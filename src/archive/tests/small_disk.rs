@@ -8,7 +8,7 @@ fn a_start_warns_once_if_the_disk_is_smaller_than_the_size() {
         let files = Memory::default();
         files.set_capacity(Some(disk));
         let mut server = Server::start(&files, 8 << 20, None, 0);
-        assert_eq!(server.has_noted("archive.size is 8 MiB, but its disk has room for only 3 MiB"), is_warned);
+        assert_eq!(server.has_noted("archive.size is 8 MiB, but the disk has space for only 3 MiB"), is_warned);
         server.append(100);
         assert!(!server.has_noted("archive.size"));
     }

@@ -37,12 +37,13 @@ const EXAMPLES: &str = "Examples:
   ordain serve --config d/ordain.toml --id 1
   ordain serve --config d/ordain.toml --id 1 --set engine.waiting=park
 
-With ORDAIN_HOLD=true in the environment, it starts no server and only waits for SIGTERM. That keeps a container \
-alive while `ordain restore` works on its volume.
+With ORDAIN_HOLD=true in the environment, the command does not start a server, and only waits for SIGTERM. Use this \
+to keep a container alive while `ordain restore` works on its volume.
 
-Exit status: 0 stopped gracefully; 1 another process uses its state directory, or it failed while it ran; 2 usage or configuration; \
-77 permission; 69 a temporary failure, such as a busy port or too little free memory, or it stopped with requests \
-unanswered or its state unsaved. Starting it again helps after 1 and 69, never after 2 and 77.";
+Exit status: 0 stopped gracefully; 1 another process is using the state directory, or the server failed while \
+running; 2 usage or configuration error; 77 permission denied; 69 a temporary failure, such as a busy port or too \
+little free memory, or the server stopped with requests unanswered or its state unsaved. Restarting can help after 1 \
+and 69, but never after 2 and 77.";
 
 /// What `ordain serve` takes.
 #[derive(Debug, clap::Args)]
@@ -50,7 +51,7 @@ unanswered or its state unsaved. Starting it again helps after 1 and 69, never a
 pub struct Args {
     #[command(flatten)]
     server: OneServer,
-    /// End when the process with this number ends, which must be this one's parent
+    /// Stop when the parent process exits; the value is the parent's process id
     #[arg(long, value_name = "PID", hide = true)]
     end_with: Option<u32>,
 }
@@ -106,7 +107,7 @@ fn end_with(parent: u32) -> Result<(), Error> {
     if std::os::unix::process::parent_id() == parent {
         Ok(())
     } else {
-        Err(Error::usage(format!("--end-with {parent}: not this process's parent, or it has ended")))
+        Err(Error::usage(format!("--end-with {parent}: that process is not this process's parent, or it has exited")))
     }
 }
 
@@ -141,7 +142,7 @@ const HOLD: &str = "ORDAIN_HOLD";
 fn is_held() -> Result<bool, Error> {
     let Some(text) = std::env::var_os(HOLD).filter(|text| !text.is_empty()) else { return Ok(false) };
     let flag = Kind::Flag.parse(&text.to_string_lossy()).as_ref().and_then(bool::from_value);
-    flag.ok_or_else(|| Error::usage(format!("{HOLD}={}: allowed is true or false", text.display())))
+    flag.ok_or_else(|| Error::usage(format!("{HOLD}={}: the value must be true or false", text.display())))
 }
 
 /// Gives status 69 to a configuration that a failing disk or a shortage kept from being read.
@@ -182,11 +183,11 @@ fn serve(args: &Args, signals: &Arc<AtomicUsize>, is_stopped: &dyn Fn() -> bool)
     } else {
         huge_pages::use_one_heap();
     }
-    let log = log().map_err(|cause| StartError::System { what: "the log's thread", cause })?;
+    let log = log().map_err(|cause| StartError::System { what: "the logging thread", cause })?;
     let mut server = match start(args, &config, is_stopped) {
         Ok(Some(server)) => server,
         Ok(None) => {
-            tracing::info!("asked to stop before it had started");
+            tracing::info!("received a stop request before startup was complete");
             log.finish();
             return Ok(ExitCode::SUCCESS);
         }
@@ -205,11 +206,13 @@ fn serve(args: &Args, signals: &Arc<AtomicUsize>, is_stopped: &dyn Fn() -> bool)
     match end {
         End::Drained => Ok(ExitCode::SUCCESS),
         End::Cut { left } => Err(Error::unreachable(format!(
-            "server {id} ended with {left} requests unanswered: too few other servers answered"
+            "server {id} stopped with {left} requests unanswered, because too few other servers responded"
         ))),
-        End::Unsaved => {
-            Err(Error::unreachable(format!("server {id} ended without saving its state; the log above says why")))
+        End::Unsaved => Err(Error::unreachable(format!(
+            "server {id} stopped without saving its state; see the log above for the reason"
+        ))),
+        End::Died => {
+            Err(Error::no(format!("server {id}: a worker thread ended unexpectedly; see the log above for the reason")))
         }
-        End::Died => Err(Error::no(format!("server {id}: a worker thread ended unexpectedly; the log above says why"))),
     }
 }

@@ -184,9 +184,9 @@ impl Sockets {
         let with_gso = self.ports.iter().filter(|port| port.gso.is_on()).count();
         let gso = match with_gso {
             _ if all == 0 => "",
-            0 => ", no gso (off or refused by kernel or device: datagrams leave singly)",
+            0 => ", no gso (disabled, or refused by the kernel or device: datagrams are sent one by one)",
             _ if with_gso == all => " gso",
-            _ => " gso (on some sockets off or refused: there datagrams leave singly)",
+            _ => " gso (disabled or refused on some sockets, which send datagrams one by one)",
         };
         let gro = if self.iter().any(Socket::merges) { " gro" } else { "" };
         [gso, gro].concat()

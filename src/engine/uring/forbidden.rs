@@ -19,8 +19,8 @@ fn explain(sysctl: &str, status: &str) -> &'static str {
              kernel.io_uring_disabled=0`, and keep that in /etc/sysctl.d"
         }
         _ if is_filtered => {
-            "a seccomp filter is in force; allow io_uring_setup, io_uring_enter and io_uring_register in the container's \
-             profile (Docker's default does not) or in the unit's SystemCallFilter="
+            "a seccomp filter is active; allow io_uring_setup, io_uring_enter and io_uring_register in the \
+             container's profile (Docker's default does not) or in the unit's SystemCallFilter="
         }
         _ => {
             "use a kernel that was built with CONFIG_IO_URING, check `sysctl kernel.io_uring_disabled` (0 allows it), and \

@@ -162,8 +162,9 @@ pub enum UringError {
     },
     /// More buffers than the kernel's rings have entries for.
     #[error(
-        "engine.receive_buffers = {receive}, engine.send_buffers = {send}: the kernel's rings have no room for so many with \
-         {sockets} sockets on one worker; halve the larger one, or give each role a worker of its own (engine.map)"
+        "engine.receive_buffers = {receive}, engine.send_buffers = {send}: that many buffers do not fit the kernel's \
+         rings with {sockets} sockets on one worker; halve the larger setting, or give each role its own worker \
+         (engine.map)"
     )]
     Entries {
         /// As configured.
@@ -180,16 +181,16 @@ pub enum UringError {
         payload_max: usize,
     },
     /// Too many sockets.
-    #[error("{sockets} sockets for one worker: at most {max}", max = SOCKETS_MAX)]
+    #[error("{sockets} sockets for one worker, but the maximum is {max}", max = SOCKETS_MAX)]
     Sockets {
         /// As asked.
         sockets: usize,
     },
     /// Not enough locked memory.
     #[error(
-        "io_uring: {what} needs {bytes} bytes, and the memory this user may lock (RLIMIT_MEMLOCK) is {limit} bytes, rings \
-         of its other processes included; raise it (`ulimit -l`, in a unit LimitMEMLOCK=), or give the process \
-         CAP_IPC_LOCK, or configure fewer buffers"
+        "io_uring: {what} needs {bytes} bytes of locked memory, but this user may lock only {limit} bytes across all \
+         of its processes (RLIMIT_MEMLOCK). Raise the limit (`ulimit -l`, or LimitMEMLOCK= in a systemd unit), give \
+         the process CAP_IPC_LOCK, or configure fewer buffers"
     )]
     Memory {
         /// What was being allocated.
@@ -203,7 +204,7 @@ pub enum UringError {
     #[error("io_uring is forbidden here: {}", super::forbidden::why())]
     Forbidden,
     /// The kernel is too old.
-    #[error("this kernel's io_uring lacks multishot receive: Linux 6.0 or later is needed, this is {0}")]
+    #[error("this kernel's io_uring does not support multishot receive: Linux 6.0 or later is needed, but this is {0}")]
     TooOld(String),
     /// Too many descriptors.
     #[error("io_uring: too many open files; raise `ulimit -n` or LimitNOFILE=")]

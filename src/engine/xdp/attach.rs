@@ -59,7 +59,12 @@ impl Device {
         } else {
             Some(local)
         };
-        let no_route = || XdpError::new("no route to a server shows which device to use", USE_IO_URING);
+        let no_route = || {
+            XdpError::new(
+                "cannot tell which network device to use, because there is no route to a server",
+                USE_IO_URING,
+            )
+        };
         let own = own.ok_or_else(no_route)?;
         let all = device::addresses();
         // Several devices may have the same link-local address. Its zone is the index of the one that is meant.
@@ -102,13 +107,16 @@ impl Device {
         }
         if link.program != 0 {
             let named = program::name(link.program).map(|name| format!(" `{name}`")).unwrap_or_default();
-            let reason = format!("{name} has the XDP program{named} with id {} already", link.program);
-            return Err(XdpError::new(reason, format!("stop its owner (`ip link show {name}`), or {USE_IO_URING}")));
+            let reason = format!("{name} already has the XDP program{named} with id {}", link.program);
+            return Err(XdpError::new(
+                reason,
+                format!("stop the process that owns it (see `ip link show {name}`), or {USE_IO_URING}"),
+            ));
         }
         if device::strips_vlan_tags(name) {
             tracing::info!(
-                "af_xdp: {name} strips VLAN tags, so datagrams to this address are taken from all of its VLANs; if it has \
-                 any, run `ethtool -K {name} rxvlan off`"
+                "af_xdp: {name} strips VLAN tags, so datagrams to this address are accepted from all of its VLANs; if \
+                 the device has VLANs, run `ethtool -K {name} rxvlan off`"
             );
         }
         Ok(link.mtu)

@@ -25,11 +25,11 @@ impl XdpError {
         let errno = cause.raw_os_error();
         let error = match errno.unwrap_or(0) {
             libc::EPERM | libc::EACCES => Self::new(
-                "this process lacks CAP_NET_RAW, CAP_NET_ADMIN or CAP_BPF",
+                "this process is missing CAP_NET_RAW, CAP_NET_ADMIN or CAP_BPF",
                 "give it all three, or run it as root; for a server's systemd unit, run `ordain tune apply dedicated --stage af_xdp`",
             ),
             libc::EAFNOSUPPORT => Self::new(
-                "the kernel or the unit does not offer AF_XDP",
+                "the kernel or the systemd unit does not allow AF_XDP",
                 "for the service, run `ordain tune apply dedicated --stage af_xdp`; the kernel needs CONFIG_XDP_SOCKETS",
             ),
             libc::ENOBUFS => Self::new(

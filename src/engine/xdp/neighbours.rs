@@ -179,13 +179,16 @@ impl Watch {
                 shared.changes.fetch_add(1, Ordering::Relaxed);
                 if let Err(cause) = self.policies.apply(&shared.redirects) {
                     tracing::error!(
-                        "af_xdp: cannot follow the IPsec policies for what arrives: {cause}; restart this server"
+                        "af_xdp: cannot track the IPsec policies for incoming traffic: {cause}; restart this server"
                     );
                 }
             }
             if !self.answer(shared.changes(), caches) {
                 let name = self.name;
-                tracing::warn!("af_xdp: {name} is gone; datagrams take the network stack until the next start");
+                tracing::warn!(
+                    "af_xdp: device {name} has disappeared; datagrams go through the network stack until this server \
+                     is restarted"
+                );
                 return;
             }
         }
@@ -220,7 +223,8 @@ impl Watch {
         if queues > self.queues {
             self.queues = queues;
             tracing::warn!(
-                "af_xdp: {name} has {queues} queues now; the new ones take the network stack until the next start"
+                "af_xdp: {name} now has {queues} queues; the new ones use the network stack until this server is \
+                 restarted"
             );
         }
         let link = link.ok().filter(|link| link.is_up);

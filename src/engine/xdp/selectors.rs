@@ -239,7 +239,10 @@ impl Ipsec {
         }
         // Notifications were lost. Reading all again fails once the process has given up its capabilities.
         *self = Self::read().unwrap_or_else(|_| {
-            tracing::warn!("af_xdp: IPsec policies changed too fast to follow; datagrams take the network stack until the next start");
+            tracing::warn!(
+                "af_xdp: IPsec policies changed too fast to track; datagrams go through the network stack until this \
+                 server is restarted"
+            );
             Self { news: None, table: Table { covers_all: [true; 2], ..Table::default() } }
         });
         true

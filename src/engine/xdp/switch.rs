@@ -137,15 +137,18 @@ fn run(switch: &Weak<Switch>, name: &str) {
         let Some(path) = judge.look(switch.take_traffic()) else { continue };
         if let Err(cause) = switch.set(path) {
             tracing::warn!(
-                "af_xdp: cannot attach the XDP program to {name} again: {cause}; datagrams arrive through the network \
-                 stack until the next start"
+                "af_xdp: cannot reattach the XDP program to {name}: {cause}; datagrams arrive through the network \
+                 stack until this server is restarted"
             );
             return;
         }
         judge.current = path;
         match path {
             Inbound::Stack => {
-                tracing::info!("af_xdp: {name} receives in bulk, which is faster through the network stack")
+                tracing::info!(
+                    "af_xdp: {name} is receiving bulk traffic, so it switches to the network stack, which handles \
+                     that faster"
+                )
             }
             Inbound::Bypass => {
                 tracing::info!("af_xdp: the bulk traffic has ended, so {name} bypasses the network stack again")

@@ -51,7 +51,7 @@ pub struct Recovered {
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum RecoveryError {
     /// The cluster's size has changed.
-    #[error("it is of a cluster of {found} servers, and {configured} are configured")]
+    #[error("it belongs to a cluster of {found} servers, but {configured} are configured")]
     Servers {
         /// Servers by the journal.
         found: usize,
@@ -59,13 +59,13 @@ pub enum RecoveryError {
         configured: usize,
     },
     /// The host cannot hold the state.
-    #[error("its state needs {bytes} bytes of memory more than are free")]
+    #[error("its state needs {bytes} more bytes of memory than are free")]
     NoMemory {
         /// How much is lacking.
         bytes: usize,
     },
     /// The record of this name contradicts earlier ones.
-    #[error("{0} does not fit the records before it")]
+    #[error("{0} is inconsistent with the records before it")]
     Invalid(&'static str),
 }
 

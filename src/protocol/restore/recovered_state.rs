@@ -77,7 +77,7 @@ impl Report {
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum Mismatch {
     /// They name these instances.
-    #[error("they are of two instances, {0} and {1}")]
+    #[error("they belong to different instances, {0} and {1}")]
     Instances(Instance, Instance),
     /// Their hashes of the order differ.
     #[error("their orders differ at or before number {0}, so the instance was rolled back between them")]

@@ -226,7 +226,7 @@ impl Ingress {
             self.denials.note(self.now, reply.principal, reply.address, Why::InClear);
             return Action::Read;
         }
-        self.deny(reply, "encryption is required, and its client cannot encrypt; upgrade it");
+        self.deny(reply, "encryption is required, but the client does not support it; upgrade the client");
         self.addresses.credit(caller, OVERHEAD + body.len(), self.now);
         self.refuse(reply, RequestNo::default(), Refusal::Version, VERSION);
         Action::Drop

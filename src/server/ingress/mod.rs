@@ -498,7 +498,7 @@ impl Ingress {
     /// LOOK: only a holder of the cluster key or a monitor may query the server's state.
     fn on_look(&mut self, reply: Reply, look: Look) {
         if principal_id(LOCAL) != Ok(reply.principal) && !is_monitor(reply.principal) {
-            self.deny(reply, "status needs a monitor's key, or the cluster key");
+            self.deny(reply, "reading status requires a monitor's key or the cluster key");
             self.metrics.client_dropped[DropReason::Principal.index()].add(1);
         } else if self.looks.len() == LOOKS_MAX || look.room < STATE_HEAD_LEN + reply.extras.nonce_len() {
             self.refuse(reply, RequestNo::default(), Refusal::Overloaded, 0);

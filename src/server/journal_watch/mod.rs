@@ -123,13 +123,15 @@ impl JournalWatch {
             Change::Begun => stats.warn(
                 "no_room_to_save",
                 &format!(
-                    "the disk of {} has too little room to save this server's state, so a stop may count as a crash: free at \
-                     least {} MiB there before you stop it",
+                    "the disk of {} has too little space to save this server's state, so a stop may count as a crash: \
+                     free at least {} MiB there before you stop the server",
                     self.dir.display(),
                     shortfall.div_ceil(1 << 20)
                 ),
             ),
-            Change::Over(_) => info!("the disk of {} has room to save this server's state again", self.dir.display()),
+            Change::Over(_) => {
+                info!("the disk of {} has enough space to save this server's state again", self.dir.display())
+            }
         }
     }
 
@@ -153,18 +155,20 @@ impl JournalWatch {
         let is_stalled = is_slow || (self.stall.is_logged && now.since(self.behind_at) < STALL_OVER);
         // A failed journal has its own log line, and its stall must not be reported as over.
         let condition = if has_health(Health::Failed) { None } else { Some(is_stalled) };
-        let unless = if self.servers == 1 { "" } else { " unless a majority of the others is quicker" };
+        let unless = if self.servers == 1 { "" } else { ", unless a majority can be formed from faster servers" };
         match self.stall.update(condition, now, STALL_GRACE) {
             Change::Nothing => {}
             Change::Begun => stats.warn(
                 "journal_stalled",
                 &format!(
-                    "the disk of the journal in {} takes more than a second to sync. This server's votes wait for it, and so does \
-                     the order{unless}: {FIX_DISK}",
+                    "the journal in {} takes more than a second to sync to disk. That delays this server's votes, and \
+                     also delays ordering{unless}: {FIX_DISK}",
                     self.dir.display()
                 ),
             ),
-            Change::Over(_) => info!("the journal is synced again: its disk has caught up, and this server votes"),
+            Change::Over(_) => {
+                info!("the journal is synced again: the disk has caught up, and this server is voting normally")
+            }
         }
     }
 
@@ -191,11 +195,11 @@ fn save_bytes(order: &Order, table_bytes: u64) -> u64 {
     SAVE_BASE_BYTES + data + data / 8 + sizes.into_iter().max().unwrap_or(0).min(table_bytes)
 }
 
-const NO_VOTE: &str = "This server does not vote any more, so the order needs a majority of the others; with them it still \
-                       serves clients";
-const NO_VOTE_ALONE: &str = "This server does not vote any more, and it is the only one, so nothing is ordered";
-const NO_HEIR: &str = "The state of the last stop is still there, so this server cannot help to restart the order. Restart it \
-                       once the disk is fixed";
+const NO_VOTE: &str = "This server does not vote any more, so ordering depends on the other servers forming a \
+                       majority. While they do, it still serves clients";
+const NO_VOTE_ALONE: &str = "This server does not vote any more, and it is the only server, so nothing is ordered";
+const NO_HEIR: &str = "The state saved at the last stop is still there, so this server cannot help the cluster to \
+                       resume ordering after a restart. Restart this server once the disk is fixed";
 
 /// The log message of a bare majority of restarted servers (R-ONE-MORE).
 fn one_more_message(missing: ServerSet, waited: Span, patience: Option<Span>) -> String {
@@ -207,11 +211,11 @@ fn one_more_message(missing: ServerSet, waited: Span, patience: Option<Span>) ->
     };
     let otherwise = patience.map_or("There is no time limit (journal.patience = never)".to_owned(), |patience| {
         let left = seconds(Span::new(patience.get().saturating_sub(waited.get())));
-        format!("Without it, the order goes on in {left} s (journal.patience)")
+        format!("Otherwise, ordering resumes without it in {left} s (journal.patience)")
     });
     format!(
-        "a bare majority of the servers is back, and waits for {whom}, which would expose a journal that was restored from a \
-         backup: start it. {otherwise}"
+        "a bare majority of the servers is back, and is waiting for {whom} to confirm that no journal was restored \
+         from a backup. Start that server. {otherwise}"
     )
 }
 
@@ -238,8 +242,8 @@ mod tests {
     #[test]
     fn the_wait_for_one_more_names_the_servers_the_time_left_and_the_setting() {
         let text = one_more_message(ServerSet::from_bits(0b100), Span::secs(1), Some(Span::secs(30)));
-        assert!(text.contains("waits for server 3,") && text.ends_with("in 29.0 s (journal.patience)"), "{text}");
+        assert!(text.contains("waiting for server 3 to") && text.ends_with("in 29.0 s (journal.patience)"), "{text}");
         let text = one_more_message(ServerSet::from_bits(0b11000), Span::secs(1), None);
-        assert!(text.contains("one of servers 4, 5,") && text.ends_with("(journal.patience = never)"), "{text}");
+        assert!(text.contains("one of servers 4, 5 to") && text.ends_with("(journal.patience = never)"), "{text}");
     }
 }

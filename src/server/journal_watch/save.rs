@@ -69,7 +69,7 @@ impl Keeper {
         let lineage = match ended {
             Ok(ended) => Some(LineageThread { marks, ended }),
             Err(cause) => {
-                warn!("the file `lineage` is not written: {cause}");
+                warn!("cannot write the file `lineage`: {cause}");
                 None
             }
         };
@@ -172,12 +172,13 @@ impl Keeper {
             let dir = Dir::open(&dir)?.reporting(progress);
             stopping.save(dir, &mut rng, |append| replica.save_state(clock::monotonic(), &mut Saver(append)))
         });
-        let saved = saved.map_err(|cause| format!("no thread to write it: {cause}; see `ulimit -u` and TasksMax="))?;
-        let saved = self.wait(SAVE_TIMEOUT, || result_of(&saved))?.ok_or("its thread panicked")?;
+        let saved = saved
+            .map_err(|cause| format!("cannot start a thread to write it: {cause}; see `ulimit -u` and TasksMax="))?;
+        let saved = self.wait(SAVE_TIMEOUT, || result_of(&saved))?.ok_or("the writing thread panicked")?;
         let dir = self.dir.display();
         match saved.map_err(|error| error.to_string())? {
             Saved::Nothing => {
-                info!("this process has no vote to save, and leaves {dir} as it is");
+                info!("this process has no voting state to save, so {dir} is left unchanged");
                 Ok(None)
             }
             Saved::InPlace { mark, aside } => {
@@ -189,8 +190,8 @@ impl Keeper {
                 Ok(Some(mark))
             }
             Saved::Beside(beside) => Err(format!(
-                "{dir} now holds a newer journal, or another's, which is left for the next start; check what is mounted there. \
-                 Instance {instance} up to number {last_order} was written to {}",
+                "{dir} now contains a newer journal or another server's journal, which was left in place for the next \
+                 start; check what is mounted there. Instance {instance} up to number {last_order} was written to {}",
                 beside.display()
             )),
         }
@@ -210,7 +211,7 @@ impl Keeper {
         }
         let dir = self.dir.display();
         let seconds = timeout.get() / 1_000_000_000;
-        Err(format!("the disk of {dir} took no write for {seconds} s; look at that disk"))
+        Err(format!("the disk of {dir} has not completed a write for {seconds} s; check that disk"))
     }
 }
 
@@ -227,7 +228,7 @@ fn write_lineage(mut file: LineageFile, dir: &std::path::Path, marks: &Receiver<
             && !is_failing
         {
             warn!(
-                "{}: {cause}. Until it is written, a start may not notice an outdated journal",
+                "{}: {cause}. Until this file is written, the server may not detect an outdated journal at startup",
                 file.path().display()
             );
         }

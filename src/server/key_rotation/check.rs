@@ -13,24 +13,24 @@ pub(crate) type AskPeers = dyn Fn([&Keyring; 2]) -> Vec<(u8, Option<RingDigest>)
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ReloadError {
     #[error(
-        "it lacks a revocation of {0}, so it is out of date or cut short; copy the newest key file here. To take the \
-         revocation back, run `ordain key reload --force`"
+        "the file is missing a revocation of {0}, so it is out of date or truncated; copy the newest key file here. \
+         To undo the revocation, run `ordain key reload --force`"
     )]
     TakesBack(String),
     #[error(
-        "it has the old cluster key that `ordain key end` has removed; copy the newest key file here. To accept that key \
-         again, run `ordain key reload --force`"
+        "the file contains the old cluster key that `ordain key end` has removed; copy the newest key file here. To \
+         accept that key again, run `ordain key reload --force`"
     )]
     Ended,
     #[error(
-        "it would cut this server off from server {0}, which is more than one step of a key change away, or has another \
-         cluster's key; reload every server with the step before (`ordain key` keeps it in a file that ends in \
-         .previous), then with this one"
+        "the file would cut this server off from server {0}, which is more than one key rotation step away, or has \
+         another cluster's key. First reload every server with the previous step's file (`ordain key` keeps it under \
+         a name that ends in .previous), and then with this one"
     )]
     CutsOff(u8),
     #[error(
-        "its key is another cluster's, or steps of a key change were skipped; copy this cluster's key file here, and \
-         reload after each step"
+        "the file has another cluster's key, or key rotation steps were skipped; copy this cluster's key file here, \
+         and reload after each step"
     )]
     Foreign,
 }
@@ -55,11 +55,11 @@ pub(super) fn catch_up(ring: &Keyring, names: &str, ask: &AskPeers) -> Option<(S
     }
     // The guesses are used only if they add up to exactly the peer's revocations.
     let (effect, ring) = if peer.keys().any(|key| key == RingDigest::of(&guessed).current) {
-        ("this server has learnt them", guessed)
+        ("this server now enforces them too", guessed)
     } else {
-        ("revoked keys work here", known)
+        ("the revoked keys still work on this server", known)
     };
-    Some((format!("server {id} has revocations that this one lacks in its key file; {effect}"), ring))
+    Some((format!("server {id} has revocations that are missing from this server's key file; {effect}"), ring))
 }
 
 /// Whether `peer` has so many more revocations than `own` that its digest would seem to confirm any guess. A digest

@@ -29,6 +29,6 @@ pub(super) fn watch(paths: impl Iterator<Item = PathBuf>) {
         }
     };
     if let Err(cause) = std::thread::Builder::new().name("links".to_owned()).spawn(watch) {
-        tracing::warn!("a replaced secret will not be noticed: {cause}; run `ordain key reload` after each change");
+        tracing::warn!("cannot watch for a replaced secret: {cause}; run `ordain key reload` after each change");
     }
 }

@@ -210,7 +210,9 @@ impl Reload {
         self.ask_peers = ask;
         links::watch(self.path.iter().cloned().chain([self.rights.config.path().to_owned()]));
         self.listener = Listener::bind()
-            .inspect_err(|cause| warn!("no socket for `ordain key reload`: {cause}; only SIGHUP reloads this server"))
+            .inspect_err(|cause| {
+                warn!("cannot open the socket for `ordain key reload`: {cause}; use SIGHUP to reload this server")
+            })
             .ok();
     }
 
@@ -277,7 +279,7 @@ impl Reload {
                 if let Stage::Reading(thread, _) = given_up {
                     self.stuck.push(thread);
                 }
-                Some(Files { keys: bad(&"reading it does not end; check its disk"), config: None })
+                Some(Files { keys: bad(&"reading the file timed out; check its disk"), config: None })
             }
         }
     }
@@ -358,7 +360,8 @@ impl Reload {
             Found::RootOnly => {
                 if !self.is_file_root_only && self.refused.is_none() {
                     info!(
-                        "SIGHUP alone reloads no keys, since only root may read them: use `systemctl reload` for that"
+                        "SIGHUP alone does not reload the keys, because only root can read them; use `systemctl \
+                         reload` instead"
                     );
                 }
                 self.is_file_root_only = true;
@@ -392,9 +395,11 @@ impl Reload {
         }
         match instance_file.follow_keys(&ring, &saved) {
             Ok(()) => self.hand_to_roles(*ring),
-            Err(cause) => {
-                self.refuse(&format!("the instance file must name the new key first: {cause}"), Some(ring), stats)
-            }
+            Err(cause) => self.refuse(
+                &format!("the new key must be recorded in the instance file first: {cause}"),
+                Some(ring),
+                stats,
+            ),
         }
     }
 
@@ -437,7 +442,7 @@ impl Reload {
     fn refuse(&mut self, why: &str, ring: Option<Box<Keyring>>, stats: &mut StatsFile) {
         let path = self.path.as_deref().unwrap_or(Path::new("")).display();
         let why = why.strip_prefix(&format!("{path}: ")).unwrap_or(why);
-        let text = format!("keys were not reloaded, and those in force stay: {path}: {why}");
+        let text = format!("keys were not reloaded, so the current keys stay in effect: {path}: {why}");
         if self.refused.as_ref().is_none_or(|refused| refused.why != text) {
             error!("{text}");
             stats.note("key_reload", &text);
@@ -450,7 +455,7 @@ impl Reload {
     fn take_rights(&mut self, read: Result<Config, String>, stats: &mut StatsFile) {
         let result = match read {
             Ok(config) => Ok(self.rights.take(config)),
-            Err(why) => Err(format!("rights were not reloaded, and those in force stay: {why}")),
+            Err(why) => Err(format!("rights were not reloaded, so the current rights stay in effect: {why}")),
         };
         match &result {
             Ok(remarks) if remarks.is_empty() => {}
@@ -480,7 +485,8 @@ impl Reload {
         let (Ok(keys_text) | Err(keys_text)) = &keys;
         // The remarks on rights that were reloaded already begin with "; ", or are empty.
         let rights = self.rights_answer.clone().unwrap_or_else(|why| format!("; {why}"));
-        let unsaved = if is_saved { "" } else { "; its revocations are not on disk yet: check that of state_dir" };
+        let unsaved =
+            if is_saved { "" } else { "; the revocations are not saved to disk yet: check the disk of state_dir" };
         let text: String = format!("{keys_text}{rights}{unsaved}").chars().take(ANSWER_MAX).collect();
         if let Some(stream) = self.command_socket.take() {
             socket::answer(&stream, if keys.is_ok() && self.rights_answer.is_ok() { Ok(&text) } else { Err(&text) });
@@ -561,9 +567,9 @@ fn read_file(path: &Path) -> Result<Keyring, Found> {
     match regular::open(path) {
         Err(cause) if cause.kind() == ErrorKind::PermissionDenied => match std::env::var_os("CREDENTIALS_DIRECTORY") {
             Some(_) => Err(Found::RootOnly),
-            None => {
-                Err(bad(&format!("{cause}; give it to this server's user, or run `ordain key reload` as its owner")))
-            }
+            None => Err(bad(&format!(
+                "{cause}; make this server's user the file's owner, or run `ordain key reload` as its owner"
+            ))),
         },
         _ => Keyring::read(path).map_err(|cause| bad(&cause)),
     }
@@ -603,9 +609,7 @@ mod tests {
             sighup::raise();
             poll(&mut reload);
             poll(&mut reload);
-            assert!(
-                reload.refused.as_ref().unwrap().why.contains("does not end") && reload.stuck.len() <= STUCK_MAX + 1
-            );
+            assert!(reload.refused.as_ref().unwrap().why.contains("timed out") && reload.stuck.len() <= STUCK_MAX + 1);
         }
         drop(shut);
         while !reload.stuck.is_empty() {

@@ -66,8 +66,9 @@ impl Revocations {
         revocations.follow(ring);
         let warning = (!missing.is_empty()).then(|| {
             format!(
-                "{}: out of date, since it lacks {}. This server remembers that, and keeps those keys revoked; copy the \
-                 newest key file here, and reload. `ordain key reload --force` lets them in again",
+                "{}: out of date, because it is missing {}. This server remembers that, and keeps those keys revoked; \
+                 copy the newest key file here, and reload. To accept those keys again, run `ordain key reload \
+                 --force`",
                 config.key_path().display(),
                 missing.join(", and ")
             )
@@ -93,7 +94,7 @@ impl Revocations {
                     self.old = Some(OldKey::Ended(key));
                     let was_accepted = ring.remove_key(key);
                     if was_accepted {
-                        missing.push(format!("the end of the old cluster key {key}"));
+                        missing.push(format!("the removal of the old cluster key {key}"));
                     }
                 }
                 _ => return None,
@@ -145,7 +146,10 @@ impl Revocations {
             Some(Err(cause)) if !self.is_failing => {
                 self.is_failing = true;
                 let path = self.path.display();
-                return Some(format!("{path}: {cause}; until it is written, a restart relies on the key file alone"));
+                return Some(format!(
+                    "{path}: {cause}; until this file is written, a restarted server knows only the revocations in \
+                     its key file"
+                ));
             }
             _ => {}
         }

@@ -82,7 +82,7 @@ pub(super) fn handed(stream: &UnixStream, path: &Path) -> io::Result<Offer> {
     stream.set_read_timeout(Some(TIMEOUT))?;
     let text = io::read_to_string(stream.take(2 * FILE_BYTES_MAX))?;
     if !text.ends_with(CHECK) && !text.ends_with(FORCE) {
-        return Err(io::Error::other("`ordain key reload` ended half-way; run it again"));
+        return Err(io::Error::other("`ordain key reload` was interrupted; run it again"));
     }
     let keys = Keyring::parse(path, &text).map_err(io::Error::other)?;
     Ok(Offer { keys, is_forced: text.ends_with(FORCE) })
@@ -102,7 +102,9 @@ pub(super) fn answer(mut stream: &UnixStream, result: Result<&str, &str>) {
 pub fn hand_over(pid: u32, ring: &Keyring, force: bool) -> io::Result<Result<String, String>> {
     let mut stream = UnixStream::connect_addr(&address(pid)?)?;
     if u32::try_from(peer(&stream)?.pid()) != Ok(pid) {
-        return Err(io::Error::other("another process has taken its socket; send the server SIGHUP, or restart it"));
+        return Err(io::Error::other(
+            "another process has taken over the reload socket; send the server SIGHUP, or restart it",
+        ));
     }
     stream.set_write_timeout(Some(TIMEOUT))?;
     stream.set_read_timeout(Some(TIMEOUT))?;
@@ -118,7 +120,7 @@ pub fn hand_over(pid: u32, ring: &Keyring, force: bool) -> io::Result<Result<Str
         _ => {
             sent?;
             read?;
-            Err(io::Error::other("it ended without an answer"))
+            Err(io::Error::other("the server closed the connection without answering"))
         }
     }
 }

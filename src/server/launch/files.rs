@@ -35,7 +35,7 @@ pub enum LocalError {
     #[error(transparent)]
     Start(#[from] StartError),
     /// The servers did not find each other in time.
-    #[error("the servers did not become a cluster within 20 s")]
+    #[error("the servers did not form a cluster within 20 s")]
     NotReady,
 }
 
@@ -62,7 +62,8 @@ impl Files {
             None => Ports::reserve().map(|ports| (ports.first(), Some(ports))).map_err(system("ports on 127.0.0.1"))?,
         };
         let entries = template::entries(&hosts.iter().map(ToString::to_string).collect::<Vec<_>>(), base_port);
-        let entries = entries.ok_or_else(|| system("the base port")(io::Error::other("too few ports follow it")))?;
+        let entries =
+            entries.ok_or_else(|| system("the base port")(io::Error::other("there are too few ports above it")))?;
         let name = format!("ordain-{purpose}-{}-", std::process::id());
         let dir = tempfile::Builder::new().prefix(&name).permissions(Permissions::from_mode(0o700)).tempdir();
         let files = Self { dir: dir.map_err(system("a temporary directory"))?, _ports: ports };

@@ -39,7 +39,8 @@ impl Ports {
                 reserved => return reserved,
             }
         }
-        let why = format!("no {BLOCK} in a row are free from {FIRST} to {}", FIRST + BLOCKS * BLOCK - 1);
+        let why =
+            format!("there are no {BLOCK} consecutive free ports between {FIRST} and {}", FIRST + BLOCKS * BLOCK - 1);
         Err(io::Error::new(io::ErrorKind::AddrInUse, why))
     }
 

@@ -72,7 +72,7 @@ impl Drop for Process {
 
 /// A server did not get ready.
 #[derive(Debug, thiserror::Error)]
-#[error("server {id} did not get ready; it said: {last_line}")]
+#[error("server {id} did not become ready; its last log line was: {last_line}")]
 pub struct NotReady {
     /// False if it still runs.
     pub has_ended: bool,

@@ -69,8 +69,8 @@ impl Order {
     pub fn watching(self, device: &Path) -> Self {
         let generation = Generation::open(device).unwrap_or_else(|cause| {
             tracing::info!(
-                "{}: {cause}. Only the other servers can notice a rollback of this virtual machine. Let this server read the \
-                 device, or set `vm_clock` to /dev/null",
+                "{}: {cause}. Without this device, only the other servers can detect a rollback of this virtual \
+                 machine. Give this server read access to the device, or set `vm_clock` to /dev/null",
                 device.display()
             );
             None

@@ -142,7 +142,7 @@ impl PeerResolver {
         }
         let before = self.peers[index].replace(address);
         if !before.is_some_and(|before| self.names.known(index).contains(&before)) {
-            info!("server {}: its name {} leads to {address} now", index + 1, self.names.host(index));
+            info!("server {}: its name {} now resolves to {address}", index + 1, self.names.host(index));
         }
         // If the ring is full, a later lookup repeats the result.
         let _ = self.found.push(Some((index, address)));
@@ -150,8 +150,8 @@ impl PeerResolver {
 
     fn on_unresolved(&mut self, index: usize, cause: &impl std::fmt::Display, stats: &mut StatsFile) {
         let text = format!(
-            "server {}: its name {} has no address here ({cause}); the others go on, and it is looked up again \
-             until that server is heard",
+            "server {}: its name {} does not resolve on this host ({cause}). The other servers continue, and the \
+             lookup is retried until that server responds",
             index + 1,
             self.names.host(index)
         );
@@ -177,8 +177,8 @@ impl PeerResolver {
 fn log_if_unnamed(names: &Resolver, index: usize, heard: SocketAddr) {
     if !names.known(index).contains(&heard) {
         info!(
-            "server {}: its host {} leads to {} here, but it sends from {}; if clients do not reach it, give the name the \
-             same addresses on all hosts",
+            "server {}: its host {} resolves to {} here, but it sends from {}; if clients cannot reach it, make the \
+             name resolve to the same addresses on all hosts",
             index + 1,
             names.host(index),
             listed(names.known(index)),

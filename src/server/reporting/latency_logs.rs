@@ -126,7 +126,7 @@ impl LatencyLogs {
         match done {
             Ok(()) if self.is_failing => {
                 self.is_failing = false;
-                info!("{}: written again", self.path.display());
+                info!("{}: writing works again", self.path.display());
             }
             Ok(()) => {}
             Err(cause) => {

@@ -74,7 +74,9 @@ impl StatsWriter {
         };
         match std::thread::Builder::new().name("stats".to_owned()).spawn(work) {
             Ok(_) => self.thread = Some(sender),
-            Err(cause) => warn!(%cause, "no thread to write the stats file: a slow disk will delay the log"),
+            Err(cause) => {
+                warn!(%cause, "cannot start a thread to write the stats file, so a slow disk will delay logging")
+            }
         }
     }
 

@@ -48,7 +48,8 @@ impl Manager {
             let ready = Arc::clone(&ready);
             let thread = std::thread::Builder::new().name("manager".to_owned());
             if let Err(cause) = thread.spawn(move || keep_alive(&metrics, &ready)) {
-                warn!(%cause, "no thread to feed the service manager's watchdog: it will end this server");
+                warn!(%cause, "cannot start the thread that pings the service manager's watchdog, so the service \
+                               manager will kill this server");
             }
         }
         Self { ready, reported: String::new(), next: String::new(), since: LocalTime::default(), outage_since: None }
@@ -149,38 +150,40 @@ fn status(metrics: &RoleMetrics, servers: usize, outage: Option<Outage>) -> Stri
         return format!("orders nothing: {}", if awaits_sync { AWAITS_SYNC.to_owned() } else { outage.words() });
     }
     match state {
-        State::Member if safe == 1 => format!("orders: member of instance {instance}, epoch {epoch}"),
+        State::Member if safe == 1 => format!("ordering: member of instance {instance}, epoch {epoch}"),
         State::Member if servers == 1 => {
-            format!("orders: member of instance {instance}, epoch {epoch}; this server is the only one")
+            format!("ordering: member of instance {instance}, epoch {epoch}; this server is the only one")
         }
         State::Member if order.insurance.get() == InForce::Off as u64 => {
             format!(
-                "orders: member of instance {instance}, epoch {epoch}; do not stop this server, insurance.mode is off"
+                "ordering: member of instance {instance}, epoch {epoch}; do not stop this server, insurance.mode is off"
             )
         }
         State::Member if order.archive_custody.get() != 0 => {
             format!(
-                "orders: member of instance {instance}, epoch {epoch}; do not stop this server, cursors may need its archive"
+                "ordering: member of instance {instance}, epoch {epoch}; do not stop this server, cursors may need \
+                 its archive"
             )
         }
         State::Member | State::Fenced => {
             format!(
-                "orders: member of instance {instance}, epoch {epoch}; do not stop this server, others are missing or behind"
+                "ordering: member of instance {instance}, epoch {epoch}; do not stop this server, others are missing \
+                 or behind"
             )
         }
-        State::Draining => "stops: finishes what it holds".to_owned(),
+        State::Draining => "stopping: finishing the requests in flight".to_owned(),
         State::Learner if order.heir.get() == 1 => {
-            format!("has recovered instance {instance} from disk: waits for the other servers")
+            format!("recovered instance {instance} from disk; waiting for the other servers")
         }
-        State::Learner => format!("catches up with instance {instance}: takes no requests yet"),
-        State::Lost => format!("lost: nothing is ordered any more in instance {instance}; the log says what to do"),
+        State::Learner => format!("catching up with instance {instance}; not accepting requests yet"),
+        State::Lost => format!("lost: nothing is ordered any more in instance {instance}; see the log for what to do"),
         State::NoQuorum if remembered != Instance::NONE => {
-            format!("orders nothing: waits for a member of instance {remembered}")
+            format!("orders nothing: waiting for a member of instance {remembered}")
         }
         State::NoQuorum if awaited != 0 => {
             let ids = super::ids(awaited);
-            format!("waits for server{} {}", if ids.len() > 1 { "s" } else { "" }, ids.join(", "))
+            format!("waiting for server{} {}", if ids.len() > 1 { "s" } else { "" }, ids.join(", "))
         }
-        State::NoQuorum => "waits for the other servers".to_owned(),
+        State::NoQuorum => "waiting for the other servers".to_owned(),
     }
 }

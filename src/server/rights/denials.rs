@@ -224,13 +224,22 @@ fn line(name: &str, address: SocketAddr, why: Why, keys: &Keyring) -> String {
     match why {
         Why::Lacks(right, id) => {
             let what = id.map_or_else(|| "what it asked for".to_owned(), |id| format!("participant {id}"));
-            format!("refused {who}: {} does not give it {what}; if it should, add that and reload", right.setting())
+            format!(
+                "refused {who}: {} does not give it access to {what}; to allow that, add it to the setting and reload",
+                right.setting()
+            )
         }
         Why::Rule(words) => format!("refused {who}: {words}"),
-        Why::InClear => format!("{who} cannot encrypt, and will be refused once that is required: upgrade its client"),
+        Why::InClear => format!(
+            "{who} does not support encryption, and will be refused once encryption is required; upgrade its client"
+        ),
         Why::Key => {
             let is_revoked = keys.revoked().any(|revoked| revoked == name);
-            let cause = if is_revoked { "a key of that name was revoked" } else { "it may be of another cluster key" };
+            let cause = if is_revoked {
+                "a key of that name was revoked"
+            } else {
+                "it may have been derived from another cluster key"
+            };
             format!("dropped a client that claims to be {who}: its key is not valid here; {cause}")
         }
     }

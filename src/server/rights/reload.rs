@@ -37,7 +37,8 @@ pub(crate) fn read(before: &Config) -> Result<Config, String> {
             let key = new.key;
             let default = new.value;
             return Err(format!(
-                "{path}: it no longer sets {key}; copy the newest file here, or set it to `{default}`"
+                "{path}: the file no longer sets {key}; copy the newest file here, or set that key to `{default}` \
+                 explicitly"
             ));
         }
     }
@@ -64,7 +65,7 @@ impl RightsReload {
             if new.digest(right) != self.rights.digest(right) {
                 remarks += &format!("; {} reloaded", row.key);
             } else if row.origin == Origin::Set {
-                remarks += &format!("; {} was set at the start, which overrides the file", row.key);
+                remarks += &format!("; {} was set at startup, which overrides the file", row.key);
             }
         }
         if new != self.rights

@@ -72,11 +72,12 @@ impl Marker {
         }
         if last != self.state_dir && last.join("instance").exists() {
             return Some(format!(
-                "it last had state_dir {}; if its unit sets that, give the same --set here",
+                "it last ran with state_dir {}; if its systemd unit sets that, pass the same --set here",
                 last.display()
             ));
         }
-        let mount = "its state directory is not the one that it had; if that disk is only not mounted, mount it, and repeat this";
+        let mount = "its state directory is not the one that it used before; if that disk is just not mounted, mount \
+                     it, and run this command again";
         (self.objection() == Some(Finding::StateMissing)).then(|| mount.to_owned())
     }
 

@@ -51,8 +51,8 @@ pub(super) fn check_is_finished(state_dir: &Path, named: Instance) -> Result<(),
     })?;
     let Some((successor, path)) = begun.into_iter().find(|(successor, _)| *successor != named) else { return Ok(()) };
     let text = format!(
-        "{}: the install of instance {successor} was interrupted; repeat `ordain restore` or `ordain install-successor`. To \
-         give that instance up instead, delete this file",
+        "{}: the installation of instance {successor} was interrupted; repeat `ordain restore` or `ordain \
+         install-successor`. To abandon that instance instead, delete this file",
         path.display()
     );
     Err(StartError::Journal { text, is_transient: false, is_denied: false })
@@ -71,8 +71,9 @@ pub(super) fn check_is_not_retired(state_dir: &Path) -> Result<(), StartError> {
     let (text, is_transient) = match ReadRetries::default().read(|| path.try_exists()) {
         Ok(false) => return Ok(()),
         Ok(true) => {
-            let text = "this server was retired after a restore, and another host has its id. Disable its unit. To use \
-                        this host again, give it the new configuration, and run `ordain install-successor`";
+            let text = "this server was retired after a restore, and another host now has its id. Disable its systemd \
+                        unit. To use this host again, give it the new configuration, and run `ordain \
+                        install-successor`";
             (text.to_owned(), false)
         }
         Err(cause) => (format!("{cause}; check the disk and the kernel's log"), true),

@@ -89,7 +89,7 @@ fn explain(config: &Config, id: ServerId, error: StartError) -> StartError {
     };
     let cause = match missing {
         Some(ip) if is_name => {
-            format!("server {id}: its name {} leads to {ip}, which this host does not have", server.host)
+            format!("server {id}: its name {} resolves to {ip}, which this host does not have", server.host)
         }
         _ => error.to_string(),
     };
@@ -116,8 +116,8 @@ fn find(server: &Server, peers: &[Option<SocketAddr>]) -> Result<Vec<OwnAddress>
     let mut found = found.map_err(|cause| StartError::Address { id: *id, host: host.clone(), cause })?;
     if let Some(loopback) = hidden_behind(host, &found, peers) {
         warn!(
-            "server {id}: its host {host} leads to {loopback} here, which other hosts cannot reach (Debian writes so into \
-             /etc/hosts): it listens on all addresses of this host instead"
+            "server {id}: its host {host} resolves to {loopback} here, which other hosts cannot reach (Debian adds \
+             such an entry to /etc/hosts), so the server listens on all addresses of this host instead"
         );
         found = wildcards(*peer_port).collect();
     }
@@ -130,8 +130,8 @@ fn find(server: &Server, peers: &[Option<SocketAddr>]) -> Result<Vec<OwnAddress>
     own.retain(|own| own.is_here || !own.address.ip().is_loopback());
     for OwnAddress { address, .. } in own.iter().filter(|own| !own.is_here) {
         warn!(
-            "server {id}: its name {host} leads to {}, but this host does not have {}; whoever picks that address gets no \
-             answer: add it to the host, or take it out of the name",
+            "server {id}: its name {host} resolves to {}, but this host does not have {}, so anything sent there gets \
+             no answer. Add that address to the host, or remove it from the name",
             listed(&found),
             address.ip()
         );
@@ -139,7 +139,7 @@ fn find(server: &Server, peers: &[Option<SocketAddr>]) -> Result<Vec<OwnAddress>
     if own.len() > ADDRESSES_MAX {
         let omitted: Vec<_> = own.drain(ADDRESSES_MAX..).map(|own| own.address).collect();
         warn!(
-            "server {id} does not listen at {}: give its name {host} at most {ADDRESSES_MAX} addresses",
+            "server {id} does not listen on {}: its name {host} must resolve to at most {ADDRESSES_MAX} addresses",
             listed(&omitted)
         );
     }

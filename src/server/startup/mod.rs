@@ -91,7 +91,7 @@ pub enum StartError {
     #[error(transparent)]
     Key(#[from] KeyError),
     /// An address of the configuration does not resolve.
-    #[error("server {id}: {host}: {cause}: write an IP address, or a name that this host can resolve")]
+    #[error("server {id}: {host}: {cause}; use an IP address, or a name that this host can resolve")]
     Address {
         /// The server whose address it is.
         id: ServerId,
@@ -151,13 +151,13 @@ pub enum StartError {
         is_denied: bool,
     },
     /// It was asked to stop while it waited for a port or a lock, or read its journal.
-    #[error("asked to stop before it had started")]
+    #[error("received a stop request before startup was complete")]
     Stopped,
     /// The stats file cannot be created.
     #[error(transparent)]
     Stats(#[from] FileError),
     /// There are more shared settings than a handshake can carry. This is a bug.
-    #[error("{0} shared settings: at most {max} fit the handshake", max = SETTINGS_MAX)]
+    #[error("there are {0} shared settings, but at most {max} fit in the handshake", max = SETTINGS_MAX)]
     TooManyShared(usize),
 }
 
@@ -325,13 +325,13 @@ impl fmt::Display for Assembly {
             let waiting = thread.waiting().to_string();
             write_row(row.role.name(), thread.name(), thread.placement(), &waiting, &row.rings, &row.socket)?;
             if row.role == Part::Order {
-                write_row("clock", thread.name(), thread.placement(), &waiting, "", "that of order")?;
+                write_row("clock", thread.name(), thread.placement(), &waiting, "", "shared with order")?;
             }
         }
         if let Some(EgressRow { thread, placed }) = &self.table.egress {
             let waiting = thread.waiting.to_string();
             let ring = format!("from order {}", order::egress::SLOTS);
-            write_row(EGRESS, &thread.name, placed, &waiting, &ring, "that of order")?;
+            write_row(EGRESS, &thread.name, placed, &waiting, &ring, "shared with order")?;
         }
         if let Some(bytes) = self.table.journal_ring {
             write_row(
@@ -350,9 +350,9 @@ impl fmt::Display for Assembly {
             writeln!(f, "{thread}")?;
         }
         let bytes = self.bytes();
-        writeln!(f, "tables, rings and buffers: {bytes} bytes ({} MiB)", bytes.div_ceil(1 << 20))?;
+        writeln!(f, "allocated {} MiB for tables, rings and buffers ({bytes} bytes)", bytes.div_ceil(1 << 20))?;
         if self.table.spare > 0 {
-            writeln!(f, "catching up by state transfer takes {} MiB more", self.table.spare.div_ceil(1 << 20))?;
+            writeln!(f, "catching up by state transfer needs another {} MiB", self.table.spare.div_ceil(1 << 20))?;
         }
         write!(f, "{}", self.table.pages)
     }
@@ -401,7 +401,7 @@ fn sockets(plan: &mut Plan<'_>, peers: &[Option<SocketAddr>]) -> Result<Sockets,
             }
             // The first address is bound already, and the server can do without this one.
             Err(StartError::Socket(error)) if !plan.own.is_empty() => {
-                tracing::warn!("server {} listens only at its other addresses: {error}", plan.id);
+                tracing::warn!("server {} listens only on its other addresses: {error}", plan.id);
             }
             Err(error) => return Err(error),
         }

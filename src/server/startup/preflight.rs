@@ -58,7 +58,10 @@ pub fn check(config: &Config, id: ServerId) -> Result<Vec<String>, StartError> {
     }
     match service.as_its_user(|| files(&plan, &keyring)) {
         Ok(more) => warnings.extend(more?),
-        Err(_) => warnings.push("its directories were not checked, since it runs as another user: use sudo".to_owned()),
+        Err(_) => warnings.push(
+            "the server's directories were not checked, because it runs as another user; use sudo to check them"
+                .to_owned(),
+        ),
     }
     Ok(warnings)
 }
@@ -129,12 +132,12 @@ fn lack_of_room(size: u64, capacity: u64, servers: usize, dir: &Path) -> Option<
     let reason = if capacity < size {
         ""
     } else if servers > 1 && capacity / 2 < size {
-        ", and a full archive takes up to twice its size to stand in for a lost one"
+        ", and a full archive can grow up to twice its size while it covers for a lost one"
     } else {
         return None;
     };
     Some(format!(
-        "archive.size is {} MiB, but the disk of {} has room for only {} MiB of archive{reason}: free the disk, or \
+        "archive.size is {} MiB, but the disk of {} has space for only {} MiB of archive{reason}. Free up space, or \
          lower archive.size",
         size >> 20,
         dir.display(),
@@ -218,8 +221,8 @@ fn check_server_count(plan: &Plan<'_>, instance: Instance) -> Result<(), StartEr
     let configured = plan.config.servers().len();
     let Some(found) = last_run.servers.filter(|found| *found != configured) else { return Ok(()) };
     let text = format!(
-        "it belongs to a cluster of {found} servers, and {configured} are configured. A restart cannot change that \
-         number: put the list of servers back, or resize the cluster with `ordain restore --lossless`"
+        "it belongs to a cluster of {found} servers, but {configured} are configured. A restart cannot change that \
+         number: revert the list of servers, or resize the cluster with `ordain restore --lossless`"
     );
     Err(StartError::Journal { text, is_transient: false, is_denied: false })
 }
@@ -231,7 +234,7 @@ mod tests {
     #[test]
     fn a_disk_needs_room_for_twice_the_archive_if_there_are_peers_to_fetch_from() {
         let warning = |mib: u64, servers| lack_of_room(100 << 20, mib << 20, servers, Path::new("archive"));
-        assert!(warning(99, 1).unwrap().contains("only 99 MiB of archive: free the disk"));
+        assert!(warning(99, 1).unwrap().contains("only 99 MiB of archive. Free up space"));
         assert_eq!(warning(100, 1), None);
         assert!(warning(199, 3).unwrap().contains("up to twice its size"));
         assert_eq!(warning(200, 3), None);

@@ -123,10 +123,10 @@ fn objection_message(plan: &Plan<'_>, objection: Finding) -> String {
     let what = objection.what();
     let fix = objection.fix();
     let outlook = match plan.config.servers().len() {
-        1 => "It begins no order",
-        _ => "It joins an order that the others have, but begins none",
+        1 => "It will not start a new order",
+        _ => "It can join the other servers' existing order, but will not start a new one",
     };
-    format!("{}: this server finds {what}. {outlook}: {fix}", dir.display())
+    format!("{}: this server found {what}. {outlook}: {fix}", dir.display())
 }
 
 fn finding(problem: &JournalError) -> Option<Finding> {
@@ -146,15 +146,16 @@ fn refusal(problem: &JournalError) -> StartError {
     let fix = finding(problem).map_or("", Finding::fix);
     let text = match problem {
         JournalError::Damaged { .. } | JournalError::Outdated { .. } => format!(
-            "{problem}. No other server has the order, and going on from this could give a number twice: {fix}. To go on from \
-             what is left, see `ordain restore --help`. To begin a new \
-             order, run `ordain new-instance`, which keeps the journal's files"
+            "{problem}. No other server has a copy of the order, and continuing from this state could assign an order \
+             number twice: {fix}. To continue from what is left, see `ordain restore --help`. To start a new order, \
+             run `ordain new-instance`, which keeps the journal's files"
         ),
         JournalError::OtherInstance { .. } => {
-            format!("{problem}: {fix}. To give up the journal's order, move its directory `segments` elsewhere")
+            format!("{problem}: {fix}. To discard the order in this journal, move its `segments` directory elsewhere")
         }
         JournalError::NoRoom { dir, .. } if space::aside_bytes(dir) > 0 => format!(
-            "{problem}. Journals that were moved aside take {} MiB in {}/aside-*: move them elsewhere, or delete them",
+            "{problem}. Old journals that were moved aside use {} MiB in {}/aside-*; move them to another disk, or \
+             delete them",
             space::aside_bytes(dir).div_ceil(1 << 20),
             dir.display()
         ),
@@ -254,7 +255,7 @@ impl<'a> Recovery<'a> {
             None => None,
         };
         if known.is_on && recovered.is_none() {
-            info!("journal in {}: it holds no state yet", self.dir.display());
+            info!("journal in {}: no saved state yet", self.dir.display());
         }
         let is_in_memory = known.is_on && space::is_in_memory(&self.dir);
         let lineage = self.lineage;
@@ -285,7 +286,7 @@ impl<'a> Recovery<'a> {
     /// Reserves disk space for the journal's existing files, and returns the space that its writer is to reserve.
     fn reserve_space(&self, journal: &mut Journal<Dir>, settings: &Settings, stats: &mut StatsFile) -> Space {
         if let Err(cause) = journal.storage().reserve() {
-            stats.warn("journal_unreserved", &self.unreserved(&format!("its files have holes ({cause})")));
+            stats.warn("journal_unreserved", &self.unreserved(&format!("its files are sparse ({cause})")));
         }
         self.space(journal.found(), settings, &mut |key, text| stats.warn(key, &text))
     }
@@ -294,7 +295,7 @@ impl<'a> Recovery<'a> {
     fn open_journal(&mut self, progress: &Progress) -> Result<Journal<Dir>, JournalError> {
         let dir = Dir::open(&self.dir)?;
         Journal::open_while(dir.reporting(progress.clone()), self.plan.id, |done, most| {
-            self.report_progress(|| format!("{} of at most {} MiB are checked", done >> 20, most >> 20));
+            self.report_progress(|| format!("checked {} of at most {} MiB", done >> 20, most >> 20));
             !(self.plan.is_stopped)()
         })
     }
@@ -303,7 +304,11 @@ impl<'a> Recovery<'a> {
     fn log_recovered(&self, found: &Found, recovered: &Recovered, replica: &Replica<Waiter>) {
         info!("{}", found_message(&self.dir, found, recovered, clock::monotonic().since(self.since)));
         if let Some(cut) = replica.ledger().ancestry().parent() {
-            let loss = if cut.is_lossless { "nothing was lost" } else { "what that ordered later is lost" };
+            let loss = if cut.is_lossless {
+                "nothing was lost"
+            } else {
+                "any later transactions of the old instance are lost"
+            };
             info!("instance {} continues {} after number {}; {loss}", recovered.instance, cut.parent, cut.order);
         }
     }
@@ -353,11 +358,14 @@ impl<'a> Recovery<'a> {
             text += &format!(" (journal.dir was {})", dir.display());
         }
         if let Some(aside) = aside {
-            text += &format!(". It was moved to {}; delete that once the cluster orders", aside.display());
+            text += &format!(
+                ". It was moved to {}; delete that directory once the cluster is ordering again",
+                aside.display()
+            );
         }
         text += match self.plan.config.servers().len() {
             1 => ". Without that state, this server cannot continue its order",
-            _ => ". This server runs without that state, and rejoins if the others have the order",
+            _ => ". This server starts without that state, and will rejoin if the other servers still have the order",
         };
         if let Some(finding) = finding(problem) {
             text += &format!(". Unless that journal is gone for good, {}", finding.fix());
@@ -367,8 +375,9 @@ impl<'a> Recovery<'a> {
 
     fn unreserved(&self, why: &str) -> String {
         format!(
-            "the space of the journal in {} is not reserved, because {why}: it fails if the disk fills up. Keep other writers \
-             off that disk, or set journal.dir to an ext4 or XFS with enough free space",
+            "disk space for the journal in {} is not reserved, because {why}. The journal will fail if the disk fills \
+             up. Keep other writers off that disk, or put journal.dir on an ext4 or XFS file system with enough free \
+             space",
             self.dir.display()
         )
     }
@@ -379,7 +388,8 @@ impl<'a> Recovery<'a> {
         let dir = self.dir.display();
         if space::is_in_memory(&self.dir) {
             let text = format!(
-                "the journal in {dir} is on a file system in memory, so it does not survive a power cut; set journal.dir to a disk"
+                "the journal in {dir} is on an in-memory file system, so it will not survive a power cut; set \
+                 journal.dir to a disk"
             );
             warn("journal_in_memory", text);
         }
@@ -393,8 +403,8 @@ impl<'a> Recovery<'a> {
             return whole;
         }
         let text = format!(
-            "the disk of {dir} lacks {} MiB for checkpoints with data, so the journal can fail once transactions carry \
-             much of it; free some space, or lower ledger.retain_data and ledger.backlog",
+            "the disk of {dir} needs another {} MiB for checkpoints with payloads, so the journal can fail once \
+             transactions carry a lot of payload; free some space, or lower ledger.retain_data and ledger.backlog",
             shortfall.div_ceil(1 << 20)
         );
         warn("journal_unreserved", text);
@@ -413,7 +423,7 @@ impl<'a> Recovery<'a> {
             let result = journal.read(&mut |record| {
                 replayed += 1;
                 if replayed.is_multiple_of(RECORDS_UNWATCHED) {
-                    self.report_progress(|| format!("{replayed} of at most {records_max} records are replayed"));
+                    self.report_progress(|| format!("replayed {replayed} of at most {records_max} records"));
                     if (self.plan.is_stopped)() {
                         return false;
                     }
@@ -459,7 +469,7 @@ fn found_message(dir: &Path, found: &Found, recovered: &Recovered, took: Span) -
     let Recovered { instance, epoch, last_order, records, is_heir, .. } = recovered;
     let tail = match found.torn_tail_bytes {
         0 => "no torn tail".to_owned(),
-        bytes => format!("a torn tail of {bytes} bytes was never synced, and is dropped"),
+        bytes => format!("a torn tail of {bytes} bytes was never synced, and was discarded"),
     };
     format!(
         "journal in {}: recovered instance {instance} up to number {last_order}, in epoch {epoch}{}, from {records} records \

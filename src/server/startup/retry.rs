@@ -92,18 +92,18 @@ fn retry_of(error: &StartError) -> Option<Retry> {
         StartError::Socket(SocketError::InUse { address }) => Some(Retry {
             timeout: PORT_TIMEOUT,
             interval: Duration::from_millis(5),
-            what: format!("udp {address} is in use, perhaps by a server that has just ended"),
+            what: format!("udp {address} is in use, perhaps by a server that has just stopped"),
         }),
         StartError::Socket(SocketError::NotHere { .. }) | StartError::Address { .. } if is_managed() => {
-            Some(network(NETWORK_TIMEOUT, format!("{error}; or the network is not up yet")))
+            Some(network(NETWORK_TIMEOUT, format!("{error}; the network may not be up yet")))
         }
         StartError::Elsewhere { is_name: true, is_anothers, .. } => {
             let timeout = if *is_anothers { ANOTHERS_NAME_TIMEOUT } else { NETWORK_TIMEOUT };
-            Some(network(timeout, format!("{error}; or the name is not up to date yet")))
+            Some(network(timeout, format!("{error}; the name may not be up to date yet")))
         }
         StartError::Elsewhere { is_anothers, .. } if is_managed() => {
             let timeout = if *is_anothers { ANOTHERS_ADDRESS_TIMEOUT } else { NETWORK_TIMEOUT };
-            Some(network(timeout, format!("{error}; or the network is not up yet")))
+            Some(network(timeout, format!("{error}; the network may not be up yet")))
         }
         _ => None,
     }
@@ -141,7 +141,7 @@ pub(crate) fn with_retries<T>(
         }
         if waited >= log_after {
             log_after = Span::new(waited.get() + LOG_EVERY.get());
-            tracing::info!("{}: waiting for it", retry.what);
+            tracing::info!("{}; waiting and retrying", retry.what);
         }
         std::thread::park_timeout(retry.interval);
     }

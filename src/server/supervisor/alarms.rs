@@ -172,16 +172,22 @@ impl Alarms {
         match self.disk.update(Some(now.since(stored) >= DISK_STALL), now, WARNING_GRACE) {
             Change::Nothing => {}
             Change::Begun => {
-                let journal =
-                    if metrics.order.journal_state.get() == 0 { "" } else { ", but waits for a journal on that disk" };
+                let journal = if metrics.order.journal_state.get() == 0 {
+                    ""
+                } else {
+                    ", but it does wait for the journal if that is on the same disk"
+                };
                 let text = format!(
-                    "the disk of state_dir takes no writes, so the stats file is out of date. Ordering does not need that \
-                     file{journal}: keep this server running, and check the disk"
+                    "the disk of state_dir is not completing writes, so the stats file is out of date. Ordering does \
+                     not need that file{journal}. Keep this server running, and check the disk"
                 );
                 stats.warn("disk_stall", &text);
             }
             Change::Over(after) => {
-                info!("the disk takes writes again after {} s", seconds(Span::new(after.get() + DISK_STALL.get())))
+                info!(
+                    "the disk is completing writes again after {} s",
+                    seconds(Span::new(after.get() + DISK_STALL.get()))
+                )
             }
         }
     }
@@ -216,7 +222,9 @@ impl Alarms {
                     stats.warn("archive", &format!("the archive of server {} {text}", self.id));
                     return;
                 }
-                (Change::Over(after), None) => info!("the archive has room and works again after {} s", seconds(after)),
+                (Change::Over(after), None) => {
+                    info!("the archive has enough space and is working again after {} s", seconds(after))
+                }
                 _ => {}
             }
         }
@@ -228,7 +236,7 @@ impl Alarms {
             self.stall = archive.stall();
             match self.stall {
                 Some(stall) => stats.warn("archive_stall", &stall.warning()),
-                None => info!("the archives no longer stall"),
+                None => info!("the archives are no longer stalled"),
             }
         }
         let is_storing = archive.health == Health::Working;
@@ -244,7 +252,7 @@ impl Alarms {
         } else if self.hole.is_some() && archive.hole.is_none() && is_storing && archive.missing == 0 {
             // While this archive lacks something, a hole may only be in doubt, as when a peer restarts.
             self.hole = None;
-            info!("the archives no longer share a hole");
+            info!("the gap that all archives had in common is gone");
         }
     }
 
@@ -254,8 +262,8 @@ impl Alarms {
             (Change::Begun, Some(text)) => stats.warn(
                 "backlog",
                 &format!(
-                    "{text}. While its backlog is full, transactions that it would have to keep are refused; remove \
-                     it if it is gone for good"
+                    "{text}. While its backlog is full, new transactions for that backlog are refused; remove it if \
+                     it is gone for good"
                 ),
             ),
             (Change::Over(after), _) => info!("all backlogs are well below their quotas after {} s", seconds(after)),
@@ -277,7 +285,7 @@ impl Alarms {
                 stats.error("no_quorum", &alone_message(self.id, self.servers, &silent.unwrap_or_default()))
             }
             Change::Over(after) => info!(
-                "server {} is in touch with a majority again after {} s, and takes requests",
+                "server {} is in touch with a majority again after {} s, and accepts requests",
                 self.id,
                 seconds(after)
             ),
@@ -313,13 +321,14 @@ impl Alarms {
             Change::Begun => info!("server {} {AWAITS_SYNC}", self.id),
             Change::Over(after) if is(SyncWait::EndedUnsynchronised) => {
                 let text = format!(
-                    "cluster time has begun after a wait of {} s, although this host's clock is not known to be synchronised: \
-                     check its time service. If it has none, set clock.sync_wait = 0s to start at once",
+                    "cluster time started after a wait of {} s, although this host's clock is not known to be \
+                     synchronised. Check the host's time service. If there is none, set clock.sync_wait = 0s to start \
+                     at once",
                     seconds(after)
                 );
                 stats.warn("clock_not_synchronised", &text);
             }
-            Change::Over(after) => info!("cluster time has begun after a wait of {} s", seconds(after)),
+            Change::Over(after) => info!("cluster time started after a wait of {} s", seconds(after)),
         }
     }
 
@@ -333,7 +342,7 @@ impl Alarms {
             Change::Nothing => {}
             Change::Begun => stats.warn("cluster_time_wrong", &warning.unwrap_or_default()),
             Change::Over(after) => {
-                info!("no majority of wall clocks contradicts cluster time, after {} s", seconds(after))
+                info!("cluster time no longer disagrees with a majority of the wall clocks, after {} s", seconds(after))
             }
         }
 
@@ -371,14 +380,17 @@ impl Alarms {
             Change::Over(after) if late_retries == LateRetries::Searched => {
                 info!("late retries {} again after {} s", late_retries.words(), seconds(after))
             }
-            Change::Over(after) => info!("retention covers two default timeouts again after {} s", seconds(after)),
+            Change::Over(after) => info!(
+                "retention is long enough again (at least twice a client's default timeout) after {} s",
+                seconds(after)
+            ),
         }
         match self.unchecked.update(has_quorum.then_some(checked == 0), now, UNCHECKED_GRACE) {
             Change::Nothing => {}
             Change::Begun => {
-                let text = "retries are not checked: a retry that comes after its record has expired is ordered a \
-                            second time. A server has an older version, or has not been heard yet: upgrade it, or \
-                            start it";
+                let text = "retries are not checked, so a retry that arrives after its record has expired is ordered \
+                            a second time. One of the servers runs an older version or has not been heard from yet; \
+                            upgrade or start that server";
                 stats.warn("retries_unchecked", text);
             }
             Change::Over(after) => {
@@ -509,9 +521,9 @@ impl Report {
         let limit = metrics.of_ingresses(|ingress| ingress.narrow_client_bytes.get());
         if limit > 0 {
             let text = format!(
-                "a client has asked for datagrams of at most {limit} bytes. Either its path carries no longer ones, or \
-                 an overloaded host or network has dropped them. If nothing was overloaded, raise the MTU of that \
-                 path, or lower `wire.payload`"
+                "a client has asked for datagrams of at most {limit} bytes. Either its network path cannot carry \
+                 larger ones, or an overloaded host or network dropped them. If nothing was overloaded, raise the MTU \
+                 of that path, or lower `wire.payload`"
             );
             self.warn_once(stats, "client_path", &text);
         }
@@ -523,7 +535,8 @@ impl Report {
         if let Some((more, which)) = grown(&self.dropped, &dropped) {
             warn!("dropped {more} datagrams since the last report: {which}. {}", drop_fixes(&which));
             let all: u64 = dropped.values().sum();
-            stats.note("datagrams_dropped", &format!("dropped {all} datagrams so far, {more} in 10 s"));
+            stats
+                .note("datagrams_dropped", &format!("dropped {all} datagrams so far, {more} of them in the last 10 s"));
             self.dropped = dropped;
         }
     }
@@ -536,8 +549,9 @@ impl Report {
         self.logged_unencrypted = refused;
         for peer in newly_refused {
             let text = format!(
-                "server {peer} sends in clear, which is dropped since encryption is required here: restart every \
-                 server that has encryption = \"off\" with \"on\" or \"required\""
+                "server {peer} sends unencrypted datagrams, which are dropped because encryption is required here. On \
+                 every server that has encryption = \"off\", change it to \"on\" or \"required\", and restart that \
+                 server"
             );
             stats.warn(&format!("peer_unencrypted.{peer}"), &text);
         }
@@ -552,8 +566,8 @@ impl Report {
         let failing = all.filter(|peer| failed[peer.index()] > self.unverified[peer.index()]);
         // A peer that is heard has this server's key. If several fail and none is heard, this one is the odd one out.
         let wrong = match (heard.is_empty(), failing.len()) {
-            (false, _) => "probably there",
-            (true, 2..) => "probably here",
+            (false, _) => "probably on that server",
+            (true, 2..) => "probably on this server",
             (true, _) => "on one of the two hosts",
         };
         self.logged_unverified -= heard;
@@ -570,17 +584,19 @@ impl Report {
     }
 }
 
-const NO_TIMESTAMPS: &str = "datagrams come without the kernel's receive stamps: each gets its timestamp when it is \
-                             read, so measured network delays include the time spent waiting in this server";
-const NO_GSO: &str = "the kernel or the network device refused to segment a batch of datagrams (UDP GSO): they are sent one by \
-                      one, which costs more processor time; GSO is retried now and then";
+const NO_TIMESTAMPS: &str = "datagrams arrive without the kernel's receive timestamps. They are timestamped when they \
+                             are read instead, so measured network delays include the time spent waiting in this \
+                             server";
+const NO_GSO: &str = "the kernel or the network device refused to segment a batch of datagrams (UDP GSO), so they are \
+                      sent one by one, which uses more CPU time. GSO is retried periodically";
 
 /// The periodic log message of a server that waits for its peers to form the first instance.
 fn awaiting_message(ids: &[String]) -> String {
     let (plural, them) = if ids.len() > 1 { ("s", "them") } else { ("", "it") };
     format!(
-        "waiting for server{plural} {}: a cluster begins once all its servers run, so start {them}, too. If that is done, check \
-         that UDP gets through between the servers, and that all have the same configuration",
+        "waiting for server{plural} {}: a new cluster forms only when all its servers are running, so start {them} \
+         too. If all are running, check that UDP gets through between the servers, and that all have the same \
+         configuration",
         ids.join(", ")
     )
 }
@@ -588,8 +604,9 @@ fn awaiting_message(ids: &[String]) -> String {
 /// The periodic log message of a server that hears no member of the instance it belongs to.
 fn remembering_message(instance: Instance) -> String {
     format!(
-        "waiting for a member of instance {instance}, which this server belongs to: start the other servers. If a majority \
-         has crashed without a journal, that instance has ended: once a majority runs, this log says how to begin a new one"
+        "waiting for a member of instance {instance}, which this server belongs to. Start the other servers. If a \
+         majority crashed without a journal, that instance cannot continue; once a majority is running, this log will \
+         explain how to start a new one"
     )
 }
 
@@ -601,18 +618,18 @@ fn heir_message(instance: Instance, unheard: &[String]) -> String {
         ids => format!("servers {}", ids.join(", ")),
     };
     format!(
-        "waiting for {whom} of instance {instance}, whose state this server has read from disk: start those that do \
-         not run. If such a server is running, it has found no state of its own, or UDP does not reach it: check its \
-         log"
+        "waiting for {whom} of instance {instance}, which this server has recovered from disk. Start any servers that \
+         are not running. If one is in fact running, check its log: either it found no saved state, or UDP does not \
+         reach it"
     )
 }
 
 /// The log message for a server whose datagrams fail verification. `wrong` says where the wrong key is.
 fn unverified_message(id: ServerId, address: SocketAddr, wrong: &str) -> String {
     format!(
-        "server {id} ({address}) is not listened to: its datagrams do not verify, so the cluster key there is not the \
-         same as here, or the setting `auth` differs. The wrong one is {wrong}: put the same key file on both hosts, \
-         and reload the server whose key was changed"
+        "server {id} ({address}) is being ignored: its datagrams fail authentication, so either its cluster key or \
+         its `auth` setting differs from this server's. The mistake is {wrong}. Put the same key file on both hosts, \
+         and reload the server whose key you changed"
     )
 }
 
@@ -644,16 +661,19 @@ fn drop_fixes(reasons: &str) -> String {
     let is_of = |reason: &str, part: &str| reason.split('=').next().is_some_and(|name| name.ends_with(part));
     let fix = |reason| match reason {
         _ if is_of(reason, "kernel_drops") => {
-            "kernel_drops: the receive buffers were full; enlarge them with `ordain tune apply shared --stage buffers` and \
-             engine.socket_buffer, or give this server more processor time"
+            "kernel_drops: the receive buffers were full; enlarge them with `ordain tune apply shared --stage \
+             buffers` and engine.socket_buffer, or give this server more CPU time"
         }
         _ if is_of(reason, "_tag") => {
-            "dropped_tag: the MAC is wrong, so the sender has another key; give it the right one"
+            "dropped_tag: authentication failed, so the sender has a different key; give it the right one"
         }
         _ if is_of(reason, "peer_dropped_kind") => {
-            "peer_dropped_kind: a client sends to the port for servers; have it send to this server's client_port"
+            "peer_dropped_kind: a client is sending to the server-to-server port; point it at this server's client_port"
         }
-        _ => "others: the sender has another release or instance, or is no part of Ordain; find it, and fix or stop it",
+        _ => {
+            "others: the sender runs another release, belongs to another instance, or is not part of Ordain; find it, \
+             and fix or stop it"
+        }
     };
     let mut fixes: Vec<&str> = reasons.split(' ').map(fix).collect();
     fixes.sort_unstable();
@@ -666,10 +686,10 @@ fn alone_message(id: ServerId, servers: usize, silent: &[u8]) -> String {
     let names: Vec<String> = silent.iter().map(ToString::to_string).collect();
     let (plural, verb) = if silent.len() > 1 { ("s", "are") } else { ("", "is") };
     format!(
-        "server {id} orders nothing and refuses all requests: server{plural} {} {verb} not in touch with it, and {} of {servers} \
-         servers are needed. If they still run, repair the network between the hosts: the order then goes on by itself. If they \
-         have died, start them again; if too many died and the order is lost, their logs say how to begin a new one. \
-         Keep this server running until then",
+        "server {id} orders nothing and refuses all requests: server{plural} {} {verb} unreachable, and {} of \
+         {servers} servers are needed. If they are still running, repair the network between the hosts, and ordering \
+         goes on by itself. If they have crashed, start them again; if too many crashed and the order is lost, their \
+         logs explain how to start a new one. Keep this server running in the meantime",
         names.join(", "),
         majority_of(servers)
     )
@@ -678,16 +698,16 @@ fn alone_message(id: ServerId, servers: usize, silent: &[u8]) -> String {
 fn clock_message(why: Option<Reason>) -> String {
     let fix = match why {
         Some(Reason::Jumped | Reason::Backwards) => {
-            "move this server to another host if that happens again, or set clock.drift_ppm higher on all"
+            "move this server to another host if it happens again, or raise clock.drift_ppm on all servers"
         }
         Some(Reason::Uncertain) => {
-            "look at the round trips between the servers (`ordain status --details`), or set clock.trust_limit higher"
+            "check the round trip times between the servers (`ordain status --details`), or raise clock.trust_limit"
         }
-        _ => "check whether the other servers run, and whether UDP gets through from any port of theirs",
+        _ => "check that the other servers are running, and that UDP gets through from all of their ports",
     };
     format!(
-        "cluster time is not trusted here: {}. The order is still correct, but detecting a failed server takes twice \
-         as long: {fix}",
+        "cluster time is not trusted on this server: {}. The order is still correct, but detecting a failed server \
+         takes twice as long. To fix this, {fix}",
         why.map_or("the reason is not known", Reason::words)
     )
 }
@@ -696,8 +716,9 @@ fn clock_message(why: Option<Reason>) -> String {
 fn retention_message(covers: Span, late_retries: LateRetries, settings: &str) -> String {
     let verb = if late_retries == LateRetries::Refused { "is" } else { "may be" };
     format!(
-        "retention covers only {} s, less than two default timeouts of a client ({} s): a later retry {verb} refused as \
-         window_exceeded, and one without a retry token may get a second place. Raise {settings} on all servers",
+        "retention covers only {} s, which is less than twice a client's default timeout ({} s). A later retry {verb} \
+         refused as window_exceeded, and a retry without a retry token may be ordered twice. Raise {settings} on all \
+         servers",
         seconds(covers),
         RETENTION_LEAST.get() / Span::secs(1).get(),
     )
@@ -718,7 +739,7 @@ fn shares(metrics: &RoleMetrics) -> Vec<Share> {
 fn refused_message(all: u64, more: &[(Refusal, u64)], shares: &[Share]) -> String {
     let words: Vec<String> = more.iter().map(|(why, count)| format!("{} {count}", why.name())).collect();
     let most = more.iter().max_by_key(|(_, count)| *count).map(|(why, _)| *why);
-    let mut text = format!("refused {all} requests within a second ({}): {}", words.join(", "), most.map_or("", fix));
+    let mut text = format!("refused {all} requests within one second ({}): {}", words.join(", "), most.map_or("", fix));
     if most == Some(Refusal::Overloaded) && !shares.is_empty() {
         let names: Vec<String> = shares.iter().take(NAMED_MAX).map(ToString::to_string).collect();
         text.push_str(". The busiest principals are ");
@@ -730,34 +751,37 @@ fn refused_message(all: u64, more: &[(Refusal, u64)], shares: &[Share]) -> Strin
 const fn fix(why: Refusal) -> &'static str {
     match why {
         Refusal::Overloaded => {
-            "clients send more requests than this server can order; slow them down, or if there are several servers, \
-             spread them over all"
+            "clients are sending more requests than this server can order; slow them down, or spread them over all \
+             servers if there are several"
         }
         Refusal::NotMember => {
-            "this server is not a member yet, far behind or set aside; clients use the other servers meanwhile"
+            "this server is not a member yet, is far behind, or was excluded as slow; clients use the other servers \
+             in the meantime"
         }
         Refusal::SessionsFull => {
-            "clients open too many sessions; have them keep theirs, or raise the limit they reached: ledger.sessions_per_key for \
-             one principal, ledger.sessions for all"
+            "clients are opening too many sessions; have them reuse their sessions, or raise the limit they reached: \
+             ledger.sessions_per_key for one principal, ledger.sessions for all"
         }
         Refusal::ParticipantsFull => {
             "there are too many distinct participants; raise ledger.participants on all servers, or \
              ledger.participants_share if one principal needs nearly all of them"
         }
-        Refusal::WrongInstance => "clients still expect an earlier order; they must accept the new instance",
-        Refusal::Version => "clients use another version; use the client of this release",
+        Refusal::WrongInstance => {
+            "clients still expect an earlier instance of the cluster; they must accept the new instance"
+        }
+        Refusal::Version => "clients use an incompatible version; use the client library from this release",
         Refusal::WindowExceeded => {
-            "requests came too late, after their session's window or the retained records had moved past them; look \
-             for a slow network or for clients with too many requests in flight, or raise ledger.retain_entries or \
-             archive.size. After a restore, they may also be retries of what it has lost"
+            "requests arrived too late, after their session's window or the retained records had moved past them. \
+             Look for a slow network or for clients with too many requests in flight, or raise ledger.retain_entries \
+             or archive.size. After a restore, these may also be retries of transactions that the restore lost"
         }
         Refusal::SessionUnknown => "sessions have expired after ledger.session_ttl, and their clients open new ones",
-        Refusal::TxDiffers => "a client uses a transaction id again, with other participants or data",
+        Refusal::TxDiffers => "a client is reusing a transaction id with different participants or a different payload",
         Refusal::Malformed => {
-            "a client sends invalid requests, names participants that write.allowed forbids it, or needs a feature that \
-             an older server lacks; its own log says which"
+            "a client is sending invalid requests, naming participants that write.allowed forbids, or using a feature \
+             that an older server does not support; see the client's log for details"
         }
-        _ => "a client breaks the rules of its session; its own log names the request",
+        _ => "a client is violating the rules of its session; the client's log names the request",
     }
 }
 
@@ -797,7 +821,7 @@ mod tests {
     fn every_line_names_who_and_the_fix() {
         let id = ServerId::from_index(0).unwrap();
         let text = alone_message(id, 3, &[2, 3]);
-        assert!(text.contains("servers 2, 3 are not in touch") && text.contains("2 of 3 servers are needed"), "{text}");
+        assert!(text.contains("servers 2, 3 are unreachable") && text.contains("2 of 3 servers are needed"), "{text}");
         let shares = [Share { principal: "billing-7".to_owned(), under_way: 90, part: 12 }];
         let text = refused_message(700, &[(Refusal::Overloaded, 600), (Refusal::Malformed, 100)], &shares);
         assert!(text.contains("overloaded 600, malformed 100") && text.contains("spread them"), "{text}");

@@ -73,7 +73,10 @@ impl LogLine {
             }
             Event::NotNamed { instance, standing } => Self::new(Kept, RESTARTED, anew_message(instance, standing)),
             Event::GaveUp { why } => {
-                let text = format!("this process resets and rejoins by state transfer: {}", reason_message(why));
+                let text = format!(
+                    "this server is discarding its in-memory state and rejoining by state transfer: {}",
+                    reason_message(why)
+                );
                 Self::new(Warn, "gave_up", text)
             }
             Event::CatchesUp { why, source } => Self::new(Warn, "catches_up", catches_up_message(why, source)),
@@ -97,14 +100,17 @@ impl LogLine {
             Event::InForce { limit, value } => Self::new(Info, "in_force", in_force_message(limit, value)),
             Event::Suspected { server, waited } => {
                 let text = match waited {
-                    Some(_) => format!("server {server} keeps the order waiting{}", of_wait(waited)),
+                    Some(_) => format!("server {server} is holding up ordering{}", of_wait(waited)),
                     // The server has no open stream: it was stopped, or excluded earlier.
-                    None => format!("server {server} does not respond, but ordering does not depend on it at present"),
+                    None => format!("server {server} is not responding, but ordering does not currently depend on it"),
                 };
                 Self::new(Info, "suspected", text).about(server)
             }
             Event::Closed { server, epoch, waited } => {
-                let text = format!("server {server} is silent: epoch {epoch} goes on without it{}", of_wait(waited));
+                let text = format!(
+                    "server {server} is silent: ordering continues without it in epoch {epoch}{}",
+                    of_wait(waited)
+                );
                 Self::new(Warn, "closed", text).about(server)
             }
             Event::SetAside { server, epoch, cause, responses } => {
@@ -225,7 +231,7 @@ impl EventLog {
         if now.since(self.since) >= REPORT_EVERY {
             let suppressed: u32 = self.count.values().map(|count| count.saturating_sub(ALIKE_MAX)).sum();
             if suppressed > 0 {
-                info!(suppressed, "more events like those above occurred, and were not logged");
+                info!(suppressed, "more events like those above occurred, but were not logged");
             }
             self.since = now;
             self.count = BTreeMap::new();
@@ -275,7 +281,11 @@ const fn is_about_catching_up(event: &Event) -> bool {
 fn of_wait(waited: Option<Waited>) -> String {
     let us = |span: Span| span.get() / 1_000;
     waited.map_or_else(String::new, |Waited { waited, bound, silent }| {
-        let what = if silent { "nothing came from it" } else { "it held up a transaction, or heard no peer," };
+        let what = if silent {
+            "nothing was received from it"
+        } else {
+            "it held up a transaction, or could not hear any peer,"
+        };
         format!(" ({what} for {} us; the failure timeout is {} us)", us(waited), us(bound))
     })
 }
@@ -293,17 +303,17 @@ fn entered_message(epoch: Epoch, instance: Instance, step: Option<Step>) -> Stri
 }
 
 fn left_message(server: ServerId, epoch: Epoch) -> String {
-    format!("server {server} has left gracefully: epoch {epoch} goes on without it")
+    format!("server {server} has left gracefully: ordering continues without it in epoch {epoch}")
 }
 
 fn set_aside_message(server: ServerId, epoch: Epoch, cause: Slow, responses: Option<[Span; 2]>) -> String {
     let times = responses.map_or_else(String::new, |times| {
         let [its, quickest] = times.map(|time| time.get() / 1_000);
-        format!(" (it responds in {its} us, the quickest peer in {quickest} us)")
+        format!(" (it responds in {its} us, and the fastest peer in {quickest} us)")
     });
     format!(
-        "server {server} is set aside: {}{times}. From epoch {epoch}, ordering does not wait for it, and its clients \
-         use the other servers. It still votes, and comes back by itself",
+        "server {server} is excluded as slow: {}{times}. From epoch {epoch}, ordering does not wait for it, and its \
+         clients use the other servers. It still votes, and will come back by itself once it is fast enough",
         cause.words()
     )
 }
@@ -311,20 +321,20 @@ fn set_aside_message(server: ServerId, epoch: Epoch, cause: Slow, responses: Opt
 fn lost_message(instance: Instance, journal_dir: &Path) -> String {
     format!(
         "instance {instance} is lost: too many servers have lost their state, so nothing is ordered any more. First \
-         check journal.dir on every server, and that its disk is mounted: this one looked for its state in {}. If a \
-         server could not read its journal or its saved state, its log says why: fix that, and restart it. Otherwise, \
-         a server that has kept its state still holds records: first save them with `ordain backup FILE --server N`. \
-         `ordain restore` continues the order from that backup, or from a journal. Numbers start again from 1 only \
-         when you say so: stop all servers, run `ordain new-instance --config FILE --id N --yes {instance}` for each, \
-         and start them",
+         check journal.dir on every server, and that its disk is mounted; this server looked for its state in {}. If \
+         a server could not read its journal or its saved state, its log says why: fix the cause, and restart that \
+         server. Otherwise, any server that has kept its state still has records: first save them with `ordain backup \
+         FILE --server N`. `ordain restore` continues the order from that backup, or from a journal. To start again \
+         from order number 1 instead, stop all servers, run `ordain new-instance --config FILE --id N --yes \
+         {instance}` for each, and start them",
         journal_dir.display()
     )
 }
 
 fn superseded_message(journal_dir: &Path) -> String {
     format!(
-        "the journal in {} is outdated: the others know a later process of this server, which did not write it. This server has \
-         no vote until it has rejoined. If it cannot, {}",
+        "the journal in {} is outdated: the other servers have seen a later run of this server, which did not write \
+         to this journal. This server cannot vote until it has rejoined. If it cannot rejoin, {}",
         journal_dir.display(),
         Finding::JournalOutdated.fix()
     )
@@ -332,8 +342,9 @@ fn superseded_message(journal_dir: &Path) -> String {
 
 fn trusts_message(waited: Span) -> String {
     format!(
-        "a bare majority of the servers goes on after waiting {} s for one more: journal.patience is over, or no other \
-         server has its state. That is safe unless one of their journals was restored from a backup",
+        "a bare majority of the servers is resuming after waiting {} s for one more server: either journal.patience \
+         has expired, or no other server still has its state. This is safe unless one of their journals was restored \
+         from a backup",
         seconds(waited)
     )
 }
@@ -341,10 +352,11 @@ fn trusts_message(waited: Span) -> String {
 /// The log message for a server whose peers run a different instance.
 fn other_instance_message(remembered: Instance, living: Instance) -> String {
     format!(
-        "this server belongs to instance {remembered}, and the other servers to {living}: it joins neither. If they \
-         are another cluster that has this key, correct the addresses instead. If they run a restore that this server \
-         lacks, stop it, and run `ordain install-successor` with their file. Otherwise, to discard this server's \
-         instance, stop the server, run `ordain new-instance --config FILE --id N --yes {remembered}`, and start it"
+        "this server belongs to instance {remembered}, but the other servers belong to {living}, so it cannot join \
+         them. If they are a different cluster with the same key, correct the addresses. If they were restored and \
+         this server was not, stop this server, and run `ordain install-successor` with their restore file. \
+         Otherwise, to discard this server's instance, stop the server, run `ordain new-instance --config FILE --id N \
+         --yes {remembered}`, and start it"
     )
 }
 
@@ -352,13 +364,14 @@ fn other_instance_message(remembered: Instance, living: Instance) -> String {
 fn not_named_message(server: ServerId, incarnation: Incarnation, is_second: bool) -> String {
     if is_second {
         format!(
-            "a second process ({incarnation}) says that it is server {server}, which is alive: it is kept out. Look for another \
-             host with the id {server}, or with a copy of this cluster's configuration and key"
+            "a second process ({incarnation}) claims to be server {server}, which is still running, so the new \
+             process is not allowed to join. Look for another host with the id {server}, or with a copy of this \
+             cluster's configuration and key"
         )
     } else {
         format!(
-            "server {server} was restarted (as {incarnation}): it copies the order from the other servers, and votes again \
-             after that"
+            "server {server} was restarted (as {incarnation}): it copies the order from the other servers, and will \
+             then vote again"
         )
     }
 }
@@ -383,14 +396,14 @@ fn differ_message(
         }
     };
     let fix = match why {
-        Apart::Always => "use one file to configure all servers",
+        Apart::Always => "use the same configuration file on all servers",
         Apart::Forming => {
-            "a cluster begins with one file as the configuration of all servers; once it runs, that setting can be \
-             changed on one server after the other"
+            "a new cluster needs the same configuration file on all servers; once it is running, you can change that \
+             setting one server at a time"
         }
         Apart::Older => {
-            "use one file until every server runs this version; from then on, that setting can be changed on one server \
-             after the other"
+            "use the same configuration file until every server runs this version; after that, you can change that \
+             setting one server at a time"
         }
     };
     format!("server {server} is configured differently: {name} is {mine} here and {theirs} there; {fix}")
@@ -398,62 +411,66 @@ fn differ_message(
 
 fn in_force_message(limit: usize, value: u64) -> String {
     let key = CHANGEABLE.get(limit).copied().unwrap_or("a limit");
-    format!("{key} = {} is in force from now on, at all servers", as_written(key, value))
+    format!("{key} = {} is now in effect on all servers", as_written(key, value))
 }
 
 fn forgotten_message(count: u64) -> String {
-    format!("{count} idle participants were forgotten (ledger.participant_ttl): their sequences begin at 1 again")
+    format!(
+        "{count} idle participants were forgotten (ledger.participant_ttl); their sequence numbers will restart at 1"
+    )
 }
 
 fn too_old_message(server: ServerId) -> String {
     format!(
-        "server {server} is kept out: its version has no quota of participant ids; upgrade it, or first run all servers \
-         with ledger.participants_share = 100"
+        "server {server} is not allowed to join: its version does not support the quota on participant ids. Upgrade \
+         it, or first run all servers with ledger.participants_share = 100"
     )
 }
 
 fn dropped_message(last: ordain_wire::data::cursor::CursorId) -> String {
     format!(
-        "{last} was dropped by its rule (--drop-after), since it did not advance and its backlog or the archives were \
-         full. Its reader may miss transactions, and must add it again; `ordain participant list` shows the cursors \
-         that are left"
+        "{last} was dropped by its --drop-after rule, because it did not advance while its backlog or the archives \
+         were full. Its reader may miss transactions, and must add the cursor again; `ordain participant list` shows \
+         the remaining cursors"
     )
 }
 
 fn lacks_message(server: ServerId) -> String {
-    format!("server {server} is kept out: this order uses a feature that its version does not support; upgrade it")
+    format!(
+        "server {server} is not allowed to join: this cluster uses a feature that its version does not support. \
+         Upgrade it"
+    )
 }
 
 fn copy_failed_message(why: SnapshotReason) -> String {
-    format!("this server retries the state transfer: {}", reason_message(why))
+    format!("this server is retrying the state transfer: {}", reason_message(why))
 }
 
 fn lacks_data_message(server: ServerId) -> String {
     format!(
-        "server {server} is kept out: this order has transactions with data or registered participants, which its \
-         version does not support; upgrade it"
+        "server {server} is not allowed to join: this cluster has transactions with payloads or registered \
+         participants, which its version does not support. Upgrade it"
     )
 }
 
 fn data_in_force_line(retain_data: usize, backlog: usize) -> LogLine {
     let [retain_data, backlog] = [retain_data, backlog].map(|bytes| size(bytes as u64));
-    let text =
-        format!("these limits are in force for data: ledger.retain_data = {retain_data}, ledger.backlog = {backlog}");
+    let text = format!("payload limits now in effect: ledger.retain_data = {retain_data}, ledger.backlog = {backlog}");
     LogLine::new(Level::Info, "data_in_force", text)
 }
 
 /// The log message of a process that finds that it is a duplicate of a running server.
 fn kept_out_message(by: ServerId) -> String {
     format!(
-        "server {by} keeps this process out: another process with this server id is running. Give this host an id of \
-         its own, or a key and a configuration of its own if it is of another cluster"
+        "server {by} does not allow this process to join, because another process with the same server id is running. \
+         Give this host its own id, or its own key and configuration if it belongs to another cluster"
     )
 }
 
 fn catches_up_message(why: SnapshotReason, source: ServerId) -> String {
     format!(
-        "this server is far behind: {}. It copies the order from server {source}, and keeps what it has until the copy \
-         is complete",
+        "this server is far behind: {}. It copies the order from server {source}, and keeps its current state until \
+         the copy is complete",
         reason_message(why)
     )
 }
@@ -462,13 +479,13 @@ fn catches_up_message(why: SnapshotReason, source: ServerId) -> String {
 fn reason_message(why: SnapshotReason) -> String {
     match why {
         SnapshotReason::Replaced => {
-            "the others have gone on without it, and removed it from the configuration".to_owned()
+            "the other servers continued without it, and removed it from the configuration".to_owned()
         }
         SnapshotReason::Gone { stream, frame } => {
-            format!("it lacks frame {frame} of stream {stream}, which no other server retains any more")
+            format!("it is missing frame {frame} of stream {stream}, which no other server still retains")
         }
         SnapshotReason::Outrun { epoch } => {
-            format!("the others are at epoch {epoch}, and no longer retain the epoch changes that it missed")
+            format!("the other servers are at epoch {epoch}, and no longer retain the epoch changes that it missed")
         }
         SnapshotReason::NoRoom { epoch } => {
             format!("the frames it needs for epoch {epoch} do not fit into its buffer")
@@ -477,18 +494,22 @@ fn reason_message(why: SnapshotReason) -> String {
         SnapshotReason::Unanswered => "the server that was sending it a snapshot stopped responding".to_owned(),
         SnapshotReason::Refused => "the snapshot that it copied is inconsistent".to_owned(),
         SnapshotReason::Restored { witness: None } => {
-            "its virtual machine was restored from a snapshot, as the hypervisor says".to_owned()
+            "the hypervisor reports that its virtual machine was restored from a snapshot".to_owned()
         }
         SnapshotReason::Restored { witness: Some(server) } => format!(
-            "server {server} has heard more from this process than it remembers, so its virtual machine was restored or copied"
+            "server {server} has received messages that this process does not remember sending, so this virtual \
+             machine was restored or copied"
         ),
         SnapshotReason::SetBack { witness } => format!(
-            "its journal is outdated, since it lacks what server {witness} has seen it acknowledge. If it cannot rejoin, {}",
+            "its journal is outdated: it is missing entries that server {witness} saw it acknowledge. If it cannot \
+             rejoin, {}",
             Finding::JournalOutdated.fix()
         ),
-        SnapshotReason::Unused => "too few servers are left of an instance in which nothing was ordered".to_owned(),
+        SnapshotReason::Unused => {
+            "too few servers remain in its instance, and nothing was ordered in that instance".to_owned()
+        }
         SnapshotReason::NoMemory { bytes } => format!(
-            "the other servers keep more than it has memory for, by {} MiB: free some memory on this host, or lower \
+            "it needs {} MiB more memory to hold the other servers' state. Free some memory on this host, or lower \
              ledger.retain_entries, ledger.retain_data or ledger.backlog on all servers",
             bytes.div_ceil(1 << 20)
         ),
@@ -504,31 +525,34 @@ fn path_message(server: ServerId, bytes: usize, configured: usize) -> (Level, St
         return (Level::Info, text);
     }
     let fix = if bytes < PAYLOAD_MIN {
-        format!("raise the MTU of that path, for it carries less than any `wire.payload` ({PAYLOAD_MIN} at least)")
+        format!(
+            "raise the MTU of that path, because it is too small for even the lowest `wire.payload` ({PAYLOAD_MIN} \
+             bytes)"
+        )
     } else {
-        format!("raise the MTU of that path, or write payload = {bytes} below [wire] in the servers' ordain.toml")
+        format!("raise the MTU of that path, or set payload = {bytes} under [wire] in the servers' ordain.toml")
     };
     let text = format!(
-        "the path to server {server} carries datagrams of {bytes} bytes at most, and `wire.payload` is {configured}: \
-         larger ones are dropped on the way. Ordering continues with smaller ones, which cost more processor time. To \
-         fix it, {fix}"
+        "the path to server {server} carries datagrams of {bytes} bytes at most, but `wire.payload` is {configured}, \
+         so larger datagrams are dropped. Ordering continues with smaller ones, which uses more CPU time. To fix \
+         this, {fix}"
     );
     (Level::Warn, text)
 }
 
 fn remembers_message(server: ServerId, instance: Instance) -> String {
     format!(
-        "server {server} belongs to instance {instance} and helps to form no other. If the cluster was restored, the two of \
-         them hold different restores, or one lacks it: give all servers the same, with `ordain install-successor`. \
-         Otherwise, if that instance is lost, stop server {server}, run \
-         `ordain new-instance --config FILE --id {server} --yes {instance}`, and start it"
+        "server {server} belongs to instance {instance}, so it will not form a new one. If the cluster was restored, \
+         that server and this one have different restores, or one of them was not restored: install the same restore \
+         on all servers with `ordain install-successor`. Otherwise, if that instance is lost, stop server {server}, \
+         run `ordain new-instance --config FILE --id {server} --yes {instance}`, and start it"
     )
 }
 
 fn anew_message(instance: Instance, standing: Incarnation) -> String {
     format!(
-        "this process remembers nothing of instance {instance}, of which an earlier incarnation ({standing}) was a member: \
-         it copies the order from the other servers, and answers requests after that"
+        "this server restarted and remembers nothing of instance {instance}, where its previous process ({standing}) \
+         was a member. It copies the order from the other servers, and will then answer requests"
     )
 }
 

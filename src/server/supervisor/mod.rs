@@ -125,7 +125,7 @@ pub fn supervise(mut server: Assembly, signals: &Arc<AtomicUsize>) -> End {
         }
         // `ordain stop` requests a stop without a signal.
         if (signal_count > 0 || server.stop.is_requested()) && stop_asked_at.is_none() {
-            info!("asked to stop: finishing what is held");
+            info!("stop requested: finishing the requests in flight");
             systemd.stopping();
             server.stop.request();
             stop_asked_at = Some(now);
@@ -191,7 +191,7 @@ fn end(server: Assembly, stop_asked_at: Option<LocalTime>) -> End {
         }
     }
     stats_file.read_socket_drops(&mut engine);
-    info!("counted: {metrics}{}", engine_counters(&engine));
+    info!("since startup, this server counted: {metrics}{}", engine_counters(&engine));
     if died || stop_asked_at.is_none() {
         error!("a worker thread ended unexpectedly");
         stats_file.ended(Ended::Died, &metrics);
@@ -211,7 +211,7 @@ fn end(server: Assembly, stop_asked_at: Option<LocalTime>) -> End {
     }
     // The requests of a lost instance cannot be answered by waiting.
     if left > 0 && metrics.order.state.get() != State::Lost.number() {
-        error!(left, "ended before all was finished: other servers did not answer in time");
+        error!(left, "stopped before all requests were finished, because the other servers did not respond in time");
         stats_file.ended(Ended::Cut, &metrics);
         return End::Cut { left };
     }
@@ -237,7 +237,7 @@ fn serve_metrics(server: &mut Assembly, probes: Arc<Probes>) {
             }
             Err(cause) => {
                 let text = format!(
-                    "metrics are not served: {address}: {cause}; give another metrics.port, and restart this server"
+                    "cannot serve metrics on {address}: {cause}; choose another metrics.port, and restart this server"
                 );
                 server.figures.warn("metrics_port", &text);
             }
@@ -247,7 +247,7 @@ fn serve_metrics(server: &mut Assembly, probes: Arc<Probes>) {
         && let Some((stats, metrics)) = server.figures.take_scrapes()
         && let Err(cause) = prometheus::start_own(listeners, stats, probes, metrics)
     {
-        warn!("metrics are not served: {cause}; restart this server");
+        warn!("cannot serve metrics: {cause}; restart this server");
     }
 }
 
@@ -286,7 +286,7 @@ impl Progress {
             Ok(true) => {
                 if self.logged_unsaved {
                     self.logged_unsaved = false;
-                    info!("the instance file is written: this server takes requests");
+                    info!("the instance file has been written, so this server now accepts requests");
                 }
                 if !self.is_ready && member == 1 && server.knows_time() {
                     self.is_ready = true;
@@ -298,7 +298,7 @@ impl Progress {
                 self.save_at = now.plus(SAVE_RETRY);
                 if !self.logged_unsaved {
                     self.logged_unsaved = true;
-                    error!("{cause}; until then this server takes no requests: it retries every second");
+                    error!("{cause}; this server accepts no requests until that is fixed, and retries every second");
                 }
                 server.figures.note("instance_file", &cause.to_string());
             }
@@ -317,18 +317,21 @@ impl Progress {
 
 /// Logged when all servers stop, if this one's state is on disk and if it is not.
 const ORDER_PAUSES: &str =
-    "all servers stop: the order pauses, and goes on with the next number when they are started again";
-const ALL_STOP_UNSAVED: &str = "all servers stop, and this one's state is not on disk: the order goes on only if a majority of \
-                                the servers has saved theirs. Start all again, and look at `ordain status`";
+    "all servers stop now: ordering pauses, and will continue with the next order number when they are started again";
+const ALL_STOP_UNSAVED: &str = "all servers stop now, but this server's state is not on disk. Ordering can resume \
+                                only if a majority of the servers saved their state. Start all servers again, and \
+                                check `ordain status`";
 /// Logged when a server ends although the order needs it, if its state is on disk and if it is not.
-const LEFT_WHILE_NEEDED: &str = "this server ends although too few others are known to hold the order, so nothing may be ordered \
-                                 until it is back. Its state is on disk: start it again, and look at `ordain status`";
-const AT_STAKE: &str = "this server ends although too few others are known to hold the order, and its state is not on disk. If a \
-                        majority of the servers has now lost its state, the order is lost for good. Do not kill any server that \
-                        still runs or is paused; start this one again, and look at `ordain status`";
+const LEFT_WHILE_NEEDED: &str = "this server is stopping although too few other servers are known to have the full \
+                                 order, so ordering may pause until it is back. Its state is on disk: start it again, \
+                                 and check `ordain status`";
+const AT_STAKE: &str = "this server is stopping although too few other servers are known to have the full order, and \
+                        its state is not on disk. If a majority of the servers has now lost its state, the order is \
+                        lost for good. Do not kill any server that is still running or paused. Start this server \
+                        again, and check `ordain status`";
 /// Logged when the disk has no space for the stats file.
-const NO_STATS_FILE: &str = "the disk is too full for the stats file: metrics are kept in memory only, where `ordain status` does \
-                      not find them, until this server is restarted; free disk space";
+const NO_STATS_FILE: &str = "the disk is too full for the stats file, so metrics are kept in memory only, and `ordain \
+                             status` cannot read them. Free disk space, and restart this server";
 
 /// The engine's non-zero counters, each preceded by a space.
 fn engine_counters(engine: &WorkerReport) -> String {
@@ -340,9 +343,9 @@ fn engine_counters(engine: &WorkerReport) -> String {
 /// The log message for a server that was asked to stop but is still needed.
 fn needed_message(id: ServerId, stay: Span) -> String {
     format!(
-        "server {id} stays for now: another one is down, silent, behind or stopping too, and without both nothing could \
-         be ordered. It ends once a majority holds the order without it, or in {} s. To end it now, send a second \
-         signal or run `ordain stop --all`",
+        "server {id} is delaying its stop: another server is down, unresponsive, behind or also stopping, and \
+         ordering cannot continue without both. It will stop once a majority has the full order without it, or in {} \
+         s. To stop it now, send a second signal or run `ordain stop --all`",
         stay.get() / 1_000_000_000
     )
 }

@@ -64,7 +64,7 @@ impl History {
             return Readiness::Hung;
         }
 
-        let obstacle = if sample.is_stopping { Some("it stops") } else { sample.obstacle };
+        let obstacle = if sample.is_stopping { Some("this server is stopping") } else { sample.obstacle };
         if let Some(obstacle) = obstacle {
             self.safe_since = None;
             self.was_safe = false;
@@ -102,11 +102,14 @@ impl Probes {
     fn sample(&self) -> Sample {
         let order = &self.metrics.order;
         let obstacles = [
-            (order.state.get() == State::Lost.number(), "its instance is lost; see its log"),
-            (order.member.get() == 0, "it is not a member yet; see `ordain status`"),
-            (order.catching_up.get() == 1, "it catches up"),
-            (order.unready.get() == 1, "it has not saved its instance, or knows no time yet"),
-            (order.journal_no_vote.get() & (1 << self.id.index()) != 0, "its disk has cost it its vote"),
+            (order.state.get() == State::Lost.number(), "this server's instance is lost; see its log"),
+            (order.member.get() == 0, "this server is not a member yet; see `ordain status`"),
+            (order.catching_up.get() == 1, "this server is catching up"),
+            (order.unready.get() == 1, "this server has not saved its instance yet, or does not have cluster time yet"),
+            (
+                order.journal_no_vote.get() & (1 << self.id.index()) != 0,
+                "this server cannot vote because of a disk problem",
+            ),
         ];
         // A rolling update waits until it is safe to stop another server. Where that is never safe, it must not wait.
         let is_never_safe = self.servers == 1 || order.insurance.get() == InForce::Off as u64;
@@ -128,11 +131,11 @@ impl Probes {
     pub(super) fn answer(&self, path: &str) -> Option<Answer> {
         let readiness = self.poll();
         match (path, readiness) {
-            ("/live" | "/ready", Readiness::Hung) => Some(Err("its ordering thread hangs".to_owned())),
+            ("/live" | "/ready", Readiness::Hung) => Some(Err("this server's ordering thread is hung".to_owned())),
             ("/live", _) => Some(Ok(())),
             ("/ready", Readiness::NotReady(why)) => Some(Err(why.to_owned())),
             ("/ready", Readiness::Ready) => match Outage::from_number(self.metrics.order.outage.get()) {
-                Some(outage) => Some(Err(format!("it orders nothing: {}", outage.words()))),
+                Some(outage) => Some(Err(format!("this server orders nothing: {}", outage.words()))),
                 None => Some(Ok(())),
             },
             _ => None,
@@ -154,7 +157,7 @@ mod tests {
             (101, 1, whole, [true, false]),
             (102, 2, whole, [true, true]),
             (103, 3, degraded, [true, true]),
-            (104, 4, Sample { obstacle: Some("it catches up"), ..whole }, [true, false]),
+            (104, 4, Sample { obstacle: Some("this server is catching up"), ..whole }, [true, false]),
             (105, 5, degraded, [true, false]),
             (106, 6, whole, [true, false]),
             (115, 6, whole, [true, true]),

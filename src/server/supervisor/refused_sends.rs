@@ -70,7 +70,7 @@ impl RefusedSends {
         }
         if !episode.logged.contains(&send.errno) {
             episode.logged.push(send.errno);
-            let text = format!("server {} loses what it sends to {whom}, because its own host {send}", self.id);
+            let text = format!("server {} cannot send to {whom}, because its own host {send}", self.id);
             stats.warn(&format!("sends_refused.{whom}"), &text);
         }
         self.publish(Some(send), stats);
@@ -83,7 +83,7 @@ impl RefusedSends {
         }
         if !episode.logged.is_empty() {
             let lasted = seconds(episode.last_at.since(episode.first_at));
-            info!("no more sends of server {} to {} fail, after {lasted} s", self.id, self.whom());
+            info!("server {} can send to {} again after {lasted} s", self.id, self.whom());
         }
         self.episode = None;
         self.publish(None, stats);

@@ -36,9 +36,9 @@ impl FileRestorer {
         let failure = restore(server, &mut restored).err();
         if !restored.is_empty() {
             let text = format!(
-                "{}: removed or damaged, and written again: {}. If a disk was mounted there, restart this server. \
-                 Keep cleaners of old files away from state_dir: if all \
-                 servers restart without the file `instance`, numbers may begin again from 1",
+                "{}: these files were removed or damaged, and have been rewritten: {}. If a disk was mounted there, \
+                 restart this server. Exclude state_dir from any job that cleans up old files: if all servers restart \
+                 without the file `instance`, order numbers may start again from 1",
                 server.memory.dir().display(),
                 restored.join(", ")
             );
@@ -48,7 +48,7 @@ impl FileRestorer {
         let was_failing = std::mem::replace(&mut self.is_failing, failure.is_some());
         if let Some(cause) = failure {
             let text = format!(
-                "a removed or damaged file is not written again yet: {cause}. This server goes on, and retries"
+                "cannot rewrite a removed or damaged file yet: {cause}. This server keeps running, and will retry"
             );
             if !was_failing {
                 error!("{text}");

@@ -32,11 +32,11 @@ enum_with_text! {
         /// They are disabled by a setting.
         Off = 2 => "off (clock.hardware)",
         /// Its clock cannot be opened.
-        Closed = 3 => "offered, but its clock (/dev/ptpN) may not be read",
+        Closed = 3 => "offered, but there is no permission to read the device's clock (/dev/ptpN)",
         /// Receive stamps are not enabled on the device, or nothing has arrived yet.
         Silent = 4 => "offered, but not switched on (hwstamp_ctl -i DEVICE -r 1)",
         /// Its last stamp contradicted the kernel's.
-        Refused = 5 => "refused: they contradict the kernel's",
+        Refused = 5 => "not used: they disagree with the kernel's timestamps",
         /// Its receive stamps are in use.
         Used = 6 => "used",
     }

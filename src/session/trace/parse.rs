@@ -37,10 +37,10 @@ pub enum Reason {
         digits: usize,
     },
     /// An unknown status.
-    #[error("status {0:?} is none of: ordered, unanswered, the refusals")]
+    #[error("status {0:?} is not `ordered`, `unanswered` or the name of a refusal")]
     Status(String),
     /// A history is too long.
-    #[error("a history of {0} entries is longer than any that can be asked for")]
+    #[error("a history of {0} entries is longer than the maximum that can be requested")]
     History(usize),
     /// An ordered line lacks its answer.
     #[error("status is ordered, but order, ts or parts is missing")]
@@ -62,7 +62,7 @@ pub enum ReadError {
         source: io::Error,
     },
     /// A line of it is not a trace line.
-    #[error("{}:{line}: {reason}: is this a trace of `ordain load`, whole?", path.display())]
+    #[error("{}:{line}: {reason}; check that this is a complete trace from `ordain load`", path.display())]
     Line {
         /// Which file.
         path: PathBuf,
@@ -219,7 +219,7 @@ impl<'a> Reader<'a> {
         let bytes = element(trimmed(&self.text));
         let Ok(text) = std::str::from_utf8(bytes) else {
             if bytes.starts_with(&[0xff, 0xfe]) || bytes.starts_with(&[0xfe, 0xff]) {
-                return Err(Reason::Text("text in UTF-16, as some programs on Windows save it: save it as UTF-8"));
+                return Err(Reason::Text("the file is in UTF-16, as saved by some Windows programs; save it as UTF-8"));
             }
             return Err(Reason::Text("not text"));
         };
@@ -264,7 +264,7 @@ impl<'a> Reader<'a> {
             let reason = Reason::Text(if is_array {
                 ONE_LINE
             } else {
-                "no line end in 4 MiB, which is longer than any line of a trace"
+                "no line ending within 4 MiB, which is longer than any line of a trace"
             });
             return Err(self.error(reason));
         }

@@ -149,7 +149,7 @@ fn names_wait_for_the_last_upgrade_and_then_keep_the_older_release_out_with_past
             wait_for("all to know of the upgrade", || registry.add_cursor(cursor("a"), CursorOptions::default()).ok());
         cluster.kill(3);
         cluster.spawn_by(old(), 3, &[]);
-        wait_for("a server to say why", || (1..=2).find(|id| cluster.log(*id).contains("3 is kept out")));
+        wait_for("a server to say why", || (1..=2).find(|id| cluster.log(*id).contains("3 is not allowed to join")));
         assert_eq!(registry.cursors().unwrap(), [unnamed, named]);
     });
 }

@@ -65,6 +65,6 @@ fn upgrade(old: &dyn Fn() -> Command) {
     cluster.kill(3);
     assert!(is_supported(&mut client, 2));
     cluster.spawn_by(old(), 3, &[]);
-    wait_until("a server to say why", || (1..=2).any(|id| cluster.log(id).contains("3 is kept out")));
+    wait_until("a server to say why", || (1..=2).any(|id| cluster.log(id).contains("3 is not allowed to join")));
     assert!(is_supported(&mut client, 3) && !cluster.log(3).contains("ready: instance"));
 }

@@ -46,7 +46,8 @@ fn upgrade(old: &dyn Fn() -> Command) {
 
     assert!(cluster.terminate(3).success());
     cluster.spawn_by(old(), 3, &[]);
-    let says_why = |id| cluster.log(id).lines().any(|line| line.contains("3 is kept out") && line.contains("data"));
+    let says_why =
+        |id| cluster.log(id).lines().any(|line| line.contains("3 is not allowed to join") && line.contains("payloads"));
     wait_until("a server to say why", || (1..=2).any(says_why));
     send(&mut client, 5, 1, 600).unwrap();
     assert!(!cluster.log(3).contains("ready: instance") && of(&cluster, 1)["safe_to_stop"] == false);

@@ -287,11 +287,11 @@ fn the_wait_for_the_clocks_passes_while_a_bare_majority_waits_for_one_more() {
     for id in [1, 2] {
         cluster.spawn(id, &[&UNSYNCHRONISED[..], &["clock.test.wall_offset=2h"]].concat());
     }
-    cluster.wait_log(1, "a bare majority of the servers goes on");
+    cluster.wait_log(1, "a bare majority of the servers is resuming");
     cluster.wait_log(1, "ready: instance");
     // A busy server may not even notice a wait that is over at once.
     let log = cluster.log(1);
-    if let Some((_, rest)) = log.split_once("cluster time has begun after a wait of ") {
+    if let Some((_, rest)) = log.split_once("cluster time started after a wait of ") {
         let seconds: f64 = rest.split(' ').next().unwrap().parse().unwrap();
         assert!(seconds < 14.0, "the whole wait for the clocks came afterwards:\n{log}");
     }

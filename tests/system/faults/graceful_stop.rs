@@ -43,7 +43,7 @@ fn of_two_told_to_stop_at_once_the_second_stays_until_the_first_is_back() {
     let first = wait_for("one to end", || [2, 3].into_iter().find(|id| cluster.has_ended(*id)));
     let second = 5 - first;
     assert_eq!(cluster.ended(first).code(), Some(0), "{}", cluster.log(first));
-    cluster.wait_log(second, &format!("server {second} stays for now"));
+    cluster.wait_log(second, &format!("server {second} is delaying its stop"));
     assert!(matches!(client.order(cluster.client_address(1), 2, 2, &[9], 0), Reply::Ordered { .. }));
     cluster.spawn(first, &[]);
     assert_eq!(cluster.ended(second).code(), Some(0), "{}", cluster.log(second));

@@ -272,7 +272,7 @@ fn a_retry_after_a_lowered_limit_is_refused() {
     for id in 1..=3 {
         replace(&mut cluster, id, ordain(), &SMALL);
     }
-    cluster.wait_log(3, "ledger.retain_entries = 1000 is in force");
+    cluster.wait_log(3, "ledger.retain_entries = 1000 is now in effect");
     wait_until("all to be members", || is_safe(&cluster));
     cannot_tell(client(&cluster, 3).order_with(token, tx_id(1), &MINE, 0));
     assert_eq!(places(&cluster), 1);

@@ -54,7 +54,7 @@ fn order_goes_on_when_no_path_between_servers_carries_long_datagrams() {
             lose_long(&format!("udp dport {}", cluster.peer_address(id).port()));
         }
         for id in 1..=3 {
-            cluster.wait_log(id, &format!("carries datagrams of {PAYLOAD} bytes at most, and `wire.payload` is 1472"));
+            cluster.wait_log(id, &format!("carries datagrams of {PAYLOAD} bytes at most, but `wire.payload` is 1472"));
         }
         goes_on(&cluster);
         let is_narrow = |peer: &Value| peer["path_bytes"] == PAYLOAD && peer["path_narrow"] == true;

@@ -31,7 +31,7 @@ fn a_far_server_is_set_aside_and_returns_when_it_is_near_or_needed() {
         let move_to = |delay| wan.set(&[3], &[1, 2, CLIENTS], Span::millis(delay), 0.0).unwrap();
         move_to(20);
         wait_status(&cluster, 1, |server| server["slow"][0]["id"] == 3);
-        cluster.wait_log(1, "server 3 is set aside: its network is slow");
+        cluster.wait_log(1, "server 3 is excluded as slow: its network is slow");
         move_to(0);
         wait_status(&cluster, 1, |server| server["slow"][0].is_null());
         wait_all_safe(&cluster);

@@ -40,7 +40,7 @@ fn unstamp(pid: u32) -> usize {
 /// Without receive timestamps, datagrams are stamped when they are read. One log line says so, and ordering continues.
 #[test]
 fn without_rx_timestamps_order_goes_on_and_one_line_says_so() {
-    const LINE: &str = "without the kernel's receive stamps";
+    const LINE: &str = "without the kernel's receive timestamps";
     let cluster = Cluster::start_with(3, &["ledger.profile=laptop"]);
     assert!(!cluster.log(1).contains(LINE), "{}", cluster.log(1));
     assert!(unstamp(cluster.pid(1)) >= 2, "the sockets of server 1");
@@ -68,6 +68,7 @@ fn small_socket_buffers_are_warned_about_once() {
     let log = cluster.log(1);
     let warnings: Vec<_> = log.lines().filter(|line| line.contains("WARN") && line.contains("buffer")).collect();
     assert_eq!(warnings.len(), 1, "{log}");
-    let words = [format!("wanted {wanted} bytes"), format!("got {limit} to receive"), "net.core.rmem_max".to_owned()];
+    let words =
+        [format!("requested {wanted} bytes"), format!("got {limit} for receiving"), "net.core.rmem_max".to_owned()];
     assert!(words.iter().all(|word| warnings[0].contains(word)), "{log}");
 }

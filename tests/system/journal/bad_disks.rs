@@ -109,7 +109,7 @@ fn a_server_that_cannot_write_to_a_full_disk_serves_without_a_vote() {
             let why = "No space left on device (os error 28); ";
             order_until_third_logs(cluster, clients, why);
             assert_third_only_serves(cluster, clients, "failed", why);
-            assert!(cluster.log(3).contains("is not reserved, because its files have holes"));
+            assert!(cluster.log(3).contains("is not reserved, because its files are sparse"));
             assert!(cluster.log(3).contains("free some space"));
             for _ in 0..CUTS {
                 crash_all(cluster, clients);
@@ -145,7 +145,7 @@ fn status_metrics_log_and_systemd_agree_that_two_failed_journals_stop_the_order(
     for id in 2..=3 {
         cluster.spawn(id, &[]);
     }
-    manager.wait("STATUS=orders: member");
+    manager.wait("STATUS=ordering: member");
     wait_all_durable(&cluster);
     let port = metrics_port(&cluster, 1);
     // A server waits for a manager that does not read.

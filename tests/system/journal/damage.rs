@@ -39,7 +39,7 @@ fn forget_lineage(cluster: &Cluster, id: u8) {
 fn one_journal_is_deleted() {
     survives(|cluster, id, _| {
         fs::remove_dir_all(journal_dir(cluster, id)).unwrap();
-        "it holds no state yet"
+        "no saved state yet"
     });
 }
 

@@ -64,7 +64,7 @@ fn a_bare_majority_waits_for_one_more_until_its_patience_ends() {
             cluster.spawn(id, &["journal.patience=never"]);
         }
         for id in 1..=2 {
-            cluster.wait_log(id, "waits for server 3,");
+            cluster.wait_log(id, "waiting for server 3 to confirm");
         }
         assert!((1..=2).all(|id| !cluster.log(id).contains("ready: instance")));
         for id in 1..=2 {
@@ -74,7 +74,7 @@ fn a_bare_majority_waits_for_one_more_until_its_patience_ends() {
             cluster.spawn(id, &["journal.patience=200ms"]);
         }
     });
-    let has_warned = |id| cluster.log(id).contains("a bare majority of the servers goes on");
+    let has_warned = |id| cluster.log(id).contains("a bare majority of the servers is resuming");
     wait_until("a warning", || (1..=2).any(has_warned));
     wait_status(&cluster, 1, |server| server["state"] == "member" && server["safe_to_stop"] == false);
     cluster.spawn(3, &[]);
@@ -107,7 +107,7 @@ fn cut_power(
         }
         start(&mut cluster);
         // A checkpoint that was not synced may have released the files before it. Then no retry would be answered.
-        let is_empty = |id| cluster.log(id).contains("it holds no state yet");
+        let is_empty = |id| cluster.log(id).contains("no saved state yet");
         let has_recovered = |id| cluster.log(id).contains(": recovered instance");
         wait_until("the journals to be read", || cluster.ids().all(|id| has_recovered(id) || is_empty(id)));
         if let Some(id) = cluster.ids().find(|id| is_empty(*id)) {

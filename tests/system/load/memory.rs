@@ -15,7 +15,7 @@ const HEAP_MIB: u64 = 4;
 /// The sum of tables, rings and buffers that a server states at start, in bytes.
 fn stated(cluster: &Cluster, id: u8) -> u64 {
     let log = cluster.log(id);
-    let (_, rest) = log.split_once("tables, rings and buffers: ").unwrap_or_else(|| panic!("no sum in {log}"));
+    let (_, rest) = log.split_once("tables, rings and buffers (").unwrap_or_else(|| panic!("no sum in {log}"));
     rest.split_whitespace().next().unwrap().parse().unwrap()
 }
 

@@ -67,7 +67,7 @@ fn a_cluster_is_upgraded_under_load_and_takes_long_data_once_the_setting_is_rais
         cluster.spawn_by(old(), 3, &[]);
         // It either cannot read the state that its successor has saved, or its peers keep it out.
         wait_until("the older server to be kept out", || {
-            cluster.has_ended(3) || (1..=2).any(|id| cluster.log(id).contains("3 is kept out"))
+            cluster.has_ended(3) || (1..=2).any(|id| cluster.log(id).contains("3 is not allowed to join"))
         });
         assert!(!cluster.log(3).contains("ready: instance"), "{}", cluster.log(3));
         Sent::new(&mut client, 4, 1, LONG_DATA_MAX);

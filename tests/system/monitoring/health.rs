@@ -110,7 +110,7 @@ fn a_frozen_disk_is_named_and_holds_up_no_metric_and_no_watchdog() {
         wait_check(&cluster, is_remote, 1, &[named]);
         assert_harmless(&check(&cluster, is_remote).1);
     }
-    cluster.wait_log(2, "takes no writes");
+    cluster.wait_log(2, "is not completing writes");
     let mut client = RawClient::connect(&cluster, "local", cluster.client_address(2));
     assert!(matches!(client.order(cluster.client_address(2), 1, 1, &[9], 0), Reply::Ordered { .. }));
     let port = metrics_port(&cluster, 2);
@@ -135,7 +135,7 @@ fn a_frozen_disk_is_named_and_holds_up_no_metric_and_no_watchdog() {
     }
 
     disk.fsfreeze("-u");
-    cluster.wait_log(2, "the disk takes writes again");
+    cluster.wait_log(2, "the disk is completing writes again");
     wait_status(&cluster, 2, |server| server["n_ordered"] == 1 && server["errors"].to_string().contains("disk_stall"));
     wait_check(&cluster, false, 0, &["any one server may be stopped"]);
 }

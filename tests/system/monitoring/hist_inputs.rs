@@ -282,7 +282,7 @@ fn endless_input_is_refused_by_every_command() {
     let folder = Folder::with(&[]);
     fs::File::create(folder.0.path().join("huge")).unwrap().set_len(1 << 40).unwrap();
     for file in ["/dev/zero", "./huge"] {
-        folder.refused(&format!("verify {file}"), &[file, ":1: no line end in 4 MiB"]);
+        folder.refused(&format!("verify {file}"), &[file, ":1: no line ending within 4 MiB"]);
         for command in ["hist show", "hist plot", "hist merge -o out"] {
             folder.refused(&format!("{command} {file}"), &[file, ":1: zero bytes without a line end"]);
         }

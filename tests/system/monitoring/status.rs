@@ -182,7 +182,7 @@ fn status_shows_killed_and_stopped_servers_with_their_last_metrics() {
     // Only server 2 would remember the order without it, so it stays; after a second signal it exits cleanly.
     wait_status(&cluster, 1, |server| server["epoch"].as_u64().unwrap() > 0 && server["safe_to_stop"] == false);
     cluster.signal(1, "-TERM");
-    cluster.wait_log(1, "server 1 stays for now");
+    cluster.wait_log(1, "server 1 is delaying its stop");
     assert_eq!(cluster.terminate(1).code(), Some(0), "{}", cluster.log(1));
     let ended = of(&cluster, 1);
     assert_eq!((&ended["running"], &ended["ended"]), (&Value::from(false), &Value::from("drained")));

@@ -62,11 +62,11 @@ fn remote_status_shows_every_server_and_a_lost_majority_is_reported_once() {
     }
     // After a stall of its own, a server gives its peers time again, and admits requests that it can never finish.
     cluster.signal(1, "-TERM");
-    cluster.wait_log(1, "server 1 stays for now");
+    cluster.wait_log(1, "server 1 is delaying its stop");
     let code = cluster.terminate(1).code();
     assert_eq!(code, Some(if metric(&cluster, 1, "under_way") == 0 { 0 } else { 69 }));
     let log = cluster.log(1);
-    let (running, _) = log.split_once("ERROR this server ends although").expect(&log);
+    let (running, _) = log.split_once("ERROR this server is stopping although").expect(&log);
     let errors: Vec<&str> = running.lines().filter(|line| line.contains("ERROR")).collect();
     let [error] = &errors[..] else { panic!("one line of error, not:\n{log}") };
     assert!(error.contains("servers 2, 3") && error.contains("start them again"), "{error}");
@@ -101,7 +101,7 @@ fn a_lost_instance_is_reported_once_and_nothing_is_promised_after_it() {
         assert_eq!(cluster.terminate(id).code(), Some(0));
         let log = cluster.log(id);
         let (_, after) = log.split_once(" is lost: ").unwrap();
-        let promises = ["takes requests", "caught up", "is lost: "];
+        let promises = ["accepts requests", "caught up", "is lost: "];
         assert!(!promises.iter().any(|words| after.contains(words)), "server {id}: {log}");
     }
 }

@@ -33,7 +33,7 @@ fn name_without_an_address_costs_only_its_own_server() {
     }
     for id in [1, 2] {
         cluster.wait_log(id, &format!("server {id} ready"));
-        cluster.wait_log(id, "server 3: its name no-such-host.invalid has no address here");
+        cluster.wait_log(id, "server 3: its name no-such-host.invalid does not resolve on this host");
     }
     let mut client = RawClient::connect(&cluster, "local", cluster.client_address(2));
     assert!(matches!(client.order(cluster.client_address(2), 1, 1, &[9], 0), Reply::Ordered { .. }));

@@ -84,7 +84,7 @@ fn bulk_takes_the_stack_and_small_datagrams_bypass_it_again_afterwards() {
         assert!(has_program(&cluster, 1));
 
         let bulk = Load::start(&cluster, &["--rate", "300", "--data-bytes", "32000", "--duration", "600s"]);
-        cluster.wait_log(1, "eth0 receives in bulk");
+        cluster.wait_log(1, "eth0 is receiving bulk traffic");
         assert!(!has_program(&cluster, 1));
         assert_served(&small);
         drop(bulk);
@@ -123,7 +123,7 @@ fn rights_are_needed_at_start_only() {
         });
         let policy = |words| cluster.within(1, || run("sh", &["-c", &format!("ip xfrm policy {words}")])).unwrap();
         policy("add dst 10.8.1.2 dir in tmpl proto esp mode transport");
-        cluster.wait_log(1, "the network stack receives for the ports that IPsec policies cover");
+        cluster.wait_log(1, "the network stack receives on the ports that IPsec policies cover");
         policy("flush");
         cluster.wait_log(1, "no IPsec policy or routing rule covers");
     });

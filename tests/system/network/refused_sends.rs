@@ -43,7 +43,7 @@ fn assert_named(lan: &Lan, fault: &str, words: &str, repair: &str, status: impl 
         status.contains("the host of server 1 refuses to send datagrams to") && status.contains(words)
     });
     lan.sh(1, repair);
-    wait_until("the log to say that it has ended", || log().contains("no more sends of server 1"));
+    wait_until("the log to say that it has ended", || log().contains("server 1 can send to"));
     wait_until("the status to be clear", || !status(lan).contains("refuses to send"));
     assert_eq!(log().matches(words).count(), 1, "{}", log());
     lan.wait_well();
@@ -105,7 +105,7 @@ fn a_firewall_that_drops_answers_to_clients_is_named() {
             local_status(lan)
         };
         assert_named(&lan, &fault, FIREWALL, OPEN_FIREWALL, while_asked);
-        assert!(lan.cluster.log(1).contains("loses what it sends to clients"));
+        assert!(lan.cluster.log(1).contains("cannot send to clients"));
     });
 }
 

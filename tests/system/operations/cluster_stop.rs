@@ -19,7 +19,7 @@ fn one_command_stops_all_servers_and_says_that_the_order_is_kept() {
     assert_eq!((status, out.lines().count()), (Some(0), 3), "{out}{reported}");
     assert!(reported.contains("the order is kept") && !reported.contains("older version"), "{reported}");
     cluster.assert_all_end();
-    assert!((1..=3).any(|id| cluster.log(id).contains("the order pauses")), "{}", cluster.log(1));
+    assert!((1..=3).any(|id| cluster.log(id).contains("ordering pauses")), "{}", cluster.log(1));
     // The command that it printed at last makes a new start possible.
     let command = reported.split_once("on its host: ordain ").expect("a command").1.trim().replace("--id N", "--id 1");
     printed(ordain().args(command.split(' ')));

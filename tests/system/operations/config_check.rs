@@ -109,7 +109,7 @@ fn another_number_of_servers_is_found_whether_the_server_runs_or_not() {
         let assert_only_three_pass = |cluster: &Cluster| {
             for count in [1, 5] {
                 list_servers(cluster, count, &settings);
-                expect_of_file(cluster, &["--id", "1"], 2, &format!("of 3 servers, and {count} are configured"));
+                expect_of_file(cluster, &["--id", "1"], 2, &format!("of 3 servers, but {count} are configured"));
                 expect_of_file(cluster, &[], 2, "resize the cluster");
             }
             list_servers(cluster, 3, &settings);
@@ -132,10 +132,10 @@ fn a_start_with_another_number_of_servers_misleads_no_later_check() {
         assert!(cluster.terminate(1).success());
         list_servers(&cluster, 3, &settings);
         cluster.spawn(1, &[]);
-        cluster.wait_log(1, "of 1 servers, and 3 are configured");
+        cluster.wait_log(1, "of 1 servers, but 3 are configured");
         cluster.kill(1);
         // Only the saved state knows the number now.
-        expect_of_file(&cluster, &["--id", "1"], 2, "of 1 servers, and 3 are configured");
+        expect_of_file(&cluster, &["--id", "1"], 2, "of 1 servers, but 3 are configured");
         list_servers(&cluster, 1, &settings);
         expect_of_file(&cluster, &[], 0, "");
     }

@@ -13,7 +13,7 @@ fn without_io_uring_the_cause_and_the_fix_are_reported() {
         let mut cluster = Cluster::prepare(1, &["ledger.profile=laptop"]);
         cluster.spawn_by(refusing(libc::SYS_io_uring_setup, errno), 1, &["engine.path=io_uring"]);
         assert!(!cluster.ended(1).success());
-        assert!(cluster.log(1).contains("a seccomp filter is in force; allow io_uring_setup"), "{}", cluster.log(1));
+        assert!(cluster.log(1).contains("a seccomp filter is active; allow io_uring_setup"), "{}", cluster.log(1));
     }
 }
 

@@ -13,7 +13,7 @@ use crate::untested::not_tested;
 
 /// The user of the service.
 const SERVICE: u32 = 64_321;
-const RESTORED: &str = "removed or damaged, and written again";
+const RESTORED: &str = "removed or damaged, and have been rewritten";
 
 fn state(cluster: &Cluster, name: &str) -> PathBuf {
     cluster.file("state-1").join(name)
@@ -78,11 +78,11 @@ fn a_server_that_cannot_write_its_files_again_goes_on_and_retries() {
     fs::remove_dir_all(&dir).unwrap();
     fs::write(&dir, "in the way").unwrap();
     cluster.signal(1, "-CONT");
-    cluster.wait_log(1, "not written again yet");
+    cluster.wait_log(1, "cannot rewrite a removed or damaged file yet");
     keep_checking(Span::millis(1_200), || order(&cluster));
     fs::remove_file(&dir).unwrap();
     cluster.wait_log(1, RESTORED);
-    assert_eq!(cluster.log(1).matches("not written again yet").count(), 1);
+    assert_eq!(cluster.log(1).matches("cannot rewrite a removed or damaged file yet").count(), 1);
 }
 
 /// What logrotate does with `copytruncate`, with `create`, and with `nocreate`.

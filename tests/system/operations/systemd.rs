@@ -34,14 +34,14 @@ fn service_manager_is_told_the_truth_and_the_watchdog_is_fed_by_turns_alone() {
     cluster.spawn_by(server, 1, &[]);
     // Without a majority it asks for more time, and stays alive.
     manager.wait("EXTEND_TIMEOUT_USEC=");
-    manager.wait("STATUS=waits for");
+    manager.wait("STATUS=waiting for");
     manager.wait_more("WATCHDOG=1", 4);
     assert!(!manager.told.iter().any(|line| line == "READY=1"), "{:?}", manager.told);
     for id in 2..=3 {
         cluster.spawn(id, &[]);
     }
     manager.wait("READY=1");
-    manager.wait("STATUS=orders: member");
+    manager.wait("STATUS=ordering: member");
     manager.wait_more("WATCHDOG=1", 4);
     // The ordering loop hangs, and every other thread is well.
     let thread = halt(cluster.pid(1), "order-1");
@@ -82,5 +82,5 @@ fn server_that_waits_for_a_port_ends_when_asked_to() {
     cluster.wait_log(1, "is in use");
     // If it waited to the end of its timeout instead, it would fail.
     assert!(cluster.terminate(1).success(), "{}", cluster.log(1));
-    assert!(cluster.log(1).contains("before it had started"), "{}", cluster.log(1));
+    assert!(cluster.log(1).contains("before startup was complete"), "{}", cluster.log(1));
 }

@@ -48,7 +48,7 @@ fn two_of_three_disks_are_lost() {
     assert_eq!(site.send(29..=32), [29, 30, 31, 32]);
     receive(&mut feed, 11..=32);
     site.repeat("ordain status --details | grep 'parent .*, up to number 30'");
-    site.expect("ordain journal check state-1/journal/aside-*", 0, "whole");
+    site.expect("ordain journal check state-1/journal/aside-*", 0, "intact");
 }
 
 #[ignore = "long"]

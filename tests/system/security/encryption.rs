@@ -157,7 +157,7 @@ fn encryption_is_turned_on_and_required_under_load() {
 
     assert!(cluster.terminate(3).success());
     cluster.spawn(3, &[]);
-    cluster.wait_log(1, "server 3 sends in clear");
+    cluster.wait_log(1, "server 3 sends unencrypted datagrams");
     assert!(!cluster.log(3).contains("ready: instance"));
     cluster.kill(3);
     // `stop --all` stops nothing while a server that does not answer was heard within the last second.

@@ -87,7 +87,7 @@ fn a_revoked_subscriber_gets_nothing_more_and_no_reload_brings_its_key_back() {
     assert_refused(&cluster, "stolen");
 
     fs::rename(cluster.file("cluster.key.previous"), cluster.file("cluster.key")).unwrap();
-    expect(&cluster, "key reload", 1, "lacks a revocation of billing");
+    expect(&cluster, "key reload", 1, "is missing a revocation of billing");
     assert!(!orders(&cluster, "stolen"));
     expect(&cluster, "key reload --force", 0, "revocations 0");
     assert_served(&cluster, "stolen");

@@ -43,11 +43,11 @@ fn a_wrong_cluster_key_is_reported_on_both_sides_with_the_server_that_has_it() {
     for _ in 0..100 {
         elsewhere.send_to(&forged[..len], cluster.peer_address(1)).unwrap();
     }
-    let named = |id: u8| format!("server {id} ({}) is not listened to", cluster.peer_address(id));
+    let named = |id: u8| format!("server {id} ({}) is being ignored", cluster.peer_address(id));
     cluster.wait_log(1, &named(3));
-    cluster.wait_log(1, "probably there");
+    cluster.wait_log(1, "probably on that server");
     cluster.wait_log(3, &named(1));
-    cluster.wait_log(3, "probably here");
+    cluster.wait_log(3, "probably on this server");
     assert!(!cluster.log(1).contains(&named(2)), "{}", cluster.log(1));
     let errors = of(&cluster, 1)["errors"].to_string();
     assert!(errors.contains(&named(3)) && !errors.contains(&named(2)), "{errors}");
@@ -73,9 +73,12 @@ fn a_second_process_with_the_id_of_a_living_server_is_kept_out_and_both_sides_sa
     let _ends = impostor(&config, 3, &log);
     let said = || fs::read_to_string(&log).unwrap();
     for id in [1, 2] {
-        cluster.wait_log(id, "says that it is server 3, which is alive: it is kept out");
+        cluster
+            .wait_log(id, "claims to be server 3, which is still running, so the new process is not allowed to join");
     }
-    let words = |id| format!("server {id} keeps this process out: another process with this server id is running");
+    let words = |id| {
+        format!("server {id} does not allow this process to join, because another process with the same server id")
+    };
     wait_until("it to say who keeps it out", || [1, 2].iter().all(|id| said().contains(&words(id))));
     assert!(!said().contains("server 3 ready"), "{}", said());
     wait_until("all three to be members", || (1..=3).all(|id| of(&cluster, id)["safe_to_stop"] == true));

@@ -272,7 +272,7 @@ fn s54_server_begins_anew_when_the_generation_of_its_machine_changes() {
     wait_all_safe(&cluster);
     assert!(!cluster.log(3).contains("restored"), "{}", cluster.log(3));
     page.as_file().write_all_at(&[8], 104).unwrap();
-    begins_anew(&cluster, "restored from a snapshot, as the hypervisor says");
+    begins_anew(&cluster, "the hypervisor reports that its virtual machine was restored from a snapshot");
 }
 
 /// The test says with the cluster key what a peer would say had server 3 lost an hour.
@@ -285,7 +285,7 @@ fn s54_server_begins_anew_when_a_peer_has_heard_more_than_it_remembers() {
     recorder.start(&mut cluster, &[]);
     assert_eq!(order(&cluster, cluster.client_address(3), 1), 1);
     wait_all_safe(&cluster);
-    let words = "has heard more from this process than it remembers";
+    let words = "has received messages that this process does not remember sending";
     wait_for("it to notice", || {
         let is_check = |(at, it): &(SocketAddr, Vec<u8>)| *at == to && it[ENVELOPE_LEN] == Check::KIND;
         let (_, mut datagram) = recorder.tape().into_iter().rfind(is_check)?;

@@ -146,7 +146,7 @@ fn a_server_with_an_empty_disk_and_an_older_key_file_learns_the_revocation() {
     copy(&cluster, "cluster.key.previous", "cluster.old");
     cluster.kill(3);
     cluster.spawn(3, &["key=cluster.old", "state_dir=empty-{id}"]);
-    cluster.wait_log(3, "this server has learnt them");
+    cluster.wait_log(3, "this server now enforces them too");
     cluster.wait_log(3, "keys reloaded");
     assert_refused(&cluster, "stolen");
     wait_until("the check to fail for the key file", || {
@@ -193,7 +193,7 @@ fn a_host_that_was_forgotten_is_named() {
     }
     cluster.kill(3);
     cluster.spawn(3, &["key=cluster.key.previous", "state_dir=empty-{id}"]);
-    cluster.wait_log(3, "has revocations that this one lacks");
+    cluster.wait_log(3, "has revocations that are missing from this server");
 }
 
 #[ignore = "long"]
@@ -215,7 +215,7 @@ fn a_revocation_outlives_restarts_with_an_older_key_file() {
     start(&mut cluster, 1);
     assert_served(&cluster, "new");
     assert_refused(&cluster, "stolen");
-    cluster.wait_log(1, "lacks a revocation of billing");
+    cluster.wait_log(1, "is missing a revocation of billing");
     cluster.wait_log(1, "claims to be principal billing at 127.0.0.1:");
     expect(&cluster, "status --check", 1, "has refused its key file");
 
