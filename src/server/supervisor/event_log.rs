@@ -352,11 +352,10 @@ fn trusts_message(waited: Span) -> String {
 /// The log message for a server whose peers run a different instance.
 fn other_instance_message(remembered: Instance, living: Instance) -> String {
     format!(
-        "this server belongs to instance {remembered}, but the other servers belong to {living}, so it cannot join \
-         them. If they are a different cluster with the same key, correct the addresses. If they were restored and \
-         this server was not, stop this server, and run `ordain install-successor` with their restore file. \
-         Otherwise, to discard this server's instance, stop the server, run `ordain new-instance --config FILE --id N \
-         --yes {remembered}`, and start it"
+        "this server belongs to instance {remembered}, but the other servers belong to {living}, so it cannot join. If \
+         they are another cluster with the same key, correct the addresses. If only they were restored, stop this \
+         server, and run `ordain install-successor` with their file. Otherwise, to discard this server's instance, \
+         stop it, run `ordain new-instance --config FILE --id N --yes {remembered}`, and start it again"
     )
 }
 
