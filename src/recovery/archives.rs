@@ -100,7 +100,7 @@ impl Archives {
         if self.source_at(dir).is_none()
             && let Err(error) = self.open(dir, Origin::Found, Depth::Ends)
         {
-            notices.warn(format_args!("an archive is left out: {error}"));
+            notices.warn(format_args!("skipping an archive: {error}"));
         }
     }
 
@@ -112,7 +112,7 @@ impl Archives {
                     self.add_found(&dir, notices);
                 }
             }
-            Err(cause) => notices.warn(format_args!("{}: {cause}; an archive in it is left out", parent.display())),
+            Err(cause) => notices.warn(format_args!("{}: {cause}; any archive in it is skipped", parent.display())),
         }
     }
 
@@ -161,8 +161,9 @@ impl<F: Files> Archives<F> {
             let left_out = self.read(|copies| copies.end_at_tears(index))?;
             if !left_out.is_empty() {
                 notices.warn(format_args!(
-                    "{}: numbers {left_out} follow a gap in the file that was being written, and are left out. After a \
-                     power cut that is expected, and the follower has not acknowledged them; otherwise the disk is damaged",
+                    "{}: numbers {left_out} follow a gap in the file that was being written, and are skipped. This is \
+                     expected after a power cut, and the follower had not acknowledged them. If there was no power \
+                     cut, the disk is damaged",
                     dir.display()
                 ));
             }
@@ -229,7 +230,7 @@ fn warn_of_renamed(dir: &Path, notices: Notices) -> Result<(), Error> {
     renamed.retain(is_renamed);
     if let Some(first) = renamed.first() {
         notices.warn(format_args!(
-            "{} files such as {} are not read; unpack them, or give them their names back",
+            "{} files, such as {}, are skipped; decompress them, or restore their original names",
             renamed.len(),
             first.display()
         ));

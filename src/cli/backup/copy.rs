@@ -14,20 +14,21 @@ pub(crate) const HELP: &str = "Examples:
   ordain journal copy d/archive-1 /mnt/copies --size 500GiB
   ordain journal copy d/state-1 /mnt/copies/state-1
 
-Of an archive, it checks and copies the files that DIR lacks or has only a part of. The server may run. Repeat it as often as you \
-like. With --size, DIR ends up with the newest archive files that fit, and its older ones are deleted, but none of another \
-cluster, and none in a server's archive. It refuses to mix \
-the histories from before and after a rollback, until you move the older files away or give it a new DIR. Each run \
-also checks 256 MiB of DIR's older files at random, and copies damaged ones again. The files of several servers may \
-share one DIR.
+From an archive, the command verifies and copies the files that are missing or incomplete in DIR. The server can keep \
+running, and you can repeat the command as often as you like. With --size, DIR ends up with the newest archive files \
+that fit, and older files are deleted, unless they belong to another cluster or are in a server's archive. The command \
+refuses to mix the histories from before and after a rollback, until you move the older files away or give it a new \
+DIR. Each run also checks 256 MiB of DIR's older files at random, and copies damaged ones again. The files of several \
+servers may share one DIR.
 
-Of a state directory, it copies the journal for `ordain restore --lossless`, and of an archive in it the files that cursors \
-need. The server must be stopped, and DIR must be new. Never give such a copy to a server.
+From a state directory, the command copies the journal, for use with `ordain restore --lossless`. If the directory \
+contains an archive, the files that cursors need are copied too. The server must be stopped, and DIR must be new. \
+Never give such a copy to a server.
 
 If the command is interrupted, repeat it.
 
-Exit status: 0 copied, synced and whole; 1 the copy has a hole or is damaged, the histories differ, the server runs, or there is \
-nothing to copy; 2 usage, or a file failed; 77 permission.";
+Exit status: 0 copied, synced and complete; 1 the copy has a gap or is damaged, the histories differ, the server is \
+running, or there is nothing to copy; 2 usage or file error; 77 permission denied.";
 
 pub(crate) fn run(from: &Path, to: &Path, most: Option<u64>) -> Result<(), Error> {
     // The command needs no configuration. If the host has one, that shows which directories are archives of servers.
@@ -35,25 +36,31 @@ pub(crate) fn run(from: &Path, to: &Path, most: Option<u64>) -> Result<(), Error
     match copy::run(from, to, most, config.as_ref(), out::NOTICES)? {
         Copied::Archive(mirrored) => show_archive(&mirrored, to),
         Copied::State { is_whole } => {
-            out::line(format_args!("{}: has the state of {}", to.display(), from.display()))?;
+            out::line(format_args!("{}: copied the state of {}", to.display(), from.display()))?;
             if is_whole {
                 return Ok(());
             }
-            Err(Error::no(format!("that journal is not whole; see `ordain journal check {}`", out::quoted(from))))
+            Err(Error::no(format!(
+                "the copied journal is incomplete or damaged; for details, run `ordain journal check {}`",
+                out::quoted(from)
+            )))
         }
     }
 }
 
 fn show_archive(Mirrored { copied, deleted, bytes, flaws }: &Mirrored, to: &Path) -> Result<(), Error> {
     let to = to.display();
-    out::line(format_args!("{to}: {copied} files copied, {deleted} deleted; it has {} of archives", size(*bytes)))?;
+    out::line(format_args!(
+        "{to}: {copied} files copied, {deleted} deleted; it now holds {} of archive files",
+        size(*bytes)
+    ))?;
     if flaws.is_empty() {
         return Ok(());
     }
     let flaws: Vec<String> = flaws.iter().map(ToString::to_string).collect();
     Err(Error::no(format!(
-        "{to} is not whole: {}. No restore goes past a hole. Copy another server's archive there too; or take a new \
-         backup, and move the files before the hole to another place",
+        "{to} is incomplete: {}. A restore cannot go past a gap. Copy another server's archive into the same \
+         directory. Alternatively, take a new backup, and move the files before the gap elsewhere",
         flaws.join("; ")
     )))
 }

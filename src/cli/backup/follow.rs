@@ -55,7 +55,7 @@ enum Next {
 impl Follow<'_> {
     pub(super) fn run(&self) -> Result<(), Error> {
         let stop = Interrupt::catch()?;
-        let log = serve::log().map_err(|cause| Error::io("the log's thread", &cause))?;
+        let log = serve::log().map_err(|cause| Error::io("cannot start the logging thread", &cause))?;
         let ended = self.follow_or_watch(&stop);
         notify(&[NotifyState::Stopping]);
         log.finish();
@@ -136,7 +136,8 @@ impl Follow<'_> {
             by_key.push(Cluster { payload_max, ..Cluster::new(Vec::new(), &Identity::derive(key, LOCAL)?) });
         }
         let status = format!(
-            "{} was restored as instance {successor}, so this only watches for the first site",
+            "{} was restored as instance {successor}, so this process no longer follows the first site, and only \
+             watches for its return",
             self.dir.display()
         );
         tracing::info!("{status}");
@@ -213,7 +214,7 @@ impl Process<'_> {
 impl Host for Process<'_> {
     fn header(&self, instance: Instance) -> Header {
         let revoked = self.site.revoked(&[], &[]).unwrap_or_else(|problem| {
-            tracing::warn!("{problem}. Backups have only the key file's revocations");
+            tracing::warn!("{problem}. Backups will include only the revocations in the key file");
             Revoked::of_keys(&self.site.ring)
         });
         self.site.header(instance, Instance::NONE, &revoked)

@@ -38,7 +38,7 @@ pub(crate) fn check(mut archives: Archives, json: bool) -> Result<Status, Error>
         return Ok(status_of(&flaws));
     }
 
-    out::line(format_args!("files     {} sound ones, {}", sound.len(), size(bytes)))?;
+    out::line(format_args!("files     {} intact, {}", sound.len(), size(bytes)))?;
     for branch in &branches {
         print_branch(branch)?;
     }
@@ -49,11 +49,12 @@ pub(crate) fn check(mut archives: Archives, json: bool) -> Result<Status, Error>
         out::line(format_args!("problem   {flaw}"))?;
     }
     let verdict = if flaws.is_empty() {
-        "whole"
+        "intact"
     } else if flaws.iter().any(|flaw| matches!(flaw, Flaw::Forked { .. } | Flaw::Spliced { .. })) {
-        "NOT WHOLE: the files are of two histories. Move those of one to another place"
+        "INCONSISTENT: the files come from two different histories. Move the files of one history elsewhere"
     } else {
-        "NOT WHOLE: a file is damaged, or numbers are missing. Another server's archive may have them. In a copy, move a damaged file away, and copy again"
+        "INCOMPLETE: a file is damaged, or order numbers are missing. Another server's archive may have them. If this \
+         is a copy, move the damaged file away and copy again"
     };
     out::line(format_args!("result    {verdict}"))?;
     Ok(status_of(&flaws))
@@ -85,12 +86,14 @@ pub(crate) fn export(mut archives: Archives, json: bool) -> Result<Status, Error
         return Err(Error::no(format!("{fork}. Export the files of one history at a time")));
     }
     if branches.len() > 1 {
-        out::warning("ordain: warning: these files are of several histories, so a number can appear more than once");
+        out::warning(
+            "ordain: warning: these files come from several histories, so an order number can appear more than once",
+        );
     }
     for branch in &branches {
         if branches.len() > 1 {
             let which = if branch.status == BranchStatus::Newest { "" } else { ", as it was before a rollback," };
-            out::note(format_args!("ordain: instance {}{which} follows", branch.instance));
+            out::note(format_args!("ordain: exporting instance {}{which} next", branch.instance));
         }
         let mut text = Vec::new();
         let mut print = |transaction: &TransactionView<'_>| {

@@ -42,30 +42,31 @@ const HELP: &str = "Examples:
   ordain backup - | gpg --encrypt --recipient ops > monday.backup.gpg
   ordain backup /var/lib/ordain-standby/site-b --follow site-b --size 100GiB --config primary.toml      a standby
 
-The file holds what the servers keep at one position of the order: records, data, sequences, remembered ids, \
+The file holds the servers' state at one position in the order: records, payloads, sequences, remembered ids, \
 registrations and backlogs. It includes every transaction that was answered before the command began. Ordering \
 continues during the backup. The state crosses the network encrypted, unless `encryption` is off.
 
-Clusters with different keys may share a directory. A backup there counts as this cluster's if it is of the present \
-instance. It also counts if it was written under one of this cluster's keys, and either is of an ancestor of the \
-present instance or lists the same server addresses. If the servers have begun a new order, --keep also leaves the \
-last backup of the order before it.
+Clusters with different keys may share a directory. A backup there counts as this cluster's if it belongs to the \
+current instance. It also counts if it was written under one of this cluster's keys, and either belongs to an ancestor \
+of the current instance or lists the same server addresses. If the servers have begun a new order, --keep also keeps \
+the last backup of the previous order.
 
-It needs the cluster key. The file is not encrypted, and only its owner may read it. It holds the revocations that this host knows, but no keys and no configuration: \
-back those up too. In a pipe, check the exit status of this command, as with `set -o pipefail`: what it has written is useless \
-if it fails. See `ordain journal export` and `ordain restore`.
+The command needs the cluster key. The file is not encrypted, and only its owner may read it. It holds the revocations \
+that this host knows, but no keys and no configuration: back those up too. In a pipe, check the exit status of this \
+command, as with `set -o pipefail`: if it fails, its output is unusable. See `ordain journal export` and `ordain \
+restore`.
 
 With --follow, the command runs until it is stopped, and keeps the directory ready for `ordain restore` at a second \
-site. It takes a backup, writes each later transaction beside it, and acknowledges what it has synced on a cursor of the \
-whole order, so `ordain participant list` shows its lag. By default the cluster drops that cursor rather than wait for \
-it. With --quota, the cluster refuses transactions while the standby is missing that much, which bounds the loss. Once \
-the directory has been restored, the command only watches, and fails if the first site answers. docs/operate/standby.md \
-is the guide.
+site. It takes a backup and then writes every later transaction to the same directory. It acknowledges the synced \
+transactions on a cursor of the whole order, so `ordain participant list` shows its lag. By default the cluster drops \
+that cursor rather than wait for it. With --quota, the cluster refuses transactions while the standby is that far \
+behind, which limits what a failover can lose. Once the directory has been restored, the command only watches for the \
+first site, and fails if that site answers again. See docs/operate/standby.md.
 
-Exit status: 0 written and synced, or the follower was told to stop; 1 the servers' release has no backups, the follower's \
-directory or cursor is in use, or the first site does not continue the directory's history or has returned after a \
-failover; 2 usage, FILE exists, or --size is too small; 69 no answer in time, or the follower's disk is full or has \
-failed; 77 permission.";
+Exit status: 0 written and synced, or the follower was told to stop; 1 the servers' release does not support backups, \
+the follower's directory or cursor is in use, or the first site does not continue the directory's history or has \
+returned after a failover; 2 usage error, FILE exists, or --size is too small; 69 no answer in time, or the follower's \
+disk is full or has failed; 77 permission denied.";
 
 /// The size of a standby's directory, unless one is given, and the least.
 const SIZE_DEFAULT: u64 = 10 << 30;
@@ -86,28 +87,29 @@ pub(super) struct Args {
     /// If FILE is a directory, delete this cluster's oldest backups in it afterwards, so that this many remain
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=100_000_usize))]
     keep: Option<usize>,
-    /// Be a standby: keep the directory FILE up to date with the order, under this name for its cursor
+    /// Run as a standby: keep the directory FILE up to date with the order, using a cursor with this name
     #[arg(long, value_name = "NAME", value_parser = cursor, conflicts_with_all = ["keep", "server", "instance"])]
     follow: Option<CursorId>,
-    /// With --follow, the space that the directory may take. The oldest files that no restore needs go first [default: 10GiB]
+    /// With --follow, the most disk space that the directory may use. The oldest files that no restore needs are
+    /// deleted first [default: 10GiB]
     #[arg(long, value_name = "SIZE", requires = "follow", value_parser = |text: &str| bytes(text, SIZE_MIN))]
     size: Option<u64>,
-    /// With --follow, make the cluster refuse transactions while the standby is missing this much, such as 16MiB
+    /// With --follow, make the cluster refuse transactions while the standby is this far behind, such as 16MiB
     /// [default: the cluster never waits for the standby]
     #[arg(long, value_name = "SIZE", requires = "follow", value_parser = |text: &str| bytes(text, QUOTA_MIN))]
     quota: Option<u64>,
-    /// The configuration [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
+    /// The configuration file [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Override a setting; may be given several times
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
     set: Vec<String>,
-    /// Ask only this server, even if it has no majority and may be behind
+    /// Back up from this server only, even if it cannot reach a majority and may be behind
     #[arg(long, value_name = "N", value_parser = server_id)]
     server: Option<ServerId>,
     #[command(flatten)]
     expected: Expected,
-    /// How long to wait for a server that sends nothing
+    /// How long to wait for a server that does not respond
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = span)]
     timeout: Span,
 }
@@ -144,7 +146,7 @@ fn follow(args: &Args, cursor: CursorId) -> Result<(), Error> {
 fn back_up(args: &Args) -> Result<(), Error> {
     let is_folder = args.file.is_dir() && !file::is_standard(&args.file);
     if args.keep.is_some() && !is_folder {
-        return Err(Error::usage(format!("--keep: {} is no directory; make it first", args.file.display())));
+        return Err(Error::usage(format!("--keep: {} is not a directory; create it first", args.file.display())));
     }
     let path = if is_folder { folder::next(&args.file) } else { args.file.clone() };
     file::check_is_free(&path, out::NOTICES)?;
@@ -156,7 +158,9 @@ fn back_up(args: &Args) -> Result<(), Error> {
     let instance = args.expected.reader(&connector, Some(&config), args.server, args.timeout)?.instance();
     let site = site::of(config)?;
     let revoked = site.revoked(&[], &[]).unwrap_or_else(|problem| {
-        out::warning(format_args!("ordain: warning: {problem}. The backup has only the key file's revocations"));
+        out::warning(format_args!(
+            "ordain: warning: {problem}. The backup will include only the revocations in the key file"
+        ));
         Revoked::of_keys(&site.ring)
     });
     let header = site.header(instance, Instance::NONE, &revoked);
@@ -203,20 +207,31 @@ impl Transfer<'_> {
                 break;
             }
         }
-        let what = if self.has_used_stdout { "the output is no whole backup" } else { "no backup was written" };
+        let what = if self.has_used_stdout {
+            "the backup on standard output is incomplete, so do not use it"
+        } else {
+            "no backup was written"
+        };
         Err(Error::new(status, format!("{what}: {}", problems.join("; "))))
     }
 
     fn report(&self, head: &Head, server: ServerId) -> Result<(), Error> {
         let records = head.last.get() + 1 - head.first.get();
         let contents = format!("instance {} up to number {}, with {records} records", self.header.instance, head.last);
-        Ok(out::result_beside(self.path, format_args!("{}: {contents}, from server {server}", self.path.display()))?)
+        Ok(out::result_beside(
+            self.path,
+            format_args!("{}: backed up {contents}, from server {server}", self.path.display()),
+        )?)
     }
 
     fn explain(&self, problem: &Incomplete) -> String {
         match problem {
-            Incomplete::Query(QueryError::NotMember(_)) if self.args.server.is_some() => "has no state".to_owned(),
-            Incomplete::Query(QueryError::NotMember(_)) => format!("{}: --server takes what it has", explain(problem)),
+            Incomplete::Query(QueryError::NotMember(_)) if self.args.server.is_some() => {
+                "has no state to back up".to_owned()
+            }
+            Incomplete::Query(QueryError::NotMember(_)) => {
+                format!("{} (use --server to back up its state anyway)", explain(problem))
+            }
             _ => explain(problem),
         }
     }
@@ -231,7 +246,8 @@ impl Transfer<'_> {
                 return Err(error.into());
             }
             out::warning(format_args!(
-                "ordain: warning: server {server} reaches no majority, so it may lack answered transactions"
+                "ordain: warning: server {server} cannot reach a majority, so the backup may be missing answered \
+                 transactions"
             ));
         }
         for _ in 1..ATTEMPTS {

@@ -23,21 +23,22 @@ const HELP: &str = "Examples:
   ordain install-successor successor --retire
   ssh new-host ordain backup - | ordain install-successor - --retire
 
-Run this on each host, with the file that `ordain restore --out` has written, and then start the server. If \
-there is a directory FILE.needed, copy it along: it has the archive files that cursors need. Old journals are moved to \
+Run this on each host, with the file that `ordain restore --out` has written, and then start the server. If there is a \
+directory FILE.needed, copy that too: it holds the archive files that cursors need. Old journals are moved to \
 aside-TIME in journal.dir; nothing is deleted.
 
-On a host that you give up, add --retire, so that its server never goes on with the old order. That works with the old \
-configuration, at any time, and without a network. If you no longer have the successor's file, any backup of the \
-successor will do. A server is also retired if the new configuration no longer lists \
-it, or has given its id to another host.
+On a host that you are decommissioning, add --retire, so that its server can never continue the old order. This works \
+with the old configuration, at any time, and without a network. If you no longer have the successor's file, any backup \
+of the successor will do. A server is also retired if the new configuration no longer lists it, or has given its id to \
+another host.
 
-You may interrupt and repeat it. Once the successor has begun, a server that lacks its state fetches that from the \
-others, which must run. Before that, the file is valid for an hour, and can be installed once for each server. A \
-receipt of each install stays in the state directory, beside the configuration, and in FILE.installed.
+You can safely interrupt and repeat the command. Once the successor has started, a server that does not have its state \
+fetches it from the other servers, which must be running. Until then, the file is valid for an hour, and can be \
+installed once for each server. Each installation is recorded in the state directory, beside the configuration, and in \
+FILE.installed.
 
-Exit status: 0 the server is ready to start, or retired; 1 a server is still running, or installing could assign an order number \
-twice; 2 usage, or not confirmed; 77 permission.";
+Exit status: 0 the server is ready to start, or retired; 1 a server is still running, or installing could assign an \
+order number twice; 2 usage error, or not confirmed; 77 permission denied.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
@@ -48,7 +49,7 @@ pub(crate) struct Args {
     server: OneServer,
     #[command(flatten)]
     confirmed: Confirmed,
-    /// Give up this host: its server gets no place in the successor, and never joins the parent again
+    /// Decommission this host: its server does not join the successor, and can never rejoin the parent
     #[arg(long)]
     retire: bool,
 }
@@ -97,7 +98,10 @@ pub(super) fn lines(installed: &[Installed], instance: Instance) -> String {
             }
             Step::Keep | Step::First => format!("server {id} is ready to start in instance {instance}"),
             Step::Fetch => {
-                format!("server {id} is ready to start in instance {instance}, whose state it fetches from the others")
+                format!(
+                    "server {id} is ready to start in instance {instance}, and will fetch its state from the other \
+                     servers"
+                )
             }
             Step::Retire => format!("server {id} is retired on this host"),
         };

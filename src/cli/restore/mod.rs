@@ -24,7 +24,7 @@ pub(super) mod site;
 mod summary;
 
 const HELP: &str = "Examples:
-  ordain restore monday.backup --config d/ordain.toml              says what would be lost; changes nothing
+  ordain restore monday.backup --config d/ordain.toml              shows what would be lost; changes nothing
   ordain restore monday.backup copy-of-archive --to 2026-12-26T14:03 --config d/ordain.toml --yes 00c0ffee00c0ffee
   ordain restore d/state-1 --config d/ordain.toml --yes 00c0ffee00c0ffee
   ordain restore d/state-* --config d/ordain.toml --lossless --yes 00c0ffee00c0ffee      to resize
@@ -35,55 +35,57 @@ With servers on several hosts, restore once, copy the file, and install it on ea
 
 A restore creates a successor: a new instance that continues the order of the old one, its parent. The last order \
 number that it keeps is called the cut, and is the last number in the newest source. If you also give a copy of an \
-archive, the cut moves to the archive's end, or to --to. For a directory of backups, that includes the copies in it \
-and in the directories directly under it, and --to is taken in the history of this cluster's newest backup. So a \
-second restore does not bring back what the first has discarded; if you want that back, give the parent's backup and \
-the archive instead of the directory. If the servers have begun a new order, and you want the last backup of the \
-order before it, name that instance first in --yes. `ordain backup --help` says which backups count as this cluster's.
+archive, the cut moves to the archive's end, or to --to. If a source is a directory of backups, the command also reads \
+the archive copies in that directory and directly under it, and --to refers to the history of this cluster's newest \
+backup. So a second restore does not bring back what the first one discarded. If you want that back, give the parent's \
+backup and the archive instead of the directory. If the servers have begun a new order, and you want the last backup \
+of the previous order, name that instance first in --yes. `ordain backup --help` says which backups count as this \
+cluster's.
 
 Journals in a source's aside-TIME directories are read too. If a journal or an archive on this host goes beyond the \
-cut, the command names it. Without --out, it also gives the successor the newest files of the archives among the \
-sources, as far as they fit into archive.size and the disk.
+cut, the command reports it. Without --out, the command also copies the newest archive files from the sources to the \
+successor, as many as fit into archive.size and on the disk.
 
-The successor has the servers that the configuration lists, however many the parent had. It keeps numbers, sequences, \
-remembered ids, registrations, backlogs and revocations, and gets the archive files that its cursors need. A client that has seen a number beyond the cut gets an error \
-that names the cut.
+The successor has the servers that the configuration lists, however many the parent had. It keeps order numbers, \
+sequences, remembered ids, registrations, backlogs and revocations, and gets the archive files that its cursors need. \
+A client that has seen a number beyond the cut gets an error that names the cut.
 
-All servers of the parent must be stopped, and stay so. If one has survived and still runs, first save what it has: `ordain \
-backup FILE --server N`. Old journals are moved to aside-TIME in journal.dir; nothing is deleted. If the command is \
-interrupted, repeat it; if it had finished, it changes nothing, says why, and exits with 2. The runbook is \
-docs/operate/recovery.md.
+All servers of the parent must be stopped, and must stay stopped. If one has survived and is still running, first save \
+its state: `ordain backup FILE --server N`. Old journals are moved to aside-TIME in journal.dir; nothing is deleted. \
+If the command is interrupted, repeat it; if it had finished, it changes nothing, says why, and exits with 2. The \
+runbook is docs/operate/recovery.md.
 
-To fail over to a standby, stop its follower, and give its directory as the source. The restore marks that directory as \
-ended, so that the follower never acknowledges again, and leaves the follower's cursor out of the successor. To \
+To fail over to a standby, stop its follower, and give its directory as the source. The restore marks that directory \
+as ended, so that the follower never acknowledges again, and leaves the follower's cursor out of the successor. To \
 rehearse that instead, add --drill.
 
-Given only a successor's file, it does what `ordain install-successor` does, unless --yes names that successor.
+If the only source is a successor's file, the command acts like `ordain install-successor`, unless --yes names that \
+successor.
 
-Exit status: 0 done; 1 a server is still running, or the sources do not suffice; 2 usage, or not confirmed; 77 \
-permission.";
+Exit status: 0 done; 1 a server is still running, or the sources do not suffice; 2 usage error, or not confirmed; 77 \
+permission denied.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub(super) struct Args {
-    /// What to restore from: backups, directories of backups, state directories or journals, of which the newest is
-    /// used, and copies of archives; - is standard input
+    /// What to restore from: backups, directories of backups, state directories or journals (the newest is used), plus
+    /// any copies of archives; - is standard input
     #[arg(value_name = "SOURCE", required = true)]
     sources: Vec<PathBuf>,
     #[command(flatten)]
     server: OneServer,
     #[command(flatten)]
     confirmed: Confirmed,
-    /// Fail unless no transaction is lost. You assert that the sources are the latest journals of a majority of the
-    /// servers
+    /// Fail if any transaction would be lost. With this flag, you confirm that the sources are the latest journals of a
+    /// majority of the servers
     #[arg(long)]
     lossless: bool,
-    /// End with this order number, or with the last transaction at or before this time, which is UTC unless it has an
-    /// offset [default: the end]
+    /// Restore up to this order number, or up to the last transaction at or before this time (UTC unless it has an
+    /// offset) [default: the end]
     #[arg(long, value_name = "NUMBER|TIME", value_parser = point, conflicts_with = "lossless")]
     to: Option<Point>,
-    /// Rehearse the restore of a standby's directory, and leave that as it is, so that its follower can go on. The
-    /// configuration must have another cluster key
+    /// Rehearse the restore of a standby's directory without changing it, so that its follower can keep running. The
+    /// configuration must have a different cluster key
     #[arg(long)]
     drill: bool,
     /// Only write the restored state to this file, for `ordain install-successor` on each host; - is standard output
@@ -149,11 +151,12 @@ fn begin(restore: &Restore<'_>, plan: Plan) -> Result<(), Error> {
         return Ok(out::text(format_args!("{begun}\n{}", install::lines(&installed, instance)))?);
     };
     let what = match restore.write_out(&approved, out)? {
-        Some(dir) => format!("the file and the archive files in {}", dir.display()),
-        None => "the file".to_owned(),
+        Some(dir) => format!("the successor's file and the archive files in {}", dir.display()),
+        None => "the successor's file".to_owned(),
     };
     let command = restore.install_command(out);
-    let next = format!("within an hour, copy {what} to each server N, and run there: {command} --id N");
+    let next =
+        format!("next, within an hour, copy {what} to the host of each server N, and run there: {command} --id N");
     Ok(out::result_beside(out, format_args!("{begun}\n{next}"))?)
 }
 

@@ -36,10 +36,10 @@ impl Summary<'_> {
         let ledger = self.plan.recovered.ledger();
         let mut sides = Vec::new();
         if let Some(last) = mark_at(ledger, ledger.last_order()) {
-            sides.push(format!("the last kept is {last}"));
+            sides.push(format!("the last transaction kept is {last}"));
         }
         if let Some(time) = self.plan.first_lost_at {
-            sides.push(format!("the first lost is number {} at {}", ledger.last_order().next(), rfc3339(time)));
+            sides.push(format!("the first one lost is number {} at {}", ledger.last_order().next(), rfc3339(time)));
         }
         (!sides.is_empty()).then(|| format!("in cluster time, {}", sides.join(" and ")))
     }
@@ -48,7 +48,10 @@ impl Summary<'_> {
         let ledger = self.plan.recovered.ledger();
         let first = ledger.retained_under(&self.config.ledger_limits(), self.config.data_limits());
         let records = ledger.last_order().next().get() - first.get();
-        format!("all sequences and revocations; records: {records}; registered participants: {}", ledger.registered())
+        format!(
+            "all sequences and revocations; transaction records: {records}; registered participants: {}",
+            ledger.registered()
+        )
     }
 
     fn cursors(&self) -> Option<String> {
@@ -65,13 +68,13 @@ impl Summary<'_> {
             let retained_from = self.plan.recovered.ledger().retained_from();
             let has_older = retained_from.get() > 1 && self.config.settings().archive.size > 0;
             return has_older.then(|| {
-                format!("none is here; history before number {retained_from} stays in the parent's archives")
+                format!("none found; the history before number {retained_from} stays in the parent's archives")
             });
         }
         if needed.is_empty() {
-            return Some(format!("numbers {held}, of which cursors need none"));
+            return Some(format!("numbers {held}; no cursor needs them"));
         }
-        Some(format!("numbers {held}, of which the successor gets at least {needed} for its cursors"))
+        Some(format!("numbers {held}; the successor gets at least {needed}, which its cursors need"))
     }
 
     fn lost(&self) -> String {
@@ -79,13 +82,13 @@ impl Summary<'_> {
             return "nothing".to_owned();
         }
         let mut loss =
-            format!("all that the parent ordered after number {}", self.plan.recovered.ledger().last_order());
+            format!("everything that the parent ordered after number {}", self.plan.recovered.ledger().last_order());
         let undecided = self.plan.recovered.undecided();
         if undecided > 0 {
-            loss += &format!("; the sources hold {undecided} transactions without a number");
+            loss += &format!("; the sources hold {undecided} transactions that have no order number yet");
         }
         if self.plan.recovered.has_majority() {
-            loss += ". If no journal here is an old copy, --lossless loses nothing";
+            loss += ". If none of these journals is an old copy, add --lossless to restore without loss";
         }
         loss
     }

@@ -43,7 +43,10 @@ pub fn run(
     let unreadable = |cause| Error::io(from.display(), cause);
     let is_empty = fs::read_dir(from).map_err(unreadable)?.next().transpose().map_err(unreadable)?.is_none();
     if is_same_path(from, to) {
-        return Err(Error::usage(format!("{}: this is the source; give another directory", to.display())));
+        return Err(Error::usage(format!(
+            "{}: this is the source directory; choose a different destination",
+            to.display()
+        )));
     }
     // An empty mount point must not pass for an archive that has nothing new.
     if is_empty && matches!(Copy::open(to), Ok(Some(_))) {
@@ -67,12 +70,12 @@ pub fn run(
         )));
     }
     if bytes_max.is_some() {
-        return Err(Error::usage(format!("--size is for archives, and {} has a journal", from.display())));
+        return Err(Error::usage(format!("--size applies only to archives, but {} holds a journal", from.display())));
     }
     if to.symlink_metadata().is_ok() {
         return Err(Error::usage(format!(
-            "{}: exists, and is left alone. If you are repeating that copy, it is done; but if the server has run since, \
-             give the name of a new directory",
+            "{}: already exists, and was not changed. If you are repeating a copy, that copy is complete. If the \
+             server has run since then, give the name of a new directory",
             to.display()
         )));
     }

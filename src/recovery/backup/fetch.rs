@@ -82,8 +82,8 @@ impl Source<'_> {
     fn record_acks(&self, late_acks: &LateAcks, chunks: &mut [Vec<u8>]) -> Result<(), QueryError> {
         let Ok(states) = Registry::from(self.reader()?).cursors_with_votes() else {
             self.notices.warn(format_args!(
-                "server {} does not list its cursors, so a restore needs the archive for what they have acknowledged \
-                 during the backup",
+                "server {} does not list its cursors, so a restore will need the archive for the transactions that \
+                 they acknowledged during the backup",
                 self.server
             ));
             return Ok(());
@@ -108,18 +108,18 @@ impl Source<'_> {
 #[must_use]
 pub fn explain(problem: &Incomplete) -> String {
     let why = match problem {
-        Incomplete::Unsupported => "runs a release without backups: upgrade it",
+        Incomplete::Unsupported => "runs a release without backups (upgrade it)",
         Incomplete::Overtaken => {
-            "gave its snapshot up, for a peer or because records left retention faster than they were sent: try again, \
-             from a nearer host or at a lower load"
+            "abandoned its snapshot, either to serve a peer or because records expired faster than they could be sent \
+             (try again from a closer host, or under less load)"
         }
         Incomplete::Query(QueryError::Overloaded(_)) => {
-            "is busy with another backup, a checkpoint or a peer: try again"
+            "is busy with another backup, a checkpoint or a peer (try again)"
         }
         Incomplete::Query(QueryError::NotMember(_)) => "is not part of a majority",
         Incomplete::Query(QueryError::Unreachable) => "does not answer",
-        Incomplete::Query(other) => return format!("fails: {other}"),
-        Incomplete::Store(cause) => return format!("fails: {cause}"),
+        Incomplete::Query(other) => return format!("failed: {other}"),
+        Incomplete::Store(cause) => return format!("failed: {cause}"),
     };
     why.to_owned()
 }

@@ -76,7 +76,7 @@ pub fn read(path: &Path) -> Result<(Header, RecoveredState), Error> {
     read.map_err(|error| match error {
         BackupError::Io(cause) => Error::io(name, cause),
         BackupError::NoBackup if is_standard(path) || is_pipe(path) => {
-            Error::usage(format!("{name}: it is empty, or not a backup; check the command before the pipe"))
+            Error::usage(format!("{name}: the input is empty, or is not a backup; check the command before the pipe"))
         }
         BackupError::NoBackup | BackupError::Version(_) => Error::usage(format!("{name}: {error}")),
         _ => Error::no(format!("{name}: {error}")),
@@ -112,7 +112,7 @@ pub fn check_is_free(path: &Path, notices: Notices) -> Result<(), Error> {
     }
     if path.symlink_metadata().is_ok() {
         return Err(Error::usage(format!(
-            "{}: exists, and is left alone; give the name of a new file, or - for standard output",
+            "{}: already exists, and was not changed; give the name of a new file, or - for standard output",
             path.display()
         )));
     }
@@ -120,7 +120,7 @@ pub fn check_is_free(path: &Path, notices: Notices) -> Result<(), Error> {
         if entry.file_name().to_str().is_some_and(|name| name.starts_with(DRAFT_PREFIX) && name.ends_with(DRAFT_SUFFIX))
         {
             notices.warn(format_args!(
-                "{} is a backup that was not finished; delete it, unless that command still runs",
+                "{} is an unfinished backup; delete it, unless the command that writes it is still running",
                 entry.path().display()
             ));
         }

@@ -105,7 +105,8 @@ impl Pruning {
                 // The new order may have begun by accident, so one backup of an abandoned order stays beyond `keep`.
                 Kind::Abandoned if !has_kept_abandoned => {
                     notices.note(format_args!(
-                        "{} is kept too, as the last backup of an order that this one does not continue",
+                        "{} is also kept, because it is the last backup of an earlier order that the current one does \
+                         not continue",
                         old.display()
                     ));
                     has_kept_abandoned = true;
@@ -119,7 +120,8 @@ impl Pruning {
         }
         assert!(!plan.deleted.iter().any(|path| plan.kept.contains(path)), "a backup that is kept is not deleted");
         if foreign > 0 {
-            notices.note(format_args!("backups that are unreadable or of other clusters are left alone: {foreign}"));
+            notices
+                .note(format_args!("unreadable backups and backups of other clusters that were left alone: {foreign}"));
         }
         Ok(plan)
     }

@@ -44,13 +44,14 @@ impl fmt::Display for Flaw {
             }
             Self::Forked { instance, fork, files } => {
                 let files = list_of(files.iter().copied());
-                write!(f, "instance {instance} was rolled back: {fork}. The latter is older, and is in {files}")
+                write!(f, "instance {instance} was rolled back: {fork}. The second history is older, and is in {files}")
             }
             Self::Spliced { instance, order } => write!(
                 f,
-                "number {order} of instance {instance} does not continue its participants' sequences, so earlier files are of another history"
+                "number {order} of instance {instance} does not continue its participants' sequences, so the earlier \
+                 files are part of another history"
             ),
-            Self::Empty => f.write_str("no file has a sound transaction"),
+            Self::Empty => f.write_str("no file contains an intact transaction"),
         }
     }
 }

@@ -228,8 +228,8 @@ fn check_reaches_backup(dir: &Path, oldest: &Piece, notices: Notices) {
     let next = recovered.ledger().last_order().get() + 1;
     if header.instance == oldest.name.instance && next < oldest.first.order {
         notices.warn(format_args!(
-            "no restore from {} can use this copy, which lacks numbers {next} to {}. Take a new \
-             backup, and from now on back up more often or raise --size",
+            "no restore from {} can use this copy, because it is missing numbers {next} to {}. Take a new backup, and \
+             from now on back up more often or raise --size",
             path.display(),
             oldest.first.order - 1
         ));
@@ -277,8 +277,10 @@ impl Mirror<'_> {
         held.retain(|name, _| kin.contains(&name.instance));
         if held.len() < count && bytes_max < u64::MAX {
             let others = count - held.len();
-            self.notices
-                .note(format_args!("--size leaves out {others} files of instances that nothing joins to the source"));
+            self.notices.note(format_args!(
+                "because of --size, {others} files were skipped; they belong to instances with no known link to \
+                     the source"
+            ));
         }
 
         self.demote_future_files(&mut source, &mut held)?;
@@ -338,7 +340,8 @@ impl Mirror<'_> {
             match list_of(held.keys().copied().filter(is_of_other_branch)).as_str() {
                 "" => format!("{flaw}. Move the files of the history that you do not want {destination}"),
                 own => format!(
-                    "instance {instance} was rolled back: {fork}. The latter is the source's. If that is the one that you want, move {own} {destination}"
+                    "instance {instance} was rolled back: {fork}. The second history is the source's. If you want that \
+                     history, move {own} {destination}"
                 ),
             }
         };

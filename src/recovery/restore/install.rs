@@ -85,8 +85,8 @@ impl<'a> Install<'a> {
         let site = self.site;
         if self.intent == Intent::Install && file_state.servers() != site.servers() {
             return Err(misused(format!(
-                "the file is installed with a configuration of its {} servers, and this has {}; copy the new \
-                 configuration here first, or add --retire if you give up this host",
+                "the successor's file needs a configuration with {} servers, but this configuration has {}; copy the \
+                 new configuration here first, or add --retire if you are decommissioning this host",
                 file_state.servers(),
                 site.servers()
             )));
@@ -148,7 +148,7 @@ impl<'a> Install<'a> {
         for (server, _) in servers.iter().filter(|(server, step)| *step == Step::Retire && listed.contains(server.id)) {
             let id = server.id;
             self.site.notices.note(format_args!(
-                "the successor has another server {id}, at {}, so the one in {} is given up",
+                "the successor has a different server {id}, at {}, so the server in {} is retired",
                 self.site.config.server(id).host,
                 server.holding.state_dir.display()
             ));
@@ -171,7 +171,7 @@ impl<'a> Install<'a> {
         // Once the successor has begun, its promise cannot be taken back, so the operator may accept the loss.
         let parent = self.header.parent;
         let checked = left_behind.check(is_lossless && !self.confirmed.contains(&parent), notices);
-        checked.map_err(|error| error.advise(format!("To give that up instead, add --yes {parent}")))
+        checked.map_err(|error| error.advise(format!("To discard that journal instead, add --yes {parent}")))
     }
 
     /// What the archives of this host, and the directory beside the file, hold for the successor.
@@ -182,9 +182,9 @@ impl<'a> Install<'a> {
         }
         let inherited = InheritedArchives::of(archives, own, self.site.notices)?;
         if let Some(dispute) = inherited.dispute() {
-            self.site
-                .notices
-                .warn(format_args!("{dispute}. The successor gives it up; copy those files if you want them"));
+            self.site.notices.warn(format_args!(
+                "{dispute}. The successor discards that history; copy those files if you want to keep them"
+            ));
         }
         if let Some(lack) = inherited.lack() {
             self.site.notices.warn(format_args!(
@@ -198,8 +198,8 @@ impl<'a> Install<'a> {
     fn warn(&self, ledger: &Ledger, gives_first_state: bool) {
         if !self.site.key_ids().contains(&self.header.cluster) {
             self.site.notices.warn(format_args!(
-                "the file was written under another cluster key than {}; the servers hear each other only \
-                 if all have the same",
+                "the file was written under another cluster key than the one in {}; the servers can communicate only \
+                 if they all have the same key",
                 self.site.config.key_path().display()
             ));
         }
@@ -245,8 +245,8 @@ impl<'a> Install<'a> {
             let there = own.journal.path();
             let here = self.site.config.journal_dir(*id);
             return Err(misused(format!(
-                "server {id} has its journal in {}, and journal.dir is {} here. If its unit sets journal.dir, give \
-                 the same --set; if the journal is to move, move its directory `segments` first",
+                "server {id} has its journal in {}, but journal.dir is {} here. If its systemd unit sets journal.dir, \
+                 pass the same value with --set. To relocate the journal, move its directory `segments` first",
                 there.display(),
                 here.display()
             )));
@@ -262,8 +262,9 @@ impl<'a> Install<'a> {
         };
         let held = Vec::from_iter(server.unconfirmed(&known).iter().map(ToString::to_string)).join(",");
         Err(misused(format!(
-            "server {} belongs to instance {held}, which is not the parent. If that is the restore that you want, \
-                 do not restore again, but install it where it is lacking, and start the servers. To give it up, with all that it has ordered, add --yes {held}",
+            "server {} belongs to instance {held}, which is not the parent. If that instance is the restore that you \
+             want, do not restore again: install it on the remaining servers, and start them. To discard it, with \
+             everything that it has ordered, add --yes {held}",
             server.id
         )))
     }
@@ -298,8 +299,8 @@ impl<'a> Install<'a> {
         let names = Vec::from_iter(revoked.lacking_in(&self.site.ring));
         if !names.is_empty() {
             self.site.notices.warn(format_args!(
-                "{} lacks revocations of {}. The servers keep those keys revoked; copy the newest key \
-                 file here, or repeat `ordain key revoke`",
+                "{} is missing the revocations of {}. The servers keep those keys revoked; copy the newest key file \
+                 here, or repeat `ordain key revoke`",
                 config.key_path().display(),
                 names.join(", ")
             ));
@@ -311,9 +312,13 @@ impl<'a> Install<'a> {
             return Ok(installed);
         }
         if !covers_all_servers {
-            self.site.notices.note(format_args!("{} is left; delete it once all servers have it", kept_file.display()));
+            self.site
+                .notices
+                .note(format_args!("{} was kept; delete it once it is installed on all servers", kept_file.display()));
         } else if let Err(cause) = std::fs::remove_file(&kept_file) {
-            self.site.notices.note(format_args!("{} is left ({cause}); delete it", kept_file.display()));
+            self.site
+                .notices
+                .note(format_args!("{} could not be removed ({cause}); delete it by hand", kept_file.display()));
         }
         Ok(installed)
     }
@@ -356,8 +361,8 @@ pub fn dropped(ledger: &Ledger, config: &Config) -> Option<String> {
     let first = ledger.retained_under(&config.ledger_limits(), config.data_limits());
     (first > from).then(|| {
         format!(
-            "the records from number {from} to {}, but for those in backlogs: to keep them, give ledger.profile, \
-             retain_entries, retain_parts and retain_data the parent's values before the servers start",
+            "the records from number {from} to {}, except those in backlogs. To keep them, set ledger.profile, \
+             retain_entries, retain_parts and retain_data to the parent's values before the servers start",
             first.get() - 1
         )
     })

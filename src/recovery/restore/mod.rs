@@ -74,7 +74,9 @@ impl Restore<'_> {
         let notices = self.site.notices;
         let standbys = standbys_among(self.sources)?;
         if self.is_drill && standbys.is_empty() {
-            return Err(Error::usage("--drill is for a standby's directory, and no source is one; leave it out"));
+            return Err(Error::usage(
+                "--drill applies only to a standby's directory, and none of the sources is one; omit --drill",
+            ));
         }
         let mut locks = Vec::new();
         for found in &standbys {
@@ -82,10 +84,13 @@ impl Restore<'_> {
             let dir = found.folder.0.display();
             if self.is_drill {
                 found.check_drill(&self.site.key_ids())?;
-                notices.note(format_args!("this is a drill, so {dir} is left as it is, and its follower can go on"));
+                notices.note(format_args!(
+                    "this is a drill, so {dir} is left as it is, and its follower can keep running"
+                ));
             } else {
                 notices.note(format_args!(
-                    "{dir} is a standby's, so a restore ends its following; to rehearse, add --drill"
+                    "{dir} is a standby's directory, so a restore permanently ends its replication; to rehearse \
+                     instead, add --drill"
                 ));
             }
         }
@@ -124,8 +129,8 @@ impl Restore<'_> {
         }
         let instance = header.instance;
         Err(misused(format!(
-            "a source is the file of a successor. Install it with `ordain install-successor`; or if instance {instance} has \
-             ended, add --yes {instance}"
+            "one of the sources is a successor's file. Install it with `ordain install-successor`. Or, if instance \
+             {instance} has ended, add --yes {instance}"
         )))
     }
 
@@ -212,10 +217,10 @@ impl Restore<'_> {
         let finish = if has_same_server_count {
             format!("Finish it with `{}`", self.install_command(&path))
         } else {
-            format!("Configure its {} servers again to finish it", state.servers())
+            format!("To finish it, use a configuration with its {} servers again", state.servers())
         };
         let other = format!("another restore was interrupted: {}", begun(instance, cut));
-        Err(misused(format!("{other}. {finish}; or to give it up, add --yes {instance}")))
+        Err(misused(format!("{other}. {finish}. To discard it instead, add --yes {instance}")))
     }
 
     /// The cut that this command would give in an instance, if any: an install may have moved the sources away.
@@ -259,8 +264,8 @@ impl Restore<'_> {
         let mut beside = None;
         if !needed.is_empty() && file::is_standard(out) {
             notices.warn(format_args!(
-                "a pipe carries no archive files, and cursors need numbers {needed}. Before the servers start, copy those \
-                 into archive.dir of at least one"
+                "a pipe carries no archive files, and cursors need numbers {needed}. Before the servers start, copy \
+                 the archive files with those numbers into archive.dir of at least one server"
             ));
         } else if !needed.is_empty() {
             // These come first: once the file exists, a repeat says that the restore is done.
@@ -270,8 +275,8 @@ impl Restore<'_> {
         let left = inherited.held().without(needed);
         if !left.is_empty() {
             notices.note(format_args!(
-                "numbers {left} stay behind in the archive, and no cursor needs them. To keep them on new hosts, also copy \
-                 the archive's files into archive.dir of at least one server"
+                "numbers {left} remain only in the old archive, and no cursor needs them. To keep them on new hosts, \
+                 also copy the archive's files into archive.dir of at least one server"
             ));
         }
         save(successor, header, out)?;
@@ -310,12 +315,14 @@ pub fn check_is_no_successor(out: &Path, restore: Option<&Restore<'_>>) -> Resul
     let out = out.display();
     Err(misused(match last_in_sources {
         Some(last) if last > cut => format!(
-            "{out} exists, and is OUT OF DATE: it ends at number {cut}, and the sources reach {last}. If a server has \
-             installed it, go on with that restore. If not, never install it: delete it, or give --out another name"
+            "{out} exists, and is OUT OF DATE: it ends at number {cut}, but the sources reach {last}. If any server \
+             has installed it, continue with that restore. If not, never install it: delete it, or choose another name \
+             for --out"
         ),
         _ => format!(
-            "{out} exists, and is whole: by it, {}. If you are repeating that restore, it is done: go on with `ordain \
-             install-successor`. If you want another one, delete the file and its copies first",
+            "{out} already exists, and is a complete successor's file: {}. If you are repeating that restore, it is \
+             done: continue with `ordain install-successor`. If you want a different restore, delete the file and its \
+             copies first",
             begun(header.instance, file_state.ledger().ancestry().parent().unwrap_or_default())
         ),
     }))

@@ -73,7 +73,10 @@ pub(super) fn parent(
         choice = Some(chosen);
     }
     if state_paths.is_empty() {
-        return Err(misused("an archive has no cursors and not all sequences; give a backup too, however old"));
+        return Err(misused(
+            "an archive alone is not enough, because it has no cursors and only some of the sequences; also give a \
+             backup, however old",
+        ));
     }
     let (sources, directories) = journals_and_backups(&state_paths, Some(&site.config), instance_to_read, notices)?;
     Ok((Parent::at_cut(sources, archives, choice.as_ref(), request, notices)?, directories))
@@ -114,7 +117,7 @@ fn add_copies_under(dir: &Path, archives: &mut Archives, notices: Notices) -> Re
             Ok(_) => archives.add_given(&inner, Depth::Ends, notices)?,
             Err(cause) if is_disk_failure(&cause) => return Err(Error::io(inner.display(), cause)),
             // A share may also have the directories of other users.
-            Err(cause) => notices.warn(format_args!("{}: {cause}; an archive in it is left out", inner.display())),
+            Err(cause) => notices.warn(format_args!("{}: {cause}; any archive in it is skipped", inner.display())),
         }
     }
     Ok(())
@@ -148,7 +151,7 @@ fn choose_among(
     for (path, error) in left_out {
         if error.is_disk_failure() && path.file_name() > choice.newest.path.file_name() {
             return Err(refused(format!(
-                "{} cannot be read, and may be newer than {}. Repeat this; or to do without it, move it away, or give \
+                "{} cannot be read, and may be newer than {}. Try again. To restore without it, move it away, or name \
                  the file that you want",
                 path.display(),
                 choice.newest.path.display()
@@ -169,7 +172,7 @@ pub fn journals_and_backups(
     notices: Notices,
 ) -> Result<(Sources, Directories), Error> {
     if paths.iter().filter(|path| file::is_standard(path)).count() > 1 {
-        return Err(Error::usage("standard input is one source; give - once"));
+        return Err(Error::usage("standard input can be read only once; give - only once"));
     }
     let (files, dirs): (Vec<_>, Vec<_>) = paths.iter().partition(|path| file::is_file(path));
     // The directories are only inspected here. Their journals are replayed after the files are read.
@@ -186,10 +189,12 @@ pub fn journals_and_backups(
     for path in files {
         let (header, recovered) = match file::read(path) {
             // Going on without it could lose more than the operator knows.
-            Err(error) if paths.len() > 1 => return Err(error.advise("To go on from the other sources, leave it out")),
+            Err(error) if paths.len() > 1 => {
+                return Err(error.advise("To restore from the other sources, omit this one"));
+            }
             read => read?,
         };
-        let what = if header.parent == Instance::NONE { "a backup" } else { "the file of a successor" };
+        let what = if header.parent == Instance::NONE { "a backup" } else { "a successor's file" };
         notices.note(format_args!("{}: {what}; {}", path.display(), extent(&recovered)));
         if only.is_none_or(|only| only == header.instance) {
             newest.add_file(path.clone(), header, recovered)?;
@@ -199,7 +204,7 @@ pub fn journals_and_backups(
     add_journals(&mut newest, journals.own, notices)?;
     let sources = newest.finish(journals.others)?;
     if paths != [sources.newest.clone()] {
-        notices.note(format_args!("the newest is {}", sources.newest.display()));
+        notices.note(format_args!("the newest source is {}", sources.newest.display()));
     }
     Ok((sources, Directories { state_dirs, in_use, is_whole }))
 }
@@ -260,9 +265,7 @@ fn report_problems(path: &Path, holding: &Holding, notices: Notices) -> Result<(
     let is_of_disk =
         |problem: &JournalError| matches!(problem, JournalError::Io { cause, .. } if is_disk_failure(cause));
     if let Some(problem) = holding.unread.iter().find(|problem| is_of_disk(problem)) {
-        return Err(refused(format!(
-            "{shown} may hold a newer journal: {problem}. Repeat this, or leave that source out"
-        )));
+        return Err(refused(format!("{shown} may hold a newer journal: {problem}. Try again, or omit that source")));
     }
     for problem in holding.problems() {
         notices.warn(format_args!("{shown}: {problem}"));
@@ -271,7 +274,7 @@ fn report_problems(path: &Path, holding: &Holding, notices: Notices) -> Result<(
         let last = holding.lineage.elsewhere(&holding.journals[0].journal.path());
         let at = last.map(|dir| format!(", nor in {}", dir.display())).unwrap_or_default();
         notices.warn(format_args!(
-            "{shown}: the journal that its server had last is not here{at}; if that disk exists, give it too"
+            "{shown}: its server's latest journal is not here{at}; if that disk still exists, add it as a source"
         ));
     }
     Ok(())

@@ -73,7 +73,9 @@ impl Receipts {
             }
         }
         if failures.len() == elsewhere.len() {
-            notices.note(format_args!("only the state directory has a receipt of this install ({}). If that is lost, do not install this file again",
+            notices.note(format_args!(
+                "this installation could be recorded only in the state directory ({}). If that directory is lost, do \
+                 not install this file again",
                 failures.join("; ")
             ));
         }

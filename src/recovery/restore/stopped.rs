@@ -63,7 +63,7 @@ pub struct Stopped<'a> {
 fn lock(config: &Config, id: ServerId) -> Result<InstanceFile, Error> {
     InstanceFile::open(&config.state_dir(id), id, &config.keyring()?).map_err(|error| match error {
         InstanceFileError::Running { .. } => {
-            Error::no(format!("{error}, after you have saved what it still holds: `ordain backup FILE --server {id}`"))
+            Error::no(format!("{error}. Before you stop it, save its state with `ordain backup FILE --server {id}`"))
         }
         other => other.into(),
     })
@@ -111,7 +111,7 @@ impl<'a> Stopped<'a> {
         let missing_journal = holding.lacks_journal().then(|| {
             let dir = config.journal_dir(id);
             let last = holding.lineage.elsewhere(&dir).unwrap_or(&dir).display();
-            format!("the journal that it had is not in {last}; if that disk is only not mounted, mount it first")
+            format!("its previous journal is not in {last}; if that disk is just not mounted, mount it first")
         });
         for text in wrong_dir_warning.into_iter().chain(missing_journal).chain(holding.problems()) {
             notices.warn(format_args!("server {id}: {text}"));

@@ -120,7 +120,9 @@ impl InheritedArchives {
         }
         self.copy(&chosen, &dir, Transfer::Copy).map_err(failed)?;
         if !left_out.is_empty() {
-            notices.note(format_args!("numbers {left_out} are left behind: server {id} gets only what is sound, and fits into archive.size and its disk. No cursor needs them"
+            notices.note(format_args!(
+                "numbers {left_out} are not copied: server {id} gets only intact files that fit into archive.size and \
+                 on its disk. No cursor needs them"
             ));
         }
         Ok(())
@@ -131,11 +133,12 @@ impl InheritedArchives {
         let needed_bytes = bytes_of(&cover(&self.pieces, self.needed()));
         if limit == 0 {
             notices.warn(format_args!(
-                "server {id} has no archive (archive.size), so it keeps only what its memory holds"
+                "server {id} has no archive (archive.size), so it keeps only the transactions that fit in memory"
             ));
         } else if needed_bytes > limit {
             notices.warn(format_args!(
-                "cursors need {}, so the archive of server {id} is full until they catch up; raise archive.size",
+                "cursors need {} of archive files, so the archive of server {id} is full until they catch up; raise \
+                 archive.size",
                 size(needed_bytes)
             ));
         }

@@ -105,7 +105,8 @@ pub fn choose<F: Files>(
     let has_own_key_and_hosts: &Clue<'_> = &|header| has_own_key(header) && header.servers == addresses;
     let clues = [is_confirmed, has_own_key, has_own_key_and_hosts];
     let Some(meant) = meant_among(&clusters, &clues) else {
-        let why = format!("the backups are of several clusters: {}. Give the file that you want", describe(&clusters));
+        let why =
+            format!("the backups come from several clusters: {}. Name the file that you want", describe(&clusters));
         return Err(misused(why));
     };
     let mut own = clusters.swap_remove(meant);
@@ -114,11 +115,11 @@ pub fn choose<F: Files>(
         clusters.push(other_orders);
     }
     if !clusters.is_empty() {
-        notices.note(format_args!("the backups of other clusters or orders are left out: {}", describe(&clusters)));
+        notices.note(format_args!("skipping the backups of other clusters or orders: {}", describe(&clusters)));
     }
     if own.iter().all(|backup| !keys.contains(&backup.header.cluster)) {
         notices.note(
-            "the backups were written under another cluster key; make sure that they are of the cluster that you mean",
+            "the backups were written under another cluster key; make sure that they come from the right cluster",
         );
     }
     let newest = newest_of(&own).clone();
@@ -192,14 +193,16 @@ fn check_branches(cluster: &[Backup], newest: &Backup, notices: Notices) -> Resu
         if newest.lineage.anchors.iter().any(|anchor| anchor.contradicts(other.last)) {
             if is_written_later {
                 let why = format!(
-                    "the backups are of two histories: {found}, but was written later. Give the file that you want"
+                    "the backups come from two different histories: {found}, but the second was written later. Name \
+                     the file that you want"
                 );
                 return Err(refused(why));
             }
-            notices.warn(format_args!("the backups are of two histories: {found}. The first is taken"));
+            notices.warn(format_args!("the backups come from two different histories: {found}. Using the first"));
         } else if is_written_later && other.last.order < newest.last.order {
             notices.warn(format_args!(
-                "{found}, but was written later. The first is taken; after a rollback, give the second"
+                "{found}, but the second was written later. Using the first; if the cluster was rolled back, name the \
+                 second instead"
             ));
         }
     }

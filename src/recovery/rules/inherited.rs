@@ -54,7 +54,7 @@ impl<F: Files> InheritedArchives<F> {
             archives.read(|copies| copies.history(&lineage_of(recovered)))?;
         if let Some(dir) = abandoned.iter().find_map(|name| archives.found_in(name)) {
             notices.warn(format_args!(
-                "the archive in {} has files of another history, with earlier times; they are left behind",
+                "the archive in {} has files of another history, with earlier timestamps; they are skipped",
                 dir.display()
             ));
         }
@@ -198,7 +198,8 @@ impl<F: Files> InheritedArchives<F> {
         let place = self.overlooked_rival().map(|dir| format!(" in {}", dir.display())).unwrap_or_default();
         let files = list_of(files.iter().copied());
         Some(format!(
-            "the archive{place} shows that the instance was rolled back: {fork}. The latter is newer, and is in {files}"
+            "the archive{place} shows that the instance was rolled back: {fork}. The second history is newer, and is \
+             in {files}"
         ))
     }
 

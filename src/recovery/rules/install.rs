@@ -140,7 +140,8 @@ impl<S: Storage> Evidence<'_, S> {
             }
             if self.answer_of(id).is_some() {
                 return Err(refused(format!(
-                    "server {id} of instance {instance} runs at its address, with another state_dir or on another host"
+                    "server {id} of instance {instance} is already running at its address, with a different state_dir \
+                     or on another host"
                 )));
             }
             match self.step_alone(target) {
@@ -148,7 +149,7 @@ impl<S: Storage> Evidence<'_, S> {
                 // A majority has the state, so a server that may have voted fetches it, and needs no first state.
                 Err(_) if can_fetch => steps.push(Step::Fetch),
                 Err(objection) if target.holding.instances().contains(&self.header.parent) => {
-                    let fix = "If you give up this host instead, add --retire";
+                    let fix = "If you are decommissioning this host instead, add --retire";
                     return Err(self.refusal(id, objection).advise(fix));
                 }
                 Err(objection) => return Err(self.refusal(id, objection)),
@@ -163,8 +164,8 @@ impl<S: Storage> Evidence<'_, S> {
         let instance = self.header.instance;
         if holding.has_vote_in(instance) {
             return Err(refused(format!(
-                "server {id} has the state of the successor, instance {instance}, and --retire is for servers of its parent. \
-                 To give up this host, replace it as the manual describes, and erase its disks"
+                "server {id} has the state of the successor, instance {instance}, but --retire is only for servers of \
+                 its parent. To decommission this host, replace it as the manual describes, and erase its disks"
             )));
         }
         // The parent's state may lie in another directory, and would then be taken for retired.
@@ -253,19 +254,20 @@ impl<S: Storage> Evidence<'_, S> {
         mutate!(InstallAtOwnAddress => let moved_from = None);
         if let Some(there) = moved_from {
             return Some(format!(
-                "the file has server {id} at {there}, and at two places an instance would give its numbers twice"
+                "the file lists server {id} at {there}, and running that server in two places could assign order \
+                 numbers twice"
             ));
         }
         let has_begun = self.has_begun();
         mutate!(InstallBeforeBegin => let has_begun = false);
         if has_begun {
-            return Some(format!("instance {instance} has begun, and server {id} lacks its state"));
+            return Some(format!("instance {instance} has already started, and server {id} does not have its state"));
         }
         let receipt = if let Receipt::In(receipt) = &target.receipt { Some(receipt.display()) } else { None };
         mutate!(HeedReceipts => let receipt = None);
         if let Some(receipt) = receipt {
             return Some(format!(
-                "server {id} has installed instance {instance} before, as {receipt} shows, and lacks that state"
+                "server {id} has installed instance {instance} before, as {receipt} shows, but no longer has that state"
             ));
         }
         let may_have_voted = target.holding.may_have_voted_in(instance);
@@ -308,13 +310,14 @@ impl<S: Storage> Evidence<'_, S> {
         let instance = self.header.instance;
         match objection {
             Objection::MayHaveVoted(sign) => refused(format!(
-                "{sign}. If a majority of the servers has that state, start them, and repeat this. If not, restore again, \
-                 from the newest that is left of instance {instance} or of its parent. To restore again, with this file as \
-                 a backup: `ordain restore {file} --yes {instance} --out NEW_FILE`"
+                "{sign}. If a majority of the servers has that state, start them, and repeat this command. If not, \
+                 restore again from the newest surviving data of instance {instance} or of its parent. To restore \
+                 again with this file as a backup: `ordain restore {file} --yes {instance} --out NEW_FILE`"
             )),
             Objection::Unknown(failure) => refused(format!(
-                "{failure}, and that file may show that server {id} has had instance {instance} before. Repeat this once \
-                 it can be read, or once a majority of the servers runs; if the server has not had it, delete the file"
+                "{failure}, and that file may show that server {id} has installed instance {instance} before. Repeat \
+                 this command once the file can be read, or once a majority of the servers is running. If the server \
+                 has never installed that instance, delete the file"
             )),
         }
     }
@@ -324,14 +327,15 @@ impl<S: Storage> Evidence<'_, S> {
         for Running { at, instance, .. } in self.running.iter().filter(|server| server.instance != self.header.instance)
         {
             let runs = if *instance == self.header.parent {
-                "of the parent runs again"
+                "of the parent is running again"
             } else if self.confirmed.contains(instance) {
-                "of an instance that you give up runs"
+                "of an instance that you are discarding is running"
             } else {
                 continue;
             };
             return Err(refused(format!(
-                "a server {runs}, at {at}. Stop it; if instance {instance} has ordered since, restore again"
+                "a server {runs} at {at}. Stop it. If instance {instance} has ordered transactions since then, restore \
+                 again"
             )));
         }
         Ok(())

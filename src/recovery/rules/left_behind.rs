@@ -59,7 +59,9 @@ impl LeftBehind {
                 Ok(None) => continue,
                 // A warning is enough: the install replaces this instance only if the operator names it with `--yes`.
                 Err(problem) => {
-                    notices.warn(format_args!("{problem}. It holds instance {instance}, which may have ordered more"));
+                    notices.warn(format_args!(
+                        "{problem}. It holds instance {instance}, which may have ordered more transactions"
+                    ));
                     continue;
                 }
             };
@@ -83,16 +85,20 @@ impl LeftBehind {
             }
             Some(LaterJournal::OtherRestore(dir)) => (
                 dir,
-                ": another restore of the parent has ordered. Restore from that one's journals, or without --lossless",
+                ": another restore of the parent has already ordered transactions. Restore from the journals of that \
+                 restore, or without --lossless",
                 "from it alone",
             ),
         };
         mutate!(HeedLaterJournal => return Ok(()));
-        let newer = format!("the journal in {} goes beyond the cut", dir.display());
+        let newer = format!(
+            "the journal in {} goes beyond the cut (the last order number that this restore keeps)",
+            dir.display()
+        );
         if is_lossless {
             return Err(refused(format!("{newer}{refusal}")));
         }
-        notices.warn(format_args!("{newer}; a restore {better} may lose less"));
+        notices.warn(format_args!("{newer}; a restore {better} may lose fewer transactions"));
         Ok(())
     }
 }

@@ -70,7 +70,7 @@ impl<F: Files> Parent<F> {
             // with, so those of both ends select the branch that leads from this ledger to the later backup.
             lineage = Lineage { anchors: [&later.lineage.anchors[..], &lineage.anchors].concat(), ..later.lineage };
             let path = later.path.display();
-            notices.note(format_args!("--to is taken in the history of {path}, of instance {}", lineage.instance));
+            notices.note(format_args!("--to refers to the history in {path} (instance {})", lineage.instance));
         }
 
         if let Stop::Reached(time) = continue_to(&mut self.archives, recovered, &lineage, request.to, notices)? {
@@ -115,7 +115,7 @@ impl<F: Files> Parent<F> {
                 "the archive has newer files of instance {other}. If that is a successor of {}, give a backup of it, or its successor's file",
                 lineage.instance
             );
-            let advice = "To leave all that it has ordered behind";
+            let advice = "To discard everything that it has ordered";
             // Without `--to`, the operator has not agreed to leave anything behind.
             if request.to.is_none() {
                 let cut = self.sources.recovered.ledger().last_order();
@@ -125,10 +125,10 @@ impl<F: Files> Parent<F> {
             let is_history_chosen = choice.is_none() || request.confirmed.contains(&other);
             let contradicts_ledger = self.any_contradicts(&lineage, pieces)?;
             if contradicts_ledger && !is_history_chosen {
-                let why = format!("{found}. It has other transactions before --to. {advice}, add --yes {other}");
+                let why = format!("{found}. It has different transactions before --to. {advice}, add --yes {other}");
                 return Err(refused(why));
             }
-            notices.warn(format_args!("{found}. This restore leaves all that it has ordered behind"));
+            notices.warn(format_args!("{found}. This restore discards everything that it has ordered"));
         }
         Ok(())
     }

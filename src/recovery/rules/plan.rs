@@ -135,20 +135,21 @@ fn check_parent<S: Storage>(
     let is_done = holdings.iter().filter(is_ready).count() >= majority_of(servers);
     let names_ancestor = confirmed.iter().any(|named| recovered.ledger().ancestry().has(*named));
     let more = if !names_ancestor {
-        &format!(". If they are the right ones, and that has ended, add --yes {parent}")
+        &format!(". If these are the right sources, and that instance has ended, add --yes {parent}")
     } else if is_done {
         ", which continues it: that restore is done, so start the servers"
     } else {
         ", which continues it: run `ordain install-successor` with its file for each server, and start them"
     };
-    Err(misused(format!("--yes names {other}, but the sources are of instance {parent}{more}")))
+    Err(misused(format!("--yes names {other}, but the sources belong to instance {parent}{more}")))
 }
 
 fn check_confirmed(parent: Instance, confirmed: &[Instance], serves_all_servers: bool) -> Result<(), Error> {
     const WITH_OUT: &str =
-        "All servers must start from one restore: give --out FILE and no --id, and install that file on each host";
+        "All servers must start from one restore: use --out FILE without --id, and install that file on each host";
     if !confirmed.contains(&parent) {
-        let ask = "no server of the parent answers, but one may be cut off. Once all are stopped for good, add --yes";
+        let ask = "no server of the parent answers, but one may still be running and unreachable. Once you are sure \
+            that all are stopped for good, add --yes";
         let also = if serves_all_servers { String::new() } else { format!(". {WITH_OUT}") };
         return Err(misused(format!("{ask} {parent}{also}")));
     }
@@ -165,11 +166,11 @@ fn check_majority(recovered: &RecoveredState) -> Result<(), Error> {
     let servers = recovered.servers();
     let found = match recovered.voters().len() {
         enough if enough >= majority_of(servers) => "another source shows that these are old copies".to_owned(),
-        found => format!("{found} are among the sources"),
+        found => format!("the sources include only {found}"),
     };
     Err(refused(format!(
-        "--lossless needs the last journals of {} of the parent's {servers} servers, whole, and {found}. Give more \
-         state directories, or do without --lossless",
+        "--lossless needs the last journals of {} of the parent's {servers} servers, intact, but {found}. Give more \
+         state directories, or restore without --lossless",
         majority_of(servers)
     )))
 }
@@ -181,12 +182,12 @@ fn check_is_stopped<S>(host: &Host<S>) -> Result<(), Error> {
         host.running.iter().map(|server| format!("{} (instance {})", server.at, server.instance)).collect();
     if !running.is_empty() {
         return Err(refused(format!(
-            "a server still runs at {}. Save what it has with `ordain backup FILE --server N`, and stop it",
+            "a server is still running at {}. Save its state with `ordain backup FILE --server N`, and stop it",
             running.join(", ")
         )));
     }
     match &host.in_use {
-        Some(dir) => Err(refused(format!("the server of {} still runs; stop it", dir.display()))),
+        Some(dir) => Err(refused(format!("the server that uses {} is still running; stop it", dir.display()))),
         None => Ok(()),
     }
 }
@@ -201,10 +202,10 @@ fn check_later_archive<F: Files>(
     mutate!(HeedLaterArchive => return Ok(()));
     let newer = format!("the archive in {} goes beyond the cut, to number {last}", dir.display());
     if is_lossless {
-        let fix = "Restore from the current ones, or with that archive as a source and without --lossless";
+        let fix = "Restore from the current journals, or with that archive as a source and without --lossless";
         return Err(refused(format!("{newer}, so the journals are old copies. {fix}")));
     }
-    notices.warn(format_args!("{newer}; a restore with it as a source may lose less"));
+    notices.warn(format_args!("{newer}; a restore with it as a source may lose fewer transactions"));
     Ok(())
 }
 
@@ -217,7 +218,7 @@ fn check_cursor_needs<F: Files>(
     let Some(lack) = inherited.lack() else { return Ok(()) };
     let fix = "Give a server's archive.dir, or a copy of it, as a source too";
     if is_lossless {
-        return Err(refused(format!("{lack}. {fix}; or do without --lossless")));
+        return Err(refused(format!("{lack}. {fix}, or restore without --lossless")));
     }
     notices.warn(format_args!("{lack}. {fix}. Unless a server of the successor has them, they are lost"));
     Ok(())
@@ -233,9 +234,10 @@ fn check_lost_branch<F: Files>(
     let Some(dispute) = inherited.dispute() else { return Ok(()) };
     let is_archive_given = || inherited.overlooked_rival().is_none();
     if is_lossless || !is_archive_given() {
-        let fix = "Restore from that archive and a backup of its history; or to give it up, move those files away";
+        let fix = "Restore from that archive and a backup of its history. To discard that history instead, move those \
+            files away";
         return Err(refused(format!("{dispute}. {fix}")));
     }
-    notices.warn(format_args!("{dispute}. This restore gives it up"));
+    notices.warn(format_args!("{dispute}. This restore discards that history"));
     Ok(())
 }

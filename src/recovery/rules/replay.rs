@@ -88,7 +88,7 @@ pub(super) fn continue_to<F: Files>(
     let history = archives.read(|copies| copies.history(lineage))?;
     if !history.abandoned.is_empty() {
         let files = list_of(history.abandoned.iter().copied());
-        notices.warn(format_args!("a rollback has taken back what is in {files}; that is left behind"));
+        notices.warn(format_args!("the transactions in {files} were undone by a rollback, and are skipped"));
     }
     let mut stop = replay(archives, &history, recovered, to)?;
     let cut = recovered.ledger().last_order().get();
@@ -111,7 +111,8 @@ pub(super) fn continue_to<F: Files>(
             format!("--to {last}: the sources end at number {cut}; give a newer copy of the archive")
         }
         Outcome::Hole(last) => format!(
-            "the archive lacks numbers {next} to {last}, or they are damaged. Give another server's archive too, or a newer backup; or restore with --to {cut}"
+            "the archive is missing numbers {next} to {last}, or they are damaged. Also give another server's archive \
+             or a newer backup, or restore with --to {cut}"
         ),
         Outcome::Differs => format!(
             "the archive and the other sources differ at or before number {next}, so the instance was rolled back between them; give a backup of the history that you want"
@@ -119,8 +120,9 @@ pub(super) fn continue_to<F: Files>(
         Outcome::Disputed => {
             let Rival { fork, files, undisputed } = history.rival.expect("only a rival disputes");
             format!(
-                "the sources are of two histories, so the instance was rolled back: {fork}. The latter is in {}. Give only \
-                 the backups and files of the history that you want; or restore with --to {undisputed}",
+                "the sources come from two different histories, so the instance was rolled back: {fork}. The second \
+                 history is in {}. Give only the backups and files of the history that you want, or restore with --to \
+                 {undisputed}",
                 list_of(files)
             )
         }
@@ -138,13 +140,14 @@ fn check_start<F: Files>(
     if let Some(start) = mark_at(recovered.ledger(), recovered.ledger().last_order())
         && to.is_some_and(|to| to.is_before(start.order, start.ts))
     {
-        let why = format!("--to lies before {start}, where the newest other source ends; give an older backup");
+        let why = format!("--to is earlier than {start}, where the newest other source ends; give an older backup");
         return Err(refused(why));
     }
     let is_related = archives.files().iter().any(|file| lineage.shared_with(file.name.instance).is_some());
     if !archives.is_empty() && !is_related {
         let why = format!(
-            "the archive has no file of instance {}, or of an ancestor; is it another cluster's, or a successor's?",
+            "the archive has no file of instance {} or of its ancestors; check whether it belongs to another cluster \
+             or to a successor",
             lineage.instance
         );
         return Err(refused(why));
@@ -257,7 +260,7 @@ fn later_rosters<F: Files>(
     for piece in &history.pieces {
         let Some(bytes) = archives.read(|copies| copies.roster(piece))? else { continue };
         let Some(roster) = Roster::read(&bytes) else {
-            return Err(refused(format!("the registrations in {} are invalid; leave it out", piece.name)));
+            return Err(refused(format!("the registrations in {} are invalid; restore without that file", piece.name)));
         };
         let known = rosters.get(&roster.last).map_or(recovered.ledger().time(), |known| known.time);
         if roster.time > known {

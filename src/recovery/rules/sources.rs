@@ -96,9 +96,9 @@ fn which_to_leave_out(known: &Loaded, new: &Loaded) -> String {
     } else if new.recovered.ledger().ancestry().has(known.recovered.instance()) {
         known
     } else {
-        return "leave one out".to_owned();
+        return "omit one of them".to_owned();
     };
-    format!("leave out {}, which is from before a restore", ancestor.path.display())
+    format!("omit {}, which predates a restore", ancestor.path.display())
 }
 
 impl<S: Storage> Candidate<S> {
@@ -109,7 +109,7 @@ impl<S: Storage> Candidate<S> {
         if let Some(failure @ Damage::Unreadable { .. }) = found.damage {
             // What follows in it may be sound, and going on without that could lose more than the operator knows.
             return Err(refused(format!(
-                "{}: {failure}. Repeat this; or give a copy that `ddrescue` has made of it, or leave it out",
+                "{}: {failure}. Try again, use a copy made with `ddrescue`, or omit this source",
                 path.display()
             )));
         }
@@ -119,12 +119,17 @@ impl<S: Storage> Candidate<S> {
             warn(
                 notices,
                 &path,
-                "a server is writing it, so its end is missing; `ordain backup` reads a running cluster",
+                "a server is still writing this journal, so its end is missing; use `ordain backup` for a running \
+                 cluster",
             );
         } else if age == Age::Outdated && found.damage.is_none() {
-            warn(notices, &path, "an old copy: by the file `lineage`, its server has had a newer journal");
+            warn(
+                notices,
+                &path,
+                "this is an old copy: the file `lineage` shows that its server has had a newer journal",
+            );
         } else if age == Age::Unknown {
-            warn(notices, &path, "it may be an old copy, since the file `lineage` of its server cannot be read");
+            warn(notices, &path, "this may be an old copy, since the file `lineage` of its server cannot be read");
         }
         if !age.is_trusted() {
             recovered.distrust();
@@ -132,7 +137,7 @@ impl<S: Storage> Candidate<S> {
         let server = found.server.unwrap_or(0);
         let servers = recovered.servers();
         let had_no_vote = recovered.voters().is_empty() && age == Age::Current && found.damage.is_none();
-        let copy = if had_no_vote { ", which had only copied the order, and had no vote" } else { "" };
+        let copy = if had_no_vote { ", which had only copied the order and was not voting yet" } else { "" };
         notices.note(format_args!(
             "{}: the journal of server {server} of {servers}{copy}; {}",
             path.display(),
@@ -183,8 +188,8 @@ impl Newest {
         }
         let Some(Loaded { path, recovered }) = self.furthest else {
             return Err(Error::no(
-                "there is nothing to read; give a backup, a state directory, a journal.dir, or an aside-TIME in that. With \
-                 the journal off, a server leaves its state only at a clean stop",
+                "there is nothing to read; give a backup, a state directory, a journal.dir, or an aside-TIME directory \
+                 inside one. With the journal off, a server saves its state only when it stops cleanly",
             ));
         };
         Ok(Sources { recovered, newest: path, headers: self.headers })
@@ -211,7 +216,7 @@ impl Newest {
             warn(
                 notices,
                 &path,
-                format_args!("it holds instance {instance}, and is read only if it is given as a source"),
+                format_args!("it holds instance {instance}, and is ignored unless you name it as a source"),
             );
             return Ok(());
         }
@@ -226,7 +231,11 @@ impl Newest {
             }
         };
         if best.is_some_and(|best| best.contradicts(&found.recovered)) {
-            warn(notices, &path, "it holds another order of that instance, and is read only if it is given alone");
+            warn(
+                notices,
+                &path,
+                "it holds a different history of that instance, and is ignored unless you name it as the only source",
+            );
         } else if best.is_none_or(|best| found.recovered.is_ahead_of(best)) {
             self.add(found)?;
         }
@@ -283,13 +292,13 @@ impl<S: Storage> Journals<S> {
         for Candidate { path, held, .. } in self.own.iter().filter(|candidate| !candidate.held.is_in_use) {
             let found = held.journal.found();
             if let Some(damage) = found.old_damage {
-                warn(notices, path, format_args!("{damage}, but a whole checkpoint follows"));
+                warn(notices, path, format_args!("{damage}, but a complete checkpoint follows"));
             }
             if let Some(damage) = found.damage {
                 warn(notices, path, format_args!("{damage}, so nothing from there on can be read"));
             }
             if found.checkpoint.is_none() {
-                notices.note(format_args!("{}: no journal with a complete checkpoint", path.display()));
+                notices.note(format_args!("{}: found no journal with a complete checkpoint", path.display()));
             }
             is_whole &= found.damage.or(found.old_damage).is_none();
         }

@@ -80,8 +80,8 @@ pub(crate) fn lock(standby: &Standby<Directory>, notices: Notices) -> Result<Fil
     };
     if let Some(earlier) = standby.marker.ended_by {
         notices.warn(format_args!(
-            "{dir} was restored before, as instance {earlier}. If any server has installed that, go on with it, and do \
-             not install a second successor"
+            "{dir} was already restored, as instance {earlier}. If any server has installed that instance, continue \
+             with it, and do not install a second successor"
         ));
     }
     Ok(lock)
@@ -94,9 +94,9 @@ impl<F: Folder> Standby<F> {
             return given;
         };
         notices.warn(format_args!(
-            "{}: the follower was still fetching what its newest backup's cursors need, so the restore ends at number \
-             {number}, which covers all that it has acknowledged. A later --to keeps more of the order, but \
-             participants would miss transactions",
+            "{}: the follower was still fetching the transactions that the cursors in its newest backup need, so the \
+             restore ends at number {number}. That covers everything that the follower has acknowledged. A later --to \
+             keeps more of the order, but participants would miss transactions",
             self.folder.path().display()
         ));
         Request { to: Some(Point::Number(number)), ..given }
@@ -107,12 +107,12 @@ impl<F: Folder> Standby<F> {
         let dir = self.folder.path().display();
         let headers = headers(&self.folder).map_err(|cause| Error::io(&dir, cause))?;
         if headers.is_empty() {
-            return Err(refused(format!("--drill: {dir} has no sound backup; start its follower, which takes one")));
+            return Err(refused(format!("--drill: {dir} has no intact backup; start its follower, which takes one")));
         }
         if headers.iter().any(|header| keys.contains(&header.cluster)) {
             return Err(misused(format!(
-                "--drill needs another cluster key than that of the backup in {dir}, or clients could take the drill \
-                 for the cluster. Make a configuration for it with `ordain init`"
+                "--drill needs another cluster key than the one that wrote the backup in {dir}, or clients could \
+                 mistake the drill for the real cluster. Create a separate configuration with `ordain init`"
             )));
         }
         Ok(())
@@ -131,18 +131,19 @@ impl<F: Folder> Standby<F> {
         }
         match self.marker.end(&self.folder, successor.configuration().instance) {
             Ok(()) => notices.note(format_args!(
-                "{dir} is marked as ended. Start its follower again: it now only watches for the first site"
+                "{dir} is marked as ended. Start its follower again: from now on it only watches for the first site's \
+                 return"
             )),
             // A disk that has turned read-only must not prevent the failover.
             Err(cause) if cause.kind() == io::ErrorKind::ReadOnlyFilesystem => notices.warn(format_args!(
-                "{dir} is read-only, so it cannot be marked as ended. Never start its follower again: it would let the \
-                 first site go on"
+                "{dir} is read-only, so it cannot be marked as ended. Never start its follower again: its \
+                 acknowledgements would let the first site keep ordering transactions"
             )),
             Err(cause) => {
-                let failed = Error::io(format_args!("nothing was restored: marking {dir} as ended"), cause);
+                let failed = Error::io(format_args!("nothing was restored: cannot mark {dir} as ended"), cause);
                 return Err(failed.advise(
-                    "Delete nothing in it. Free other space on its disk; or restore a copy of it, and never start its \
-                     follower again",
+                    "Do not delete anything in that directory. Free other space on its disk, or restore from a copy of \
+                     it and never start its follower again",
                 ));
             }
         }

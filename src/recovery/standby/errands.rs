@@ -155,7 +155,7 @@ impl Errands {
             match source.catch_up().and_then(|()| place_all(source.reader()?, needs)) {
                 Ok(Place::Exact(lowest)) => return Ok(lowest),
                 Ok(Place::Gone(lowest)) => stand_ins.push(lowest),
-                Ok(Place::Unknown) => problems.push(format!("server {server} has another sequence by now")),
+                Ok(Place::Unknown) => problems.push(format!("server {server} now has a different sequence")),
                 Err(error) => problems.push(format!("server {server}: {error}")),
             }
         }
@@ -218,11 +218,15 @@ impl Errands {
         let (mut base, recovered) = match Base::load(&*self.folder, DRAFT, self.settings.cursor) {
             Ok(loaded) => loaded,
             Err(BackupError::Io(cause)) => return Err(NoBackup::Never(cause.into())),
-            Err(error) => return Err(NoBackup::NotNow(format!("this host cannot load it: {error}"))),
+            Err(error) => return Err(NoBackup::NotNow(format!("this host cannot load the backup: {error}"))),
         };
         match self.locate(base.tip.instance, &base.needs) {
             Ok(lowest) => base.locate(lowest),
-            Err(error) => return Err(NoBackup::NotNow(format!("what its cursors need cannot be read: {error}"))),
+            Err(error) => {
+                return Err(NoBackup::NotNow(format!(
+                    "the transactions that its cursors need cannot be read: {error}"
+                )));
+            }
         }
         Ok(Box::new((base, recovered)))
     }

@@ -370,7 +370,7 @@ impl<H: Host> Follower<H> {
             let is_known =
                 instance == base.instance || self.draft.as_ref().is_some_and(|it| it.base.continues(instance));
             if !is_known || base.mark().is_some_and(|last| last.contradicts(mark)) {
-                return self.give_up_draft("the first site was restored or rolled back meanwhile".to_owned());
+                return self.give_up_draft("the first site was restored or rolled back in the meantime".to_owned());
             }
             self.write(Lane::Older, base.instance, older.before, batch.encoded())?;
             older.missing = mark.order + 1..=*missing.end();
@@ -522,8 +522,11 @@ impl<H: Host> Follower<H> {
                 error @ (RegistryError::NoMemory { .. } | RegistryError::TooMany | RegistryError::OrderForbidden),
             )) => return Err(Stop::Cursor(error)),
             Done::Added(Err(RegistryError::Gone(_) | RegistryError::QuotaTooSmall { .. })) => {
-                self.machine
-                    .on_not_added("more is missing here, or kept for other cursors, than fits the quota".into());
+                self.machine.on_not_added(
+                    "the transactions that are missing here, or are kept for other cursors, exceed the \
+                         quota"
+                        .into(),
+                );
             }
             Done::Added(Err(error)) => self.machine.on_not_added(format!("the cursor could not be added: {error}")),
             Done::Unconfirmed(doubt) => self.machine.on_not_added(doubt.to_string()),
@@ -588,7 +591,7 @@ impl<H: Host> Follower<H> {
                 error.to_string()
             }
             RegistryError::Query(QueryError::Unreachable) => {
-                "the first site does not answer, or has another cluster key by now".to_owned()
+                "the first site does not answer, or now uses another cluster key".to_owned()
             }
             other => other.to_string(),
         };
@@ -605,7 +608,7 @@ impl<H: Host> Follower<H> {
     fn on_draft(&mut self, now: LocalTime, draft: Draft) -> Result<(), Stop> {
         let Some(draft) = self.check_draft(draft)? else { return Ok(()) };
         if draft.base.tip.order < draft.last_before {
-            return self.on_no_backup(now, "its server was behind this directory".to_owned());
+            return self.on_no_backup(now, "the server that supplied it was behind this directory".to_owned());
         }
         self.machine.on_draft(&draft.base);
         self.draft = Some(draft);
@@ -660,7 +663,7 @@ impl<H: Host> Follower<H> {
         match self.check_history(&draft.base, &draft.recovered) {
             Ok(()) => Ok(Some(draft)),
             Err(Stop::RolledBack(_)) if may_be_stale => {
-                self.on_no_backup(clock::monotonic(), "the first site was rolled back meanwhile".to_owned())?;
+                self.on_no_backup(clock::monotonic(), "the first site was rolled back in the meantime".to_owned())?;
                 Ok(None)
             }
             Err(stop) => {

@@ -47,8 +47,8 @@ impl Marker {
         file.take(BYTES_MAX).read_to_end(&mut bytes)?;
         let marker = str::from_utf8(&bytes).ok().and_then(Self::parse).ok_or_else(|| {
             io::Error::other(format!(
-                "the file `{NAME}` is damaged, or of a later release; it must begin with the lines `{FIRST_LINE}` and \
-                 `cursor NAME`, as docs/reference/backup-format.md describes"
+                "the file `{NAME}` is damaged, or is in the format of a later release; it must begin with the lines \
+                 `{FIRST_LINE}` and `cursor NAME`, as docs/reference/backup-format.md describes"
             ))
         })?;
         Ok(Some(marker))

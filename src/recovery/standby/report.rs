@@ -29,14 +29,14 @@ pub enum Occasion {
 impl fmt::Display for Occasion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::First => "the directory had none",
-            Self::Gap => "transactions after the last one were missing",
+            Self::First => "the directory had no backup",
+            Self::Gap => "transactions after the last backup were missing",
             Self::Damage => "a file was damaged",
             Self::Successor => "the first site was restored",
             Self::Cursors => "the cursors have changed",
             Self::Key => "the cluster key has changed",
-            Self::Space => "the files after the last one have grown large",
-            Self::Age => "the last one was old",
+            Self::Space => "the files after the last backup have grown large",
+            Self::Age => "the last backup was old",
         })
     }
 }
@@ -86,12 +86,12 @@ impl fmt::Display for Event {
             Self::BackedUp { path, last, occasion } => {
                 write!(f, "wrote a backup up to number {last} ({occasion}): {}", path.display())
             }
-            Self::BackupFailed(why) => write!(f, "a backup has failed, and will be repeated: {why}"),
-            Self::DamagedBackup(why) => write!(f, "{why}. It is replaced by the next backup"),
+            Self::BackupFailed(why) => write!(f, "a backup failed, and will be retried: {why}"),
+            Self::DamagedBackup(why) => write!(f, "{why}. The next backup will replace it"),
             Self::Damaged(name) => write!(
                 f,
-                "DAMAGE: {name} is damaged or missing; check the disk. If a restore needs it, nothing is acknowledged \
-                 until the first site has replaced it"
+                "DAMAGE: {name} is damaged or missing; check the disk. If a restore needs that file, the standby \
+                 acknowledges nothing until it has fetched a replacement from the first site"
             ),
             Self::QuotaStays(cursor) => write!(
                 f,
@@ -104,7 +104,7 @@ impl fmt::Display for Event {
             }
             Self::CursorLost(cursor) => write!(
                 f,
-                "cursor {} was dropped or removed; it is added again as soon as the standby has caught up",
+                "cursor {} was dropped or removed; it will be added again as soon as the standby has caught up",
                 cursor.name()
             ),
             Self::Unavailable(numbers) => write!(
@@ -114,8 +114,8 @@ impl fmt::Display for Event {
             ),
             Self::Lag { reach, lag } => {
                 match reach {
-                    Some(reach) => write!(f, "a restore reaches number {reach}")?,
-                    None => write!(f, "the directory has no sound backup yet, so it cannot be restored")?,
+                    Some(reach) => write!(f, "a restore would reach number {reach}")?,
+                    None => write!(f, "the directory has no intact backup yet, so it cannot be restored")?,
                 }
                 match lag {
                     Ok(lag) => write!(f, "; lag: at most {lag} transactions"),
@@ -138,59 +138,68 @@ pub enum Stop {
     Ended(Instance),
     #[error(
         "TWO CLUSTERS: this directory was restored as instance {successor}, but the server at {at} runs instance \
-         {running}, so both may give the same order numbers. Keep clients away from the first site, stop its servers, \
-         and run `ordain install-successor FILE --retire` on each of its hosts"
+         {running}, so both clusters may assign the same order numbers. Keep clients away from the first site, stop \
+         its servers, and run `ordain install-successor FILE --retire` on each of its hosts"
     )]
     TwoClusters { at: SocketAddr, running: Instance, successor: Instance },
     #[error(
-        "it holds instance {own}, but the servers run instance {running}, which does not continue that. Either it is \
-         another cluster's directory, or the first site has begun a new order. {KEEP_THE_COPY}"
+        "this directory holds instance {own}, but the servers run instance {running}, which does not continue it. \
+         Either this is another cluster's directory, or the first site has begun a new order. {KEEP_THE_COPY}"
     )]
     OtherInstance { own: Instance, running: Instance },
     #[error(
-        "the first site was restored as instance {running} from number {cut}, and this directory has more, up to number \
-         {newest}. {KEEP_THE_COPY}"
+        "the first site was restored as instance {running} from number {cut}, but this directory has later \
+         transactions, up to number {newest}. {KEEP_THE_COPY}"
     )]
     BeyondCut { running: Instance, cut: u64, newest: u64 },
-    #[error("the first site was rolled back: it no longer has all up to number {0} of this directory. {KEEP_THE_COPY}")]
+    #[error(
+        "the first site was rolled back: it no longer has all the transactions that this directory holds up to number \
+         {0}. {KEEP_THE_COPY}"
+    )]
     RolledBack(u64),
     #[error(
         "the cluster already has a cursor {0} of the whole order, which this directory's follower did not add. Choose \
-         another name; or if its reader is gone for good, remove it with `ordain participant remove all --cursor {0}`"
+         another name. Or, if that cursor's reader is gone for good, remove the cursor with `ordain participant remove \
+         all --cursor {0}`"
     )]
     ForeignCursor(String),
     #[error(
-        "cursor {name} is at number {acked}, but this directory has come only to {newest}. Either another follower uses \
-         that name, and one of the two needs another; or the directory has lost files, and you must remove the cursor \
-         with `ordain participant remove all --cursor {name}`"
+        "cursor {name} is at number {acked}, but this directory only reaches {newest}. If another follower uses the \
+         same name, rename one of the two. If the directory has lost files, remove the cursor with `ordain participant \
+         remove all --cursor {name}`"
     )]
     CursorAhead { name: String, acked: u64, newest: u64 },
-    #[error("it is the directory of the cursor {0}; give --follow {0}, or another directory")]
+    #[error("this directory belongs to the cursor {0}; use --follow {0}, or choose another directory")]
     OtherName(String),
-    #[error("it has {0}, which no follower of this cluster has written; give the standby a directory of its own")]
+    #[error(
+        "this directory contains {0}, which no follower of this cluster has written; give the standby a directory of \
+         its own"
+    )]
     ForeignFile(String),
     #[error(
-        "no server answers, and its backup was written under another cluster key than the configuration's. Either the \
-         key is wrong, or it is another cluster's directory"
+        "no server answers, and this directory's backup was written under another cluster key than the configured one. \
+         Either the key is wrong, or this is another cluster's directory"
     )]
     OtherKey,
     #[error(
-        "it was restored, but the follower cannot see the first site: the key file no longer has that site's cluster \
-         key. Give this configuration a key file that has it; or if all old hosts are retired, stop watching"
+        "this directory was restored, but the follower cannot see the first site, because the key file no longer has \
+         that site's cluster key. Configure a key file that has the key. Or, if all the old hosts are retired, stop \
+         the follower"
     )]
     CannotWatch,
-    #[error("the standby cannot begin: {0}")]
+    #[error("the standby cannot start: {0}")]
     Unreachable(RegistryError),
-    #[error("the servers do not add the standby's cursor: {0}")]
+    #[error("cannot add the standby's cursor: {0}")]
     Cursor(RegistryError),
-    #[error("the servers cannot be followed: {0}")]
+    #[error("cannot follow the servers: {0}")]
     Subscription(SubscriptionError),
     #[error(transparent)]
     Query(QueryError),
     #[error("a server runs a release without backups; upgrade the first site")]
     Unsupported,
     #[error(
-        "--size {} is too small: a backup may take 3/8 of it, and this cluster's takes more than {}. Raise --size",
+        "--size {} is too small: a backup may use at most 3/8 of it, but a backup of this cluster takes more than {}. \
+         Raise --size",
         size(*.size_bytes),
         size(*.backup_max)
     )]
@@ -202,14 +211,15 @@ pub enum Stop {
     )]
     CursorsNeedMore { size_bytes: u64, needed_from: u64 },
     #[error(
-        "{0} was deleted while the follower ran; put it back, or give the standby an empty directory and remove its cursor"
+        "{0} was deleted while the follower was running; put it back, or give the standby an empty directory and \
+         remove its cursor"
     )]
     Vanished(String),
-    #[error("its disk is full. What it holds can still be restored. Free some space, or lower --size")]
+    #[error("the disk is full. The directory can still be restored. Free some space, or lower --size")]
     DiskFull,
     #[error("{0}")]
     Disk(io::Error),
-    #[error("the host refuses a thread or a wait: {0}")]
+    #[error("the operating system failed to start a thread or to wait for events: {0}")]
     Host(io::Error),
 }
 

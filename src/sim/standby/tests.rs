@@ -74,10 +74,10 @@ needed! {
     acknowledging_before_the_sync: SyncBeforeAck, "I60", "has promised", Plan::CALM, follow_some;
     acknowledging_behind_a_gap: AckOnlyWithinReach, "I60", "behind a gap", SMALL, lose_a_file;
     taking_over_another_cursor: RefuseForeignCursor, "stuck", "to refuse", Plan::CALM, meet_another_cursor;
-    restoring_across_a_tear: EndAtTear, "I60", "the archive lacks", Plan::CALM, cut_power_before_syncs;
+    restoring_across_a_tear: EndAtTear, "I60", "archive is missing", Plan::CALM, cut_power_before_syncs;
     naming_a_backup_before_its_sync: SyncBackupFirst, "I60", "is not restored", Plan::CALM, follow_some;
     following_a_successor_without_its_backup: BackUpInSuccessor, "I60", "newer files", Plan::CALM, restore_first_site;
-    deleting_files_after_the_backup: KeepFilesAfterBackup, "I60", "the archive lacks", SMALL, fill_up_without_a_backup;
+    deleting_files_after_the_backup: KeepFilesAfterBackup, "I60", "archive is missing", SMALL, fill_up_without_a_backup;
     deleting_files_that_a_cursor_needs: KeepFilesForCursors, "I61", "needs number", SMALL, fill_up_for_a_cursor;
     beginning_after_what_a_cursor_needs: FetchFilesForCursors, "I61", "needs number", Plan::CALM, begin_late;
     replacing_a_backup_that_alone_has_a_backlog: FetchFilesForCursors, "I61", "needs number", Plan::CALM, spill_a_backlog;

@@ -306,7 +306,7 @@ fn all_hosts_are_lost_and_an_old_backup_with_a_copied_archive_restores_to_a_chos
         fs::remove_dir_all(cluster.file(format!("state-{id}"))).unwrap();
     }
 
-    run(&cluster, "journal check copy", 0, "result    whole");
+    run(&cluster, "journal check copy", 0, "result    intact");
     assert!(run(&cluster, "journal export copy --json", 0, "").lines().count() > 5_000);
     let restore = format!("restore old.backup copy --config ordain.toml --yes {}", places[0].instance);
     run(&cluster, &format!("{restore} --to 9000"), 1, "give a newer copy");
@@ -517,7 +517,7 @@ fn a_directory_keeps_the_last_backups_and_archive_files_and_restores_from_the_ri
         all.filter(|it| it.extension().is_some_and(|it| it == end)).collect::<Vec<_>>()
     };
     let backup = "backup copies --keep 2 --config ordain.toml --timeout 60s";
-    run(&cluster, backup, 2, "is no directory");
+    run(&cluster, backup, 2, "is not a directory");
     fs::create_dir(&copies).unwrap();
     fs::write(copies.join("ordain-2001-01-01T000000Z.backup"), "").unwrap();
     fs::write(copies.join("mine.backup"), "").unwrap();
@@ -541,19 +541,19 @@ fn a_directory_keeps_the_last_backups_and_archive_files_and_restores_from_the_ri
         run(&cluster, "journal copy copies newest --size 2MiB", 0, "0 deleted");
     }
     assert!(!run(&cluster, "journal check newest", 0, " to 8000").contains("numbers 1 to"));
-    run(&cluster, "journal copy archive-1 copies/short --size 1MiB", 0, "which lacks numbers 3001 to");
+    run(&cluster, "journal copy archive-1 copies/short --size 1MiB", 0, "it is missing numbers 3001 to");
     let short = copies.join("short");
     let oldest = named("archive").into_iter().min().unwrap();
     let name = oldest.file_name().unwrap().to_str().unwrap();
     fs::write(short.join(format!("{name}.gz")), "").unwrap();
-    run(&cluster, "journal check copies/short", 0, ".gz are not read");
+    run(&cluster, "journal check copies/short", 0, ".gz, are skipped");
     std::os::unix::fs::symlink("nowhere", short.join(name)).unwrap();
     run(&cluster, "journal check copies/short", 2, &format!("{name}: No such file"));
     fs::remove_dir_all(short).unwrap();
     run(&cluster, "journal copy copies copies --size 2MiB", 2, "this is the source");
     run(&cluster, "journal copy state-1 saved", 1, "");
     cluster.kill_all();
-    run(&cluster, "journal copy state-1 saved", 0, "has the state");
+    run(&cluster, "journal copy state-1 saved", 0, "copied the state");
     run(&cluster, "journal copy state-1 saved", 2, "exists");
     run(&cluster, "restore saved --lossless --config ordain.toml", 2, "8000");
 

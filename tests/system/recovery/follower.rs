@@ -238,7 +238,7 @@ fn mistakes_get_an_error_and_change_nothing() {
     site.expect("ordain backup second --follow site-c --timeout 60s --quota 1GiB", 2, "ledger.backlog");
     site.expect("mkdir plain && ordain backup plain --timeout 60s", 0, "");
     site.expect("ordain backup plain --follow site-d", 2, "a directory of its own");
-    site.expect("ordain restore plain --drill", 2, "no source is one");
+    site.expect("ordain restore plain --drill", 2, "none of the sources is one");
 
     site.lose(&[1]);
     site.start_all();
@@ -305,10 +305,10 @@ fn a_directory_is_restored_after_a_power_cut_and_with_a_full_disk() {
         follower.wait_acked(&site.cluster, 50);
         disk.fill();
         site.send(51..=51);
-        follower.expect_exit(69, "its disk is full");
+        follower.expect_exit(69, "the disk is full");
         assert_eq!(drill(&site, "disk/standby"), 50);
         let before = contents(&site.path("disk/standby"));
-        start().expect_exit(69, "its disk is full");
+        start().expect_exit(69, "the disk is full");
         assert!(contents(&site.path("disk/standby")) == before);
         disk.fill();
         let restore = "ordain restore disk/standby --yes $ID --out successor --set key=drill.key --set state_dir=new";

@@ -73,7 +73,7 @@ fn a_restore_names_an_archive_beyond_its_cut_and_takes_the_times_that_it_prints(
     site.stop();
     site.expect("restore copies", 2, "goes beyond the cut, to number 12");
     let restore = format!("restore copies {} --to", site.archive(1));
-    let shown = site.expect(&format!("{restore} 11"), 2, "the first lost is number 12");
+    let shown = site.expect(&format!("{restore} 11"), 2, "the first one lost is number 12");
     for number in [11, 12] {
         let time = shown.split_once(&format!("number {number} at ")).unwrap().1.split_whitespace().next().unwrap();
         site.expect(&format!("{restore} {time}"), 2, &format!("cut      number {number},"));
@@ -127,7 +127,7 @@ fn a_restore_copies_the_newest_history_that_fits_and_names_the_rest() {
     site.lose_all_hosts();
     let shown = site.expect("restore copies", 2, "numbers 1 to 10010");
     let parent = shown.split_whitespace().last().unwrap();
-    site.expect(&format!("restore copies --set archive.size=2MiB --yes {parent}"), 0, "are left behind");
+    site.expect(&format!("restore copies --set archive.size=2MiB --yes {parent}"), 0, "are not copied");
     site.expect(&format!("journal check {}", site.archive(1)), 0, " to 10010");
     let bytes: u64 = files_in(site.archive(1)).iter().map(|file| file.metadata().unwrap().len()).sum();
     assert!((1 << 20..2 << 20).contains(&bytes), "{bytes}");

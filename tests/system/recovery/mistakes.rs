@@ -31,18 +31,18 @@ fn a_restore_refuses_what_could_give_a_number_twice() {
     let parent = site.instance.clone();
     site.send(1..=5);
     site.expect("ordain backup early --timeout 60s", 0, "");
-    site.expect("ordain restore early --yes $ID --out next", 1, "a server still runs");
+    site.expect("ordain restore early --yes $ID --out next", 1, "a server is still running");
     site.cluster.configure("moved.toml", 1);
     site.expect(
         "ordain restore early --yes $ID --out next --config moved.toml --set server.1.host=127.0.0.2",
         1,
-        "a server still runs",
+        "a server is still running",
     );
     site.send(6..=10);
     site.expect("ordain stop --all", 0, "");
     site.expect("ordain restore early state-1 state-1 --lossless --yes $ID", 1, "last journals of 2");
     site.expect("ordain restore state-1 --yes $ID --id 1", 2, "one restore");
-    site.expect("ordain restore state-2 early --yes 00000000000000aa", 2, "the newest is state-2");
+    site.expect("ordain restore state-2 early --yes 00000000000000aa", 2, "the newest source is state-2");
     site.expect(
         "ordain restore state-* --lossless --yes $ID --out next && ordain restore next",
         0,
@@ -54,15 +54,15 @@ fn a_restore_refuses_what_could_give_a_number_twice() {
     site.expect(&format!("ordain participant ack 1 1 --instance {parent}"), 1, "continues it after number 10");
 
     site.lose(&[3]);
-    site.expect("ordain restore next --id 3", 0, "fetches from the others");
+    site.expect("ordain restore next --id 3", 0, "will fetch its state from the other servers");
     site.cluster.spawn(3, &[]);
     site.repeat("ordain status --check");
     site.expect("ordain stop --all", 0, "");
     site.expect("ordain restore next --id 1", 0, "left as it is");
-    site.expect("ordain restore early state-1 --yes $ID", 1, "leave out early");
+    site.expect("ordain restore early state-1 --yes $ID", 1, "omit early");
     site.expect(&format!("ordain restore state-1 --yes {parent}"), 2, "that restore is done");
     site.expect(&format!("ordain restore early --yes {parent}"), 2, &format!("add --yes {}", site.instance));
-    site.expect("cp moved.toml ordain.toml && ordain restore next", 2, "its 3 servers");
+    site.expect("cp moved.toml ordain.toml && ordain restore next", 2, "configuration with 3 servers");
     site.expect("ordain restore state-* --lossless --yes $ID", 0, "server 3 is retired");
     site.expect("ordain journal export state-2 state-3", 1, "nothing to read");
     site.expect("test \"$(grep ^instance state-1/instance)\" = \"$(grep ^instance state-3/instance)\"", 0, "");
@@ -75,7 +75,11 @@ fn a_lossless_successor_is_refused_once_the_parent_has_gone_on() {
     let mut site = Site::start(1, &[JOURNAL]);
     site.expect("ordain backup early --timeout 60s", 0, "");
     site.stop_all();
-    site.expect("cp -a state-1 copy && ordain restore state-1 --lossless --yes $ID --out next", 0, "is lost\nwithin");
+    site.expect(
+        "cp -a state-1 copy && ordain restore state-1 --lossless --yes $ID --out next",
+        0,
+        "is lost\nnext, within",
+    );
     site.start_all();
     site.send(1..=1);
     site.cluster.kill_all();

@@ -53,7 +53,7 @@ fn a_server_whose_install_has_failed_does_not_start_until_that_is_repeated() {
     site.expect("ordain backup file --timeout 60s", 0, "");
     site.lose(&[1]);
     site.expect("ordain restore file --yes $ID --out 'the next'", 0, "install-successor 'the next' --config");
-    site.expect("ordain restore file --yes $ID --out 'the next'", 2, "it is done: go on with");
+    site.expect("ordain restore file --yes $ID --out 'the next'", 2, "it is done: continue with");
     site.expect("ordain install-successor 'the next' --set journal.dir=/proc/none", 2, "the journal in /proc/none");
     site.expect("ordain serve", 2, "was interrupted; repeat");
     site.expect("ordain install-successor 'the next' && ! ls state-1/successor-*", 0, "server 1 is ready");
@@ -66,7 +66,7 @@ fn a_successor_is_installed_only_at_its_own_addresses() {
     let site = restored();
     let elsewhere =
         "mkdir other && cp -p cluster.key ordain.toml next other && cd other && ordain install-successor next";
-    site.expect(&format!("{elsewhere} --config ordain.toml --set server.1.host=127.0.0.2"), 1, "at two places");
+    site.expect(&format!("{elsewhere} --config ordain.toml --set server.1.host=127.0.0.2"), 1, "in two places");
     site.expect("ls other", 0, "cluster.key\nnext\nordain.toml\n");
 }
 

@@ -67,7 +67,7 @@ fn damage_before_the_last_checkpoint_costs_nothing() {
     site.expect("ordain journal check state-1", 1, "DAMAGED");
     let said =
         site.expect("ordain restore state-1 --lossless --yes $ID", 0, &format!("after number {last}; nothing is lost"));
-    assert!(said.contains("but a whole checkpoint follows"), "{said}");
+    assert!(said.contains("but a complete checkpoint follows"), "{said}");
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn a_restore_keeps_revocations_and_names_the_records_that_it_drops() {
         2,
         "from number 1 to 28,",
     );
-    let said = site.expect("ordain restore file --yes $ID", 0, "lacks revocations of billing");
+    let said = site.expect("ordain restore file --yes $ID", 0, "is missing the revocations of billing");
     assert!(!said.contains("dropped"), "{said}");
     site.start_all();
     site.expect("ordain order --participants 1 --key billing.key --timeout 1s", 69, "");
@@ -98,7 +98,7 @@ fn no_step_needs_a_name_to_resolve() {
     // Without a network, no name has an address.
     let alone = "unshare --map-root-user --net ordain";
     let named = "--set server.1.host=one.invalid";
-    site.expect(&format!("{alone} restore file --yes $ID --out next {named}"), 0, "has no address");
+    site.expect(&format!("{alone} restore file --yes $ID --out next {named}"), 0, "cannot resolve its name");
     site.expect(
         &format!("{alone} install-successor next --id 1 --set server.1.host=two.invalid"),
         1,

@@ -120,7 +120,7 @@ fn old_copies(fix: Fix, words: &str, hint: impl Fn(&mut Restore<'_>, Vec<StateDi
 
 #[test]
 fn s171_old_copies_beside_their_lineages() {
-    old_copies(Fix::DistrustOldCopies, "0 are among the sources", |restore, current, _| {
+    old_copies(Fix::DistrustOldCopies, "the sources include only 0", |restore, current, _| {
         for (old, current) in restore.state_dirs.iter_mut().zip(current) {
             old.lineage = current.lineage;
         }
@@ -129,7 +129,7 @@ fn s171_old_copies_beside_their_lineages() {
 
 #[test]
 fn s171_old_copies_whose_lineages_cannot_be_read() {
-    old_copies(Fix::DoubtUnreadFiles, "0 are among the sources", |restore, _, _| {
+    old_copies(Fix::DoubtUnreadFiles, "the sources include only 0", |restore, _, _| {
         for old in &mut restore.state_dirs {
             old.lineage = Err(UNREADABLE.to_owned());
         }
@@ -203,7 +203,7 @@ fn s171_the_archive_has_a_hole_before_the_point() {
         world.stop()?;
         let restore =
             Restore { request: to(last), backups: vec![backup], archive: Some(archive), ..Restore::default() };
-        world.must_refuse(&restore, &format!("lacks numbers {hole} to {hole}"))?;
+        world.must_refuse(&restore, &format!("is missing numbers {hole} to {hole}"))?;
         world.must_restore(&Restore { request: to(hole - 1), ..restore }).map(drop)
     });
     assert_says(&broken, "a restore to number");
@@ -287,7 +287,7 @@ fn s172_only_instance_files_are_left() {
 
 #[test]
 fn s172_only_the_journal_of_one_server_is_left() {
-    second_install(Fix::InstallBeforeBegin, "has begun", |install, old| {
+    second_install(Fix::InstallBeforeBegin, "has already started", |install, old| {
         install.targets.truncate(2);
         install.others = old[2..].to_vec();
     });
@@ -295,7 +295,7 @@ fn s172_only_the_journal_of_one_server_is_left() {
 
 #[test]
 fn s172_at_another_site() {
-    second_install(Fix::InstallAtOwnAddress, "at two places", |install, _| {
+    second_install(Fix::InstallAtOwnAddress, "in two places", |install, _| {
         for address in &mut install.addresses {
             address.set_port(address.port() + 1);
         }

@@ -301,7 +301,7 @@ impl Archivist {
         let mut sources = "--lossless".to_owned();
         for id in 1..=self.site.size {
             let disk = self.site.disks(id).pop().unwrap();
-            let said = self.expect(&format!("journal copy {} saved/state-{id}", disk.display()), 0, "has the state");
+            let said = self.expect(&format!("journal copy {} saved/state-{id}", disk.display()), 0, "copied the state");
             write!(sources, " saved/state-{id}").unwrap();
             if said.contains("Copy archive.dir too") {
                 self.run(id, &format!("journal copy {} saved/archive", self.archive(id)));
@@ -329,7 +329,7 @@ impl Archivist {
         let advised = between(&said, "or restore with --to ", "\n");
         if let Some(last) = advised {
             // A backup may be a moment ahead of the archives.
-            let is_behind_backup = said.contains("the archive lacks") && to.is_some_and(|to| to < self.backed_up);
+            let is_behind_backup = said.contains("the archive is missing") && to.is_some_and(|to| to < self.backed_up);
             assert!(is_behind_backup || !self.branches.is_empty(), "a restore is refused without a rollback");
             sources = format!("copies --to {last}");
         }

@@ -101,7 +101,7 @@ impl Operator {
         let ids = ["add --yes ", "say so: --yes "].into_iter().find_map(|words| last.rsplit_once(words));
         if let Some(path) = file_to_remove(last) {
             remove(path);
-        } else if last.contains("still runs") || last.contains("top it") {
+        } else if last.contains("still runs") || last.contains("is still running") || last.contains("top it") {
             self.stop_all(true);
         } else if let Some(finish) = between(last, "Finish it with `ordain ", "`").filter(|_| self.rng.bool()) {
             return Some(Line::new(line.site, line.host, finish));
