@@ -55,7 +55,7 @@ impl SessionRefusals {
 impl fmt::Display for SessionRefusals {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.lacks_majority() {
-            write!(f, "no quorum, since no majority names one instance: ")?;
+            write!(f, "no quorum, because no majority of the servers reports the same instance: ")?;
         }
         for (index, (address, reply)) in self.0.iter().enumerate() {
             let comma = if index > 0 { ", " } else { "" };
@@ -64,11 +64,11 @@ impl fmt::Display for SessionRefusals {
                 Reply::Nothing => write!(f, "nothing")?,
                 Reply::Refusal(refusal) => write!(f, "{refusal}")?,
                 Reply::Lost(instance) => write!(f, "that instance {instance} is lost")?,
-                Reply::Instance(instance) => write!(f, "that it is of instance {instance}")?,
+                Reply::Instance(instance) => write!(f, "that it belongs to instance {instance}")?,
             }
         }
         if self.0.iter().any(|(_, reply)| *reply == Reply::Nothing) {
-            write!(f, " (a silent server is down, unreachable, or has another key)")?;
+            write!(f, " (a server that says nothing is down, is unreachable, or uses a different key)")?;
         }
         if self.lacks_majority() {
             write!(f, "; if you know the cluster's instance, pass it (--instance), and one server is enough")?;

@@ -62,7 +62,7 @@ impl fmt::Display for ConnectorError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Invalid(text) | Self::Unresolved(text) => f.write_str(text),
-            Self::Io(error) => write!(f, "waiting for the name service: {error}"),
+            Self::Io(error) => write!(f, "waiting for name resolution: {error}"),
         }
     }
 }
@@ -106,11 +106,12 @@ impl Connector {
         for (found, host) in names::look_up(&hosts, has_threads)?.into_iter().zip(&mut hosts) {
             match found {
                 Ok(addresses) => host.addresses = addresses,
-                Err(cause) => missing.push(format!("server {:?} has no address ({cause})", host.name)),
+                Err(cause) => missing.push(format!("cannot resolve the address of server {:?} ({cause})", host.name)),
             }
         }
         if hosts.len() - missing.len() < majority_of(hosts.len()) {
-            let fix = "a majority must resolve: give HOST:PORT, and check the names and the name service";
+            let fix =
+                "the names of a majority of the servers must resolve; give HOST:PORT, and check the names and DNS";
             return Err(ConnectorError::Unresolved(format!("{}; {fix}", missing.join(", "))));
         }
         let addresses = first_addresses(&hosts).map_err(ConnectorError::Invalid)?;
@@ -222,7 +223,7 @@ impl Connector {
     #[must_use]
     pub fn names(&self) -> Names {
         for missing in &self.missing {
-            self.warnings.say(format_args!("{missing}; the others are asked"));
+            self.warnings.say(format_args!("{missing}; using the other servers"));
         }
         Names::new(self.hosts.iter().cloned(), self.has_threads)
     }
@@ -231,9 +232,9 @@ impl Connector {
 fn parse(servers: &str) -> Result<Vec<Host>, String> {
     let count = if typed::value(servers).is_empty() { 0 } else { typed::list(servers).count() };
     if !(1..=SERVERS_MAX).contains(&count) {
-        return Err(format!("{count} servers: give the 1 to {SERVERS_MAX} addresses of a cluster"));
+        return Err(format!("{count} servers were given, but a cluster has 1 to {SERVERS_MAX} servers"));
     }
-    let invalid = |server| format!("server {server:?} is invalid; give HOST:PORT, and commas between servers");
+    let invalid = |server| format!("server {server:?} is invalid; give HOST:PORT, with commas between servers");
     typed::list(servers).map(|server| parse_host(server).ok_or_else(|| invalid(server))).collect()
 }
 
@@ -281,7 +282,7 @@ fn first_addresses(hosts: &[Host]) -> Result<Vec<SocketAddr>, String> {
     for (index, address) in addresses.iter().enumerate() {
         let is_placeholder = address.port() == 0;
         if !is_placeholder && addresses[..index].contains(address) {
-            return Err(format!("server {address} is given twice; give each once"));
+            return Err(format!("server {address} is given twice; list each server once"));
         }
     }
     Ok(addresses)

@@ -223,7 +223,7 @@ fn code_of_io(error: &io::Error) -> Code {
 
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Self {
-        Self { retry: true, ..Self::new(code_of_io(&error), format_args!("socket: {error}")) }
+        Self { retry: true, ..Self::new(code_of_io(&error), format_args!("socket error: {error}")) }
     }
 }
 

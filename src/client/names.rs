@@ -93,7 +93,7 @@ impl Lookup {
             Self::Running(thread) if thread.is_finished() => {
                 thread.join().unwrap_or_else(|_| Err(io::Error::other("the lookup panicked")))
             }
-            Self::Running(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the name service does not answer")),
+            Self::Running(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "name resolution timed out")),
         }
     }
 }

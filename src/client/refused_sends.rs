@@ -62,7 +62,7 @@ impl RefusedSends {
         self.first_refused[server.index()] = None;
         if self.warned_of == Some(server) {
             self.warned_of = None;
-            self.warnings.say(format_args!("this host sends datagrams to server {server} again"));
+            self.warnings.say(format_args!("this host can send datagrams to server {server} again"));
         }
     }
 
@@ -79,7 +79,7 @@ impl RefusedSends {
         if now >= self.quiet_until {
             self.quiet_until = now.plus(WARN_EVERY);
             self.warned_of = Some(server);
-            self.warnings.say(format_args!("server {server} is not reached, because this host {send}"));
+            self.warnings.say(format_args!("server {server} is unreachable, because this host {send}"));
         }
     }
 }

@@ -48,8 +48,8 @@ impl Warnings {
         self.servers = actual;
         if usize::from(actual) != listed {
             self.say(format_args!(
-                "the cluster has {actual} servers, but this client was given {listed}, so it may not outlast the \
-                 failure of one; give it the addresses of all, server 1 first"
+                "the cluster has {actual} servers, but this client was given {listed}, so it may not survive the \
+                 failure of a server; give it the addresses of all servers, starting with server 1"
             ));
         }
     }
@@ -62,9 +62,9 @@ impl Warnings {
         }
         self.next_gap_at = now.plus(WARN_EVERY);
         self.say(format_args!(
-            "the servers cannot tell yet whether transaction {tx} has a place: the archives that they can read have a gap \
-             after its retry token. Check `ordain status` for a server that is down or an archive that has failed, and \
-             retry with the same id and token"
+            "the servers cannot tell yet whether transaction {tx} was ordered: the archives that they can read have a \
+             gap after its retry token. Check `ordain status` for a server that is down or an archive that has failed, \
+             and retry with the same id and token"
         ));
     }
 

@@ -99,7 +99,7 @@ impl Slots {
             (Verdict::ShareFull, Share::Reads) => format!("{held} reads are in flight"),
             (Verdict::ShareFull, Share::FreshReads) => format!("{held} fresh reads are in flight"),
         };
-        Err(Problem::full(format_args!("this gateway is at its limit: {reason}; repeat the request later")))
+        Err(Problem::full(format_args!("this gateway is at its limit: {reason}; retry later")))
     }
 
     pub(crate) fn in_flight(&self) -> usize {

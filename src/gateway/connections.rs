@@ -236,8 +236,7 @@ impl Connections {
     /// Answers 429 without reading the request, so that the refusal takes no memory.
     fn refuse(&self, stream: TcpStream) {
         self.refused.update(|count| count + 1);
-        let detail =
-            format!("this gateway is at its limit: {} connections are open; repeat the request later", self.max);
+        let detail = format!("this gateway is at its limit: {} connections are open; retry later", self.max);
         let body = Problem::full(detail).json().to_string();
         let answer = format!(
             "HTTP/1.1 429 Too Many Requests\r\ncontent-type: application/problem+json\r\nretry-after: 1\r\n\
@@ -276,8 +275,8 @@ fn allowed_connections() -> usize {
     let allowed = usize::try_from(files).unwrap_or(needed).saturating_sub(OTHER_FILES).clamp(1, CONNECTIONS_MAX);
     if allowed < CONNECTIONS_MAX {
         tracing::warn!(
-            "the limit of {files} open files allows only {allowed} connections; for {CONNECTIONS_MAX}, raise it to \
-             {needed} with `ulimit -n` or LimitNOFILE"
+            "the limit of {files} open files allows only {allowed} connections; to allow {CONNECTIONS_MAX}, raise the \
+             limit to {needed} with `ulimit -n` or LimitNOFILE"
         );
     }
     allowed

@@ -257,12 +257,12 @@ fn why_unserved(subscription: &Subscription) -> Problem {
     if let Some(withheld) = subscription.why_held().filter(|_| subscription.server().is_some()) {
         Problem::temporary(Code::Unavailable, withheld)
     } else if subscription.server().is_some() {
-        let detail = "the servers that answer have no quorum, or have not come as far as the bookmark; repeat the \
-                      request, and check `ordain status`";
+        let detail = "the servers that answer have no quorum, or have not reached the bookmark yet; retry the \
+            request, and check `ordain status`";
         Problem::temporary(Code::Unavailable, detail)
     } else {
-        let detail = "no server has served the read in time; repeat the request. If this lasts, check `ordain status`, \
-                      and the gateway's addresses and key";
+        let detail = "no server has served the read in time; retry the request. If this persists, check `ordain \
+            status`, and the gateway's addresses and key";
         Problem::temporary(Code::Unreachable, detail)
     }
 }

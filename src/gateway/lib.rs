@@ -160,7 +160,7 @@ impl Gateway {
                 return driver.await?;
             }
             if must_stop() && !connections.is_draining() {
-                tracing::info!("stopping: the requests in flight are finished first");
+                tracing::info!("stopping after the requests in flight have finished");
                 acceptor.abort();
                 connections.drain();
                 routes.feeds.end_waits();

@@ -89,7 +89,8 @@ impl Metrics {
             writeln!(page, "{name} {}", usage.max)?;
         }
 
-        let name = declare(page, "connections_closed_total", "counter", "Connections that were closed for a limit.")?;
+        let name =
+            declare(page, "connections_closed_total", "counter", "Connections that were closed because of a limit.")?;
         for (reason, count) in closed {
             writeln!(page, r#"{name}{{reason="{reason}"}} {count}"#)?;
         }

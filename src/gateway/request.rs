@@ -53,7 +53,9 @@ impl Transaction {
             (Kind::Call, None) => WaitFor::Result,
             (Kind::Call, Some("all")) => WaitFor::AllResults,
             (Kind::Call, Some(_)) => {
-                return Err(Problem::invalid("`results` can only be `all`; omit it to get the first participant's"));
+                return Err(Problem::invalid(
+                    "`results` can only be `all`; omit it to get the first participant's result",
+                ));
             }
         };
         let tx = seal.tx_id(&idempotency_key(headers)?);
@@ -63,7 +65,7 @@ impl Transaction {
         if needs_token && token.is_none() {
             return Err(Problem::invalid(format_args!(
                 "the header {TOKEN_HEADER} is missing; get a token from /v1/retry-token before the first attempt, and \
-                 send the same one with every repeat"
+                 send the same one with every retry"
             )));
         }
         Ok(Self { tx, token, participants, data, wait_for })
@@ -78,8 +80,8 @@ pub(crate) fn check_framing(headers: &HeaderMap) -> Result<(), Problem> {
     for (name, plain) in [(CONTENT_ENCODING, "identity"), (TRANSFER_ENCODING, "chunked")] {
         if !headers.get_all(&name).iter().all(|coding| coding.as_bytes().eq_ignore_ascii_case(plain.as_bytes())) {
             return Err(Problem::invalid(format_args!(
-                "the gateway does not decompress bodies; send the data as its readers are to get it, and omit the \
-                 header {name}"
+                "the gateway does not decompress bodies; send the payload exactly as its readers should receive it, \
+                 and omit the header {name}"
             )));
         }
     }
@@ -96,7 +98,9 @@ pub(crate) fn parameters<const N: usize>(query: &str, names: [&str; N]) -> Resul
             return Err(Problem::invalid(format_args!("this route has no parameter `{name}`; see /openapi.json")));
         };
         if values[index].is_some() {
-            return Err(Problem::invalid(format_args!("`{name}` is given twice; give it once, with commas in a list")));
+            return Err(Problem::invalid(format_args!(
+                "`{name}` is given twice; give it once, and separate the items of a list with commas"
+            )));
         }
         values[index] = Some(percent_decode_str(value).decode_utf8_lossy().into_owned());
     }
@@ -137,13 +141,15 @@ fn idempotency_key(headers: &HeaderMap) -> Result<String, Problem> {
     let Some(text) = header(headers, KEY_HEADER)? else {
         return Err(Problem::invalid(format_args!(
             "the header {KEY_HEADER} is missing; give each transaction a key of its own, such as a random UUID, and \
-             send the same one with every repeat"
+             send the same one with every retry"
         )));
     };
     // The IETF's draft wants quotes, and most programs omit them.
     let key = if text.starts_with('"') { unquoted(text) } else { Some(text.to_owned()) };
     key.filter(|key| (1..=KEY_MAX).contains(&key.len())).ok_or_else(|| {
-        Problem::invalid(format_args!("the header {KEY_HEADER} must have 1 to {KEY_MAX} characters, bare or in quotes"))
+        Problem::invalid(format_args!(
+            "the header {KEY_HEADER} must have 1 to {KEY_MAX} characters, with or without quotes"
+        ))
     })
 }
 
@@ -165,8 +171,8 @@ fn retry_token(headers: &HeaderMap, seal: &Seal) -> Result<Option<RetryToken>, P
     let Some(text) = header(headers, TOKEN_HEADER)? else { return Ok(None) };
     seal.read_token(text).map(Some).ok_or_else(|| {
         Problem::invalid(format_args!(
-            "the header {TOKEN_HEADER} was changed or cut short, or is not from a gateway with this one's key name; \
-             send exactly the text that /v1/retry-token gave before the first attempt"
+            "the header {TOKEN_HEADER} was changed or truncated, or came from a gateway with a different key name; \
+             send exactly the text that /v1/retry-token returned before the first attempt"
         ))
     })
 }
@@ -271,12 +277,12 @@ impl Fresh {
         // The votes matter only after a restore, which is too late to find out that a program sends the wrong text.
         if !FreshWait::can_read_votes(&body.votes) {
             return Err(Problem::invalid(
-                "`votes` was changed or cut short, or a later release has written it; send the column `votes` of \
+                "`votes` was changed or truncated, or was written by a later release; send the column `votes` of \
                  `ordain_state` as it is",
             ));
         }
-        let wrong_target = "`target` was changed or cut short, or is of another participant; send the text from the \
-                            previous answer as it is, or omit it";
+        let wrong_target = "`target` was changed or truncated, or belongs to another participant; send the text from \
+            the previous answer as it is, or omit it";
         let target = match body.target.as_deref() {
             None | Some("") => None,
             Some(text) => Some(seal.read_target(service, text).ok_or_else(|| Problem::invalid(wrong_target))?),

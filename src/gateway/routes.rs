@@ -165,7 +165,7 @@ impl Routes {
             return Err(Problem::of_http(StatusCode::NOT_FOUND, "not_found", detail));
         };
         if !route.allows(&head.method) {
-            let detail = format_args!("{} takes the method {}", route.path, route.method);
+            let detail = format_args!("{} requires the method {}", route.path, route.method);
             return Err(Problem::of_http(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", detail));
         }
         if head.method == Method::POST {
@@ -252,7 +252,9 @@ async fn receive(head: &Parts, mut body: Incoming, most: usize) -> Result<Vec<u8
         }
     }
     if len.max(announced) > most {
-        let detail = format_args!("the body is longer than {most} bytes, which is the most that a transaction carries");
+        let detail = format_args!(
+            "the body is longer than {most} bytes, which is the largest payload that a transaction can carry"
+        );
         return Err(Error::new(Code::DataTooLong, detail).into());
     }
     Ok(kept)

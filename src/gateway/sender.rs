@@ -256,7 +256,7 @@ impl State {
             tracing::info!("connected to instance {running} of the order");
         } else {
             tracing::warn!(
-                "the cluster was restored or began a new order: it runs instance {running}, not {}",
+                "the cluster was restored or began a new order: it runs instance {running} instead of {}",
                 self.logged
             );
         }

@@ -40,7 +40,7 @@ fn dropped_clients_finish_what_they_accepted_and_name_what_failed() {
     }
     drop((for_tasks, blocking));
     let said: Vec<_> = warnings.try_iter().collect();
-    assert!(matches!(&said[..], [one] if one.contains("gave up 1 ") && one.contains(&tx(0).to_string())), "{said:?}");
+    assert!(matches!(&said[..], [one] if one.contains("abandoned 1 ") && one.contains(&tx(0).to_string())), "{said:?}");
     assert_eq!(cluster.connect(options()).unwrap().send(tx(20), &[ME], b"").unwrap().order.get(), 21);
 }
 

@@ -92,8 +92,8 @@ impl fmt::Display for GateError {
         match self {
             Self::OtherInstance { me, ours, told } => write!(
                 f,
-                "participant {me}: a response is from instance {told}, but this gate has {ours}, so the numbering \
-                 restarted; reconcile the participant, and create a new gate"
+                "participant {me}: a response came from instance {told}, but this gate follows instance {ours}, so the \
+                 numbering has restarted; reconcile the participant, and create a new gate"
             ),
             Self::TwoTransactions { me, seq, held, told } => write!(
                 f,
@@ -101,12 +101,12 @@ impl fmt::Display for GateError {
                 held.tx, held.order, told.tx, told.order
             ),
             Self::TwoPlaces { me, tx, held, told } => {
-                write!(f, "participant {me}: transaction {tx} was reported at place {held}, and at {told}")
+                write!(f, "participant {me}: transaction {tx} was reported at place {held}, and also at place {told}")
             }
             Self::NotRising { me, earlier, later } => write!(
                 f,
                 "participant {me}: place {} has order {}, and the later place {} has order {}, but order numbers must \
-                 rise; check who forwards these places",
+                 increase; check the process that forwards these places",
                 earlier.seq, earlier.order, later.seq, later.order
             ),
             Self::Malformed { me, seq, what } => write!(
@@ -115,8 +115,8 @@ impl fmt::Display for GateError {
             ),
             Self::FarAhead { me, seq, released, window } => write!(
                 f,
-                "participant {me}: place {seq} is more than {window} ahead of {released}, the last one released: \
-                 fetch what is missing, then offer it again"
+                "participant {me}: place {seq} is more than {window} ahead of the last released place, {released}; \
+                 fetch the missing places, then offer this one again"
             ),
             Self::PastRetention { me, needed, from } => write!(
                 f,

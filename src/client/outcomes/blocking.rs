@@ -252,7 +252,8 @@ impl Outcomes {
             responder.poll(now, self.link.cluster.servers.len(), &mut self.sides.outbox);
             if self.warnings.is_due(responder.silence) {
                 let fix = "check the servers, their addresses, the key and `act.allowed`";
-                self.warnings.say(format_args!("no server takes the outcomes of participant {}; {fix}", responder.id));
+                self.warnings
+                    .say(format_args!("no server accepts the outcomes of participant {}; {fix}", responder.id));
             }
         }
         self.flush();

@@ -59,55 +59,68 @@ impl fmt::Display for OutcomeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Timeout => f.write_str(
-                "no outcome in time, though the transaction keeps its place; ask again, or call again with the same id. \
-                 If this lasts, `ordain participant list` shows what a service waits for; also check the servers, and \
-                 that a replica of the participant still stores this outcome",
+                "timed out waiting for the outcome, but the transaction keeps its place in the order; ask again, or \
+                 repeat the call with the same id. If this persists, run `ordain participant list` to see what the \
+                 service is waiting for. Also check the servers, and that a replica of the participant still stores \
+                 this outcome",
             ),
             Self::Unattended(id) => write!(
                 f,
-                "no outcome in time, though the transaction keeps its place: no responder of participant {id} listens; \
-                 start one, and ask again, or call again with the same id. `ordain participant list` shows its replicas"
+                "timed out waiting for the outcome, because no responder of participant {id} is listening. The \
+                 transaction keeps its place in the order. Start a responder, then ask again or repeat the call with \
+                 the same id. `ordain participant list` shows the participant's replicas"
             ),
             Self::Forbidden => f.write_str(
-                "only the sender of a transaction, and those who may read one of its participants, get its outcomes; an \
-                 operator can allow that in `read.allowed`",
+                "a transaction's outcomes can be read only by its sender, and by principals that may read one of its \
+                 participants; an operator can grant that right in `read.allowed`",
             ),
             Self::MayNotAct(id) => write!(
                 f,
                 "this principal may not give outcomes for participant {id}; an operator must allow that in \
-                 `act.allowed`, where `inherit` is not enough"
+                 `act.allowed` (`inherit` is not enough)"
             ),
             Self::Lost => f.write_str(
-                "the order does not have this transaction: the cluster was restored or rolled back, or began a new \
-                 order; reconcile with its participants",
+                "this transaction is not in the order: the cluster was restored or rolled back, or began a new order; \
+                 reconcile with its participants",
             ),
             Self::Unsupported => f.write_str("the servers run a release without outcomes; upgrade them"),
-            Self::NotNamed(id) => write!(f, "participant {id} is not in this transaction; use one that it names"),
+            Self::NotNamed(id) => {
+                write!(f, "participant {id} is not in this transaction; use one of the transaction's participants")
+            }
             Self::NoParticipant => f.write_str(
-                "this object was opened without a participant, so it can only ask; to give outcomes, open it with a \
-                 participant"),
+                "this object was opened without a participant, so it can only ask for outcomes; to give outcomes, open \
+                 it with a participant",
+            ),
             Self::TooLong(len) => write!(
                 f,
                 "an outcome of {len} bytes is too long; split it into numbered outcomes of at most {OUTCOME_MAX} \
-                 bytes"),
+                 bytes"
+            ),
             Self::Changed => f.write_str(
-                "this outcome was already given with other bytes, and cannot change; give the new bytes under \
-                 another number"),
-            Self::Full => write!(f, "{OPEN_MAX} questions are open; collect or cancel some"),
-            Self::InvalidTicket => {
-                f.write_str("this is not a ticket, or was cut short; use the text of a place's or transaction's ticket")
+                "this outcome was already given with different bytes, and cannot change; give the new bytes under \
+                 another number",
+            ),
+            Self::Full => write!(
+                f,
+                "{OPEN_MAX} requests for outcomes are already open, which is the limit; collect or cancel some"
+            ),
+            Self::InvalidTicket => f.write_str(
+                "this is not a ticket, or it is truncated; pass the exact text of a place's or a transaction's \
+                     ticket",
+            ),
+            Self::Servers(count) => {
+                write!(f, "{count} servers were given, but a cluster has 1 to {SERVERS_MAX} servers")
             }
-            Self::Servers(count) => write!(f, "{count} servers: give the 1 to {SERVERS_MAX} addresses of a cluster"),
             Self::Name(error) => write!(f, "{error}"),
-            Self::Io(error) => write!(f, "socket: {error}"),
+            Self::Io(error) => write!(f, "socket error: {error}"),
             Self::Failed(reason) if is_of_long_result(reason) => write!(
                 f,
-                "the participant failed to apply the transaction: {reason}. Let the service store what is longer and \
-                 return its key, and then get it by a fresh read of a replica's database"
+                "the participant failed to apply the transaction: {reason}. Have the service store the long result and \
+                 return its key, then fetch the result with a fresh read of a replica's database"
             ),
             Self::Failed(reason) => write!(f, "the participant failed to apply the transaction: {reason}"),
             Self::Expired => f.write_str(
-                "the service has finished this call before, but its result has expired; read the service's data to \
+                "the service has finished this call already, but its result has expired; read the service's data to \
                  learn what it did. To keep results for longer, raise `keep_results`",
             ),
             Self::Declined(text) => write!(f, "the call was declined: {text}"),

@@ -30,10 +30,10 @@ impl Sides {
     pub(crate) fn overdue(&mut self, has_heard: bool) -> Option<String> {
         let Overdue { subject, waited, is_unattended } = self.questions.overdue.take()?;
         let why = if is_unattended {
-            "no responder of that participant listens; start one"
+            "no responder of that participant is listening; start one"
         } else if has_heard {
-            "the participant is behind (see `ordain participant list`), does not give it or no longer stores it, or \
-             the servers are down"
+            "the participant is behind (see `ordain participant list`), or it does not produce or no longer stores \
+             this outcome, or the servers are down"
         } else {
             "no server has answered; check the servers, their addresses and the key"
         };

@@ -9,8 +9,8 @@ use ordain_wire::auth::NameError;
 use ordain_wire::data::reads_long::VERSION_OF_LONG_DATA;
 
 /// What a reader is told that was opened without long data. Only a C program can open one.
-pub(crate) const NEEDS_LONG_DATA: &str = "the next transaction has more than 1024 bytes of data; to read it, size your \
-    buffers by ORDAIN_LONG_DATA_MAX, and set the flag ORDAIN_LONG_DATA";
+pub(crate) const NEEDS_LONG_DATA: &str = "the next transaction has more than 1,024 bytes of payload; to read it, size \
+    your buffers to ORDAIN_LONG_DATA_MAX, and set the flag ORDAIN_LONG_DATA";
 
 /// Why a query failed; each variant says what to do.
 pub enum QueryError {
@@ -49,43 +49,50 @@ impl fmt::Display for QueryError {
         match self {
             Self::Unreachable => write!(
                 f,
-                "no server answered in time: none is running, none is reachable at its address and client port (7101 \
-                 by default, not the peer port), or the key does not match theirs; a reader that was given no instance \
-                 needs a majority of the servers"
+                "no server answered in time. Either none is running, none is reachable at its address and client port \
+                 (7101 by default, not the peer port), or the key does not match theirs. A reader that was given no \
+                 instance needs answers from a majority of the servers"
             ),
             Self::NotMember(server) => {
                 write!(
                     f,
-                    "server {server} is not a member of the cluster at the moment, or cannot tell yet whether an archive has \
-                     these transactions; try another, or retry later"
+                    "server {server} is not a member of the cluster at the moment, or cannot tell yet whether an \
+                     archive has these transactions; try another server, or retry later"
                 )
             }
-            Self::Overloaded(server) => write!(f, "server {server} has too many readers; try another, or retry later"),
+            Self::Overloaded(server) => {
+                write!(f, "server {server} has too many readers; try another server, or retry later")
+            }
             Self::Gone { from } => {
-                write!(f, "these records are past retention; read from {from} on, the next that the servers still have")
+                write!(
+                    f,
+                    "these records are past retention; continue from {from}, which is the next record that the servers \
+                     still have"
+                )
             }
             Self::InstanceChanged(instance) => {
                 write!(
                     f,
-                    "the cluster began a new order (instance {instance}), or was restored: what was read before may be void"
+                    "the cluster began a new order (instance {instance}), or was restored, so earlier reads may no \
+                     longer be valid"
                 )
             }
             Self::Version { version: VERSION_OF_LONG_DATA, .. } => f.write_str(NEEDS_LONG_DATA),
             Self::Version { server, version } => {
                 write!(
                     f,
-                    "server {server} uses wire version {version}, this client {VERSION}; use the client of the \
-                 servers' release"
+                    "server {server} uses wire version {version}, but this client uses {VERSION}; use a client from \
+                     the same release as the servers"
                 )
             }
             Self::Refused(server, Refusal::Malformed) => write!(
                 f,
-                "server {server} does not let this principal read that; an operator can allow it in `read.allowed`, \
-                 unless the key is a monitor's, which can only read status"
+                "server {server} denied this principal read access; an operator can grant it in `read.allowed`, unless \
+                 this is a monitor key, which can only read status"
             ),
-            Self::Refused(server, refusal) => write!(f, "server {server} refuses the query as {refusal}"),
+            Self::Refused(server, refusal) => write!(f, "server {server} refused the query: {refusal}"),
             Self::Name(error) => write!(f, "{error}"),
-            Self::Io(error) => write!(f, "socket: {error}"),
+            Self::Io(error) => write!(f, "socket error: {error}"),
         }
     }
 }

@@ -84,7 +84,7 @@ impl fmt::Display for RegistryError {
             Self::Forbidden(id) => write!(
                 f,
                 "this principal may not read participant {id} (`read.allowed`), acknowledge for it (`act.allowed`), or \
-                 add or remove it (`admin.allowed`); an operator can grant what it needs"
+                 add or remove it (`admin.allowed`); an operator can grant the missing right"
             ),
             Self::MayNotAct(id) => write!(
                 f,
@@ -98,19 +98,23 @@ impl fmt::Display for RegistryError {
             ),
             Self::Unsupported => write!(
                 f,
-                "a server runs a release without registered participants or named cursors, or has not been heard yet: \
-                 upgrade and start all servers"
+                "a server runs a release without registered participants or named cursors, or has not been heard from \
+                 yet; upgrade and start all servers"
             ),
             Self::NotRegistered(id) => {
                 write!(f, "participant {id} is not registered; `ordain participant list` shows those that are")
             }
             Self::PastTheEnd { last } => write!(
                 f,
-                "the participant's sequence ends at {last}: acknowledge only a number that it has applied, of this \
-                 instance"
+                "the participant's sequence ends at {last}; acknowledge only a number that the participant has applied \
+                 in this instance"
             ),
             Self::TooMany => {
-                write!(f, "the limit of {REGISTERED_MAX} participants or {CURSORS_MAX} cursors is reached: remove one")
+                write!(
+                    f,
+                    "the limit of {REGISTERED_MAX} participants or {CURSORS_MAX} cursors has been reached; remove one \
+                     first"
+                )
             }
             Self::NoMemory { most } => write!(
                 f,
@@ -119,11 +123,15 @@ impl fmt::Display for RegistryError {
             ),
             Self::QuotaTooSmall { least } if *least > QUOTA_MIN as u64 => write!(
                 f,
-                "the participant's backlog holds {least} bytes: give it at least that quota, or let it acknowledge first"
+                "the participant's backlog already holds {least} bytes; set a quota of at least that size, or let it \
+                 acknowledge first"
             ),
             Self::QuotaTooSmall { least } => write!(f, "a quota must be at least {least} bytes"),
             Self::Undecided => {
-                write!(f, "the change did not take effect in time, but still may; check `ordain status`, and try again")
+                write!(
+                    f,
+                    "the change did not take effect in time, but may still do so; check `ordain status`, and try again"
+                )
             }
             Self::NoCursor(id) => write!(f, "there is no {id}; `ordain participant list` shows all cursors"),
             Self::Gone(after) => write!(
@@ -132,12 +140,13 @@ impl fmt::Display for RegistryError {
                  or add the cursor without a start and copy another replica's state"
             ),
             Self::StartAhead(after) => {
-                write!(f, "the sequence has not reached number {after}; check the start that the cursor was given")
+                write!(f, "the sequence has not reached number {after}; check the cursor's start position")
             }
             Self::Unnamed => {
                 write!(
                     f,
-                    "give the cursor a name: it needs one to follow the whole order, or to have a start or a rule"
+                    "give the cursor a name; only a named cursor can follow the whole order, or have a start position \
+                     or a drop rule"
                 )
             }
             Self::OrderForbidden => write!(
@@ -146,7 +155,7 @@ impl fmt::Display for RegistryError {
                  in `act.allowed` to acknowledge"
             ),
             Self::NoArchive => {
-                write!(f, "a quota can be lifted only if a majority of the servers has an archive: set archive.size")
+                write!(f, "a quota can be removed only if a majority of the servers has an archive; set archive.size")
             }
             Self::Query(error) => write!(f, "{error}"),
         }
@@ -354,7 +363,7 @@ impl Registry {
             }
         };
         // `show` fetches the cursor's state. It warns only if `id` has no name, and the participant's cursors all do.
-        let advice_if_unnamed = "this adds one without a name, which must be acknowledged too";
+        let advice_if_unnamed = "this adds an unnamed cursor, which must be acknowledged too";
         let shown = self.show(id, advice_if_unnamed)?;
         let is_granted = |state: &BacklogState| {
             bytes.is_none_or(|bytes| has_quota(state, bytes))
@@ -377,7 +386,7 @@ impl Registry {
     /// # Errors
     /// As [`Registry::ack`].
     pub fn ack_cursor(&mut self, id: CursorId, seq: ParticipantSeq) -> Result<BacklogState, RegistryError> {
-        let shown = self.show(id, "name the one to acknowledge")?;
+        let shown = self.show(id, "name the cursor to acknowledge for")?;
         self.change(id, shown, |_| Change::Ack { seq }, |state| state.filter(|state| state.acked >= seq))
     }
 
@@ -406,7 +415,7 @@ impl Registry {
     /// # Errors
     /// As [`Registry::remove`].
     pub fn remove_cursor(&mut self, id: CursorId) -> Result<(), RegistryError> {
-        let shown = self.show(id, "name the one to remove")?;
+        let shown = self.show(id, "name the cursor to remove")?;
         if shown.states.is_empty() {
             return Err(missing(id));
         }

@@ -41,11 +41,14 @@ impl fmt::Display for NoVotes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let largest = u32::MAX - FIRST_SEQUENCE.get();
         match self {
-            Self::IdTooLarge => write!(f, "only ids up to {largest} have a vote sequence; give the service such an id"),
+            Self::IdTooLarge => write!(
+                f,
+                "only participant ids up to {largest} have a vote sequence; give the service an id in that range"
+            ),
             Self::IdInUse | Self::IdWasUsed => write!(
                 f,
-                "the id of its vote sequence, which is its own plus {FIRST_SEQUENCE}, is in use as a participant or in \
-                 a list of rights; give the service another id"
+                "the id of the service's vote sequence (its own id plus {FIRST_SEQUENCE}) is already in use as a \
+                 participant or in a list of rights; give the service another id"
             ),
             Self::OldServers => f.write_str("a server runs a release without votes; upgrade all servers"),
         }

@@ -61,7 +61,8 @@ fn check_no_other_writer(found: &[StoredId], calls: &Batch) -> Result<(), StoreE
     if let Some(newest) = found.last().map(|id| id.order)
         && calls.iter().next().is_some_and(|first| first.order <= newest)
     {
-        let text = format!("another process has applied transaction {newest} to this store; give each replica its own");
+        let text =
+            format!("another process has applied transaction {newest} to this store; give each replica its own store");
         return Err(text.into());
     }
     Ok(())

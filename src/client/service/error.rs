@@ -96,12 +96,12 @@ impl ServeError {
     }
 }
 
-const REBUILD: &str = "start it from a new copy of another replica's store";
+const REBUILD: &str = "restart this replica from a fresh copy of another replica's store";
 const TRUST: &str = "If this replica is the right one, stop the others, start it with `trust_through` set to the last \
                      order number, and rebuild them from it";
 
 fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference) -> fmt::Result {
-    f.write_str("this replica differs from its service, and stops: ")?;
+    f.write_str("this replica differs from its service, so it is stopping: ")?;
     match how {
         Difference::Raised(reason) => write!(
             f,
@@ -113,21 +113,21 @@ fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference
         }
         Difference::OtherVerdicts => write!(
             f,
-            "up to transaction {order}, it has read other verdicts than the replica that voted first, so the shard \
-             that gives them has a replica that differs, or has failed a call after its verdict; repair that shard \
-             first. Then {REBUILD}. {TRUST}"
+            "up to transaction {order}, it has read other verdicts than the replica that voted first. So the shard \
+             that gives those verdicts has a diverged replica, or has failed a call after giving its verdict. Repair \
+             that shard first. Then {REBUILD}. {TRUST}"
         ),
         Difference::OtherResultsOrDeclines => write!(
             f,
-            "its results or declines up to transaction {order} are not those of the replica that voted first. A \
+            "its results or declines up to transaction {order} differ from those of the replica that voted first. A \
              reworded decline is enough for that. If only such a text was changed, the data is intact: give all \
-             replicas the new text, and start this one with `trust_through` set to {order}, or to the last order number \
-             at which the old text was in use. Otherwise make the function deterministic, and {REBUILD}. {TRUST}"
+             replicas the new text, and start this one with `trust_through` set to {order}, or to the last order \
+             number at which the old text was in use. Otherwise make the function deterministic, and {REBUILD}. {TRUST}"
         ),
         Difference::OtherResults => write!(
             f,
-            "its results up to transaction {order} are not those of the replica that voted first; make the function \
-             deterministic, and {REBUILD}. {TRUST}"
+            "its results up to transaction {order} differ from those of the replica that voted first; make the \
+             function deterministic, and {REBUILD}. {TRUST}"
         ),
     }
 }
@@ -135,10 +135,11 @@ fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference
 impl fmt::Display for ServeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Store(error) => write!(f, "this replica stops for a fault of its own: {error}"),
+            Self::Store(error) => write!(f, "this replica is stopping because of a local fault: {error}"),
             Self::Subscription(SubscriptionError::Gone { next, oldest }) => write!(
                 f,
-                "this replica needs transaction {next} of its sequence, but the servers' oldest is {oldest}; {REBUILD}"
+                "this replica needs transaction {next} of its sequence, but the oldest that the servers still have is \
+                 {oldest}; {REBUILD}"
             ),
             Self::Subscription(error) => write!(f, "{error}"),
             Self::Cursor(error @ RegistryError::MayNotAdminister(id)) => {
@@ -146,10 +147,11 @@ impl fmt::Display for ServeError {
             }
             Self::Cursor(error) => write!(f, "cannot add the replica's cursor: {error}"),
             Self::Outcome(OutcomeError::Changed) => f.write_str(
-                "the function gave another verdict when it ran again for the same transaction; make it deterministic",
+                "the function gave a different verdict when it ran again for the same transaction; make it \
+                 deterministic",
             ),
             Self::Outcome(error) => write!(f, "{error}"),
-            Self::Io(error) => write!(f, "socket: {error}"),
+            Self::Io(error) => write!(f, "socket error: {error}"),
             Self::Differs { order, how } => write_difference(f, *order, how),
             Self::NameInUse(cursor) => write!(
                 f,

@@ -194,8 +194,8 @@ impl Peers {
         let Some(cursor) = self.moved_without_votes.filter(|_| !self.has_warned_of_move) else { return };
         self.has_warned_of_move = true;
         settings.warn(format_args!(
-            "{cursor} moves, but does not vote. That is fine for a subscriber. If it is a replica of 0.1.2, upgrade it: \
-             it would apply a repeated id again, and its peers would not"
+            "{cursor} is advancing, but does not vote. That is fine for a subscriber. If it is a replica that runs \
+             release 0.1.2, upgrade it: unlike its peers, it would apply a repeated id again"
         ));
     }
 
@@ -254,6 +254,6 @@ pub(super) fn report_stop(settings: &Settings) {
         registry.add_cursor(votes::stopped_cursor(settings.cursor), CursorOptions::default())
     };
     if let Err(error) = report() {
-        settings.warn(format_args!("its stop could not be reported to the servers: {error}"));
+        settings.warn(format_args!("could not tell the servers that this replica has stopped: {error}"));
     }
 }

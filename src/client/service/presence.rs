@@ -44,7 +44,7 @@ impl Presence {
         let watched = Arc::clone(&activity);
         let thread = IoThread::start("ordain-presence", move |woken| {
             if let Err(error) = watch(&settings, &watched, &unsettled, woken) {
-                settings.warn(format_args!("callers may take it for absent during long calls: {error}"));
+                settings.warn(format_args!("callers may think that this replica is down during long calls: {error}"));
             }
         })?;
         Ok(Self { activity, _thread: Some(thread) })
@@ -100,7 +100,7 @@ fn watch(settings: &Settings, activity: &Activity, unsettled: &Unsettled, woken:
         if warnings.is_due(busy_for) && call != 0 {
             settings.warn(format_args!(
                 "the function has run for {} s on call {call}. If it hangs at every replica, run `ordain participant \
-                 fail {} {call}`, and restart them",
+                 fail {} {call}`, and restart the replicas",
                 busy_for.get() / Span::secs(1).get(),
                 settings.service
             ));

@@ -177,8 +177,8 @@ impl Start {
             Ok(true) | Err(SubscriptionError::Gone { .. }) => {}
             Err(error @ (SubscriptionError::BeyondCut { .. } | SubscriptionError::RolledBack { .. })) => {
                 settings.warn(format_args!(
-                    "the cluster has all calls of this store, but has lost transaction {}, a vote that decided one of them; \
-                     start the replica from an older copy",
+                    "the cluster still has all the calls in this store, but has lost transaction {}, a vote that \
+                     decided one of them; start the replica from an older copy",
                     votes.bookmark().landmark.order
                 ));
                 return Err(error.into());
@@ -213,7 +213,7 @@ impl Start {
         };
         let now = clock::monotonic();
         if self.warnings.is_due(now.since(self.begun_at)) {
-            settings.warn(format_args!("the replica waits until {} is added: {obstacle}", settings.cursor));
+            settings.warn(format_args!("the replica is waiting until {} is added: {obstacle}", settings.cursor));
         }
         Ok(Next::Later(Step::Join(now.plus(JOIN_EVERY))))
     }

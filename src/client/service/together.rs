@@ -27,7 +27,7 @@ impl Together {
         shards.sort_unstable();
         shards.dedup();
         if !shards.is_empty() && !shards.contains(&own) {
-            return Err(format!("`together` lacks this replica's own participant, {own}; {ADVICE}"));
+            return Err(format!("`together` is missing this replica's own participant, {own}; {ADVICE}"));
         }
         // A shard that lists only itself commits alone, as with an empty list.
         if shards.len() == 1 {
@@ -47,8 +47,8 @@ impl Together {
             return Ok(());
         }
         Err(format!(
-            "this replica's `together` lacks {}, but its shard has committed calls together with others, and stays their \
-             partner for good; {ADVICE}",
+            "this replica's `together` is missing {}, but its shard has committed calls together with others, and that \
+             partnership is permanent; {ADVICE}",
             listed(&missing)
         ))
     }
@@ -65,9 +65,10 @@ impl Together {
         // settings with no partners at all are certainly wrong.
         if self.shards.is_empty() {
             return Err(format!(
-                "this replica has no `together`, but its store shows a call that was decided together with other shards, \
-                 which stay its partner for good; {ADVICE}. If the shard has never committed with others, and that call \
-                 failed for another shard's wrong list, start it once with `trust_through` set to the last order number"
+                "this replica has no `together`, but its store has a call that was decided together with other shards, \
+                 and that partnership is permanent; {ADVICE}. If the shard has never committed with others, and that \
+                 call failed because another shard's list was wrong, start the replica once with `trust_through` set \
+                 to the last order number"
             ));
         }
         if self.since <= together_at {

@@ -46,22 +46,23 @@ impl fmt::Display for FailCallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoSuchCall => f.write_str(
-                "the service has no call of that number, or it is past retention; `ordain participant list` shows how \
-                 far its replicas have come",
+                "the service has no call with that number, or the call is past retention; `ordain participant list` \
+                 shows the progress of its replicas",
             ),
             Self::Succeeded => f.write_str(
-                "a replica has applied that call, so it cannot fail any more; start the replicas that cannot apply it \
-                 from a copy of that one's store",
+                "a replica has already applied that call, so it can no longer be failed; restart the replicas that \
+                 cannot apply it from a copy of that replica's store",
             ),
             Self::Awaits(shard) => write!(
                 f,
-                "this service has voted on that call, and waits for participant {shard}; fail it there, by its number \
-                 in that sequence"
+                "this service has voted on that call, and is waiting for participant {shard}; fail the call at that \
+                 participant, using its number in that participant's sequence"
             ),
             Self::NoVotes => f.write_str(
-                "no replica of that participant votes, so none would follow; check the id, and upgrade its replicas",
+                "no replica of that participant votes, so failing the call would have no effect; check the id, and \
+                 upgrade its replicas",
             ),
-            Self::Timeout => f.write_str("no answer in time, though the call may have been failed; try again"),
+            Self::Timeout => f.write_str("no answer in time, but the call may already be marked as failed; try again"),
             Self::Other(ServeError::Cursor(error)) => write!(f, "{error}"),
             Self::Other(ServeError::Vote(error)) => write!(f, "{error}"),
             Self::Other(error) => write!(f, "{error}"),

@@ -182,8 +182,8 @@ impl fmt::Display for BookmarkError {
         match self {
             Self::Invalid => write!(
                 f,
-                "this is not a bookmark, or it was cut short or changed; store the text that a batch or a transaction \
-                 gives as it is, with room for {} characters",
+                "this is not a bookmark, or it was truncated or changed; store the bookmark of a batch or a \
+                 transaction unchanged, and allow for {} characters",
                 Bookmark::LEN_MAX
             ),
             Self::Newer => write!(f, "a later release has written this bookmark; upgrade the client"),

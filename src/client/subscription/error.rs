@@ -139,16 +139,17 @@ fn sequence(participant: Option<NodeId>) -> String {
 }
 
 fn write_servers(f: &mut fmt::Formatter<'_>, count: usize) -> fmt::Result {
-    write!(f, "{count} server addresses: list each of the cluster's 1 to {SERVERS_MAX} servers once")
+    write!(f, "{count} server addresses were given; list each of the cluster's 1 to {SERVERS_MAX} servers once")
 }
 
 fn write_other_instance(f: &mut fmt::Formatter<'_>, expected: Instance, running: Instance) -> fmt::Result {
     write!(
         f,
-        "the position is of instance {expected}, but the cluster runs instance {running}, and cannot confirm that it \
-         has the same transaction at that position; check the addresses. If the cluster was restored, take the \
-         participant back, with its effects, to an earlier bookmark that is accepted (`ordain status --details` shows \
-         the cut). If it began a new order, only an empty participant may read that"
+        "the position belongs to instance {expected}, but the cluster runs instance {running}, and cannot confirm that \
+         it has the same transaction at that position; check the addresses. If the cluster was restored, roll the \
+         participant and its effects back to an earlier bookmark that the cluster accepts (`ordain status --details` \
+         shows where the restore cut the order). If the cluster began a new order, only an empty participant may read \
+         it"
     )
 }
 
@@ -156,10 +157,10 @@ fn write_silence(f: &mut fmt::Formatter<'_>, silence: Span, is_stalled: bool) ->
     let seconds = std::time::Duration::from_nanos(silence.get()).as_secs_f64();
     write!(f, "no server has served the subscription for {seconds:.1} s: ")?;
     f.write_str(if is_stalled {
-        "those that answer have no quorum; see `ordain status`"
+        "the servers that answer have no quorum; see `ordain status`"
     } else {
-        "the servers are down or have too many subscribers, the addresses or client ports (UDP) are wrong \
-         or blocked, or the key is revoked or of another cluster"
+        "the servers are down or have too many subscribers, the addresses or client ports (UDP) are wrong or blocked, \
+         or the key is revoked or belongs to another cluster"
     })
 }
 
@@ -169,7 +170,8 @@ fn write_withheld(f: &mut fmt::Formatter<'_>, name: &str, position: Option<Order
     match position {
         Some(position) => write!(
             f,
-            "the standby {name} has only reached order number {position}; check its follower, and the link to it"
+            "the standby {name} has only reached order number {position}; check its follower, and the network link to \
+             it"
         ),
         None => write!(
             f,
@@ -186,44 +188,48 @@ impl fmt::Display for SubscriptionError {
             Self::BeyondCut { position, cut, running } => write!(
                 f,
                 "the cluster was restored as instance {running} from {cut}, and the transaction with sequence number \
-                 {position} came after it; take the participant back to the cut or before, and subscribe from there"
+                 {position} came after it; roll the participant back to that point or earlier, and subscribe from there"
             ),
             Self::RolledBack { position, seen, .. } => write!(
                 f,
-                "the cluster was rolled back: it lacks the transaction at position {position}, which had order number \
-                 {seen}; alert an operator, and take the participant back to a bookmark from before the rollback"
+                "the cluster was rolled back: it no longer has the transaction at position {position}, which had order \
+                 number {seen}; alert an operator, and roll the participant back to a bookmark from before the rollback"
             ),
             Self::Gone { next, oldest } => write!(
                 f,
-                "transaction {next} of the sequence is past retention, which begins at {oldest}; restore the \
+                "transaction {next} of the sequence is past retention (the oldest available is {oldest}); restore the \
                  participant from a newer copy, and register it (`ordain participant add`) so that the servers keep \
                  what it has not acknowledged"
             ),
             Self::PastTheEnd { position, last } => write!(
                 f,
-                "the position is {position}, but the sequence has only come to {last}; check that the position is this \
-                 participant's, and that `ledger.participant_ttl` has not restarted its sequence"
+                "the position is {position}, but the sequence ends at {last}; check that the position belongs to this \
+                 participant, and that `ledger.participant_ttl` has not restarted its sequence"
             ),
             Self::Forbidden => write!(
                 f,
-                "the servers do not let this principal read that; an operator can allow it in `read.allowed`, unless \
-                 the key is a monitor's, which can only read status"
+                "the servers denied this principal read access; an operator can grant it in `read.allowed`, unless \
+                 this is a monitor key, which can only read status"
             ),
             Self::MayNotAct => write!(
                 f,
                 "the acknowledgement was refused: this principal may not act for the participant; an operator can \
                  allow that in `act.allowed`"
             ),
-            Self::NoCursor(id) => write!(f, "there is no {id}: it was dropped, removed or never added; add it"),
+            Self::NoCursor(id) => write!(
+                f,
+                "there is no {id}: it was dropped, removed or never added; add it with `ordain participant add`"
+            ),
             Self::Unsupported => write!(f, "the servers run a release without subscriptions; upgrade all of them"),
             Self::Version(VERSION_OF_LONG_DATA) => f.write_str(NEEDS_LONG_DATA),
             Self::Version(version) => write!(
                 f,
-                "the servers use wire version {version}, this client {VERSION}; use the client of their release"
+                "the servers use wire version {version}, but this client uses {VERSION}; use a client from the same \
+                 release as the servers"
             ),
             Self::Servers(count) => write_servers(f, *count),
             Self::Name(error) => write!(f, "{error}"),
-            Self::Io(error) => write!(f, "socket: {error}"),
+            Self::Io(error) => write!(f, "socket error: {error}"),
             Self::NotDelivered { given, last } => write!(
                 f,
                 "cannot acknowledge {given}: the subscription has only delivered up to {last}; acknowledge the bookmark \
@@ -236,7 +242,7 @@ impl fmt::Display for SubscriptionError {
             ),
             Self::OtherSequence { given, subscribed } => write!(
                 f,
-                "the bookmark is of {}, but the subscription is to {}; keep one bookmark for each",
+                "the bookmark belongs to {}, but the subscription reads {}; keep a separate bookmark for each",
                 sequence(*given),
                 sequence(*subscribed)
             ),
@@ -249,8 +255,8 @@ impl fmt::Display for SubscriptionError {
             ),
             Self::Unconfirmed { seq } => write!(
                 f,
-                "closing gave up the acknowledgement of {seq}, which no server has confirmed; the servers may keep \
-                 those transactions until the participant acknowledges again"
+                "the subscription was closed before any server confirmed the acknowledgement of {seq}; the servers may \
+                 keep those transactions until the participant acknowledges again"
             ),
         }
     }

@@ -746,8 +746,11 @@ mod tests {
         assert!(Client::open(valid.clone(), usual).is_ok());
         let other = "[::1]:7101".parse().unwrap();
         let clusters = [
-            (Cluster { servers: Vec::new(), ..valid.clone() }, "0 servers; a cluster has 1 to 7"),
-            (Cluster { servers: vec![valid.servers[0]; 8], ..valid.clone() }, "8 servers; a cluster has 1 to 7"),
+            (Cluster { servers: Vec::new(), ..valid.clone() }, "0 servers were given, but a cluster has 1 to 7"),
+            (
+                Cluster { servers: vec![valid.servers[0]; 8], ..valid.clone() },
+                "8 servers were given, but a cluster has 1 to 7",
+            ),
             (Cluster { servers: vec![valid.servers[0], other], ..valid.clone() }, "give all in one family"),
             (Cluster { payload_max: 10, ..valid.clone() }, "payload_max = 10; allowed: "),
             (Cluster { payload_max: 1 << 20, ..valid.clone() }, "payload_max = 1048576; allowed: "),

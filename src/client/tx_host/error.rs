@@ -55,7 +55,9 @@ impl fmt::Display for OpenError {
         match self {
             Self::Name(error) => write!(f, "{error}"),
             Self::Socket(error) => write!(f, "{error}"),
-            Self::Servers(count) => write!(f, "{count} servers; a cluster has 1 to {SERVERS_MAX}"),
+            Self::Servers(count) => {
+                write!(f, "{count} servers were given, but a cluster has 1 to {SERVERS_MAX} servers")
+            }
             Self::Families => write!(f, "the servers' addresses mix IPv4 and IPv6; give all in one family"),
             Self::Limit { what, got, least, most } => write!(f, "{what} = {got}; allowed: {least} to {most}"),
             Self::Time { what, got, least, most } => {
@@ -157,18 +159,24 @@ impl fmt::Display for OrderError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Deadline(said) => {
-                write!(f, "no answer in time{}: the transaction may be ordered; retry with the same id", last(*said))
+                write!(
+                    f,
+                    "no answer in time{}: the transaction may or may not have been ordered; retry with the same id",
+                    last(*said)
+                )
             }
             Self::Unreachable => write!(
                 f,
-                "no server answered in time: none is running, none is reachable at its address and client port (7101 \
-                 by default, not the peer port), or the key does not match theirs"
+                "no server answered in time. Either none is running, none is reachable at its address and client port \
+                 (7101 by default, not the peer port), or the key does not match theirs"
             ),
             Self::NoSession(said) if said.lacks_majority() => write!(f, "{said}"),
-            Self::NoSession(said) => write!(f, "no server can order: {said}; their logs say what they wait for"),
+            Self::NoSession(said) => {
+                write!(f, "no server can order transactions: {said}; their logs say what they are waiting for")
+            }
             Self::Overloaded(wait) if wait.get() == 0 => f.write_str(
-                "overloaded: the servers had no room in time, or this client already had `in_flight_max` requests in \
-                 flight; retry later, or send fewer at once",
+                "overloaded: the servers had no spare capacity before the timeout, or this client already had \
+                 `in_flight_max` requests in flight; retry later, or send fewer at once",
             ),
             Self::Overloaded(wait) => write!(f, "overloaded: retry in {}", exact(*wait)),
             Self::NoQuorum => write!(
@@ -183,15 +191,15 @@ impl fmt::Display for OrderError {
             ),
             Self::WindowExceeded => write!(
                 f,
-                "the servers can no longer tell whether the transaction has a place: its first attempt is past retention, \
-                 or this key may not write to its participants; ask its participants, not the servers"
+                "the servers can no longer tell whether the transaction was ordered: its first attempt is past \
+                 retention, or this key may not write to its participants; ask its participants, not the servers"
             ),
             Self::SessionUnknown => {
                 write!(f, "the servers do not recognise sessions that they have just opened; retry later")
             }
             Self::SessionsFull => write!(
                 f,
-                "too many sessions: wait for those of earlier clients to expire (ledger.session_ttl, 60 s by \
+                "too many sessions: wait for the sessions of earlier clients to expire (ledger.session_ttl, 60 s by \
                  default), close other clients, or raise ledger.sessions or ledger.sessions_per_key"
             ),
             Self::ParticipantsFull => write!(
@@ -203,13 +211,13 @@ impl fmt::Display for OrderError {
                 write!(f, "the request number was used for another transaction: create a new client")
             }
             Self::TxDiffers => {
-                write!(f, "the transaction already has a place with other participants or data: is its id unique?")
+                write!(f, "this id was already used with other participants or another payload; ids must be unique")
             }
             Self::Malformed(Some(fault)) => write!(f, "not allowed: {}", fault.text()),
             Self::Malformed(None) => write!(
                 f,
                 "not allowed: either write.allowed does not let this key name these participants, or the cluster does \
-                 not carry data yet; use `send` or `next_sent` to learn which"
+                 not support payloads yet; use `send` or `next_sent` to find out which"
             ),
             Self::InstanceChanged(instance) => {
                 write!(f, "{}", OtherOrder(*instance))
@@ -217,13 +225,13 @@ impl fmt::Display for OrderError {
             Self::Version { server, version } => {
                 write!(
                     f,
-                    "server {server} uses wire version {version}, this client {VERSION}; use the client of the \
-                 servers' release"
+                    "server {server} uses wire version {version}, but this client uses {VERSION}; use a client from \
+                     the same release as the servers"
                 )
             }
             Self::Submit(error) => write!(f, "{error}"),
             Self::Open(error) => write!(f, "{error}"),
-            Self::Io(error) => write!(f, "socket: {error}"),
+            Self::Io(error) => write!(f, "socket error: {error}"),
         }
     }
 }

@@ -195,10 +195,10 @@ fn explain_small_quota(f: &mut fmt::Formatter<'_>, participant: Option<NodeId>, 
     let quota_kib = QUOTA_FOR_ANY_DATA >> 10;
     write!(
         f,
-        "the quota of {owner} is too small for {len} bytes of data, because a transaction may fill at most half of it. \
-         Send less, or raise the quota: `ordain participant add {argument} --quota {quota_kib}KiB` is enough for any \
-         transaction (add --cursor NAME if its cursors have names). If there is no quota, raise ledger.backlog on all \
-         servers"
+        "the quota of {owner} is too small for a payload of {len} bytes, because a transaction may fill at most half \
+         of the quota. Send less, or raise the quota: `ordain participant add {argument} --quota {quota_kib}KiB` is \
+         enough for any transaction (add --cursor NAME if its cursors have names). If there is no quota, raise \
+         ledger.backlog on all servers"
     )
 }
 
@@ -207,14 +207,14 @@ impl fmt::Display for SendError {
         match self {
             Self::Backlogged(id) => write!(
                 f,
-                "participant {id} is backlogged: the transactions that it has not acknowledged fill its quota or \
-                 the servers' room; retry once it has caught up (see `ordain participant list`)"
+                "participant {id} is backlogged: its unacknowledged transactions have filled its quota or the servers' \
+                 backlog space; retry once it has caught up (see `ordain participant list`)"
             ),
             Self::OrderBacklogged => write!(
                 f,
-                "the whole order is backlogged: the transactions that one of its cursors has not acknowledged fill its \
-                 quota or the servers' room; retry once that has caught up or is removed (see \
-                 `ordain participant list`)"
+                "the whole order is backlogged: the transactions that one of its cursors has not acknowledged have \
+                 filled that cursor's quota or the servers' backlog space; retry once the cursor has caught up or has \
+                 been removed (see `ordain participant list`)"
             ),
             Self::Forbidden => write!(
                 f,
@@ -223,46 +223,48 @@ impl fmt::Display for SendError {
             ),
             Self::DataTooLong { len, max } if *len > LONG_DATA_MAX => write!(
                 f,
-                "{len} bytes of data; a transaction carries at most {max}, which is the highest write.data_max"
+                "the payload has {len} bytes, but a transaction carries at most {max}, which is the highest \
+                 write.data_max"
             ),
             Self::DataTooLong { len, max } => write!(
                 f,
-                "{len} bytes of data; in this cluster a transaction carries at most {max}. To send more, raise \
-                 write.data_max on all servers, up to {LONG_DATA_MAX}; they must all run release 0.1.5 or later"
+                "the payload has {len} bytes, but in this cluster a transaction carries at most {max}. To send more, \
+                 raise write.data_max on all servers, up to {LONG_DATA_MAX}; they must all run release 0.1.5 or later"
             ),
             Self::QuotaTooSmall { participant, len } => explain_small_quota(f, *participant, *len),
             Self::DataUnsupported => write!(
                 f,
-                "the cluster does not carry data yet, or none this long: a server runs an older release; upgrade all \
-                 servers, or send less data or none"
+                "the cluster does not support payloads yet, or none this long, because a server runs an older release; \
+                 upgrade all servers, or send a shorter payload or none"
             ),
             Self::OutOfTurn => write!(
                 f,
                 "not ordered, because an earlier transaction of this client has failed: collect all results, call \
-                 resume, and send again from the first failure on"
+                 resume, and resend everything from the first failure onward"
             ),
             Self::InOrderUnsupported => write!(
                 f,
-                "the cluster does not keep a sender's order yet: a server runs an older release; upgrade all servers"
+                "the cluster cannot preserve a sender's order yet, because a server runs an older release; upgrade all \
+                 servers"
             ),
             Self::BeyondCut { cut, running } => write!(
                 f,
-                "the cluster was restored as instance {running} from {cut}, and this transaction has no place up to \
-                 there. Every place beyond the cut is lost, so undo those transactions at the participants. Then send \
-                 this one with a new client, a new token and the same id"
+                "the cluster was restored as instance {running} from {cut}, and this transaction has no place in the \
+                 order up to that point. All later transactions are lost, so undo them at the participants. Then send \
+                 this transaction with a new client, a new token and the same id"
             ),
             Self::RolledBack { seen, .. } => write!(
                 f,
-                "the cluster was rolled back: it lacks the transaction that had order number {seen}; alert an operator, \
-                 and reconcile the participants. Only if they do not have this transaction, send it with a new client, \
-                 a new token and the same id"
+                "the cluster was rolled back: it no longer has the transaction that had order number {seen}; alert an \
+                 operator, and reconcile the participants. Only if they do not have this transaction, send it with a \
+                 new client, a new token and the same id"
             ),
             Self::Submit(error) => write!(f, "{error}"),
             Self::Order(error) => write!(f, "{error}"),
             Self::StillUndecided(latest) => write!(
                 f,
-                "an earlier attempt may have a place, so neither commit nor abort the transaction; this one has \
-                 failed: {}",
+                "an earlier attempt may have been ordered, so neither commit nor abort the transaction; the latest \
+                 attempt has failed: {}",
                 latest.to_string().trim_start_matches("not ordered, because ")
             ),
         }

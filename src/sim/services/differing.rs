@@ -138,7 +138,7 @@ fn assert_partner_is_kept(together: &[NodeId], change: fn(&mut Tables)) {
         begin_call(world, Kind::Sound, &[OTHER]);
         await_stop_or_rows(world, 1, before + 1)?;
         hold!(rows(world, 1) == before, "R-PARTNERS", "a shard goes on without its partner");
-        assert!(world.replicas[1].last_stop.as_ref().is_some_and(|text| text.contains("partner for good")));
+        assert!(world.replicas[1].last_stop.as_ref().is_some_and(|text| text.contains("partnership is permanent")));
 
         world.replicas[1].together = whole_list;
         resume(world, 1);

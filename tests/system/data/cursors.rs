@@ -112,7 +112,7 @@ fn mistakes_are_explained_and_cursors_need_the_rights_of_their_sequence() {
     for words in ["add 1 --quota 64KiB", "ack 1 1", "remove 1"] {
         expect(&cluster, words, 1, "give --cursor with one of: 10, 11");
     }
-    expect(&cluster, "add 1", 0, "one without a name");
+    expect(&cluster, "add 1", 0, "adds an unnamed cursor");
     expect(&cluster, "add 1 --quota 64KiB", 0, "of 64 KiB");
     expect(&cluster, "remove 1 --cursor 10", 0, "no longer registered");
     expect(&cluster, "remove 1", 0, "has lost its unnamed cursor, and stays registered for these: 11, 12");

@@ -24,7 +24,7 @@ fn text_file_and_standard_input_give_the_same_bytes() {
     order(&cluster, &["--tx", TX, "--data", "move 5\n"], b"").expect(0, "number      1\n");
     order(&cluster, &file, b"").expect(0, "number      1\n");
     order(&cluster, &["--tx", TX, "--data-file", "-"], b"move 5\n").expect(0, "number      1\n");
-    order(&cluster, &["--tx", TX, "--data", "move 5"], b"").expect(1, "with other participants or data");
+    order(&cluster, &["--tx", TX, "--data", "move 5"], b"").expect(1, "with other participants or another payload");
     order(&cluster, &["--data-file", "-"], &[0xff; 1_024]).expect(0, "number      2\n");
 }
 
@@ -46,7 +46,7 @@ fn a_pasted_retry_has_the_same_bytes() {
 #[test]
 fn bad_data_is_a_usage_error_without_a_server() {
     let cluster = Cluster::prepare(1, &[]);
-    order(&cluster, &["--data", &"x".repeat(64_001)], b"").expect(2, "--data: 64001 bytes of data");
+    order(&cluster, &["--data", &"x".repeat(64_001)], b"").expect(2, "--data: the payload has 64001 bytes");
     order(&cluster, &["--data-file", "-"], &vec![0; 64_001]).expect(2, "at most 64000 bytes");
     order(&cluster, &["--data-file", "/dev/zero"], b"").expect(2, "--data-file /dev/zero: too long");
     let absent = cluster.file("absent");

@@ -134,7 +134,7 @@ fn clients_name_the_firewall_of_their_own_host() {
         let warnings: Vec<_> = warnings.try_iter().filter(|text| text.contains("this host")).collect();
         let [begun, ended] = &warnings[..] else { panic!("{warnings:?}") };
         assert!(begun.contains(&refusal), "{begun}");
-        assert_eq!(ended, "this host sends datagrams to server 1 again");
+        assert_eq!(ended, "this host can send datagrams to server 1 again");
     });
 }
 

@@ -126,7 +126,11 @@ fn commands_name_the_foreign_server_and_leave_it_alone() {
     }
 
     two.own.kill(2);
-    assert_said(&two.run_remote("order --participants 1 --timeout 1s"), 69, "no majority names one instance");
+    assert_said(
+        &two.run_remote("order --participants 1 --timeout 1s"),
+        69,
+        "no majority of the servers reports the same instance",
+    );
     assert_said(&two.run_remote("query stream --timeout 1s"), 69, "--instance");
     assert_said(&two.run_remote(&format!("query stream --json --instance {own}")), 0, "\"order\":8,");
     assert_said(&two.run("query stream --json"), 0, "\"order\":8,");

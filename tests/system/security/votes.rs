@@ -92,7 +92,7 @@ fn the_operator_fails_only_a_call_that_replicas_can_vote_on() {
     assert_eq!(forbidden(&mut connect(&cluster, "caller"), &[&[7]], b"poison"), 0);
     expect(&cluster, "participant fail 7 1", 1, "no replica of that participant votes");
     registry(&cluster, "seven").join_votes(replica).unwrap();
-    expect(&cluster, "participant fail 7 2", 1, "no call of that number");
+    expect(&cluster, "participant fail 7 2", 1, "no call with that number");
     for _ in 0..2 {
         expect(&cluster, "participant fail 7 1 --reason poison", 0, "call 1 of participant 7 has failed");
     }

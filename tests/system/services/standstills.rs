@@ -39,7 +39,11 @@ fn a_dead_shard_fails_the_check_and_is_named_but_holds_up_no_restart() {
     drop(two);
     client.send(tx_id(2), &BOTH, b"1").unwrap();
 
-    await_line(&cluster, "service 1 waits at its call 2 ", "the vote of service 2: no replica of service 2 listens");
+    await_line(
+        &cluster,
+        "service 1 waits at its call 2 ",
+        "the vote of service 2: no replica of service 2 is listening",
+    );
     let words = ["but service 2 has stood still", "(no replica of it listens), and service 1 ", "participant list"];
     for is_remote in [false, true] {
         wait_check(&cluster, is_remote, 1, &words);
@@ -106,7 +110,7 @@ fn a_dead_replica_that_fills_the_votes_is_named_and_then_dropped() {
     for number in 1..=100 {
         client.send(tx_id(number), &BOTH, b"1").unwrap();
     }
-    await_line(&cluster, "service 1 waits", "have no room, because they are kept for its replica dead");
+    await_line(&cluster, "service 1 waits", "out of space for votes, because they are being kept for its replica dead");
 
     // By then, the sign of life that its peer has given by moving is too old.
     add_dead_replica(&cluster, Span::secs(2));

@@ -137,7 +137,7 @@ fn check_partners(sample: &mut Sample) {
     let stored = Account::deserialize(&sample.kept("accounts")[0]).unwrap();
     let mut unfaithful = open(sample, "late", stored).together(&[BANK, NodeId::new(3)], Timestamp::default()).unwrap();
     let stopped = wait_for("the replica to stop", || unfaithful.poll(POLL, deposit).err());
-    assert!(matches!(&stopped, ServeError::Together(why) if why.contains("lacks [2]")), "{stopped}");
+    assert!(matches!(&stopped, ServeError::Together(why) if why.contains("is missing [2]")), "{stopped}");
 }
 
 #[test]

@@ -31,12 +31,13 @@ impl CRequest {
         let count = self.participant_count;
         let len = self.data_len;
         if count > PARTICIPANTS_MAX {
-            return Err(Error::argument(format_args!("{count} participants; allowed: 1 to {PARTICIPANTS_MAX}")));
+            return Err(Error::argument(format_args!(
+                "{count} participants were given, but a transaction must have 1 to {PARTICIPANTS_MAX}")));
         }
         if len > DATA_MAX && !takes_long_data {
             let text = format_args!(
-                "{len} bytes of data; a transaction carries at most {DATA_MAX}, unless the client has the flag \
-                 ORDAIN_LONG_DATA"
+                "the payload has {len} bytes, but a transaction carries at most {DATA_MAX} unless the client has the \
+                 flag ORDAIN_LONG_DATA"
             );
             return Err(Error::new(Code::DataTooLong, text));
         }

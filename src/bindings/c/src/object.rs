@@ -121,7 +121,8 @@ impl<T, R> Object<T, R> {
 }
 
 fn forked() -> Error {
-    let text = "this object belongs to the parent process; open a new one after fork, or, unless it is a subscription, \
-                open it with ORDAIN_REOPEN_AFTER_FORK";
+    let text =
+        "this object belongs to the parent process; open a new one after fork. Any object but a subscription can also \
+         be opened with ORDAIN_REOPEN_AFTER_FORK";
     Error::new(Code::Forked, text)
 }

@@ -58,7 +58,7 @@ impl Returned {
             return Ok(outcome);
         }
         let text = format_args!(
-            "an outcome of {} bytes; to get more than {SHORT_MAX}, set ORDAIN_LONG_OUTCOMES",
+            "the outcome has {} bytes; to receive more than {SHORT_MAX} bytes, set ORDAIN_LONG_OUTCOMES",
             outcome.len()
         );
         Err(Error::new(Code::DataTooLong, text).undecided())

@@ -131,7 +131,8 @@ pub unsafe extern "C" fn ordain_transaction_bookmark(
     report(error, || {
         let batch = required(batch, "batch")?;
         if index >= batch.count {
-            return Err(Error::argument(format_args!("index {index}, but the batch has {} transactions", batch.count)));
+            return Err(Error::argument(format_args!(
+                "index {index} is out of range: the batch has {} transactions", batch.count)));
         }
         // SAFETY: the batch is still valid.
         let last = unsafe { text(batch.bookmark, "batch.bookmark") }?;

@@ -130,7 +130,7 @@ static void places_retries_and_queries(ordain_client *client) {
 
     ordain_subscription *feed;
     OK(ordain_subscribe(&config, 5, &other, &feed, &error));
-    INVALID(ordain_next_batch(feed, 0, 0, &batch, &error), "most is 0");
+    INVALID(ordain_next_batch(feed, 0, 0, &batch, &error), "`most` is 0");
     INVALID(ordain_next_batch(feed, 1, 0, nullptr, &error), "batch is NULL");
     INVALID(ordain_ack(nullptr, other, &error), "subscription is NULL");
     FAILS(ordain_next_batch(feed, 1, 60000, &batch, &error), ORDAIN_INSTANCE_CHANGED, "instance");
@@ -307,7 +307,7 @@ static void options_of_older_and_newer_programs(ordain_client *connected) {
     differs.data = "x", differs.data_len = 1;
     OK(ordain_submit(client, &differs, &error));
     ordain_client_close(client);
-    CHECK(warning.find("gave up 1 ") != std::string::npos);
+    CHECK(warning.find("abandoned 1 ") != std::string::npos);
 }
 
 static void registry_bookmarks_and_closing() {

@@ -97,7 +97,8 @@ impl Request<'_> {
     ) -> Result<T> {
         let ids = self.participants;
         if !(1..=PARTICIPANTS_MAX).contains(&ids.len()) {
-            return Err(Error::argument(format_args!("{} participants; allowed: 1 to {PARTICIPANTS_MAX}", ids.len())));
+            return Err(Error::argument(format_args!(
+                "{} participants were given, but a transaction must have 1 to {PARTICIPANTS_MAX}", ids.len())));
         }
         let mut buffer = [NodeId::new(0); PARTICIPANTS_MAX];
         let participants = &mut buffer[..ids.len()];
@@ -108,7 +109,8 @@ impl Request<'_> {
             participants[index] = NodeId::new(*id);
         }
         let Some(depth) = u8::try_from(self.history).ok().filter(|depth| usize::from(*depth) <= HISTORY_MAX) else {
-            return Err(Error::argument(format_args!("history {}; allowed: 0 to {HISTORY_MAX}", self.history)));
+            return Err(Error::argument(format_args!(
+                "history {} is out of range; it must be 0 to {HISTORY_MAX}", self.history)));
         };
         let token = self.retry_token.map(str::parse).transpose().map_err(Error::argument)?;
         Ok(call(&Ask { tx: self.tx, participants, depth, user }, token)?)
@@ -131,7 +133,7 @@ impl Query {
     /// Also [`Code::Gone`] if the first number is past retention, so that no gap goes unnoticed.
     pub fn run(self, reader: &mut Reader) -> Result<Batch> {
         if self.limit == 0 {
-            return Err(Error::argument("limit 0: ask for at least one transaction"));
+            return Err(Error::argument("limit 0 is not allowed; ask for at least one transaction"));
         }
         let first = match self.lookup {
             Lookup::Tx(_) => 0,
@@ -141,7 +143,8 @@ impl Query {
         let (batch, page) = reader.read(self.lookup, u16::try_from(self.limit).unwrap_or(u16::MAX))?;
         // A first number of 0 asks for whatever is oldest, so nothing that it wants can be gone.
         if page.gone_below && first > 0 {
-            let text = format_args!("number {first} is past retention: the servers have those from {} on", page.from);
+            let text = format_args!(
+                "number {first} is past retention: the oldest that the servers still have is {}", page.from);
             return Err(Error::new(Code::Gone, text).with(Fact::Oldest, page.from));
         }
         Ok(batch)

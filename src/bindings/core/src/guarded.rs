@@ -15,7 +15,9 @@ pub fn catch<T>(call: impl FnOnce() -> Result<T>) -> Result<T> {
 }
 
 fn internal(what: &str) -> Error {
-    let text = format_args!("a defect in Ordain's client ({what}); open a new one, and please report this");
+    let text = format_args!(
+        "Ordain's client library has hit a bug ({what}); create a new object to replace this one, and please report \
+         the bug");
     Error::new(Code::Internal, text).undecided()
 }
 

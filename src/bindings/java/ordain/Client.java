@@ -39,7 +39,7 @@ public final class Client implements AutoCloseable {
     private static final int NAMED_MAX = 8;
     /** Added to the slot of the first request after {@link #resume}. */
     private static final int RESUMES = 1 << 31;
-    private static final String UNDECIDED = "it may still be ordered, so retry it with the same id";
+    private static final String UNDECIDED = "the transaction may still be ordered, so retry it with the same id";
 
     private final Handle handle;
     private final int waker;
@@ -373,7 +373,7 @@ public final class Client implements AutoCloseable {
     }
 
     private static String describe(List<UUID> failed) {
-        return failed.size() + " transactions were given up or had failed, among them "
+        return failed.size() + " transactions were abandoned or had failed, among them "
                 + failed.subList(0, Math.min(NAMED_MAX, failed.size())) + "; retry them with the same ids";
     }
 
@@ -424,7 +424,7 @@ public final class Client implements AutoCloseable {
     }
 
     private OrdainException full() {
-        String text = free.length + " requests are in flight; try again when one has ended";
+        String text = free.length + " requests are in flight; try again when one has finished";
         return new OrdainException(ErrorCode.FULL, text, false, true);
     }
 

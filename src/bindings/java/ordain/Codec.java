@@ -197,7 +197,7 @@ final class Codec {
             if (list instanceof Bookmarked<?> marked) {
                 return marked.bookmark;
             }
-            throw OrdainException.argument("only what a subscription or a reader has returned has a bookmark");
+            throw OrdainException.argument("only results from a subscription or a reader have a bookmark");
         }
 
         @Override

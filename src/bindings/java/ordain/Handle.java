@@ -133,7 +133,7 @@ final class Handle {
             worker.execute(work);
         } catch (RejectedExecutionException rejected) {
             unfinished.decrementAndGet();
-            String text = QUEUED_MAX + " calls wait already; try again when one has ended";
+            String text = QUEUED_MAX + " calls are already waiting; try again when one has finished";
             result.completeExceptionally(worker.isShutdown() ? OrdainException.closed(false)
                                                              : new OrdainException(ErrorCode.FULL, text, false, true));
         }

@@ -75,7 +75,7 @@ final class Native {
     /** Loads the native library. No static initializer does it, so that every attempt fails with the reason. */
     static final class Library {
         private static final String NAME = System.mapLibraryName("ordain_jni");
-        private static final String FIX = "name a copy of " + NAME + " with -Dordain.library=FILE";
+        private static final String FIX = "point to a copy of " + NAME + " with -Dordain.library=FILE";
 
         private static volatile boolean isLoaded;
 
@@ -122,7 +122,7 @@ final class Native {
 
         private static void loadFile(Path file) {
             if (!Files.isRegularFile(file)) {
-                throw new UnsatisfiedLinkError(file + " is no file; " + FIX);
+                throw new UnsatisfiedLinkError(file + " is not a file; " + FIX);
             }
             try {
                 System.load(file.toString());
@@ -134,7 +134,7 @@ final class Native {
                 Native.invoke(0, Native.PRINCIPAL, new byte[0], 0);
             } catch (UnsatisfiedLinkError other) {
                 throw new UnsatisfiedLinkError(
-                        file + " (-Dordain.library) is of another release; take it from this jar");
+                        file + " (-Dordain.library) is from another release; use the one in this jar");
             }
         }
 

@@ -25,8 +25,8 @@ public record Request(UUID tx, long[] participants, byte[] data, int history, St
         OrdainException.within(
                 "length of retryToken", Objects.requireNonNull(retryToken, "retryToken").length(), 0, 64);
         if (Objects.requireNonNull(data, "data").length > Codec.DATA_MAX) {
-            String text = data.length + " bytes of data; a transaction carries at most " + Codec.DATA_MAX
-                    + ", which is the highest write.data_max";
+            String text = "the payload has " + data.length + " bytes, but a transaction carries at most "
+                    + Codec.DATA_MAX + ", which is the highest write.data_max";
             throw new OrdainException(ErrorCode.DATA_TOO_LONG, text, false, false);
         }
     }

@@ -54,7 +54,7 @@ fn fatal(text: impl std::fmt::Display) -> Exception {
 
 impl JavaHost {
     fn step<R>(&mut self, request: Output, read: impl FnOnce(&mut Input<'_>) -> Result<R>) -> Sql<R> {
-        let reply = self.call(&request.finish(Ok(()))).ok_or_else(|| fatal("a step has thrown"))?;
+        let reply = self.call(&request.finish(Ok(()))).ok_or_else(|| fatal("a step has thrown an exception"))?;
         let input = &mut Input(&reply);
         if input.u32().map_err(fatal)? == RETURNED {
             return read(input).map_err(fatal);

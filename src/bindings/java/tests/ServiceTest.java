@@ -189,7 +189,7 @@ public final class ServiceTest {
             }
             replica.interrupt();
             replica.join();
-            refuses(ErrorCode.INVALID_ARGUMENT, "participant 30's", () -> client.waitApplied(31, db));
+            refuses(ErrorCode.INVALID_ARGUMENT, "belongs to participant 30;", () -> client.waitApplied(31, db));
             Thread.currentThread().interrupt();
             refuses(ErrorCode.INTERRUPTED, "", () -> client.waitApplied(30, db));
             Thread.interrupted();

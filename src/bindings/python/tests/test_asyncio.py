@@ -108,7 +108,7 @@ def test_cancelled_and_unsent_transactions_are_logged(cluster, caplog):
             sends = asyncio.gather(*(client.send(tx, [1]) for tx in ids), return_exceptions=True)
             await client.aclose(0.05)
             assert [error.may_have_place for error in await sends] == [True] + [False] * 4
-        assert all(tx.hex in caplog.text for tx in ids) and caplog.text.count("gave up 4 transactions") == 1
+        assert all(tx.hex in caplog.text for tx in ids) and caplog.text.count("abandoned 4 transactions") == 1
 
     run(main())
 

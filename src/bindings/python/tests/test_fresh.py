@@ -188,11 +188,11 @@ def test_a_wait_orders_nothing_and_says_why_it_fails(cluster, connect, client):
     client.wait_applied(1, db)
     assert send(client) == 2
     assert_times_out(client, db, "applied 1 of 2 calls")
-    with pytest.raises(ordain.InvalidArgumentError, match="participant 1's"):
+    with pytest.raises(ordain.InvalidArgumentError, match="belongs to participant 1;"):
         client.wait_applied(2, db)
     with ordain.Registry(*cluster.address, timeout=60) as registry:
         registry.remove_cursor(1, "a")
-    assert_times_out(client, db, "know no replica")
+    assert_times_out(client, db, "know of no replica")
     with ThreadPoolExecutor() as pool:
         waiting = pool.submit(client.wait_applied, 1, db)
         client.close()

@@ -27,7 +27,7 @@ def test_threads_wait_and_answer_through_the_loss_of_a_server(cluster):
             ("not in this transaction", lambda: outcomes.wait(place.ticket, 2)),
             ("out of range", lambda: outcomes.give(tx.ticket, b"", number=256)),
             ("1025 bytes", lambda: outcomes.give(tx.ticket, bytes(1025))),
-            ("other bytes", lambda: outcomes.give(tx.ticket, b"changed")),
+            ("different bytes", lambda: outcomes.give(tx.ticket, b"changed")),
         ]:
             with pytest.raises(ordain.InvalidArgumentError, match=words):
                 call()

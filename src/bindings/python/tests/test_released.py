@@ -171,7 +171,7 @@ def test_the_released_bank_that_commits_together_goes_on_and_keeps_its_partners(
                 wait_for("all replicas have the transfer", are_level)
             with (
                 contextlib.closing(sqlite3.connect(tmp_path / "2-b.db")) as db,
-                pytest.raises(ordain.InvalidArgumentError, match="partner for good"),
+                pytest.raises(ordain.InvalidArgumentError, match="partnership is permanent"),
             ):
                 ordain.serve(*cluster.address, 2, db, lambda db, call: None, replica="b")
 

@@ -152,7 +152,7 @@ def test_a_database_of_another_participant_or_with_a_commit_of_the_function_is_r
     for words in "must not commit", "has committed":
         with pytest.raises(ordain.StoreError, match=words):
             ordain.serve(*cluster.address, 1, connect(), commits, replica="a")
-    with pytest.raises(ordain.InvalidArgumentError, match="participant 1's"):
+    with pytest.raises(ordain.InvalidArgumentError, match="belongs to participant 1;"):
         ordain.serve(*cluster.address, 2, connect(), count, replica="a")
     assert connect().execute("SELECT count(*) FROM seen").fetchone() == (1,)
 

@@ -153,5 +153,5 @@ def test_shards_pass_a_verdict_and_stay_partners(cluster, connect):
             client.call(uuid.uuid4(), [1, 2], b"120")
     assert connect().execute("SELECT count(*) FROM seen").fetchone() == (2,)
     for together, missing in ([], r"\[1, 2\]"), ([1, 3], r"\[2\]"):
-        with pytest.raises(ordain.InvalidArgumentError, match=f"`together` lacks {missing}"):
+        with pytest.raises(ordain.InvalidArgumentError, match=f"`together` is missing {missing}"):
             ordain.serve(*cluster.address, 1, connect(), pay, replica="a", together=together)

@@ -78,8 +78,9 @@ impl Turn<'_> {
         self.attempt.has_checked_decline = true;
         if self.succeeds_here()? {
             self.settings.warn(format_args!(
-                "transaction {} has succeeded here, but replica {peer} has declined it first ({text}), so it has no \
-                 effect. The two differ: compare their functions and databases, and rebuild the wrong one from the other",
+                "transaction {} succeeded here, but replica {peer} declined it first ({text}), so it has no effect. \
+                 The two replicas differ: compare their functions and databases, and rebuild the wrong one from the \
+                 other",
                 self.call.order
             ));
             self.voter().peers.note_overruled();
@@ -117,8 +118,8 @@ impl Turn<'_> {
             return Ok(Next::Commit);
         }
         Err(ServeError::Together(
-            "another replica of this service speculates, and this one's store cannot follow that without `Store::votes`; \
-             let it store `Commit::votes`, and start it again"
+            "another replica of this service speculates, which requires this replica's store to implement \
+             `Store::votes`; make the store save `Commit::votes`, and restart the replica"
                 .to_owned(),
         ))
     }
@@ -128,8 +129,9 @@ impl Turn<'_> {
         let others: Vec<_> = self.call.parts().map(|(id, _)| id).filter(|id| *id != self.settings.service).collect();
         if !others.is_empty() {
             self.settings.warn(format_args!(
-                "transaction {} {what}, unlike at the replica that voted first, and `trust_through` passes over that. The \
-                 participants {} keep what they have committed, so correct it by another call",
+                "transaction {} {what}, unlike at the replica that voted first; this is ignored because of \
+                 `trust_through`. The participants {} keep what they have committed, so make another call to correct \
+                 it",
                 self.call.order,
                 listed(&others)
             ));
@@ -188,8 +190,8 @@ impl Turn<'_> {
              those calls alone"
         };
         self.settings.warn(format_args!(
-            "participant {shard} has not voted on transaction {}, which fails anyway. Until it votes again, calls that \
-             have been declined or have failed do not wait for it{caveat}",
+            "participant {shard} has not voted on transaction {}, which fails anyway. Until that participant votes \
+             again, calls that have been declined or have failed do not wait for it{caveat}",
             self.call.order
         ));
         Ok(())
@@ -252,8 +254,9 @@ impl Turn<'_> {
             && let Some(vote) = tally.other_votes(*number).iter().find(has_committed_alone)
         {
             return Err(ServeError::Together(format!(
-                "transaction {0} has failed here, but participant {1} has committed it alone; {ADVICE}. Then start this \
-                 replica with `trust_through` set to {0}, and undo the effects at participant {1} by a call",
+                "transaction {0} has failed here, but participant {1} has committed it alone; {ADVICE}. Then start \
+                 this replica with `trust_through` set to {0}, and undo the effects at participant {1} with another \
+                 call",
                 number.order, vote.service
             )));
         }
@@ -262,7 +265,9 @@ impl Turn<'_> {
         if *has_witnessed
             && let Some(vote) = tally.other_votes(*number).iter().find(|vote| vote.source == Source::Witness)
         {
-            return Err(self.may_be_split(&format!("participant {} has finished it without this one", vote.service)));
+            return Err(
+                self.may_be_split(&format!("participant {} has finished it without this participant", vote.service))
+            );
         }
         Ok(())
     }

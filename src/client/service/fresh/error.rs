@@ -32,8 +32,8 @@ impl fmt::Display for FreshError {
             }
             Self::Forbidden(id) => write!(
                 f,
-                "a fresh read needs the right to read participant {id}; make the key with `--read {id}`, or allow it in \
-                 `read.allowed`"
+                "a fresh read needs the right to read participant {id}; create the key with `--read {id}`, or allow it \
+                 in `read.allowed`"
             ),
             Self::Store(error) => write!(f, "cannot read the replica's position: {error}"),
             Self::Query(error) => write!(f, "{error}"),
@@ -73,22 +73,29 @@ impl fmt::Display for Obstacle {
                 f.write_str("no majority of the servers has answered; check `ordain status`, the addresses and the key")
             }
             Self::Refused(server, reason) => {
-                write!(f, "the servers cannot confirm it, and server {server} says {reason}; see `ordain status`")
+                write!(
+                    f,
+                    "the servers cannot confirm the latest position (server {server} answered {reason}); see `ordain \
+                     status`"
+                )
             }
             Self::Version(server, version) => write!(f, "{}", QueryError::Version { server, version }),
-            Self::NoSocket => {
-                f.write_str("too many other fresh reads of this client wait for the servers; see `ordain status`")
+            Self::NoSocket => f.write_str(
+                "too many other fresh reads of this client are waiting for the servers; see `ordain status`",
+            ),
+            Self::NeverServed => {
+                f.write_str("no replica has ever run on it; check the database's name, or start its replica")
             }
-            Self::NeverServed => f.write_str("no replica has ever run on it; check its name, or start its replica"),
-            Self::NoReplica => f.write_str("the servers know no replica of that participant; start one"),
+            Self::NoReplica => f.write_str("the servers know of no replica of that participant; start one"),
             Self::Ahead => f.write_str(
-                "it has more calls than the servers know of; check that `ledger.participant_ttl` has not restarted the \
-                 sequence, and see `ordain status`",
+                "the database has applied more calls than the servers know of; check that `ledger.participant_ttl` has \
+                 not restarted the sequence, and see `ordain status`",
             ),
             Self::Behind { applied, needed } => write!(
                 f,
-                "it has applied {applied} of {needed} calls. Its replica is down or slow, or waits for another shard: see \
-                 its log. Or this connection keeps an old snapshot: end its transaction and its unfinished queries"
+                "the database has applied {applied} of {needed} calls. Its replica may be down, slow, or waiting for \
+                 another shard; see the replica's log. Or this connection may be holding an old snapshot; end its \
+                 transaction and any unfinished queries"
             ),
         }
     }

@@ -120,7 +120,7 @@ impl Replica {
     pub(super) fn turn(&mut self, program: &mut dyn Program) -> Result<usize, ServeError> {
         if self.has_stopped || self.batch.is_open {
             return Err(ServeError::Store(
-                "it has stopped before; roll back what is open, and open the service again".into(),
+                "the replica has stopped earlier; roll back any open transaction, and open the service again".into(),
             ));
         }
         self.has_work = false;
@@ -222,7 +222,8 @@ impl Replica {
             }
             Started::WithoutVotes(why) => {
                 self.settings.warn(format_args!(
-                    "it runs without votes, so replicas that differ may go unnoticed, and a late retry needs its token: {why}"
+                    "running without votes, so replicas that differ may go unnoticed, and a late retry needs its \
+                     token: {why}"
                 ));
                 self.audit = Audit::after(applied);
                 self.batch_max = BATCH_MAX;
@@ -262,8 +263,9 @@ impl Replica {
     fn warn_of_excused(&mut self) {
         for calls in self.audit.excused.drain(..) {
             self.settings.warn(format_args!(
-                "some of the transactions {} to {} have other results or verdicts here than at the replica that voted \
-                 first, and `trust_through` passes over that. Other participants of them keep what they have committed",
+                "some of the transactions {} to {} have different results or verdicts here than at the replica that \
+                 voted first; this is ignored because of `trust_through`. Their other participants keep what they have \
+                 committed",
                 calls.start(),
                 calls.end()
             ));
@@ -557,7 +559,8 @@ impl Replica {
             return error;
         }
         // A rollback does not say which calls are lost. The next start judges the store by its last commit.
-        let advice = "the cluster was rolled back during a batch; roll back what is open, and start the replica again";
+        let advice =
+            "the cluster was rolled back during a batch; roll back any open transaction, and restart the replica";
         ServeError::Store(advice.into())
     }
 

@@ -37,7 +37,8 @@ impl Replica {
     pub(super) fn give_up_speculation(&mut self, reason: &str) {
         if self.speculation.take().is_some() {
             self.settings.speculate = false;
-            self.settings.warn(format_args!("it cannot speculate, and votes on one call at a time: {reason}"));
+            self.settings
+                .warn(format_args!("this replica cannot speculate, so it votes on one call at a time: {reason}"));
         }
     }
 

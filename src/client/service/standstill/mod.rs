@@ -105,7 +105,7 @@ impl Standstill {
         for service in self.parts.keys() {
             for name in listing.filling_votes(*service) {
                 faults.push(format!(
-                    "the votes of service {service} have no room, because they are kept for its replica {name}"
+                    "service {service} is out of space for votes, because they are being kept for its replica {name}"
                 ));
             }
         }
@@ -114,7 +114,7 @@ impl Standstill {
                 faults.push(format!("replica {name} of service {service} has stopped or was overruled"));
             }
             if absent.contains(&service) {
-                faults.push(format!("no replica of service {service} listens"));
+                faults.push(format!("no replica of service {service} is listening"));
             }
             if let Some((next, seq)) = listing.next_call(service).zip(self.parts.get(&service))
                 && next < *seq
@@ -210,10 +210,10 @@ impl Connector {
                     standstills.push(standstill);
                     continue;
                 }
-                Err(FailCallError::Timeout) => "no answer in time".to_owned(),
+                Err(FailCallError::Timeout) => "the request timed out".to_owned(),
                 Err(error) => error.to_string(),
             };
-            unexplained.push(format!("service {service} stands still, but its votes could not be read: {why}"));
+            unexplained.push(format!("service {service} is stalled, but its votes could not be read: {why}"));
         }
         let absent = find_absent(&connector, &standstills)?;
         let explained = standstills.iter().map(|standstill| standstill.explain(&listing, &absent));

@@ -83,7 +83,7 @@ fn an_archived_id_with_other_data_is_refused_without_a_retransmission() {
         let (tx, _) = second_id_after_a_repeat(cluster);
         let reuse = cluster.attempt(tx, b"other data", None);
         let told = reuse.result.unwrap_err().to_string();
-        assert!(told.contains("other participants or data"), "{told}");
+        assert!(told.contains("or another payload"), "{told}");
         hold!(reuse.timeouts == 0, "R-LATE", "the client finds a healthy server silent");
         Ok(())
     });
@@ -242,7 +242,7 @@ fn a_place_is_not_told_from_a_file_that_the_archive_has_withdrawn() {
 /// The repeat's session has its place, but the answer is lost. Its retransmission comes after the id was used again.
 #[test]
 fn a_repeat_whose_place_is_before_its_token_is_not_refused_for_a_later_use_of_its_id() {
-    needs_rule(RemovedRule::SearchOnlyAfterToken, "other participants or data", Setup::of(&[AMPLE]), |cluster| {
+    needs_rule(RemovedRule::SearchOnlyAfterToken, "or another payload", Setup::of(&[AMPLE]), |cluster| {
         let tx = cluster.new_tx();
         let place = cluster.attempt(tx, DATA, None).result.unwrap();
         cluster.send(2);

@@ -116,7 +116,7 @@ pub(super) trait Dialect {
     /// Begins a trial in a transaction that has no calls yet.
     fn begin_trial(&mut self, _host: &mut dyn Host) -> Sql<TrialStart> {
         let reason =
-            "its database is neither SQLite nor PostgreSQL 12 or later, so a rollback may not undo all effects";
+            "the database is neither SQLite nor PostgreSQL 12 or later, so a rollback may not undo all effects";
         Ok(TrialStart::Unsupported(reason.to_owned()))
     }
 
@@ -166,7 +166,7 @@ pub(super) fn require_lock(is_locked: bool) -> Sql<()> {
     if is_locked {
         return Ok(());
     }
-    Err(Exception::found("another process has moved the bookmark in this database; give each replica its own"))
+    Err(Exception::found("another process has moved the bookmark in this database; give each replica its own database"))
 }
 
 pub(super) fn misuse(symptom: impl std::fmt::Display) -> Exception {
@@ -174,7 +174,7 @@ pub(super) fn misuse(symptom: impl std::fmt::Display) -> Exception {
 }
 
 pub(super) fn rolled_back() -> Exception {
-    Exception::found("the function went on after its transaction was rolled back")
+    Exception::found("the function kept running after its transaction was rolled back")
 }
 
 /// The warning for a part of the schema that uses `source`.
@@ -190,8 +190,10 @@ pub(super) struct Unknown;
 
 impl Dialect for Unknown {
     fn hazards(&mut self, _host: &mut dyn Host) -> Sql<Vec<String>> {
-        let text = "this database is neither SQLite nor PostgreSQL 12 or later, so calls share transactions unchecked; \
-                    use no sequences, deferred constraints or settings that last for a transaction";
+        let text =
+            "this database is neither SQLite nor PostgreSQL 12 or later, so the library cannot check that calls can \
+             safely share a database transaction; do not use sequences, deferred constraints or settings that last for \
+             a transaction";
         Ok(vec![text.into()])
     }
 }

@@ -87,7 +87,8 @@ impl FreshReads {
     pub fn begin(&self, service: NodeId, timeout: Option<Span>, connection: &ReadersConnection<'_>) -> Result<SqlWait> {
         let timeout = timeout.unwrap_or(self.timeout);
         if timeout == Span::default() {
-            return Err(Error::argument("the timeout is 0, but a fresh read must ask the servers; give it some time"));
+            return Err(Error::argument(
+                "the timeout is 0, but a fresh read must ask the servers; use a timeout above 0"));
         }
         let wait = self.reader().as_ref().ok_or_else(Error::closed)?.begin(service, timeout);
         let inspection = match connection.product {
@@ -179,7 +180,8 @@ impl SqlWait {
         }
         if let Some(other) = other {
             return Err(Error::argument(format_args!(
-                "this database is participant {other}'s; connect to that of a replica of participant {own}"
+                "this database belongs to participant {other}; connect to the database of a replica of participant \
+                 {own}"
             )));
         }
         self.wait.on_never_served();
@@ -188,8 +190,10 @@ impl SqlWait {
 
     fn on_bookmark(&mut self, text: &str) -> Result<()> {
         if text.starts_with(OPEN) {
-            let text = "this connection sees a call that is half applied: it is the replica's own, or reads uncommitted \
-                        rows, or the function has committed; use a connection of its own, to a replica that runs";
+            let text =
+                "this connection sees a call that is half applied. Either it is the replica's own connection, or it \
+                 reads uncommitted rows, or the function has committed. Use a separate connection to the database of a \
+                 running replica";
             return Err(Error::new(Code::Store, text));
         }
         let bookmark = text.parse().map_err(|error| Error::new(Code::Store, error))?;

@@ -36,8 +36,8 @@ impl Reason {
             Self::Code(place) => format!("they may run {place}, which may do more than change rows"),
             Self::TemporaryTable => "the connection has a temporary table or sequence; use an ordinary one".to_owned(),
             Self::Constraint(name) => format!(
-                "the constraint `{name}` has the name of a deferred one, or is in a schema that this replica may not \
-                 use; rename it, or grant USAGE on the schema"
+                "the constraint `{name}` has the same name as a deferred constraint, or is in a schema that this \
+                 replica may not use; rename it, or grant USAGE on the schema"
             ),
             Self::NoRerun(why) => format!("the schema has deferred constraints, and {why}"),
             Self::DeferredKey => {

@@ -182,7 +182,7 @@ impl Dialect for Sqlite {
             if rolls_back(&definition) {
                 hazards.push(format!(
                     "{kind} `{name}` can roll back a transaction, and what a function writes after that may not be \
-                     undone; replace ROLLBACK by ABORT"
+                     undone; replace ROLLBACK with ABORT"
                 ));
             }
         }
@@ -190,7 +190,9 @@ impl Dialect for Sqlite {
             hazards.push(format!("a restart loses the temporary table `{name}`; keep nothing in it between calls"));
         }
         for [name] in host.rows("SELECT name FROM pragma_database_list WHERE name NOT IN ('main', 'temp')")? {
-            hazards.push(format!("a crash may commit the attached database `{name}` without the rest; only read it"));
+            hazards.push(format!(
+                "a crash may commit the attached database `{name}` without the main database; use the attached one \
+                 only for reading"));
         }
         if self.lacks_journal {
             hazards.push("with journal_mode = OFF a failed call cannot be undone; use journal_mode = WAL".into());
@@ -286,7 +288,7 @@ impl Dialect for Sqlite {
         // `check` cannot tell whether a call has broken the key of such a row again.
         let Some(table) = self.broken_before.iter().flatten().next() else { return Ok(()) };
         Err(Exception::found(format_args!(
-            "table `{table}` has rows that break a foreign key, so this shard cannot commit together with others; \
+            "table `{table}` has rows that violate a foreign key, so this shard cannot commit together with others; \
              repair what `PRAGMA foreign_key_check` lists"
         )))
     }

@@ -270,8 +270,8 @@ fn refuse_other_participant(host: &mut dyn Host, own: u32) -> Result<()> {
     match host.value(&others)? {
         None => Ok(()),
         Some(other) => Err(Error::argument(format_args!(
-            "this database is participant {other}'s; give participant {own} an empty database, or a copy from one of \
-             its own replicas"
+            "this database belongs to participant {other}; give participant {own} an empty database, or a copy from \
+             one of its own replicas"
         ))),
     }
 }

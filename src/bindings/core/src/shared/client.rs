@@ -94,7 +94,8 @@ impl Failures {
         let named = named.join(", ");
         let more = if count > NAMED_MAX { ", ..." } else { "" };
         warnings::push(&format!(
-            "the client was closed, and {count} transactions were given up or had failed ({named}{more}); the first: {first}"
+            "the client was closed, and {count} transactions were abandoned or had failed ({named}{more}); the first \
+             error: {first}"
         ));
     }
 }
@@ -386,8 +387,8 @@ impl<U: Send + 'static> SharedClient<U> {
     pub fn close(&self, wait: Option<Span>, check: Check) -> Vec<Finished<U>> {
         let now = clock::monotonic();
         let wait = wait.unwrap_or(self.timeout.min(CLOSE_WAIT));
-        let text = "the client was closed before an answer came; the transaction may still be ordered, so retry it with \
-                    the same id";
+        let text = "the client was closed before an answer came; the transaction may still be ordered, so retry it \
+            with the same id";
         let reason = Error::new(Code::Closed, text).undecided();
         // However this wait ends, what is left is given up below.
         let _ = self.shared.wait_until_done(Turn::Any, now.plus(wait), check, |state, is_late| {

@@ -359,7 +359,7 @@ class AsyncClient(PerProcess):
                 future.set_exception(error)
         if unheard:
             _log.warning(
-                "%d cancelled sends failed, among them %s; the first: %s", len(unheard), _named(unheard), cause
+                "%d cancelled sends failed, among them %s; first error: %s", len(unheard), _named(unheard), cause
             )
         _wake(self._first)
 
@@ -397,7 +397,7 @@ class AsyncClient(PerProcess):
         self._native.close(wait)
         if unsent := [request.tx for request in self._unsent]:
             self._unsent.clear()
-            text = "closing the client gave up %d transactions that waited for room, among them %s; send them again"
+            text = "closing the client abandoned %d transactions that were still queued, among them %s; resend them"
             _log.warning(text, len(unsent), _named(unsent))
 
 

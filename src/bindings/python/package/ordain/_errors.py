@@ -148,18 +148,19 @@ def closed(may_have_place: bool) -> OrdainError:
 def forked() -> OrdainError:
     """For a call that was begun in the parent process."""
     return make(
-        4, "forked", "this call was begun before a fork, so only the parent may go on with it", True, False, None
+        4, "forked", "this call started before a fork, so only the parent can continue it", True, False, None
     )
 
 
 def timed_out() -> OrdainError:
     """For a request that is still in flight at its deadline."""
-    return make(9, "timeout", "no answer in time: it may still be ordered, so retry with the same id", True, True, None)
+    text = "no answer in time: the transaction may still be ordered, so retry with the same id"
+    return make(9, "timeout", text, True, True, None)
 
 
 def unanswered(*, was_behind: bool) -> OrdainError:
     """For a call of a reader or registry whose time ran out."""
-    behind = ", part of which was spent behind other calls on this object" if was_behind else ""
+    behind = ", part of which was spent waiting behind other calls on this object" if was_behind else ""
     text = (
         f"no answer within the timeout{behind}; a change may still take effect; "
         "check the servers, their addresses and the key"

@@ -153,7 +153,7 @@ def test_constraints_that_share_a_name_keep_their_modes(batch, connect, caplog):
     connect(autocommit=True).execute(f"""{BEGUN}; {tree("late", "DEFERRED")}; {tree("early", "IMMEDIATE")};
         ALTER TABLE early RENAME CONSTRAINT early_parent_fkey TO late_parent_fkey""")
     batch(*PLAIN[:8], (child_first("late"), ""), (child_first("early"), "failed.*foreign key.*"))
-    assert "`public.late_parent_fkey` has the name of a deferred one" in caplog.text
+    assert "`public.late_parent_fkey` has the same name as a deferred" in caplog.text
 
 
 @pytest.mark.parametrize("schema", ["SELECT 1", tree("late", "DEFERRED")], ids=["plain", "deferred"])

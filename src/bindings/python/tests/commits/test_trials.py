@@ -211,7 +211,7 @@ def test_a_replica_that_cannot_set_back_a_sequence_says_so_once(speculate, conne
     db = connect()
     db.execute("SET ROLE pg_monitor")
     assert not speculate([("SELECT 1", "1"), (f"SELECT 1{NO}", "declined")] * 20, db)
-    assert caplog.text.count("sequence `locked` cannot be set back") == 1
+    assert caplog.text.count("sequence `locked` cannot be reset") == 1
 
 
 def test_the_option_must_be_a_bool():

@@ -82,8 +82,8 @@ fn refuse_hidden_bookmark(host: &mut dyn Host, participant: u32) -> Sql<()> {
         return Ok(());
     }
     Err(Exception::found(format_args!(
-        "schema `{schema}` has this participant's bookmark, but is not first in the search_path; put it first, or take \
-         it out if it is another replica's"
+        "schema `{schema}` has this participant's bookmark, but is not first in the search_path; put it first, or \
+         remove it from the path if it belongs to another replica"
     )))
 }
 
@@ -253,7 +253,7 @@ impl Postgres {
     fn why_no_rerun(&self, host: &mut dyn Host) -> Sql<Option<String>> {
         if let Some(name) = self.shared_sequences.first() {
             return Ok(Some(format!(
-                "sequence `{name}` cannot be set back, because it has numbered rows outside the function; insert rows \
+                "sequence `{name}` cannot be reset, because it has numbered rows outside the function; insert rows \
                  only through calls"
             )));
         }
@@ -263,7 +263,7 @@ impl Postgres {
         let unsettable = self.sequences.find_unsettable(host)?;
         Ok(unsettable.map(|name| {
             format!(
-                "sequence `{name}` cannot be set back; grant this replica SELECT and UPDATE on it, and USAGE on its schema"
+                "sequence `{name}` cannot be reset; grant this replica SELECT and UPDATE on it, and USAGE on its schema"
             )
         }))
     }
@@ -474,7 +474,8 @@ impl Dialect for Postgres {
         }
         hazards.extend(self.session.settings.hazard());
         if let Some(zone) = host.value("SHOW timezone")?.filter(|zone| !zone.ends_with("UTC") && zone != "GMT") {
-            hazards.push(format!("this connection's time zone is {zone}; give all replicas the same one, best UTC"));
+            hazards.push(format!(
+                "this connection's time zone is {zone}; give all replicas the same time zone, preferably UTC"));
         }
         hazards.extend(self.hazards_of_calls.iter().map(|warning| warning.to_string()));
         Ok(hazards)

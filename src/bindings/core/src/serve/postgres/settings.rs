@@ -136,7 +136,7 @@ impl Settings {
 
     pub(super) fn hazard(&self) -> Option<String> {
         (self.invented.len() == INVENTED_MAX).then(|| {
-            format!("only {INVENTED_MAX} settings of your own are set back after a call; use SET LOCAL for them")
+            format!("only {INVENTED_MAX} custom settings can be reset after a call; use SET LOCAL for custom settings")
         })
     }
 }
