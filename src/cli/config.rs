@@ -27,9 +27,10 @@ const CHECK_EXAMPLE: &str = "Examples:
   ordain config check d/ordain.toml
   ordain config check --id 2
 
-It tests this host's addresses, memory, ports, disk space, journal, archive directory and permissions, and the number \
-of servers, even while the server runs. It exits with the status that `serve` would. On a host that has no server, it \
-checks only the file, and says so. It does not know the resource limits of a systemd unit, and does not attach AF_XDP.";
+The command checks this host's addresses, memory, ports, disk space, journal, archive directory and permissions, and \
+the number of servers. It is safe to run while the server is running, and exits with the same status as `serve` would. \
+On a host without a server, it checks only the file, and prints a warning. It cannot see the resource limits of a \
+systemd unit, and does not attach AF_XDP.";
 const SHOW_EXAMPLES: &str = "Examples:
   ordain config show d/ordain.toml
   ordain config show d/ordain.toml --set ledger.profile=laptop --json";
@@ -75,7 +76,7 @@ impl File {
 struct Check {
     #[command(flatten)]
     file: File,
-    /// The server that is to start on this host [default: those that run here, or whose address this host has]
+    /// The id of the server to check [default: the servers that run on this host or have one of its addresses]
     #[arg(long, value_name = "N")]
     id: Option<u8>,
 }
@@ -84,7 +85,7 @@ struct Check {
 struct Show {
     #[command(flatten)]
     file: File,
-    /// Print one JSON object instead
+    /// Print the settings as one JSON object
     #[arg(long)]
     json: bool,
 }
@@ -157,8 +158,8 @@ fn servers_to_check(config: &Config, hosts: Hosts) -> Result<ServerSet, Error> {
     let running = preflight::running_here(config);
     if let Some(id) = (running - listed).into_iter().next() {
         return Err(Error::usage(format!(
-            "{path}: server {id} runs on this host, but is not listed. A restart cannot change the number of servers: put \
-             the list of servers back, or resize the cluster with `ordain restore --lossless`"
+            "{path}: server {id} runs on this host, but is not listed in the file. A restart cannot change the number \
+             of servers. Restore the previous list of servers, or resize the cluster with `ordain restore --lossless`"
         )));
     }
     let present = running | hosts.here;
@@ -172,12 +173,12 @@ fn servers_to_check(config: &Config, hosts: Hosts) -> Result<ServerSet, Error> {
         return Ok(have_run);
     }
     if config.listens_at_all_addresses() {
-        out::note(format_args!("ordain: {path}: this host is checked as server 1; name another with --id N"));
+        out::note(format_args!("ordain: {path}: checking this host as server 1; use --id N to check another server"));
         return Ok(ServerSet::of(ServerId::default()));
     }
     out::warning(format_args!(
-        "ordain: warning: {path}: this host has no server's address, so no server can start here, and only the file was \
-         checked. {}",
+        "ordain: warning: {path}: none of the servers has an address of this host, so no server can start here, and \
+         only the file was checked. {}",
         translation_advice(config)
     ));
     Ok(ServerSet::EMPTY)
@@ -191,8 +192,8 @@ fn check_ports(config: &Config, id: ServerId, neighbours: ServerSet) -> Result<(
     Err(Error::new(
         status,
         format!(
-            "server {id} would not start here beside server {other}, since both would listen at {address}: give each \
-             server of this host its own ports{or_else}"
+            "server {id} would not start here alongside server {other}, because both would listen on {address}; give \
+             each server on this host its own ports{or_else}"
         ),
     ))
 }
@@ -215,7 +216,8 @@ fn check_archive(config: &Config, id: ServerId) -> Result<(), Error> {
         Error::new(
             status,
             format!(
-                "the archive of server {id} would fail here: {}: {cause}. Make it writable, or change archive.dir",
+                "the archive of server {id} would fail here: {}: {cause}. Make the directory writable, or change \
+                 archive.dir",
                 dir.display()
             ),
         )
@@ -254,10 +256,11 @@ fn check_hosts(config: &Config) -> Result<Hosts, Error> {
                 return Err(Error::usage(format!("{path}: server {id}: {host}: {cause}")));
             }
             Err(cause) => out::note(format_args!(
-                "ordain: warning: {path}: server {id}: its name {host} has no address here ({cause})"
+                "ordain: warning: {path}: server {id}: cannot resolve the host name {host} ({cause})"
             )),
             Ok(_) if known.iter().filter(|address| !address.ip().is_loopback()).count() > 1 => out::note(format_args!(
-                "ordain: {path}: server {id}: its name {host} leads to {}; it listens at each, and others may pick any",
+                "ordain: {path}: server {id}: the host name {host} resolves to {}; the server listens on all of these \
+                 addresses, and others may connect to any of them",
                 listed(known)
             )),
             Ok(_) => {}

@@ -29,13 +29,14 @@ const EXAMPLES: &str = "Examples:
   ordain dev --base-port 7100
   ordain dev --json --exit-with-stdin
 
-It prints how to reach the cluster as soon as the cluster is ready, and runs until Ctrl-C or SIGTERM. Then it removes \
-its files: every run is a new order with a new key. A server that you kill stays down.
+The command prints the connection details as soon as the cluster is ready, and runs until Ctrl-C or SIGTERM. It then \
+removes its files, so every run starts with an empty cluster and a new key. A server that you kill stays down.
 
 It also runs an HTTP gateway, on port 7080 if that is free. With --json, the gateway takes any free port.
 
-The cluster has an archive of 256 MiB, and room for 300 services. For `ordain status`, give the --config that is \
-printed. For a test fixture, give --json --exit-with-stdin, read one line, and close standard input at the end.";
+The cluster has an archive of 256 MiB, and capacity for 300 services. To run `ordain status`, use the --config path \
+that is printed. In a test fixture, pass --json --exit-with-stdin, read one line of output, and close standard input \
+when the test ends.";
 
 /// An archive and long data as after `ordain init`, and room for 300 services that share one key, as those of a test suite do.
 const SETTINGS: [(&str, &str); 4] = [
@@ -66,7 +67,7 @@ pub struct Args {
     /// Override a setting of the servers; may be given several times
     #[arg(long, value_name = "SECTION.KEY=VALUE")]
     set: Vec<String>,
-    /// Also end when standard input is closed, so that a test that dies leaves no cluster behind
+    /// Also exit when standard input is closed, so that a crashed test leaves no cluster behind
     #[arg(long)]
     exit_with_stdin: bool,
     /// Print one line of JSON: servers, key, config, instance, pids, gateway and secret_file
@@ -119,7 +120,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         let still_running = servers.processes.running();
         for id in running.iter().filter(|id| !still_running.contains(id)) {
             out::note(format_args!(
-                "ordain: server {id} has ended; its log is {}",
+                "ordain: server {id} has exited; its log is {}",
                 servers.processes.log_path(*id).display()
             ));
         }
@@ -156,8 +157,8 @@ fn ready(servers: &Servers, args: &Args) -> Result<Ready, Error> {
     let cluster = Cluster::new(servers.target().cluster()?.servers, &identity);
     let client = Client::connect(cluster.clone(), Options::default())?;
 
-    let listener = gateway_port(args).map_err(|cause| Error::io("a port for the gateway", &cause))?;
-    let address = listener.local_addr().map_err(|cause| Error::io("a port for the gateway", &cause))?;
+    let listener = gateway_port(args).map_err(|cause| Error::io("cannot open a port for the gateway", &cause))?;
+    let address = listener.local_addr().map_err(|cause| Error::io("cannot open a port for the gateway", &cause))?;
     let secret_file = servers.files.dir().join("dev.secret");
     start_gateway(listener, cluster.clone(), &secret_file)?;
     Ok(Ready {
@@ -190,7 +191,7 @@ fn start_gateway(listener: TcpListener, cluster: Cluster, secret_file: &Path) ->
         }
     };
     let thread = std::thread::Builder::new().name("gateway".to_owned()).spawn(serve);
-    thread.map(drop).map_err(|cause| Error::io("the gateway's thread", &cause))
+    thread.map(drop).map_err(|cause| Error::io("cannot start the gateway's thread", &cause))
 }
 
 /// Scripts that cut a path out of these lines expect quotes even around a plain one.
@@ -221,7 +222,7 @@ fn text(ready: &Ready) -> String {
     let curl = curl_commands(ready);
     format!(
         "{snippets}--- HTTP, from any language: order a transaction, and read it back\n{curl}\n\
-         --- The cluster orders, until Ctrl-C. In another shell:\n\
+         --- The cluster is ready, and runs until Ctrl-C. In another shell, run:\n\
          export ORDAIN_SERVERS={servers} ORDAIN_KEY={key}\n\
          ordain order --config {config} --participants 12 --data hello\n\
          ordain status --config {config}\n"

@@ -86,13 +86,15 @@ impl Error {
     pub fn file(flag: &str, path: &Path, source: &std::io::Error) -> Self {
         use std::io::ErrorKind;
         let (why, fix) = match source.kind() {
-            ErrorKind::NotFound => ("no such file or directory", "check the path, and make its directory first"),
-            ErrorKind::PermissionDenied => ("permission denied", "choose a path you may use"),
-            ErrorKind::IsADirectory => ("is a directory", "give a file"),
-            ErrorKind::NotADirectory => ("a file is where a directory should be", "choose another path"),
-            ErrorKind::AlreadyExists => ("exists already", "choose another path"),
+            ErrorKind::NotFound => {
+                ("no such file or directory", "check the path, and create its directory if necessary")
+            }
+            ErrorKind::PermissionDenied => ("permission denied", "choose a path that this user can access"),
+            ErrorKind::IsADirectory => ("is a directory", "specify a file"),
+            ErrorKind::NotADirectory => ("part of the path is a file, not a directory", "choose another path"),
+            ErrorKind::AlreadyExists => ("already exists", "choose another path"),
             ErrorKind::StorageFull => ("no space left", "free some space, or choose another disk"),
-            ErrorKind::InvalidData => ("not text", "give a file that `ordain` wrote"),
+            ErrorKind::InvalidData => ("not a text file", "specify a file that `ordain` wrote"),
             _ => return Self::io(format_args!("{flag} {}", path.display()), source),
         };
         let status = if source.kind() == ErrorKind::PermissionDenied { Status::Permission } else { Status::Usage };

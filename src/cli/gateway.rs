@@ -23,12 +23,12 @@ const EXAMPLES: &str = "Examples:
   ordain gateway --config d/ordain.toml --key shop.key --secret-file shop.secret
   ordain gateway --servers db-1,db-2,db-3 --key shop.key --secret-file shop.secret --listen 127.0.0.1:8000
 
-The gateway acts as the principal of --key, so give each application its own. It stores nothing, so several gateways \
-with the same key name can share a load balancer. It describes its routes at /openapi.json, and also serves /live, \
-/ready and /metrics.
+The gateway acts as the principal of --key, so give each application its own gateway. It is stateless, so several \
+gateways with the same key name can run behind one load balancer. It describes its routes at /openapi.json, and also \
+serves /live, /ready and /metrics.
 
-It follows the cluster through a restore, and into a new order, unless you give --instance. On SIGTERM it ends the reads \
-that wait, and finishes the other requests.";
+Unless you pass --instance, the gateway keeps working after the cluster is restored or starts a new order. On SIGTERM, \
+it ends the reads that are waiting for new transactions, and completes all other requests.";
 
 /// Where a gateway listens by default.
 pub(crate) const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), PORT);
@@ -42,11 +42,11 @@ pub(crate) const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr:
 pub(crate) struct Args {
     #[command(flatten)]
     target: Target,
-    /// The file with the secret that callers send as `Authorization: Bearer SECRET`. During a rotation it may have a
-    /// second one, on another line. It is read at the start, and needs the permissions of a key file
+    /// The file with the secret that callers send as `Authorization: Bearer SECRET`. During a rotation, the file may
+    /// contain a second secret on another line. It is read at startup, and needs the same permissions as a key file
     #[arg(long, value_name = "FILE")]
     secret_file: PathBuf,
-    /// The address to listen on. The gateway has no TLS, so use a proxy for any address but the loopback
+    /// The address to listen on. The gateway has no TLS, so use a proxy for any address other than loopback
     #[arg(long, value_name = "IP:PORT", default_value_t = DEFAULT_ADDRESS, value_parser = address)]
     listen: SocketAddr,
     /// How long a request waits for the cluster, retries included
@@ -66,8 +66,8 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, Error> {
     let stop = Interrupt::catch()?;
     if matches!(args.target.selection()?, Selection::Config { key: None, .. }) {
         return Err(Error::usage(
-            "a gateway does not use the cluster key, because its callers would get every right; make a key with \
-             `ordain keygen --client NAME NAME.key`, and give it with --key",
+            "a gateway cannot use the cluster key, because that would give its callers full access. Create a key with \
+             `ordain keygen --client NAME NAME.key`, and pass it with --key",
         ));
     }
     let (connector, _) = args.target.connector()?;
@@ -79,7 +79,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, Error> {
     let address = listener.local_addr().map_err(|cause| cannot_listen(args.listen, &cause))?;
     let gateway = Gateway::open(listener, settings).map_err(OrderError::Open)?;
 
-    let log = serve::log().map_err(|cause| Error::io("the log's thread", &cause))?;
+    let log = serve::log().map_err(|cause| Error::io("cannot start the logging thread", &cause))?;
     if !address.ip().is_loopback() {
         tracing::warn!(
             "{address} is not a loopback address, and the gateway has no TLS: the secret and all data cross the \
@@ -88,7 +88,7 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, Error> {
     }
     out::before_verdict(out::line(format_args!("listening on http://{address} as the principal {principal}")))?;
     if let Err(cause) = sd_notify::notify(&[NotifyState::Ready]) {
-        tracing::warn!("cannot tell systemd that the gateway is ready: {cause}");
+        tracing::warn!("cannot notify systemd that the gateway is ready: {cause}");
     }
     let served = gateway.run(|| stop.is_set());
     log.finish();
@@ -105,7 +105,9 @@ fn read_secrets(args: &Args) -> Result<Secrets, Error> {
 
 fn cannot_listen(address: SocketAddr, cause: &io::Error) -> Error {
     let fix = match cause.kind() {
-        io::ErrorKind::AddrInUse => "another program has this port, perhaps `ordain dev`; choose another with --listen",
+        io::ErrorKind::AddrInUse => {
+            "another program is using this port, perhaps `ordain dev`; choose another port with --listen"
+        }
         io::ErrorKind::AddrNotAvailable => "this host does not have that address; choose another with --listen",
         _ => return Error::io(format_args!("--listen {address}"), cause),
     };

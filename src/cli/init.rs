@@ -52,8 +52,8 @@ pub struct Args {
     #[arg(long, conflicts_with = "journal")]
     no_journal: bool,
     /// Use the settings for production. The journal is on. Encryption is required, so clients of release 0.1.0 are
-    /// refused. Clients have only the rights that you give them. You must run `ordain new-instance` for each server
-    /// before its first start, so that empty disks never begin a new order by accident
+    /// refused. Clients have only the rights that you grant them. You must run `ordain new-instance` for each server
+    /// before its first start, so that empty disks never start a new order by accident
     #[arg(long)]
     production: bool,
 }
@@ -61,18 +61,20 @@ pub struct Args {
 /// Why the cluster's files were not created.
 #[derive(Debug, thiserror::Error)]
 enum InitError {
-    #[error("{got} servers: allowed is 1, 3, 5 or 7; a cluster of n keeps running while more than half are up")]
+    #[error(
+        "a cluster must have 1, 3, 5 or 7 servers, not {got}; it keeps running as long as a majority of them is up"
+    )]
     Servers { got: usize },
-    #[error("--hosts: '{host}' is not allowed: {why}write addresses, or names of them, with commas between")]
+    #[error("--hosts: '{host}' is not allowed: {why}use IP addresses or host names, separated by commas")]
     Host { host: String, why: Wrong },
     #[error(
-        "--hosts: {loopback} is an address that only its own host reaches, and {other} is elsewhere; give each host the \
-             address that the others reach"
+        "--hosts: {loopback} is a loopback address, which the server at {other} cannot reach; list each host by an \
+         address that the other hosts can reach"
     )]
     Loopback { loopback: IpAddr, other: IpAddr },
-    #[error("--base-port {base_port}: the servers need ports up to {last}; choose 1 to {most}")]
+    #[error("--base-port {base_port}: the servers would need ports up to {last}; choose a base port from 1 to {most}")]
     Ports { base_port: u16, last: u32, most: u32 },
-    #[error("{}: exists already and is not overwritten; remove it first, or choose another directory", .0.display())]
+    #[error("{}: already exists and was not overwritten; remove it first, or choose another directory", .0.display())]
     Exists(PathBuf),
 }
 
@@ -145,18 +147,23 @@ fn settings_for(args: &Args, hosts: &[String], has_journal: bool) -> Result<Vec<
 
 fn say_what_follows(args: &Args, config: &Path, has_journal: bool) {
     out::note(if has_journal {
-        "The journal is on: the order survives a power cut of all servers, and each answer waits for a sync of their disks."
+        "The journal is on: the order survives a power cut of all servers, and each answer waits for a disk sync."
     } else {
-        "The journal is off: the order survives a clean stop of all servers, but not a power cut of most. See [journal] in the file."
+        "The journal is off: the order survives a clean stop of all servers, but not a power cut of a majority. See \
+         [journal] in ordain.toml."
     });
-    out::note("The archive is on: each server keeps up to seven days of the order on disk. See [archive] in the file.");
+    out::note(
+        "The archive is on: each server keeps up to seven days of the order on disk. See [archive] in ordain.toml.",
+    );
     if args.production {
         out::note(format_args!(
-            "No client has a right yet. Give each its key and its rights: ordain keygen --config {} --client NAME --write IDS --read IDS --act IDS FILE",
+            "Clients have no rights yet. Create a key for each client and grant its rights with: ordain keygen \
+             --config {} --client NAME --write IDS --read IDS --act IDS FILE",
             out::quoted(&config)
         ));
         out::note(format_args!(
-            "Before the first start of server N, and never in a start script, run on its host: ordain new-instance --config {} --id N",
+            "Before you first start server N, run this once on its host (never from a startup script): ordain \
+             new-instance --config {} --id N",
             out::quoted(&config)
         ));
     }
@@ -165,10 +172,12 @@ fn say_what_follows(args: &Args, config: &Path, has_journal: bool) {
             out::note(format_args!("Start each server N with: ordain serve --config {} --id N", out::quoted(&config)))
         }
         Some(_) if args.dir == Path::new("/etc/ordain") => out::note(
-            "Copy both files to every host, the key with mode 600, and start server N on host N: systemctl enable --now ordain@N",
+            "Copy both files to every host (the key must have mode 600), and start server N on host N with: systemctl \
+             enable --now ordain@N",
         ),
         Some(_) => out::note(format_args!(
-            "Copy both files to every host, the key with mode 600, and run there: ordain serve --config {}",
+            "Copy both files to every host (the key must have mode 600), and run this on each host: ordain serve \
+             --config {}",
             out::quoted(&config)
         )),
     }
@@ -176,7 +185,8 @@ fn say_what_follows(args: &Args, config: &Path, has_journal: bool) {
         let config = out::quoted(&config);
         let id = NodeId::FIRST_TEST;
         out::note(format_args!(
-            "Then try it with an id reserved for tests: ordain order --config {config} --participants {id}"
+            "Then send a transaction to a participant id reserved for tests: ordain order --config {config} \
+             --participants {id}"
         ));
     }
 }

@@ -23,25 +23,27 @@ const EXAMPLES: &str = "Examples:
   ordain keygen --client tx-host-1 --participant 12 --config d/ordain.toml 12.key
   ordain keygen --monitor nagios --config d/ordain.toml nagios.key
 
-The first makes a new cluster key, from which the others are derived. The second key is for a Tx host (a client that \
-sends transactions), and authenticates that host only. The third is for participant 12, which uses it to verify what \
-that Tx host forwards. The fourth is for `ordain status --key` and `ordain top --key`, and can do nothing else.
+The first example creates a cluster key, from which all other keys are derived. The second key is for a Tx host (a \
+client that sends transactions), and authenticates that host only. The third key is for participant 12, which uses it \
+to verify what that Tx host forwards. The fourth is for `ordain status --key` and `ordain top --key`, and can do \
+nothing else.
 
---write, --read, --act and --admin each replace the principal's entry in that list of the configuration, and reload the \
-servers of this host. A participant needs --read and --act.";
+--write, --read, --act and --admin each replace the principal's entry in the matching access list of the \
+configuration, and reload the servers on this host. A participant needs --read and --act.";
 
 /// What `ordain keygen` takes.
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The file to create; never overwritten
+    /// The key file to create. An existing file is never overwritten
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Create the key of this principal (a named client) instead of a cluster key. The name has 1 to 32 characters out
-    /// of A-Z a-z 0-9 . _ -
+    /// Create the key of this principal (a named client) instead of a cluster key. The name has 1 to 32 characters from
+    /// A-Z a-z 0-9 . _ -
     #[arg(long, value_name = "NAME", group = "derived")]
     client: Option<String>,
-    /// Create a key that can only read the status, for the monitor of this name. The name has 1 to 24 such characters
+    /// Create a key for a monitoring tool, which can only read the status. The name has 1 to 24 characters from A-Z a-z
+    /// 0-9 . _ -
     #[arg(long, value_name = "NAME", group = "derived", conflicts_with = "participant", value_parser = monitor)]
     monitor: Option<String>,
     /// With --client: create the key with which this participant verifies what that client forwards to it
@@ -56,7 +58,7 @@ pub struct Args {
 
 /// Why a principal's key is not made.
 #[derive(Debug, thiserror::Error)]
-#[error("{}: auth = \"none\": there are no keys to derive; set auth = \"keyed\" first", .0.display())]
+#[error("{}: auth = \"none\", so there are no keys to derive; set auth = \"keyed\" first", .0.display())]
 struct NoAuth(PathBuf);
 
 /// Makes the key.
@@ -68,7 +70,10 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         keys::generate()
             .and_then(|key| keys::create_cluster(&args.file, &key))
             .map_err(|error| created("FILE", &args.file, error))?;
-        out::note(format_args!("{}: a new cluster key; copy it to every host, with mode 600", args.file.display()));
+        out::note(format_args!(
+            "{}: created a new cluster key; copy it to every host, with mode 600",
+            args.file.display()
+        ));
         return Ok(ExitCode::SUCCESS);
     };
     let config = load(&locate(args.config.as_deref())?, &[])?;
@@ -92,16 +97,22 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     }
     if let Err(cause) = principals::record(&config, name) {
         let list = principals::path(&config);
-        out::note(format_args!("ordain: warning: {}: {cause}; add {name} there, for `ordain status`", list.display()));
+        out::note(format_args!(
+            "ordain: warning: {}: {cause}; add {name} to that file, so that `ordain status` can show the name",
+            list.display()
+        ));
     }
     let what = match args.participant {
         Some(participant) => {
-            format!("the key between principal {name} and participant {participant}; for that participant's host only")
+            format!(
+                "created the key with which participant {participant} verifies what {name} forwards; copy it only to \
+                 that participant's host"
+            )
         }
         None if name.starts_with(MONITOR) => {
-            format!("the key of {name}; it can only read status, with `ordain status --key`")
+            format!("created the key of {name}; it can only read the status, with `ordain status --key`")
         }
-        None => format!("the key of principal {name}; for its host only"),
+        None => format!("created the key of principal {name}; copy it only to that client's host"),
     };
     out::note(format_args!("{}: {what}", args.file.display()));
     Ok(ExitCode::SUCCESS)
@@ -110,7 +121,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 /// The full name of a monitor.
 fn monitor(name: &str) -> Result<String, String> {
     let full = format!("{MONITOR}{}", name.strip_prefix(MONITOR).unwrap_or(name));
-    let allowed = |_| format!("allowed: 1 to {} characters out of A-Z a-z 0-9 . _ -", NAME_MAX - MONITOR.len());
+    let allowed = |_| format!("allowed: 1 to {} characters from A-Z a-z 0-9 . _ -", NAME_MAX - MONITOR.len());
     check_name(full.as_bytes()).map(|()| full).map_err(allowed)
 }
 

@@ -92,11 +92,11 @@ commands! {
         Dev(dev),
         /// Send one transaction to a service, and print its result
         Call(call),
-        /// Send one transaction, and print its place in the order
+        /// Send one transaction, and print its position in the order
         Order(order),
-        /// Read what was ordered: one transaction, those of a participant, or all
+        /// Read ordered transactions: a single one, those of one participant, or all
         Query(query),
-        /// Register participants, whose transactions are then kept until they are acknowledged
+        /// Register participants, so that the cluster keeps their transactions until they acknowledge them
         Participant(participant),
     }
     "For operators" {
@@ -106,13 +106,13 @@ commands! {
         Config(config),
         /// Run one server
         Serve(serve),
-        /// Let programs in any language send, call and read over HTTP
+        /// Run an HTTP gateway, so that programs in any language can use the cluster
         Gateway(gateway),
         /// Show whether the cluster is ordering transactions, and the state of each server
         Status(status),
-        /// Show the status, and keep it up to date
+        /// Show a live view of the cluster's status
         Top(top),
-        /// Stop all servers gracefully, and keep the order
+        /// Stop all servers gracefully, saving their state for the next start
         Stop(stop),
         /// Create a cluster key, or the key of one principal (a named client)
         Keygen(keygen),
@@ -124,9 +124,10 @@ commands! {
         Backup(backup),
         /// Restore a cluster from a backup or a surviving journal, or change the number of servers
         Restore(restore),
-        /// Install the file that `ordain restore --out` wrote, for this host's server
+        /// Install the output of `ordain restore --out` on this host's server
         InstallSuccessor(install_successor),
-        /// Let this host's server begin a new, empty order: at the first install, or after the order was lost
+        /// Prepare this host's server to form a new, empty cluster, at the first install or after the cluster's state
+        /// was lost
         NewInstance(new_instance),
         /// Tune this host for low latency, check its tuning, or undo it
         Tune(tune),
@@ -136,7 +137,7 @@ commands! {
         Load(load),
         /// Show, merge, compare and plot latency logs (HdrHistogram interval logs)
         Hist(hist),
-        /// Check the traces of clients for violations of the order's guarantees
+        /// Check client traces for violations of the order's guarantees
         Verify(verify),
         /// Test the real server and client code under simulated faults
         Sim(sim),
@@ -204,7 +205,7 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
 const AFTER_HELP: &str = "Example:
   ordain init d && ordain config check d/ordain.toml
 
-Exit status: 0 done; 1 a check failed, or a request was refused; 2 wrong usage or configuration; 69 no quorum, no \
+Exit status: 0 success; 1 a check failed, or a request was refused; 2 invalid usage or configuration; 69 no quorum, no \
 answer in time, or another temporary failure; 77 permission denied.";
 
 /// Like [`main`], for a program that was built from the commit with this hash. Any other text means that it is unknown.
@@ -284,7 +285,7 @@ fn refused(error: &clap::Error, command: &str) -> ExitCode {
 }
 
 /// Hint added to an error if an argument ends with a comma: a shell splits `--hosts a, b, c` into four words.
-const LIST: &str = "; a list is one word: write a,b,c without spaces, or put quotes around it";
+const LIST: &str = "; a list must be a single argument, so write a,b,c without spaces, or put quotes around it";
 
 /// The longest command that the arguments begin with, such as `ordain config show`, and whether it takes `--key`.
 fn command(words: impl Iterator<Item = OsString>) -> (String, bool) {

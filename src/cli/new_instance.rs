@@ -21,26 +21,26 @@ const EXAMPLES: &str = "Examples:
   ordain new-instance --config d/ordain.toml --id 1 --yes 00c0ffee00c0ffee
   ordain new-instance --config d/ordain.toml --id 1 --vacant 3     a first start without server 3
 
-An instance is one order, numbered from 1, and has an id of its own. After `ordain init --production`, run this \
-command once for each server, before its first start.
+An instance is one sequence of transactions, numbered from 1, with a unique id. After `ordain init --production`, run \
+this command once for each server, before its first start.
 
-Run it again only to end an order on purpose, or if a majority of the servers has lost its state; every server's log \
-then says that the instance is lost. You do not need it after a clean stop, or after a crash with the journal on: the \
-servers continue the order when they are started.
+Run it again only to discard the current instance on purpose, or if a majority of the servers has lost its state; \
+every server's log then says that the instance is lost. You do not need it after a clean stop, or after a crash with \
+the journal on: the servers continue the order when they are started.
 
-A new instance begins empty. To continue from a surviving server or a backup instead, see `ordain restore --help`. If \
+A new instance starts empty. To continue from a surviving server or a backup instead, see `ordain restore --help`. If \
 a server was not restarted, first save its state with `ordain backup FILE --server N`. Then stop all servers, run this \
-command for each with --yes and the id of the lost instance, and start them. Numbers start again from 1, and clients \
+command for each with --yes and the id of the lost instance, and start them. Order numbers restart from 1, and clients \
 are notified.
 
---vacant leaves out servers whose hosts are permanently gone. Give every server the same list. You thereby assert that \
-these hosts hold no state that you need. They may join later.
+--vacant leaves out servers whose hosts are permanently gone. Give every server the same list. By using it, you \
+confirm that these hosts have no state that you need. The vacant servers can join later.
 
-The server's journal, or the state of its clean stop, is moved to a directory aside-TIME in journal.dir. Nothing is \
-deleted. Without --yes, the command asks for confirmation if it runs in a terminal.
+The server's journal, or the state that it saved at a clean stop, is moved to a directory aside-TIME in journal.dir. \
+Nothing is deleted. Without --yes, the command asks for confirmation if it runs in a terminal.
 
-Exit status: 0 done; 1 the server is still running; 2 you did not confirm, or a file belongs to another server; 77 \
-permission.";
+Exit status: 0 success; 1 the server is still running; 2 you did not confirm, or a file belongs to another server; 77 \
+permission denied.";
 
 /// What `ordain new-instance` takes.
 #[derive(Debug, clap::Args)]
@@ -48,7 +48,7 @@ permission.";
 pub struct Args {
     #[command(flatten)]
     server: OneServer,
-    /// Begin without these servers, whose hosts are permanently gone. A majority must remain
+    /// Form the cluster without these servers, whose hosts are permanently gone. A majority must remain
     #[arg(long, value_name = "M,...", num_args = 1.., value_parser = |text: &str| ids(text, &(1..=7), 7))]
     vacant: Vec<Ids>,
     #[command(flatten)]
@@ -56,15 +56,16 @@ pub struct Args {
 }
 
 /// The warning that precedes the confirmation if the journal could continue the instance.
-const ON_DISK: &str =
-    "Its state is on disk: if that is true of a majority, start the servers instead, and the order goes on. ";
+const ON_DISK: &str = "Its state is still on disk. If a majority of the servers still have their state, start them \
+    instead, and they will continue the existing order. ";
 
 /// Why nothing was forgotten.
 #[derive(Debug, thiserror::Error)]
 enum Refused {
     #[error(
-        "server {id} belongs to instance {held}; nothing was changed. {on_disk}If no majority of the servers remembers it, say so: \
-         --yes {held}. Before you stop a server that still holds records, save them: `ordain backup FILE --server N`"
+        "server {id} belongs to instance {held}; nothing was changed. {on_disk}If a majority of the servers have lost \
+         this instance, confirm with --yes {held}. Before you stop a server that still has transactions, save them \
+         with `ordain backup FILE --server N`"
     )]
     Unconfirmed { id: ServerId, held: String, on_disk: &'static str },
     #[error("server {id} belongs to instance {held}, not to {named}; nothing was changed. Check the id that you gave")]
@@ -73,7 +74,10 @@ enum Refused {
     NoSuchServer { got: u32, servers: usize },
     #[error("--vacant: {0} is this server itself; list only other servers")]
     Itself(u32),
-    #[error("--vacant: {got} servers; a cluster of {servers} can begin without {most} at most: it needs a majority")]
+    #[error(
+        "--vacant: too many servers ({got}); a cluster of {servers} needs a majority, so it can leave out at most \
+         {most}"
+    )]
     TooMany { got: usize, servers: usize, most: usize },
 }
 
@@ -102,7 +106,8 @@ fn prompt(id: ServerId, held: Instance, on_disk: &str) -> Option<Instance> {
         return None;
     }
     out::note(format_args!(
-        "Server {id} belongs to instance {held}. {on_disk}To forget it, so that numbers start again from 1, type its id:"
+        "Server {id} belongs to instance {held}. {on_disk}To discard this instance and restart order numbers from 1, \
+         type its id:"
     ));
     let mut line = String::new();
     io::stdin().lock().read_line(&mut line).ok()?;
@@ -123,7 +128,7 @@ fn confirm(server: &mut Stopped<'_>, yes: &[Instance]) -> Result<Vec<Instance>, 
     }
     if server.damage.is_some() {
         out::warning(format_args!(
-            "ordain: warning: server {id}: its instance file is damaged, so its other files decide"
+            "ordain: warning: server {id}: its instance file is damaged, so the instance is read from its other files"
         ));
     }
     let on_disk = if all.iter().any(|held| server.holding.has_vote_in(*held)) { ON_DISK } else { "" };
@@ -178,14 +183,16 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         }
     };
     if held.is_empty() {
-        out::line(format_args!("server {id}: belonged to no instance; it may help to form one{without}"))?;
+        out::line(format_args!("server {id} is ready to form a new cluster{without}"))?;
         if let Some(named) = args.confirmed.yes.first() {
             out::note(format_args!(
                 "ordain: this host has no record of instance {named}; if server {id} ran elsewhere, run this command there"
             ));
         }
     } else {
-        out::line(format_args!("server {id}: instance {held} forgotten; it may help to form a new one{without}"))?;
+        out::line(format_args!(
+            "server {id} has forgotten instance {held}, and is ready to form a new cluster{without}"
+        ))?;
     }
     Ok(Status::Done.into())
 }

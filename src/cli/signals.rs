@@ -24,7 +24,8 @@ pub(crate) fn count(signals: &[i32]) -> Result<Arc<AtomicUsize>, Error> {
         if signal == SIGHUP && is_ignored(signal) {
             continue;
         }
-        register(signal, Arc::clone(&count)).map_err(|cause| Error::io("signal handlers", &cause))?;
+        register(signal, Arc::clone(&count))
+            .map_err(|cause| Error::io("cannot install the signal handlers", &cause))?;
     }
     Ok(count)
 }

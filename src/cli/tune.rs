@@ -20,11 +20,11 @@ const EXAMPLES: &str = "Examples:
   ordain tune apply dedicated
   ordain tune revert";
 const CHECK_EXAMPLES: &str = "Examples:
-  ordain tune check                          against the profile that was applied, else `dedicated`
+  ordain tune check                          check against the applied profile, or `dedicated` if there is none
   ordain tune check shared --json
   ordain tune check --stage haltpoll,buffers
 
-Exit status: 0 everything that this host supports is set; 1 something can be fixed.";
+Exit status: 0 every setting that this host supports is correct; 1 some settings need fixing.";
 const APPLY_EXAMPLES: &str = "Examples:
   ordain tune apply dedicated
   ordain tune apply ./my-profile.toml --stage buffers
@@ -48,7 +48,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// List what this host lacks for steady latency, what that costs, and how to fix it; changes nothing
+    /// List the host settings that hurt latency, with their effect and their fix, without changing anything
     #[command(after_help = CHECK_EXAMPLES)]
     Check(Check),
     /// Apply a profile, and save the previous values
@@ -61,7 +61,7 @@ enum What {
 
 #[derive(Debug, clap::Args)]
 struct Stages {
-    /// Only these stages, with commas between them
+    /// Limit the command to these stages, separated by commas
     #[arg(long = "stage", value_name = "STAGE,..", value_delimiter = ',', value_parser = PossibleValuesParser::new(STAGES))]
     stages: Vec<String>,
 }
@@ -86,14 +86,14 @@ struct Check {
     profile: Option<String>,
     #[command(flatten)]
     stages: Stages,
-    /// Print one JSON object instead
+    /// Print the findings as one JSON object
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, clap::Args)]
 struct Apply {
-    /// dedicated, shared, laptop, or the path of a file; without it, the one applied last, as after a boot
+    /// dedicated, shared, laptop, or the path of a file [default: the profile that was applied last]
     #[arg(value_name = "PROFILE")]
     profile: Option<String>,
     #[command(flatten)]
@@ -141,7 +141,7 @@ fn needs_root(what: &str) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::permission(format!(
-        "tune {what} changes settings of the host, which only root may: sudo ordain tune {what}"
+        "tune {what} changes host settings, which requires root; run: sudo ordain tune {what}"
     )))
 }
 
@@ -162,7 +162,7 @@ fn check(host: &Host, args: &Check) -> Result<ExitCode, Error> {
         }
         let cannot = found.len() - good - short;
         out::line(format_args!(
-            "profile {}: {good} as wanted, {short} to fix, {cannot} that this host cannot have",
+            "profile {}: {good} settings correct, {short} to fix, {cannot} unavailable on this host",
             profile.name
         ))?;
         if found.iter().any(|finding| matches!(finding.verdict, CheckOutcome::Short(..))) {
@@ -174,17 +174,28 @@ fn check(host: &Host, args: &Check) -> Result<ExitCode, Error> {
     Ok(if short == 0 { Status::Done } else { Status::No }.into())
 }
 
+/// A finding's value as the text output words it. The JSON output keeps the released words.
+fn in_prose(value: &str) -> &str {
+    match value {
+        "there" => "present",
+        "not there" => "missing",
+        "something else" => "different",
+        other => other,
+    }
+}
+
 /// A finding as text; empty if the setting is good.
 fn words(finding: &Finding) -> String {
     let Finding { stage, subject, is, want, effect, mend, .. } = finding;
     match &finding.verdict {
         CheckOutcome::Good => String::new(),
-        CheckOutcome::Impossible(why) => format!("{stage:<10}  cannot have  {subject}: {why}"),
+        CheckOutcome::Impossible(why) => format!("{stage:<10}  unavailable  {subject}: {why}"),
         CheckOutcome::Short(..) | CheckOutcome::ByHand => {
             let reboot = if finding.reboot { " (needs a reboot)" } else { "" };
             let pad = "";
+            let (is, want) = (in_prose(is), in_prose(want));
             format!(
-                "{stage:<10}  to fix       {subject}: {is}; wanted: {want}{reboot}\n{pad:25}{effect}\n{pad:25}{mend}"
+                "{stage:<10}  to fix       {subject}: {is}; should be: {want}{reboot}\n{pad:25}{effect}\n{pad:25}{mend}"
             )
         }
     }
@@ -211,7 +222,9 @@ fn as_json(profile: &Profile, applied: Option<&Record>, found: &[Finding]) -> se
 fn apply(host: &Host, args: &Apply) -> Result<ExitCode, Error> {
     let before = Record::load(host)?;
     let name = args.profile.clone().or(before.as_ref().map(|record| record.profile.clone()));
-    let name = name.ok_or_else(|| Error::usage("no profile was applied yet: name one: ordain tune apply dedicated"))?;
+    let name = name.ok_or_else(|| {
+        Error::usage("no profile has been applied yet; name one, for example: ordain tune apply dedicated")
+    })?;
     // Make the path absolute, so that the unit that applies the profile at boot finds it.
     let name = if name.contains('/') {
         std::fs::canonicalize(&name).map_or(name, |path| path.display().to_string())
@@ -237,17 +250,18 @@ fn apply(host: &Host, args: &Apply) -> Result<ExitCode, Error> {
     record.stages.extend(wanted.iter().cloned());
     let Tally { set, refused, by_hand } = set_stages(host, &profile, &wanted, &mut record)?;
     out::line(format_args!(
-        "profile {}: {set} set, {refused} refused, {by_hand} left for you (`ordain tune check`)",
+        "profile {}: {set} settings changed, {refused} failed, {by_hand} to fix by hand (see `ordain tune check`)",
         profile.name
     ))?;
     if set > 0 {
-        out::note("A server picks up its unit's new settings when it is restarted; `ordain tune revert` undoes all.");
+        out::note("Restart the server to apply its new unit settings. `ordain tune revert` undoes all changes.");
     }
     let has_unit =
         ["/usr/lib", "/etc"].iter().any(|dir| host.has(&format!("{dir}/systemd/system/ordain-tune.service")));
     if set > 0 && !has_unit {
         out::note(
-            "Most of it is gone after a boot: there is no ordain-tune.service here; have `ordain tune apply` run at boot.",
+            "Most of these changes will not survive a reboot, because ordain-tune.service is not installed. Arrange \
+             for `ordain tune apply` to run at boot.",
         );
     }
     Ok(if refused == 0 { Status::Done } else { Status::No }.into())
@@ -276,7 +290,8 @@ fn set_stages(host: &Host, profile: &Profile, wanted: &BTreeSet<String>, record:
                 CheckOutcome::Short(knob, value) => match record.change(host, stage, knob, value)? {
                     Ok(()) => {
                         tally.set += 1;
-                        out::line(format_args!("{stage}: {subject} was {is}, is {want}"))?;
+                        let (is, want) = (in_prose(is), in_prose(want));
+                        out::line(format_args!("{stage}: {subject} was {is}, is now {want}"))?;
                     }
                     Err(cause) if is_managed(subject, &cause) => {
                         record.managed.insert(subject.clone());
@@ -284,7 +299,7 @@ fn set_stages(host: &Host, profile: &Profile, wanted: &BTreeSet<String>, record:
                     }
                     Err(cause) => {
                         tally.refused += 1;
-                        out::note(format_args!("ordain: {stage}: {subject}: refused: {cause}"));
+                        out::note(format_args!("ordain: {stage}: cannot change {subject}: {cause}"));
                     }
                 },
                 CheckOutcome::ByHand => tally.by_hand += 1,
@@ -323,7 +338,7 @@ fn revert(host: &Host, stages: &Stages) -> Result<ExitCode, Error> {
         out::line(line)?;
     }
     if reverts_boot {
-        out::note("Run update-grub, so that the next boot goes without the parameters.");
+        out::note("Run update-grub to remove the kernel parameters from the next boot.");
     }
     Ok(if refused == 0 { Status::Done } else { Status::No }.into())
 }
@@ -336,18 +351,23 @@ fn describe_undo(change: &Change, undone: &Undone) -> String {
     let stage = &change.stage;
     let was = match change.before.as_deref() {
         None => "absent",
-        Some(text) if text.contains('\n') => "as before",
+        Some(text) if text.contains('\n') => "several lines",
         Some(text) => text,
     };
     match undone {
-        Undone::Restored => format!("{stage}: {subject} is {was} again"),
-        Undone::Foreign(None) => format!("{stage}: {subject} no longer exists: left so; it was {was}"),
+        Undone::Restored => format!("{stage}: restored {subject} (originally {was})"),
+        Undone::Foreign(None) => {
+            format!("{stage}: {subject} no longer exists, so it was not restored (originally {was})")
+        }
         Undone::Foreign(Some(now)) => {
-            let now = if now.contains('\n') { "changed" } else { now };
-            format!("{stage}: {subject} is {now}, which somebody else has set since: left so; it was {was}")
+            let now = if now.contains('\n') { "different" } else { now };
+            format!(
+                "{stage}: {subject} is now {now}; something else has modified it, so it was not restored (originally \
+                 {was})"
+            )
         }
         Undone::Refused(cause) => {
-            format!("{stage}: {subject}: refused: {cause}; it was {was}")
+            format!("{stage}: cannot restore {subject}: {cause} (originally {was})")
         }
     }
 }
@@ -367,7 +387,7 @@ fn reloading(host: &Host, work: impl FnOnce() -> Result<ExitCode, Error>) -> Res
             // At a boot, waiting for another unit could block this one.
             let is_restarted = systemctl("try-restart --no-block irqbalance.service");
             if is_restarted {
-                out::note("irqbalance is restarted, if it runs.");
+                out::note("irqbalance is being restarted, if it was running.");
             }
         }
     }
@@ -378,7 +398,7 @@ fn systemctl(arguments: &str) -> bool {
     let status = std::process::Command::new("systemctl").args(arguments.split(' ')).status();
     let is_done = status.is_ok_and(|status| status.success());
     if !is_done {
-        out::note(format_args!("ordain: systemd has not loaded the change: run systemctl {arguments}"));
+        out::note(format_args!("ordain: systemd has not loaded the change; run systemctl {arguments}"));
     }
     is_done
 }

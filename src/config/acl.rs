@@ -162,7 +162,7 @@ impl Allowed {
             before = entry;
         }
         if ranges.len() > RANGES_MAX {
-            return Err(format!("it has {} ids and ranges", ranges.len()));
+            return Err(format!("the list has {} ids and ranges", ranges.len()));
         }
         // The local principal has every right, whatever the list says.
         ranges.extend(principal_id(LOCAL).map(|local| (local, EVERYTHING)));
@@ -277,9 +277,9 @@ pub fn name_in(entry: &str) -> Option<&str> {
 fn why_no_entry(text: &str, before: &str) -> String {
     let ids = text.replace('-', "..");
     if text.is_empty() {
-        "it is empty; remove a comma, or write `none` to list nobody".to_owned()
+        "the entry is empty; remove a comma, or write `none` to list nobody".to_owned()
     } else if !before.is_empty() && ids.split('+').all(|ids| range(ids.trim()).is_ok()) {
-        format!("a comma begins the next principal, so join ids with +, as in `{before}+{ids}`")
+        format!("a comma starts the next principal, so join ids with +, as in `{before}+{ids}`")
     } else {
         "write NAME=IDS or NAME=all".to_owned()
     }
@@ -329,7 +329,7 @@ mod tests {
     #[test]
     fn an_error_names_the_entry_and_the_form() {
         for (text, expected) in [
-            ("a=1, b=7,8", "entry 3, `8`: a comma begins the next principal, so join ids with +, as in `b=7+8`"),
+            ("a=1, b=7,8", "entry 3, `8`: a comma starts the next principal, so join ids with +, as in `b=7+8`"),
             ("a=1, b=3+7-9", "entry 2, `b=3+7-9`: write the range `7-9` as `7..9`"),
             ("a=9..7", "write the range `9..7` as `7..9`"),
             ("a=7 8", "join ids with +"),

@@ -142,7 +142,7 @@ fn check_archive(config: &Config, faults: &mut Faults) {
     let dir = InForce::of(config, "archive.dir");
     let is_in_file = matches!(dir.place, ValueSource::Line(..));
     if is_in_file && sharing_servers(config, &archive.dir).is_some() {
-        faults.push(dir.fault("servers on one host would share it", "put {id} into it"));
+        faults.push(dir.fault("servers on the same host would share this directory", "put {id} into the path"));
     }
 }
 

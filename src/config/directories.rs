@@ -49,13 +49,13 @@ impl Directory {
         let nearest = self.path.ancestors().find(|path| path.symlink_metadata().is_ok())?;
         let what = match nearest.metadata() {
             Ok(_) if is_kernel_interface(nearest) => {
-                "belongs to the kernel, and cannot hold files; name a directory on a disk"
+                "is on a kernel file system that cannot store files; choose a directory on a disk"
             }
             Ok(found) if found.is_dir() => return None,
-            Ok(_) => "is a file; name a directory",
+            Ok(_) => "is a file; choose a directory",
             // The server's user may see more than this one.
             Err(cause) if cause.kind() == std::io::ErrorKind::PermissionDenied => return None,
-            Err(_) => "is a link that leads nowhere; mount or create its target",
+            Err(_) => "is a broken symbolic link; mount or create its target",
         };
         Some(format!("{}: {} {what}", self.purpose.setting(), nearest.display()))
     }
@@ -67,9 +67,9 @@ impl Directory {
         if is_only_one_state || real_path(&self.path) != real_path(&other.path) {
             return None;
         }
-        let fix = if self.purpose == other.purpose { "put {id} into it" } else { "give each a directory of its own" };
+        let fix = if self.purpose == other.purpose { "put {id} into the path" } else { "give each its own directory" };
         Some(format!(
-            "{} of server {} and {} of server {} are both {}, and cannot share it; {fix}",
+            "{} of server {} and {} of server {} are both {}, but they cannot share a directory; {fix}",
             self.purpose.setting(),
             self.server,
             other.purpose.setting(),
@@ -169,10 +169,10 @@ mod tests {
         for key in ["state_dir", "journal.dir", "archive.dir"] {
             for (value, words) in [
                 ("file/{id}", "is a file"),
-                ("dangling/{id}", "leads nowhere"),
-                ("one", "put {id} into it"),
-                ("/proc/ordain/{id}", "cannot hold files"),
-                ("kernel/{id}", "cannot hold files"),
+                ("dangling/{id}", "broken symbolic link"),
+                ("one", "put {id} into the path"),
+                ("/proc/ordain/{id}", "cannot store files"),
+                ("kernel/{id}", "cannot store files"),
             ] {
                 let found = finding(&format!("{key}={value}"));
                 assert!(found.contains(key) && found.contains(words), "{key} = {value}: {found}");

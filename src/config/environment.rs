@@ -18,7 +18,7 @@ pub fn overrides(flags: &[String]) -> Vec<String> {
 pub(crate) fn leftover(value: &str, place: &ValueSource) -> Option<&'static str> {
     let has_lone = |quote| value.starts_with(quote) && value.matches(quote).count() % 2 == 1;
     if matches!(place, ValueSource::Variable(_)) && value.contains(" #") {
-        Some("an env file has no comments behind a value")
+        Some("an env file cannot have a comment after a value")
     } else {
         ['"', '\''].into_iter().any(has_lone).then_some("a quote is not closed")
     }

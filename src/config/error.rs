@@ -39,7 +39,7 @@ impl fmt::Display for ValueSource {
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigFault {
     /// No such file.
-    #[error("{}: no such configuration; make one with `ordain init DIR`", .0.display())]
+    #[error("{}: no such configuration file; create one with `ordain init DIR`", .0.display())]
     Missing(PathBuf),
     /// The system refused to read it.
     #[error("{}: cannot be read: {source}; the file must be readable by the user who runs ordain", .path.display())]
@@ -50,7 +50,7 @@ pub enum ConfigFault {
         source: io::Error,
     },
     /// A directory, a pipe or the like.
-    #[error("{}: {source}; name the ordain.toml", .path.display())]
+    #[error("{}: {source}; specify the path of ordain.toml", .path.display())]
     NotRegular {
         /// The path that was given.
         path: PathBuf,
@@ -58,7 +58,8 @@ pub enum ConfigFault {
         source: io::Error,
     },
     /// Too long.
-    #[error("{}: longer than {limit} bytes, so not a configuration; name the ordain.toml", .path.display())]
+    #[error("{}: larger than {limit} bytes, so it is not a configuration file; specify the path of \
+        ordain.toml", .path.display())]
     TooLong {
         /// The file.
         path: PathBuf,
@@ -66,7 +67,7 @@ pub enum ConfigFault {
         limit: u64,
     },
     /// Not TOML.
-    #[error("{place}: not TOML: {message}; see `ordain init` for a file to start from")]
+    #[error("{place}: not valid TOML: {message}; `ordain init` writes a valid file to start from")]
     Syntax {
         /// Where.
         place: ValueSource,
@@ -84,7 +85,7 @@ pub enum ConfigFault {
         nearest: Option<String>,
     },
     /// A value that is not allowed.
-    #[error("{place}: {key} = {value}: {why}allowed is {allowed}; {mend}")]
+    #[error("{place}: {key} = {value}: {why}expected {allowed}; {mend}")]
     Value {
         /// Where.
         place: ValueSource,
@@ -115,7 +116,8 @@ pub enum ConfigFault {
         expected: String,
     },
     /// A wrong number of servers.
-    #[error("{}: {got} servers: allowed is 1, 3, 5 or 7; add or remove [[server]] entries", .path.display())]
+    #[error("{}: a cluster must have 1, 3, 5 or 7 servers, not {got}; add or remove [[server]] \
+        entries", .path.display())]
     ServerCount {
         /// The file.
         path: PathBuf,
@@ -123,7 +125,7 @@ pub enum ConfigFault {
         got: usize,
     },
     /// An entry without one of its keys.
-    #[error("{place}: this [[server]] has no `{key}`; add it: an entry has id, host, peer_port and client_port")]
+    #[error("{place}: this [[server]] has no `{key}`; every entry needs id, host, peer_port and client_port")]
     ServerKey {
         /// Where the entry begins.
         place: ValueSource,
@@ -144,7 +146,8 @@ pub enum ConfigFault {
     },
     /// Two sockets at one address.
     #[error(
-        "{place}: server {id}: {host}:{port} is used twice in this file; give every peer_port and client_port of a host its own number"
+        "{place}: server {id}: {host}:{port} is used twice in this file; give every peer_port and client_port on a \
+         host a different number"
     )]
     Port {
         /// Where the second use is.
@@ -172,7 +175,7 @@ pub enum ConfigFault {
         aloud: &'static str,
     },
     /// A setting exceeds another setting that is its upper bound.
-    #[error("{place}: {key} = {value} is more than {bound} = {most}; lower the first or raise the second")]
+    #[error("{place}: {key} = {value} is more than {bound} = {most}; lower {key}, or raise {bound}")]
     Above {
         /// Where the first is, or the file.
         place: ValueSource,
@@ -186,7 +189,8 @@ pub enum ConfigFault {
         most: String,
     },
     /// One journal directory for two servers of a host.
-    #[error("{place}: journal.dir = {}: servers {} and {} are on one host and would share it; give each journal a directory of its own, like /mnt/ordain/journal-{{id}}", .dir.display(), .ids[0], .ids[1])]
+    #[error("{place}: journal.dir = {}: servers {} and {} are on the same host and would share this directory; give \
+        each journal its own directory, like /mnt/ordain/journal-{{id}}", .dir.display(), .ids[0], .ids[1])]
     SharedJournal {
         /// Where it is, or the file.
         place: ValueSource,
@@ -206,11 +210,11 @@ pub enum ConfigFault {
         servers: usize,
     },
     /// No host in the file is this one.
-    #[error("{}: no [[server]] has an address of this host; say which one runs here with --id N, or correct its host. \
-             Behind address translation (NAT), it takes both --id N and the setting listen = \"all\"", .0.display())]
+    #[error("{}: no [[server]] has an address of this host; select this host's server with --id N, or correct its \
+        `host`. Behind address translation (NAT), you need both --id N and the setting listen = \"all\"", .0.display())]
     NotHere(PathBuf),
     /// Several servers in the file have an address of this host.
-    #[error("{}: servers {ids} all have addresses of this host; say which one to run with --id N", .path.display())]
+    #[error("{}: servers {ids} all have addresses of this host; select one of them with --id N", .path.display())]
     Several {
         /// The file.
         path: PathBuf,
@@ -218,7 +222,8 @@ pub enum ConfigFault {
         ids: String,
     },
     /// A host name that does not resolve.
-    #[error("{}: server {id}: host {host}: no address found ({source}); write an address, or fix the name service", .path.display())]
+    #[error("{}: server {id}: cannot resolve the host name {host} ({source}); use an IP address, or fix name \
+        resolution", .path.display())]
     Resolve {
         /// The file.
         path: PathBuf,
@@ -288,7 +293,7 @@ impl fmt::Display for Faults {
         first.fmt(f)?;
         let more = others.len();
         if more > 0 {
-            write!(f, " (and {more} more: `ordain config check FILE` lists all)")?;
+            write!(f, " (and {more} more; `ordain config check FILE` lists all errors)")?;
         }
         Ok(())
     }

@@ -470,9 +470,10 @@ mod tests {
             "unknown key `brodcast`; the nearest known key is `broadcast`",
             "d/ordain.toml:12: engine.fifo is of type array; write true or false",
             "d/ordain.toml:1: unknown key `kye`; the nearest known key is `key`",
-            "d/ordain.toml:8: wire.payload = 9999: allowed is 592 to 8972 (bytes, or with KiB, MiB, GiB); the default is 1472",
+            "d/ordain.toml:8: wire.payload = 9999: expected 592 to 8972 (bytes, or with KiB, MiB, GiB); the default is \
+             1472",
             "--set wire: not of the form section.key=value",
-            "--set: ledger.sessions = 0: allowed is 1 to 1048576 sessions; the default is 16384",
+            "--set: ledger.sessions = 0: expected 1 to 1048576 sessions; the default is 16384",
         ] {
             assert!(report.contains(part), "{part}\nnot in\n{report}");
         }
@@ -487,15 +488,17 @@ mod tests {
         let list = |list: &[(u8, u16)]| list.iter().map(|(id, port)| entry(*id, *port)).collect::<String>();
         assert_eq!(parse(&list(&[(3, 10), (1, 20), (2, 30)]), &[]).unwrap().servers()[2].peer_port, 10);
         let report = |text: String| faults(&text, &[]).join("\n");
-        assert!(report(String::new()).contains("0 servers: allowed is 1, 3, 5 or 7"));
+        assert!(report(String::new()).contains("must have 1, 3, 5 or 7 servers, not 0"));
         assert!(report(list(&[(1, 10), (2, 20)])).contains("2 servers"));
-        assert!(report(list(&[(1, 10), (2, 20), (2, 30)])).contains("server id 2 is there twice"));
-        assert!(report(list(&[(1, 10), (2, 20), (4, 30)])).contains("server id 4 is more than there are servers"));
+        assert!(report(list(&[(1, 10), (2, 20), (2, 30)])).contains("server id 2 is used twice"));
+        assert!(
+            report(list(&[(1, 10), (2, 20), (4, 30)])).contains("server id 4 is higher than the number of servers")
+        );
         assert!(report(list(&[(1, 10), (2, 11), (3, 30)])).contains("h:11 is used twice"));
         assert!(report(list(&[(8, 10)])).contains("server.id = 8"));
         let without = entry(1, 10).replace("host = \"h\"\n", "");
         assert!(report(without).contains("d/ordain.toml:1: this [[server]] has no `host`"));
-        assert!(report("[server]\nid = 1\n".to_owned()).contains("write each server as an entry of its own"));
+        assert!(report("[server]\nid = 1\n".to_owned()).contains("write each server as a separate [[server]] entry"));
         let odd = entry(1, 10).replace("peer_port", "peerport");
         assert!(report(odd).contains("unknown key `server.peerport`; the nearest known key is `server.peer_port`"));
     }
@@ -504,7 +507,7 @@ mod tests {
     fn overrides_reach_servers() {
         assert_eq!(parse(ONE, &["server.1.client_port=9000"]).unwrap().servers()[0].client_port, 9000);
         assert!(faults(ONE, &["server.2.client_port=9000"])[0].contains("unknown key `server.2.client_port`"));
-        assert!(faults(ONE, &["server.1.peer_port=0"])[0].contains("server.1.peer_port = 0: allowed is 1 to 65535"));
+        assert!(faults(ONE, &["server.1.peer_port=0"])[0].contains("server.1.peer_port = 0: expected 1 to 65535"));
     }
 
     #[test]
@@ -515,9 +518,8 @@ mod tests {
         let report = faults(&format!("{ONE}[bound]\nfloor = \"200ms\"\n"), &[]);
         assert_eq!(
             report,
-            [
-                "d/ordain.toml:7: bound.floor = 200ms is more than bound.ceil = 100ms; lower the first or raise the second"
-            ]
+            ["d/ordain.toml:7: bound.floor = 200ms is more than bound.ceil = 100ms; lower bound.floor, or raise \
+                bound.ceil"]
         );
         assert!(faults(ONE, &["bound.ceil=250us", "bound.floor=251us"])[0].starts_with("--set: bound.floor = 251us"));
         assert!(parse(ONE, &["bound.ceil=300us", "bound.floor=300us"]).is_ok());
@@ -541,7 +543,7 @@ mod tests {
     #[test]
     fn syntax_errors_are_reported_with_their_lines() {
         let report = faults("auth = \"keyed\"\nkey = = 1\n", &[]);
-        assert!(report[0].starts_with("d/ordain.toml:2: not TOML: ") && !report[0].contains('\n'), "{report:?}");
+        assert!(report[0].starts_with("d/ordain.toml:2: not valid TOML: ") && !report[0].contains('\n'), "{report:?}");
         let report = faults("auth\u{a0}= \"keyed\"\n", &[]);
         assert!(report[0].contains("character 5 of the line is U+00A0: write a plain space"), "{report:?}");
         let report = faults("key = \"a\"\nauth = \u{201c}keyed\u{201d}\n", &[]);
@@ -575,8 +577,8 @@ mod tests {
         let changed = parse(&text, &["journal.on=false", "journal.size=1MiB"]).unwrap();
         assert_eq!((changed.settings().journal.on, changed.settings().journal.patience), (false, None));
         assert_eq!(parse(&text, &[]).unwrap().shared(), config.shared(), "servers may differ");
-        assert!(faults(ONE, &["journal.size=1023KiB"])[0].contains("allowed is 1MiB to"));
-        assert!(faults(ONE, &["journal.patience=none"])[0].contains("allowed is never, or 0ns to"));
+        assert!(faults(ONE, &["journal.size=1023KiB"])[0].contains("expected 1MiB to"));
+        assert!(faults(ONE, &["journal.patience=none"])[0].contains("expected never, or 0ns to"));
     }
 
     #[test]
@@ -586,7 +588,7 @@ mod tests {
             template::render(&entries, &[("journal.dir", dir)])
         };
         let shared = faults(&file(["a", "b", "b"], "/j"), &[]);
-        assert!(shared[0].contains("journal.dir = /j: servers 2 and 3 are on one host"), "{shared:?}");
+        assert!(shared[0].contains("journal.dir = /j: servers 2 and 3 are on the same host"), "{shared:?}");
         assert!(parse(&file(["127.0.0.1", "127.0.0.2", "localhost"], "/j"), &[]).is_err());
         assert!(parse(&file(["a", "b", "c"], "/j"), &[]).is_ok());
         assert!(parse(&file(["a", "a", "a"], "/j/{id}"), &[]).is_ok());

@@ -112,7 +112,7 @@ impl Reader<'_> {
     /// Reads the `[[server]]` entries. `offset` locates them in the file, for an error.
     fn server_list(&mut self, offset: usize, value: &DeValue<'_>) {
         let misshapen = |place, value: &DeValue<'_>| {
-            let expected = "each server as an entry of its own, headed [[server]]".to_owned();
+            let expected = "each server as a separate [[server]] entry".to_owned();
             ConfigFault::Shape { place, key: "server".to_owned(), found: value.type_str(), expected }
         };
         let DeValue::Array(list) = value else {

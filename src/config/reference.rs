@@ -27,7 +27,7 @@ beat = "5ms"           # the setting broadcast.beat
 | find the errors in a file | `ordain config check FILE` |
 | see each value and where it comes from | `ordain config show FILE` |
 | override a value for one command | `--set broadcast.beat=5ms` |
-| the same from the environment; `--set` wins | `ORDAIN_SET_BROADCAST_BEAT=5ms`, `ORDAIN_SET_SERVER_1_HOST=db-1` |
+| override a value with a variable (`--set` wins) | `ORDAIN_SET_BROADCAST_BEAT=5ms`, `ORDAIN_SET_SERVER_1_HOST=db-1` |
 
 A duration needs a unit: `ns`, `us`, `ms`, `s`, `min`, `h`, `d` or `w`. A size is in bytes, `KiB`, `MiB`, `GiB` or
 `TiB`. A relative path starts at the directory of the file, which may be in UTF-8 or UTF-16.

@@ -336,33 +336,35 @@ settings! {
         /// With `keyed`, every datagram is authenticated. With `none`, anybody who reaches a port can send and forge
         /// transactions, so use it only on isolated networks.
         auth: Auth = "keyed", Shared, Kind::Choice(Auth::WORDS);
-        /// `on`: encrypts datagrams for all servers and clients that can. `required`: also refuses the others. In a
-        /// running cluster, restart every server with `on` before any with `required`.
+        /// `on` encrypts traffic with all servers and clients that support encryption. `required` also refuses those
+        /// that do not. In a running cluster, restart every server with `on` before you restart any with `required`.
         encryption: Encryption = "off", Local, Kind::Choice(Encryption::WORDS);
-        /// The file of the cluster key: 32 bytes, mode 600, the same on every host (`ordain keygen`).
+        /// The file that contains the 32-byte cluster key, as written by `ordain keygen`. It must have mode 600, and be
+        /// the same on every host.
         key: PathBuf = "cluster.key", Local, Kind::Path;
-        /// Directory for a server's state that survives a restart; `{id}` stands for its id.
+        /// The directory in which a server keeps its state across restarts. `{id}` stands for the server's id.
         state_dir: PathBuf = "state-{id}", Local, Kind::Path;
-        /// With `manual`, a server whose `state_dir` is empty begins a new order only after `ordain new-instance`, so
+        /// With `manual`, a server whose `state_dir` is empty starts a new order only after `ordain new-instance`, so
         /// unmounted disks cannot restart the numbering. `auto` needs no such step.
         bootstrap: Bootstrap = "auto", Local, Kind::Choice(Bootstrap::WORDS);
-        /// Where a server listens. `host`: at the addresses of its `host`. `all`: at all addresses of its machine. Choose
-        /// `all` if `host` is a public address that the network translates (NAT), as clouds do.
+        /// Where a server listens. `host`: on the addresses of its `host`. `all`: on all addresses of its machine.
+        /// Choose `all` if `host` is a public address that the network translates (NAT), as clouds do.
         listen: OwnAddresses = "host", Local, Kind::Choice(OwnAddresses::WORDS);
-        /// How long a server keeps running after SIGTERM if the others are no majority without it. Its service manager
-        /// must wait 90 s longer than that.
+        /// How long a server keeps running after SIGTERM if the other servers would not have a majority without it. Its
+        /// service manager must wait 90 s longer than that.
         stay: Span = "30s", Local, Kind::Duration { min: 30 * SECOND, max: 86_400 * SECOND };
-        /// The absolute path of the device that shows when this virtual machine was restored from a snapshot. A host
-        /// need not have it; `/dev/null` disables the check.
+        /// The absolute path of the device that reveals whether this virtual machine was restored from a snapshot. The
+        /// device does not have to exist. `/dev/null` disables the check.
         vm_clock: PathBuf = "/dev/vmclock0", Local, Kind::Path;
     }
     /// Datagrams between servers and clients.
     wire("wire."): Wire {
         /// Maximum UDP payload: the path MTU minus 28 bytes, or minus 48 for IPv6.
         payload: usize = "1472", Told, Kind::Bytes { min: PAYLOAD_MIN as u64, max: PAYLOAD_MAX as u64 };
-        /// Whether requests are replicated in batches, called runs. That is faster, but excludes servers of 0.1.0 for
-        /// good. `auto`: only in a new order. `on`, at any one server: also in an existing order, once all servers are
-        /// upgraded. `off`: no, unless runs are already active.
+        /// Whether requests are replicated in batches, called runs. Runs are faster, but once they are active, servers
+        /// of release 0.1.0 can never join again. `auto` activates them only in a new order. `on`, set on any one
+        /// server, also activates them in an existing order, once all servers are upgraded. `off` does not activate
+        /// them, but has no effect if they are already active.
         runs: Runs = "auto", Local, Kind::Choice(Runs::WORDS);
     }
     /// Heartbeats, acknowledgements and retransmission between servers.
@@ -376,25 +378,25 @@ settings! {
         /// Which peers an unacknowledged frame is retransmitted to. `missing`: those that have not acknowledged it. For
         /// comparisons, `always` sends it to all, and `off` neither retransmits nor relays it.
         redundancy: Redundancy = "missing", Local, Kind::Choice(Redundancy::WORDS);
-        /// The retransmission timeout. `none`: as long as the peer's recent acknowledgements took, plus `ack_delay`. On
-        /// a lossless network, `8ms` saves 8 % of the median latency and 5 % of CPU time, but adds up to 16 ms to the
-        /// pause after a crash.
+        /// The retransmission timeout. With `none`, it is the time that the peer's recent acknowledgements took, plus
+        /// `ack_delay`. On a lossless network, `8ms` saves 8 % of the median latency and 5 % of CPU time, but adds up
+        /// to 16 ms to the pause after a crash.
         eta: Option<Span> = "none", Told, Kind::DurationOrNone { min: 100_000, max: SECOND };
         /// The heartbeat interval of an idle server.
         beat: Span = "10ms", Local, Kind::Duration { min: 100_000, max: SECOND };
         /// How long an acknowledgement may be delayed under load, so that it can be piggybacked on a frame.
         ack_delay: Span = "20us", Local, Kind::Duration { min: 0, max: 10_000_000 };
-        /// The failure timeout runs from an entry's timestamp. If the sender's clock is ahead, it starts at most this
-        /// long after the entry arrived.
+        /// The failure timeout is measured from an entry's timestamp. If the sender's clock is ahead, the timeout
+        /// starts at most this long after the entry arrived.
         max_ahead: Span = "2ms", Local, Kind::Duration { min: 1_000, max: SECOND };
     }
     /// Failure handling: what happens when a server falls silent.
     insurance("insurance."): Insurance {
-        /// `quorum`: a majority agrees to go on without the silent server. `deadline`: the same, but after the failure
-        /// timeout clients get provisional answers, which are soon confirmed or corrected. `off`: all wait until the
-        /// server is heard again; for comparison.
+        /// `quorum`: a majority agrees to continue without the silent server. `deadline`: the same, but after the
+        /// failure timeout clients get provisional answers, which are soon confirmed or corrected. `off`: all servers
+        /// wait until the silent one responds again; use this only for comparisons.
         mode: Mode = "quorum", Local, Kind::Choice(Mode::WORDS);
-        /// A fixed failure timeout (D), for comparison. `none`: derived from recent delays.
+        /// A fixed failure timeout (D), for comparisons. With `none`, the timeout is derived from recent delays.
         fixed_d: Option<Span> = "none", Local, Kind::DurationOrNone { min: 250_000, max: 10 * SECOND };
         /// Maximum number of a server's provisional answers that are not yet confirmed or corrected.
         provisional_max: usize = "1024", Local, Kind::Count { min: 1, max: PROVISIONAL_MAX, unit: "answers" };
@@ -407,19 +409,21 @@ settings! {
         floor: Span = "250us", Local, Kind::Duration { min: 10_000, max: 10 * SECOND };
         /// The maximum failure timeout, or four round trips if that is more. It also applies until delays are measured.
         ceil: Span = "100ms", Local, Kind::Duration { min: 250_000, max: 10 * SECOND };
-        /// The quantile of recent delays that the timeout covers. If lower, healthy servers are suspected more often.
+        /// The quantile of recent delays that the timeout covers. With a lower quantile, healthy servers are suspected
+        /// more often.
         quantile: Quantile = "99.99%", Local, Kind::Choice(Quantile::WORDS);
         /// A delay counts as recent for at least this long, and at most twice as long.
         window: Span = "30s", Local, Kind::Duration { min: SECOND, max: 600 * SECOND };
     }
     /// What happens when one server is far slower than a majority.
     slow("slow."): Slow {
-        /// A server is set aside if most of its replies take more than twice as long as a majority's, plus this margin.
-        /// It still votes, but its clients move to the others. `none`: all wait for the slowest.
+        /// A server is excluded as slow if most of its replies take more than twice as long as a majority's, plus this
+        /// margin. It still votes, but its clients move to the other servers. With `none`, all servers wait for the
+        /// slowest.
         margin: Option<Span> = "1ms", Local, Kind::DurationOrNone { min: 100_000, max: SECOND };
-        /// What to preserve if a server cannot keep up with the load. With `vote`, all slow down for it, so failover
-        /// stays fast. With `speed`, it falls behind, and if another server crashes, ordering waits until it has caught
-        /// up.
+        /// What to preserve if a server cannot keep up with the load. With `vote`, the whole cluster slows down for
+        /// that server, so failover stays fast. With `speed`, the slow server falls behind, and if another server
+        /// crashes, ordering pauses until the slow one has caught up.
         keep: Keep = "vote", Local, Kind::Choice(Keep::WORDS);
     }
     /// Epoch changes.
@@ -471,11 +475,12 @@ settings! {
         profile: Profile = "standard", Local, Kind::Choice(Profile::WORDS);
         /// How many records are retained for retries, histories and queries.
         retain_entries: usize = "1000000" / "200000", Agreed, Kind::Count { min: 1_000, max: 1 << 28, unit: "entries" };
-        /// How many participants all retained records may have together. At this limit, records are discarded early.
+        /// The maximum total number of participants in all retained records. At this limit, records are discarded
+        /// early.
         retain_parts: usize = "3000000" / "500000", Agreed, Kind::Count { min: 1_000, max: 1 << 30, unit: "participants" };
-        /// How much data all retained records may have together. At this limit, records are discarded early. The
-        /// smallest value among the servers applies, but it falls below the amount in use only if all running servers
-        /// have a lower one. With an archive, the standard profile's default is 16MiB.
+        /// The maximum total payload of all retained records. At this limit, records are discarded early. The smallest
+        /// value among the servers applies. However, the limit drops below the amount in use only if all running
+        /// servers have a lower value. With an archive, the standard profile's default is 16MiB.
         retain_data: usize = "64MiB" / "8MiB", Local, bytes(DataLimits::RETAIN_DATA);
         /// Memory for the transactions that registered participants have not acknowledged. Their quotas must fit into
         /// it. The smallest value among the servers applies, but never less than the sum of the quotas.
@@ -484,24 +489,27 @@ settings! {
         frames: usize = "64MiB" / "3MiB", Local, Kind::Bytes { min: MIB, max: 4_096 * MIB };
         /// Maximum number of sessions of all clients together.
         sessions: usize = "16384" / "4096", Agreed, Kind::Count { min: 1, max: 1 << 20, unit: "sessions" };
-        /// Maximum number of sessions of one principal. Keep it below `sessions`, so that none can lock the others out.
+        /// Maximum number of sessions of one principal. Keep it below `sessions`, so that no principal can lock the
+        /// others out.
         sessions_per_key: usize = "4096" / "1024", Agreed, Kind::Count { min: 1, max: 1 << 20, unit: "sessions" };
-        /// How old a session may be when first used, and how long an unused one is safe from eviction.
+        /// The maximum age of a session at its first use, and how long an idle session is protected from eviction.
         session_ttl: Span = "60s", Agreed, Kind::Duration { min: SECOND, max: 86_400 * SECOND };
         /// Maximum number of distinct participant ids.
         participants: usize = "262144" / "65536", Agreed, Kind::Count { min: 1, max: 1 << 28, unit: "ids" };
-        /// A principal's quota of participant ids, in percent of those that others have not taken. `100`: no quota.
+        /// A principal's quota of participant ids, as a percentage of the ids that other principals have not taken.
+        /// `100` means no quota.
         participants_share: usize = "80", Local, Kind::Count { min: 1, max: 100, unit: "percent" };
-        /// When ids run short, forget participants that were idle for this long. Their sequences begin at 1 again.
+        /// When ids run short, forget participants that were idle for this long. Their sequence numbers restart from 1.
         participant_ttl: Option<Span> = "none", Local, Kind::DurationOrNone { min: SECOND, max: 365 * 86_400 * SECOND };
     }
-    /// The journal: an order that survives a power cut of all servers.
+    /// The journal, which lets the order survive a power cut of all servers.
     journal("journal."): Journal {
         /// Whether a server syncs transactions to its disk before it votes on them. If a majority does, the order
         /// survives a power cut of all servers. With `false`, a server writes its state only at a clean stop.
         on: bool = "false", Local, Kind::Flag;
-        /// The directory of a server's journal, or of the state that it writes at a clean stop. `{id}` stands for its
-        /// id, and a leading `{state_dir}` for that setting. To change it, stop the server and move the directory.
+        /// The directory of a server's journal, or of the state that it writes at a clean stop. `{id}` stands for the
+        /// server's id, and a leading `{state_dir}` for that setting. To change it, stop the server and move the
+        /// directory.
         dir: PathBuf = "{state_dir}/journal", Local, Kind::Path;
         /// How many bytes a server writes to its journal between two checkpoints. If checkpoints are large, this
         /// interval can grow to four times their size. A larger value needs more disk space, and makes a restart
@@ -511,21 +519,23 @@ settings! {
         /// journals. That server could reveal that a journal was restored from a backup. `never`: no time limit.
         patience: Option<Span> = "30s", Local, Kind::DurationOrNever { min: 0, max: 86_400 * SECOND };
     }
-    /// The archive: the transactions of the last days on disk, for readers, late retries and restores.
+    /// The archive keeps recent transactions on disk, for readers, late retries and restores.
     archive("archive."): Archive {
         /// The disk space for a server's archive: at least 1MiB, or `0` for no archive. The oldest transactions are
         /// deleted first, unless a cursor needs them. If another server's archive is lost, this one can grow to twice
         /// the size.
         size: u64 = "0", Local, Kind::Bytes { min: 0, max: 1 << 44 };
-        /// Older transactions are deleted, unless a cursor needs them. `none`: only `size` limits the archive.
+        /// Transactions older than this are deleted, unless a cursor needs them. With `none`, only `size` limits the
+        /// archive.
         age: Option<Span> = "7d", Local, Kind::DurationOrNone { min: SECOND, max: 36_500 * 86_400 * SECOND };
-        /// The directory of a server's archive. `{id}` stands for its id, and a leading `{state_dir}` for that setting.
+        /// The directory of a server's archive. `{id}` stands for the server's id, and a leading `{state_dir}` for that
+        /// setting.
         dir: PathBuf = "{state_dir}/archive", Local, Kind::Path;
     }
-    /// Latency logs in `state_dir`: where requests spend their time, second by second (`ordain hist show`).
+    /// Latency logs in `state_dir`: a latency breakdown of the requests for every second (`ordain hist show`).
     hist("hist."): Hist {
-        /// Maximum disk space; the oldest logs are deleted first. A busy server writes about 30 MiB a day. `0`: no
-        /// logs.
+        /// Maximum disk space; the oldest logs are deleted first. A busy server writes about 30 MiB a day. `0` disables
+        /// the logs.
         disk: usize = "256MiB" / "16MiB", Local, Kind::Bytes { min: 0, max: 1 << 40 };
     }
     /// How a server uses its processors and sockets.
@@ -538,9 +548,9 @@ settings! {
         /// writes the log. `egress` adds a thread that encrypts and sends to the other servers while `order` is busy.
         /// `auto` chooses by the number of processors and of servers that share them, and pins nothing.
         map: Option<Map> = "auto", Local, Kind::Map;
-        /// `io_uring` and the slower `plain` use the kernel's network stack. `af_xdp` bypasses it, and with it the
-        /// host's firewall. If the chosen path is unavailable, the server does not start. `auto` tries `io_uring`, and
-        /// falls back to `plain` with a warning.
+        /// The network I/O method. `io_uring` and the slower `plain` use the kernel's network stack. `af_xdp` bypasses
+        /// it, and with it the host's firewall. If the chosen path is unavailable, the server does not start. `auto`
+        /// tries `io_uring`, and falls back to `plain` with a warning.
         path: NetworkPath = "auto", Local, Kind::Choice(NetworkPath::WORDS);
         /// UDP segmentation offload: `both` (GSO and GRO), `send` (GSO only), or `off`.
         offload: Offload = "both", Local, Kind::Choice(Offload::WORDS);
@@ -552,7 +562,8 @@ settings! {
         socket_buffer: usize = "4MiB", Local, Kind::Bytes { min: 65_536, max: 1_024 * MIB };
         /// Real-time scheduling (SCHED_FIFO); needs CAP_SYS_NICE.
         fifo: bool = "false", Local, Kind::Flag;
-        /// Priority under `fifo`. Keep it below that of the kernel's threads for the network interrupts (often 50).
+        /// The real-time priority if `fifo` is on. Keep it below that of the kernel's network interrupt threads (often
+        /// 50).
         fifo_priority: usize = "1", Local, Kind::Count { min: 1, max: 99, unit: "(sched(7))" };
     }
     /// Slows a server down, for tests and benchmarks. Refused unless `enabled` is true.
@@ -572,19 +583,19 @@ settings! {
     }
     /// Flow control: what happens when clients send more requests than the servers can order.
     flow("flow."): Flow {
-        /// Whether servers give clients credit, and refuse excess requests before they queue. `false` is for
-        /// comparison.
+        /// Whether servers give clients credit, and refuse excess requests before they queue. Use `false` only for
+        /// comparisons.
         enabled: bool = "true", Local, Kind::Flag;
-        /// The target lag: how much later than at light load an entry may be delivered. `none`: half the failure
-        /// timeout, but between 500us and 10ms.
+        /// The target lag: how much later than at light load an entry may be delivered. With `none`, it is half the
+        /// failure timeout, but between 500us and 10ms.
         target: Option<Span> = "none", Local, Kind::DurationOrNone { min: 100_000, max: SECOND };
         /// The principals' relative shares under overload. A principal that is not named has weight 1.
         weights: Weights = "none", Local, Kind::Weights;
     }
-    /// Who may read the order, and how much of a server one principal's readers may take.
+    /// Who may read the order, and how much of a server's capacity one principal's readers may use.
     read("read."): Read {
-        /// The participants whose transactions each principal may read. A principal that a list does not name reads
-        /// nothing. Readers can also acknowledge and remove backlogs, unless `act.allowed` is set.
+        /// The participants whose transactions each principal may read. If you give a list, principals that are not on
+        /// it cannot read anything. Readers can also acknowledge and remove backlogs, unless `act.allowed` is set.
         allowed: Allowed = "all", Local, Kind::Allowed;
         /// Maximum number of subscribers of one principal, out of the 2,048 that a server accepts.
         followers_per_key: usize = "1024", Local, Kind::Count { min: 1, max: SUBSCRIBERS_MAX as u64, unit: "subscribers" };
@@ -593,31 +604,32 @@ settings! {
     }
     /// Who may order transactions for which participants.
     write("write."): Write {
-        /// The participants that each principal may send transactions to. A principal that a list does not name sends
-        /// nothing.
+        /// The participants that each principal may send transactions to. If you give a list, principals that are not
+        /// on it cannot send anything.
         allowed: Allowed = "all", Local, Kind::Allowed;
-        /// The most data that a transaction may have. Before you raise it above 1024, upgrade all servers, readers and
-        /// tools to release 0.1.5: once a client has sent more than that, no older server can join, and older readers
-        /// stop at such a transaction. `ledger.retain_data` then counts as at least 2MiB.
+        /// The maximum size of a transaction's payload. Before you raise it above 1024, upgrade all servers, readers
+        /// and tools to release 0.1.5. Once a client has sent a larger payload, older servers can no longer join, and
+        /// older readers stop at that transaction. Above 1024, `ledger.retain_data` is treated as at least 2MiB.
         data_max: usize = "1KiB", Local, bytes(DATA_MAX..=LONG_DATA_MAX);
     }
     /// Who may act for which participants.
     act("act."): Act {
-        /// The participants for which each principal may acknowledge transactions and give outcomes. With `inherit`,
-        /// readers may acknowledge, and only the cluster key may give outcomes. `inherit, shard-12=12` adds an entry to
-        /// that.
+        /// The participants for which each principal may acknowledge transactions and report outcomes. With `inherit`,
+        /// readers may acknowledge, and only holders of the cluster key may report outcomes. To add an entry to those
+        /// defaults, write `inherit, shard-12=12`.
         allowed: Option<Allowed> = "inherit", Local, Kind::AllowedOrInherit;
     }
     /// Who may administer which participants.
     admin("admin."): Admin {
-        /// The participants that each principal may register, give a quota, and remove with their backlogs. `inherit`:
-        /// the same as `act.allowed`.
+        /// The participants that each principal may register, set a quota for, and remove with their backlogs.
+        /// `inherit` means the same as `act.allowed`.
         allowed: Option<Allowed> = "inherit", Local, Kind::AllowedOrInherit;
     }
-    /// `ordain load` with this file. Servers ignore it.
+    /// Settings for `ordain load`. Servers ignore this section.
     load("load."): Load {
-        /// Whether the load uses the participant ids that are reserved for tests, from 4200000001 on. With `false` it
-        /// uses up sequence numbers of participants 1 to 1000, and a real participant with such an id waits for them.
+        /// Whether the load uses the participant ids that are reserved for tests, from 4200000001 on. With `false`, it
+        /// uses up sequence numbers of participants 1 to 1,000, and a real participant with one of these ids would wait
+        /// for the test's transactions.
         test_ids: bool = "false", Local, Kind::Flag;
     }
     /// Limits beyond which requests are refused.

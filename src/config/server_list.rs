@@ -66,8 +66,8 @@ pub fn names(servers: &[Server], port: impl Fn(&Server) -> u16) -> Resolver {
     Resolver::new(servers.iter().map(|server| (server.host.clone(), port(server))))
 }
 
-const ONE_FAMILY: &str = "servers reach each other in one family only: give every host an IPv4 address, or every host an \
-                          IPv6 address";
+const ONE_FAMILY: &str = "all servers must use the same address family, so give every host an IPv4 address, or every \
+    host an IPv6 address";
 
 /// The cause and the fix, if names that were looked up have no family of addresses in common.
 pub fn mixed_families(names: &Resolver) -> Option<String> {
@@ -204,7 +204,7 @@ impl ServerRows {
             let Some((id, server)) = entry.server(faults) else { continue };
             let twice = servers.iter().any(|other| other.id == server.id);
             if twice || id > u64::try_from(count).unwrap_or(u64::MAX) {
-                let problem = if twice { "there twice" } else { "more than there are servers" };
+                let problem = if twice { "used twice" } else { "higher than the number of servers" };
                 faults.push(ConfigFault::ServerId { place: entry.place, id, problem, servers: count });
                 continue;
             }
@@ -274,6 +274,6 @@ impl Entry {
 }
 
 fn wrong_value(place: ValueSource, key: String, text: &str, kind: &Kind, why: Wrong) -> ConfigFault {
-    let mend = "write an allowed value".to_owned();
+    let mend = "correct the value".to_owned();
     ConfigFault::Value { place, key, value: literal(text), why, allowed: kind.allowed(), mend }
 }

@@ -73,9 +73,10 @@ pub fn render(entries: &[Entry], set: &[(&str, &str)]) -> String {
     let defaults = Defaults::selected_by(|wanted| set.iter().find(|(key, _)| *key == wanted).map(|(_, text)| *text));
     let mut out = String::from(
         "# Ordain: the configuration of one cluster. Copy this file and the key, unchanged, to every host.\n\
-         # Lines that begin with `#` show defaults; remove the `#` to change one. Durations: 50us, 10ms, 60s; sizes: 1472,\n\
-         # 16MiB. `ordain config check FILE` explains what is wrong; `ordain config show FILE` prints what is in force.\n\
-         # That includes the advanced settings, which you can add here: see reference/settings.md in the manual.\n",
+         # Commented-out settings show their defaults; remove the `#` to change one. Write durations like 50us, 10ms\n\
+         # or 60s, and sizes like 1472 or 16MiB. `ordain config check FILE` explains any errors in this file.\n\
+         # `ordain config show FILE` prints all settings in effect, including the advanced ones, which you can also\n\
+         # add here. They are described in reference/settings.md in the manual.\n",
     );
     let value = |setting: &Setting| set.iter().find(|(key, _)| *key == setting.key).map(|(_, value)| *value);
     for (name, help) in SECTIONS {
@@ -116,7 +117,7 @@ fn section_head(out: &mut String, name: &str, help: &[&str], set: &[(&str, &str)
     if ["journal", "archive"].contains(&name) && !is_set {
         line(out, format_args!("# [{name}] #{}", help.concat()));
         out.push_str(
-            "# To use this section, remove the `#` before its name too. Releases without it refuse the name.\n",
+            "# To use this section, remove the `#` before its name too. Older releases reject this section.\n",
         );
     } else {
         line(out, format_args!("[{name}] #{}", help.concat()));
@@ -147,7 +148,7 @@ fn write_setting(out: &mut String, setting: &Setting, value: Option<&str>, defau
 }
 
 fn servers(out: &mut String, entries: &[Entry]) {
-    out.push_str("\n# The servers: ids 1 to n, n = 1, 3, 5 or 7; f = (n-1)/2 of them may be down at a time.\n");
+    out.push_str("\n# List 1, 3, 5 or 7 servers, with ids from 1. The cluster runs while a majority of them is up.\n");
     out.push_str(
         "# Both ports are UDP: peer_port must be open to the other servers, client_port to clients. Allow any source\n",
     );

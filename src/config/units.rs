@@ -94,8 +94,8 @@ impl fmt::Display for Flaw {
                 f.write_str("a comma could separate thousands or be a decimal point: write 1000 or 1_000, 0.5 or 1.5")
             }
             Self::NoUnit(number) => write!(f, "the unit is missing: write {number}s or {number}ms"),
-            Self::Unit(unit) => write!(f, "the unit `{unit}` is not known here"),
-            Self::Ambiguous(unit, which) => write!(f, "the unit `{unit}` could be two things: write {which}"),
+            Self::Unit(unit) => write!(f, "the unit `{unit}` is not valid here"),
+            Self::Ambiguous(unit, which) => write!(f, "the unit `{unit}` is ambiguous: write {which}"),
             Self::TooFine(Measure::Time) => f.write_str("this is not a whole number of nanoseconds"),
             Self::TooFine(Measure::Size) => f.write_str("this is not a whole number of bytes"),
             Self::TooFine(Measure::Count) => f.write_str("this is not a whole number"),
@@ -207,7 +207,7 @@ mod tests {
             ("0.0001KiB", Measure::Size, "whole number of bytes"),
             ("0,5s", Measure::Time, "comma"),
             ("16,384", Measure::Count, "comma"),
-            ("12 MB/s", Measure::Size, "unit `MB/s` is not known"),
+            ("12 MB/s", Measure::Size, "unit `MB/s` is not valid"),
             ("0x10", Measure::Size, "unit `x10`"),
             ("0.5ns", Measure::Time, "whole number of nanoseconds"),
             ("1.5", Measure::Count, "whole number"),

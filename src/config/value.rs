@@ -203,12 +203,12 @@ impl Kind {
                 let usual_ns = units::read(usual, Measure::Time).ok().filter(|ns| *ns > 0).unwrap_or(max);
                 let likely = self.likely_durations(&number, usual_ns);
                 if likely.is_empty() {
-                    return Some(format!("the unit is missing, and {number} is out of range with any"));
+                    return Some(format!("the unit is missing, and {number} is out of range in every unit"));
                 }
                 Some(format!("the unit is missing: write {}", likely.join(" or ")))
             }
             Err(Flaw::Ambiguous(unit, _)) if max >= 30 * DAY => Some(format!(
-                "the unit `{unit}` could be months or minutes: write months in days, like 90d, or write min"
+                "the unit `{unit}` could be months or minutes: write months as days, like 90d, or minutes as min"
             )),
             _ => None,
         }
@@ -278,12 +278,13 @@ impl Kind {
             Self::Choice(words) => words.join(" or "),
             Self::Path => "a path".to_owned(),
             Self::Map => {
-                "auto, or threads like `order@2 | ingress@3`: one order, 1 to 8 ingress, `+` between roles of one \
-                 thread; house and egress at most once, each on a thread of its own"
+                "auto, or threads like `order@2 | ingress@3`: one `order` role and 1 to 8 `ingress` roles, with `+` \
+                 between roles that share a thread. `house` and `egress` are optional, and each needs its own thread"
                     .to_owned()
             }
             Self::Weights => {
-                "none, or principals with weights from 1 to 1000, like `billing=4, reports=2`: each name once"
+                "none, or principals with weights from 1 to 1000, like `billing=4, reports=2`, with each name listed \
+                 once"
                     .to_owned()
             }
             Self::AllowedOrInherit => format!("{INHERIT}, {}", Self::Allowed.allowed()),
@@ -291,7 +292,7 @@ impl Kind {
                 "all, none, or principals with up to 4096 ids and ranges, like `audit=all, billing=7+100..199`"
                     .to_owned()
             }
-            Self::Host => "an address that the others can reach, or a name of it".to_owned(),
+            Self::Host => "an IP address or host name that the other servers can reach".to_owned(),
         }
     }
 
@@ -393,7 +394,7 @@ fn host(text: &str) -> Result<&str, Wrong> {
         return if address.is_unspecified() || address.is_multicast() { Err(Wrong::NotAllowed) } else { Ok(text) };
     }
     if text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok()) {
-        return Err(Wrong::Form("a host is written without its port".to_owned()));
+        return Err(Wrong::Form("the host must not include a port".to_owned()));
     }
     // Digits and dots alone are a mistyped IPv4 address. DNS limits a name to 253 bytes.
     let is_numeric = text.chars().all(|c| c.is_ascii_digit() || c == '.');
@@ -603,9 +604,9 @@ mod tests {
         for (key, written, advice) in [
             ("archive.age", "30", "write 30d or 30h;"),
             ("archive.age", "604800", "write 604800min or 604800s;"),
-            ("archive.age", "3m", "months in days"),
+            ("archive.age", "3m", "months as days"),
             ("archive.age", "1y", "(s, min, h, d)"),
-            ("archive.age", "0", "0 is out of range with any"),
+            ("archive.age", "0", "0 is out of range in every unit"),
             ("ledger.participant_ttl", "30", "write 30d or 30h;"),
             ("ledger.session_ttl", "5", "write 5min or 5s;"),
             ("broadcast.omega", "200", "200us"),
@@ -624,7 +625,7 @@ mod tests {
             assert!(Kind::Host.parse(host).is_some(), "{host}");
         }
         assert_eq!(Kind::Host.parse("[::1]"), Some(Value::Word("::1".to_owned())));
-        assert!(Kind::Host.read("10.0.0.1:7100").unwrap_err().to_string().contains("without its port"));
+        assert!(Kind::Host.read("10.0.0.1:7100").unwrap_err().to_string().contains("must not include a port"));
         for host in [
             "",
             "0.0.0.0",

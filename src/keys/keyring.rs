@@ -75,8 +75,12 @@ impl fmt::Display for StepError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const INSTEAD: &str = "change the cluster key instead, starting with `ordain key add`";
         match self {
-            Self::OutOfTurn(Some(KeySlot::Next)) => write!(f, "has a new key; the next step is `ordain key switch`"),
-            Self::OutOfTurn(Some(_)) => write!(f, "has switched to a new key; the next step is `ordain key end`"),
+            Self::OutOfTurn(Some(KeySlot::Next)) => {
+                write!(f, "a new key has already been added; the next step is `ordain key switch`")
+            }
+            Self::OutOfTurn(Some(_)) => {
+                write!(f, "the switch to the new key is already done; the next step is `ordain key end`")
+            }
             Self::OutOfTurn(None) => write!(f, "no key change is in progress; `ordain key add` starts one"),
             Self::Name(error) => write!(f, "{error}"),
             Self::Local => write!(f, "the operator's principal `{LOCAL}` cannot be revoked; {INSTEAD}"),
@@ -199,7 +203,7 @@ impl Keyring {
                     let slot = if label == "next" { KeySlot::Next } else { KeySlot::Old };
                     ring.second = Some((slot, Entry::new(key)));
                 }
-                _ => return Err(surplus("a cluster key is one line")),
+                _ => return Err(surplus("a cluster key is a single line")),
             }
         }
         Ok(ring)
@@ -401,8 +405,8 @@ mod tests {
             ("revoked = a/b 1", "line 2: byte 0x2f"),
             ("revoked = local 1", "line 2: the operator's"),
             ("next = 0202", "line 2: a key has 64"),
-            (&format!("old = {first}"), "k:2: one line too many"),
-            (&format!("old = {second}\nnext = {second}"), "k:3: one line too many"),
+            (&format!("old = {first}"), "k:2: unexpected line"),
+            (&format!("old = {second}\nnext = {second}"), "k:3: unexpected line"),
         ] {
             let error = parse(&format!("{first}\n{rest}")).unwrap_err().to_string();
             assert!(error.contains(expected) && !error.contains("0101") && !error.contains("0202"), "{error}");

@@ -43,11 +43,12 @@ pub use compat::*;
 pub const FILE_BYTES_MAX: u64 = 32_768;
 
 /// A new cluster key would cut a host off from a cluster that runs.
-const ONLY_NEW: &str = "Only a new cluster or a principal may get a new key from `ordain keygen`";
+const ONLY_NEW: &str = "Do not generate a new cluster key for an existing cluster; `ordain keygen` is only for new \
+    clusters and for principals";
 
 /// A mounted secret cannot be changed by the process that reads it.
-const SHARING: &str = "A key of root's may have mode 440 with the group of the process (in Kubernetes: `defaultMode: 0440` \
-                       and `fsGroup`)";
+const SHARING: &str = "A key owned by root may instead have mode 440 and the group of this process (in Kubernetes: \
+    `defaultMode: 0440` and `fsGroup`)";
 
 /// What can be wrong with a key file or a principal's name.
 pub enum KeyError {
@@ -146,52 +147,52 @@ impl fmt::Display for KeyError {
             ),
             Self::Exposed { path, mode } => write!(
                 f,
-                "{}: mode {mode:04o} lets others at the key; run `chmod 600 {}`. {SHARING}",
+                "{}: mode {mode:04o} gives other users access to the key; run `chmod 600 {}`. {SHARING}",
                 path.display(),
                 quoted(path)
             ),
             Self::Length { path, got } => write!(
                 f,
-                "{}: {got} characters where a key has 64 hexadecimal digits (32 bytes); copy the file again. \
-                 {ONLY_NEW}",
+                "{}: the key has {got} characters, but must have 64 hexadecimal digits (32 bytes); copy the file \
+                 again. {ONLY_NEW}",
                 path.display()
             ),
             Self::Digit { path, at } => write!(
                 f,
-                "{}: character {at} is not a hexadecimal digit; a key has 64 of them (32 bytes); copy the file \
-                 again. {ONLY_NEW}",
+                "{}: character {at} is not a hexadecimal digit (a key has 64 hexadecimal digits); copy the file again. \
+                 {ONLY_NEW}",
                 path.display()
             ),
             Self::NotText(path) => write!(
                 f,
-                "{}: not a key file (more than {FILE_BYTES_MAX} bytes, or no text in the encoding UTF-8 or UTF-16); \
+                "{}: not a key file (more than {FILE_BYTES_MAX} bytes, or not text in the encoding UTF-8 or UTF-16); \
                  copy the file again. {ONLY_NEW}",
                 path.display()
             ),
             Self::OfParticipant(path) => write!(
                 f,
-                "{}: the key between a principal and a participant, which opens forwards and asks no server; the Tx \
-                 host's own is made by `ordain keygen --client NAME --config FILE OUT`",
+                "{}: this is a participant's key, which only verifies forwarded transactions and cannot connect to a \
+                 server; create a client key with `ordain keygen --client NAME --config FILE OUT`",
                 path.display()
             ),
             Self::Line { path, line } => write!(
                 f,
-                "{}: not a principal's key file: no line `{line} = ..`; make one with `ordain keygen --client NAME \
-                 --config FILE OUT`",
+                "{}: not a principal's key file, because it has no line `{line} = ..`; make one with `ordain keygen \
+                 --client NAME --config FILE OUT`",
                 path.display()
             ),
             Self::Surplus { path, line, what } => {
-                write!(f, "{}:{line}: one line too many: {what}; remove it, or copy the file again", path.display())
+                write!(f, "{}:{line}: unexpected line: {what}; remove the line, or copy the file again", path.display())
             }
             Self::Participant { path, value } => write!(
                 f,
-                "{}: `participant = {value}`: a whole number from 0 to 4294967295 is needed; make the file with \
+                "{}: `participant = {value}`: the id must be a whole number from 0 to 4294967295; make the file with \
                  `ordain keygen --client NAME --participant ID --config FILE OUT`",
                 path.display()
             ),
             Self::Exists(path) => write!(
                 f,
-                "{}: exists already and is not overwritten; remove it first, or choose another name",
+                "{}: already exists and was not overwritten; remove it first, or choose another name",
                 path.display()
             ),
             Self::Name(error) => write!(f, "{error}; choose another name"),
@@ -369,7 +370,7 @@ impl Forwarding {
         let wrong = |_| KeyError::Participant { path: path.to_owned(), value: value.to_owned() };
         let participant = NodeId::new(value.parse().map_err(wrong)?);
         let key = ForwardKey::from_bytes(parse_hex(path, line(path, &text, "key")?)?);
-        let what = "a key to a participant has one `name = ..`, one `participant = ..` and one `key = ..`";
+        let what = "a participant's key has one `name = ..`, one `participant = ..` and one `key = ..`";
         only_lines(path, &text, &["name", "participant", "key"], what)?;
         Ok(Self { name: name.to_owned(), principal, participant, key })
     }

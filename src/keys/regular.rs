@@ -66,5 +66,5 @@ fn check(found: FileType) -> io::Result<()> {
     } else {
         (io::ErrorKind::InvalidInput, "a device")
     };
-    Err(io::Error::new(kind, format!("{what}, where a regular file is needed")))
+    Err(io::Error::new(kind, format!("this is {what}, but a regular file is needed")))
 }

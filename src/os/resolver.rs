@@ -189,7 +189,7 @@ const fn rank(address: &SocketAddr) -> (bool, bool) {
 pub fn resolve_all(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let none = |why: String| io::Error::new(ErrorKind::AddrNotAvailable, why);
     let resolved = (host, port).to_socket_addrs().map_err(|cause| match host.split_once('%') {
-        Some((_, zone)) => none(format!("the zone {zone} is no interface of this host; `ip link` lists them")),
+        Some((_, zone)) => none(format!("the zone {zone} is not an interface of this host; `ip link` lists them")),
         None => cause,
     })?;
     let mut found = Vec::new();

@@ -70,7 +70,8 @@ pub enum ProfileError {
     },
     /// A processor that this host does not have.
     #[error(
-        "profile {name}: processors = \"{wanted}\": this host has {there}; name some of those and leave one, or write \"auto\""
+        "profile {name}: processors = \"{wanted}\": this host has processors {there}; choose some of them and leave at \
+         least one for the system, or write \"auto\""
     )]
     Processors {
         /// Which profile.
@@ -99,7 +100,7 @@ impl Profile {
         let mut file = std::fs::File::open(path).map_err(fail)?.take(FILE_BYTES_MAX);
         let text = std::io::read_to_string(&mut file).map_err(fail)?;
         if file.limit() == 0 {
-            return Err(fail(std::io::Error::other("1 MiB or longer, so not a profile")));
+            return Err(fail(std::io::Error::other("the file is 1 MiB or larger, so it is not a profile")));
         }
         Self::parse(name, &text)
     }

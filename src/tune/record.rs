@@ -69,7 +69,8 @@ pub enum RecordError {
     System(#[from] io::Error),
     /// The file is damaged, or has another version.
     #[error(
-        "{PATH}: damaged, or of a later version ({0}): put it back from a copy, or undo by hand what it names and remove it"
+        "{PATH}: the file is damaged, or was written by a later version ({0}). Restore it from a copy, or undo the \
+         changes that it lists by hand and then remove it"
     )]
     Damaged(String),
 }

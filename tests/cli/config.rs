@@ -107,9 +107,9 @@ fn check_covers_the_journal() {
     let dir = cluster();
     let check = ["config", "check", "d/ordain.toml"];
     for (setting, part) in [
-        ("journal.size=4KiB", "allowed is 1MiB to"),
-        ("journal.patience=forever", "allowed is never, or"),
-        ("journal.dir=j", "would share it"),
+        ("journal.size=4KiB", "expected 1MiB to"),
+        ("journal.patience=forever", "expected never, or"),
+        ("journal.dir=j", "would share this directory"),
         ("journal.dir=ordain.toml/{id}", "d/ordain.toml is a file"),
     ] {
         refused(dir.path(), &[&check[..], &["--set", setting]].concat(), 2, &[part]);
@@ -121,22 +121,32 @@ fn check_covers_the_journal() {
     fs::write(&file, text.replace("# on = false", "on = true")).unwrap();
     refused(dir.path(), &check, 2, &["the nearest known key is `journal.on`"]);
     fs::write(&file, text + "[journal]\ndir = \"/mnt/j\"\n").unwrap();
-    refused(dir.path(), &check, 2, &["servers 1 and 2 are on one host and would share it", "journal-{id}"]);
+    refused(
+        dir.path(),
+        &check,
+        2,
+        &["servers 1 and 2 are on the same host and would share this directory", "journal-{id}"],
+    );
 }
 
 #[test]
 fn init_refuses_what_cannot_be() {
     let dir = cluster();
-    refused(dir.path(), &["init", "d"], 2, &["d/ordain.toml: exists already and is not overwritten"]);
+    refused(dir.path(), &["init", "d"], 2, &["d/ordain.toml: already exists and was not overwritten"]);
     fs::remove_file(dir.path().join("d/ordain.toml")).unwrap();
     let key = fs::read(dir.path().join("d/cluster.key")).unwrap();
-    refused(dir.path(), &["init", "d"], 2, &["d/cluster.key: exists already"]);
+    refused(dir.path(), &["init", "d"], 2, &["d/cluster.key: already exists"]);
     assert_eq!(fs::read(dir.path().join("d/cluster.key")).unwrap(), key);
     assert!(!dir.path().join("d/ordain.toml").exists());
-    refused(dir.path(), &["init", "e", "--servers", "2"], 2, &["2 servers: allowed is 1, 3, 5 or 7"]);
+    refused(dir.path(), &["init", "e", "--servers", "2"], 2, &["must have 1, 3, 5 or 7 servers, not 2"]);
     refused(dir.path(), &["init", "e", "--hosts", "a,b"], 2, &["2 servers"]);
     refused(dir.path(), &["init", "e", "--hosts", "a,,b"], 2, &["--hosts: ''"]);
-    refused(dir.path(), &["init", "e", "--base-port", "65531"], 2, &["ports up to 65536; choose 1 to 65530"]);
+    refused(
+        dir.path(),
+        &["init", "e", "--base-port", "65531"],
+        2,
+        &["ports up to 65536; choose a base port from 1 to 65530"],
+    );
     refused(dir.path(), &["init", "e", "--base-port", "70000"], 2, &["--base-port", "--help"]);
     refused(dir.path(), &["init", "e", "--servers", "3", "--hosts", "a"], 2, &["cannot be used with"]);
     refused(dir.path(), &["init"], 2, &["<DIR>", "`ordain init --help`"]);
@@ -155,7 +165,7 @@ fn check_tells_every_fault_with_file_line_range_and_fix() {
     let line = |part: &str| text.lines().position(|line| line.contains(part)).unwrap() + 1;
     let run = ordain(dir.path(), &["config", "check", "d/ordain.toml"]);
     assert_eq!((run.status, run.out.as_str(), run.err.lines().count()), (2, "", 2), "{}", run.err);
-    let payload = format!("d/ordain.toml:{}: wire.payload = 9000: allowed is 592 to 8972", line("payload = 9000"));
+    let payload = format!("d/ordain.toml:{}: wire.payload = 9000: expected 592 to 8972", line("payload = 9000"));
     let beat = format!(
         "d/ordain.toml:{}: unknown key `broadcast.beet`; the nearest known key is `broadcast.beat`",
         line("beet")
@@ -166,7 +176,7 @@ fn check_tells_every_fault_with_file_line_range_and_fix() {
         dir.path(),
         &["config", "show", "d/ordain.toml"],
         2,
-        &["(and 1 more: `ordain config check FILE` lists all)"],
+        &["(and 1 more; `ordain config check FILE` lists all errors)"],
     );
 }
 
@@ -208,7 +218,7 @@ fn values_are_read_as_people_write_them() {
         ("bound.ceil=5", "the unit is missing: write 5s or 5ms"),
         ("ledger.frames=64M", "write MiB (1024 KiB) or MB (1000 kB)"),
         ("ledger.sessions=16,384", "comma"),
-        ("server.1.host=10.0.0.1:7100", "a host is written without its port"),
+        ("server.1.host=10.0.0.1:7100", "the host must not include a port"),
     ] {
         refused(dir.path(), &["config", "check", "d/ordain.toml", "--set", setting], 2, &[part]);
     }
@@ -218,11 +228,16 @@ fn values_are_read_as_people_write_them() {
         dir.path(),
         &["init", "f", "--hosts", "127.0.0.1,10.0.0.2,10.0.0.3"],
         2,
-        &["127.0.0.1 is an address that only"],
+        &["127.0.0.1 is a loopback address"],
     );
     assert_eq!(ordain(dir.path(), &["init", "v6", "--hosts", "fd00::1,fd00::2,fd00::3"]).status, 0);
     assert!(fs::read_to_string(dir.path().join("v6/ordain.toml")).unwrap().contains("\npayload = 1452"));
-    refused(dir.path(), &["init", "f", "--hosts", "a,", "b,", "c"], 2, &["a list is one word: write a,b,c"]);
+    refused(
+        dir.path(),
+        &["init", "f", "--hosts", "a,", "b,", "c"],
+        2,
+        &["a list must be a single argument, so write a,b,c"],
+    );
 }
 
 #[test]
@@ -285,7 +300,7 @@ fn sizes_that_a_host_cannot_have_are_refused_by_their_settings() {
     let output = run_of(Command::new("sh").current_dir(dir.path()).args(["-c", text, program]).args(more));
     assert_eq!(output.status, 2, "{}", output.err);
     let told = output.err.lines().last().unwrap_or_default();
-    assert!(told.contains("ledger.retain_parts alone asks for") && told.contains("ulimit -v"), "{told}");
+    assert!(told.contains("ledger.retain_parts alone needs") && told.contains("ulimit -v"), "{told}");
 }
 
 /// Configures one server in `d`. No other test gets its ports until the result is dropped.
@@ -319,15 +334,20 @@ fn check_refuses_files_that_are_no_configuration() {
     );
     refused(dir.path(), &["config", "check", "d"], 2, &["d: cannot be read: it is a directory", "d/ordain.toml"]);
     pipe(&dir.path().join("pipe"));
-    refused(dir.path(), &["config", "check", "pipe"], 2, &["pipe: a pipe, where a regular file is needed; name the"]);
+    refused(
+        dir.path(),
+        &["config", "check", "pipe"],
+        2,
+        &["pipe: this is a pipe, but a regular file is needed; specify the"],
+    );
     refused(dir.path(), &["config", "check", "/dev/zero"], 2, &["/dev/zero: a device, where"]);
-    refused(dir.path(), &["config", "check", "d/cluster.key"], 2, &["d/cluster.key:1: not TOML"]);
+    refused(dir.path(), &["config", "check", "d/cluster.key"], 2, &["d/cluster.key:1: not valid TOML"]);
     fs::write(dir.path().join("bytes"), [0xff, 0xfe, 0]).unwrap();
     refused(dir.path(), &["config", "check", "bytes"], 2, &["bytes: cannot be read: it is not text"]);
     fs::write(dir.path().join("empty"), "").unwrap();
-    refused(dir.path(), &["config", "check", "empty"], 2, &["0 servers: allowed is 1, 3, 5 or 7"]);
+    refused(dir.path(), &["config", "check", "empty"], 2, &["must have 1, 3, 5 or 7 servers, not 0"]);
     fs::write(dir.path().join("long"), "# ".repeat(600_000)).unwrap();
-    refused(dir.path(), &["config", "check", "long"], 2, &["longer than 1048576 bytes"]);
+    refused(dir.path(), &["config", "check", "long"], 2, &["larger than 1048576 bytes"]);
 }
 
 #[test]
@@ -336,10 +356,10 @@ fn check_looks_at_the_key() {
     let key = dir.path().join("d/cluster.key");
     let check = |status, parts: &[&str]| refused(dir.path(), &["config", "check", "d/ordain.toml"], status, parts);
     fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
-    check(2, &["d/cluster.key: mode 0644 lets others", "`chmod 600 d/cluster.key`"]);
+    check(2, &["d/cluster.key: mode 0644 gives other users access", "`chmod 600 d/cluster.key`"]);
     fs::set_permissions(&key, fs::Permissions::from_mode(0o600)).unwrap();
     fs::write(&key, "abc\n").unwrap();
-    check(2, &["d/cluster.key: 3 characters where a key has 64"]);
+    check(2, &["d/cluster.key: the key has 3 characters, but must have 64"]);
     fs::write(&key, "abxy\n").unwrap();
     check(2, &["d/cluster.key: character 3 is not a hexadecimal digit"]);
     fs::write(&key, [0xff; 32]).unwrap();
@@ -360,7 +380,7 @@ fn auth_none_is_warned_about() {
         dir.path(),
         &["config", "check", "d/ordain.toml", "--set", "auth=no"],
         2,
-        &["--set: auth = \"no\": allowed is keyed or none"],
+        &["--set: auth = \"no\": expected keyed or none"],
     );
 }
 
@@ -405,7 +425,7 @@ fn keygen_makes_private_keys_and_overwrites_none() {
     assert!(key.len() == 65 && key.trim_end().bytes().all(|byte| byte.is_ascii_hexdigit()), "{}", key.len());
     assert_eq!(ordain(dir.path(), &["keygen", "k2"]).status, 0);
     assert_ne!(fs::read_to_string(dir.path().join("k2")).unwrap(), key);
-    refused(dir.path(), &["keygen", "k"], 2, &["k: exists already and is not overwritten"]);
+    refused(dir.path(), &["keygen", "k"], 2, &["k: already exists and was not overwritten"]);
     refused(dir.path(), &["keygen", "none/k"], 2, &["none/k: "]);
 }
 
@@ -491,7 +511,7 @@ fn participants_get_a_key_with_each_principal() {
     assert!(key(&texts[0]) != key(&texts[1]) && key(&texts[0]) != key(&texts[2]));
     refused(dir.path(), &["keygen", "--participant", "12", "out.key"], 2, &["--client"]);
     let target = ["order", "--servers", "127.0.0.1:7", "--participants", "1", "--key", "1"];
-    refused(dir.path(), &target, 2, &["opens forwards and asks no server"]);
+    refused(dir.path(), &target, 2, &["only verifies forwarded transactions and cannot connect"]);
 }
 
 /// Makes a named pipe without a writer, so that an ordinary open for reading blocks for ever.
@@ -506,12 +526,12 @@ fn key_that_is_no_regular_file_or_has_a_second_line_is_refused() {
     fs::create_dir(dir.path().join("dir")).unwrap();
     let order = ["order", "--servers", "127.0.0.1:7101", "--participants", "1", "--key"];
     for (name, what) in [("pipe", "a pipe"), ("dir", "a directory"), ("/dev/zero", "a device")] {
-        let part = format!("{name}: {what}, where a regular file is needed");
+        let part = format!("{name}: this is {what}, but a regular file is needed");
         refused(dir.path(), &[&order[..], &[name]].concat(), 2, &[&part]);
         let set = format!("key=../{name}");
         let set = if name.starts_with('/') { format!("key={name}") } else { set };
         let serve = ["serve", "--config", "d/ordain.toml", "--id", "1", "--set", &set];
-        refused(dir.path(), &serve, 2, &[&format!("{what}, where a regular file is needed")]);
+        refused(dir.path(), &serve, 2, &[&format!("{what}, but a regular file is needed")]);
         let order = ["order", "--participants", "1", "--config", name];
         refused(dir.path(), &order, 2, &[&format!("{name}: "), what]);
     }
@@ -519,7 +539,12 @@ fn key_that_is_no_regular_file_or_has_a_second_line_is_refused() {
     let key = fs::read_to_string(&file).unwrap();
     fs::write(&file, format!("{key}{key}")).unwrap();
     let order = ["order", "--participants", "1", "--config", "d/ordain.toml"];
-    refused(dir.path(), &order, 2, &["d/cluster.key:2: one line too many: a cluster key is one line; remove it"]);
+    refused(
+        dir.path(),
+        &order,
+        2,
+        &["d/cluster.key:2: unexpected line: a cluster key is a single line; remove the line"],
+    );
 }
 
 #[test]
@@ -578,7 +603,7 @@ fn values_that_are_not_allowed_are_answered_with_what_is() {
 fn files_that_cannot_be_are_named_with_their_flag_and_a_fix() {
     let dir = cluster();
     let load = ["load", "--config", "d/ordain.toml", "--rate", "10", "--duration", "1s"];
-    let fix = "no such file or directory; check the path, and make its directory first";
+    let fix = "no such file or directory; check the path, and create its directory if necessary";
     for flag in ["--trace", "--hist"] {
         refused(dir.path(), &[&load[..], &[flag, "none/x"]].concat(), 2, &[flag, "none/x: ", fix]);
     }

@@ -60,7 +60,7 @@ pub(crate) fn load(path: &Path, set: &[String]) -> Result<Config, Error> {
 pub(crate) fn no_text(path: &Path) -> Option<Error> {
     let say = |why: &str| Error::usage(format!("{}: cannot be read: {why}", path.display()));
     if path.is_dir() {
-        return Some(say("it is a directory; give the file, such as d/ordain.toml"));
+        return Some(say("it is a directory; specify the file, such as d/ordain.toml"));
     }
     if !path.is_file() {
         return None;
@@ -70,7 +70,10 @@ pub(crate) fn no_text(path: &Path) -> Option<Error> {
     // Accept a character that is cut off at the end: its error has no length.
     let is_utf8 = std::str::from_utf8(&bytes).err().is_none_or(|error| error.error_len().is_none());
     let is_text = is_utf8 || ordain_keys::decode(&bytes).is_some();
-    (!is_text).then(|| say("it is not text (UTF-8 or UTF-16); give a configuration such as `ordain init DIR` writes"))
+    (!is_text).then(|| {
+        say("it is not text (UTF-8 or UTF-16); specify a configuration file, like the one that `ordain init DIR` \
+            writes")
+    })
 }
 
 /// Number of bytes read to decide whether a file is text.
@@ -88,8 +91,8 @@ impl From<Faults> for Error {
 pub(crate) fn warn_if_open(config: &Config) {
     if config.settings().cluster.auth == Auth::None {
         out::warning(format_args!(
-            "ordain: warning: {}: auth = \"none\": whoever reaches a port can order transactions, and forge the order; \
-             remove this setting unless you trust the whole network",
+            "ordain: warning: {}: auth = \"none\": anyone who can reach a server's port can send transactions and \
+             forge the order; remove this setting unless you trust the whole network",
             config.path().display()
         ));
     }

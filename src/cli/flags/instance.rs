@@ -27,23 +27,26 @@ pub(crate) fn parse(text: &str) -> Result<Instance, String> {
     let text = ordain_types::typed::value(text);
     let is_hex = text.len() == 16 && text.bytes().all(|digit| digit.is_ascii_hexdigit());
     let number = u64::from_str_radix(text, 16).ok().filter(|number| is_hex && *number != 0);
-    number.map(Instance::new).ok_or_else(|| "an instance's id has 16 hexadecimal digits, and not all are 0".to_owned())
+    number
+        .map(Instance::new)
+        .ok_or_else(|| "an instance id must have 16 hexadecimal digits, and cannot be all zeros".to_owned())
 }
 
 /// The error for `--instance` if the cluster runs another.
 pub(crate) fn differs(given: Instance, running: Instance) -> Error {
     Error::no(format!(
-        "--instance {given}: a majority of the servers runs instance {running}. Check the id and the addresses; if both are \
-         right, the cluster began a new order, or was restored"
+        "--instance {given}: a majority of the servers runs instance {running}. Check the id and the addresses; if \
+         both are right, the cluster has started a new order, or was restored"
     ))
 }
 
 /// Describes a server of another instance, and the fix.
 pub(crate) fn foreign(server: impl std::fmt::Display, named: impl std::fmt::Display) -> String {
     format!(
-        "the address of server {server} answers for instance {named}, which no majority of this cluster names; leave \
-         that server running, correct the address, and give the other cluster a key of its own. But if that instance is \
-         this cluster's from before `ordain restore`, stop that server, and run `ordain install-successor` there"
+        "the address of server {server} answers for instance {named}, which is not the instance of this cluster's \
+         majority. If that server belongs to another cluster, leave it running, correct the address, and give the \
+         other cluster its own key. If it is running this cluster's instance from before `ordain restore`, stop that \
+         server, and run `ordain install-successor` on its host"
     )
 }
 
@@ -64,8 +67,9 @@ pub(crate) fn remembered(config: &Config) -> Option<Instance> {
 /// Says that this host remembers another instance than the majority's.
 pub(crate) fn disagreement(here: Instance, majority: Instance) -> String {
     format!(
-        "a majority of the servers names instance {majority}, but this host's last belonged to {here}: either a new order has \
-         begun since, or another cluster with this key has taken over the addresses"
+        "a majority of the servers reports instance {majority}, but the server on this host last belonged to {here}. \
+         Either the cluster has started a new order since then, or another cluster with the same key has taken over \
+         the addresses"
     )
 }
 

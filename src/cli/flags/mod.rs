@@ -152,7 +152,8 @@ fn warn_if_others_are_exported(config: &Path, hosts: &[(String, u16)]) {
     let is_same = listed_hosts(SERVERS_VARIABLE, &[list]).is_ok_and(|exported| exported == hosts);
     if !is_same {
         out::note(format_args!(
-            "ordain: warning: {} comes before {SERVERS_VARIABLE}; for that cluster, give --servers \"${SERVERS_VARIABLE}\"",
+            "ordain: warning: {} takes precedence over {SERVERS_VARIABLE}, which lists different servers; to use \
+             those, pass --servers \"${SERVERS_VARIABLE}\"",
             config.display()
         ));
     }
@@ -164,7 +165,7 @@ fn listed_hosts(origin: &str, list: &[String]) -> Result<Vec<(String, u16)>, Err
     let hosts = hosts.map_err(|why| Error::usage(format!("{origin}: {why}")))?;
     if !matches!(hosts.len(), 1 | 3 | 5 | SERVERS_MAX) {
         return Err(Error::usage(format!(
-            "{origin}: {} addresses; a cluster has 1, 3, 5 or 7 servers, so list them all",
+            "{origin}: {} addresses were given, but a cluster has 1, 3, 5 or 7 servers; list all of them",
             hosts.len()
         )));
     }
@@ -195,7 +196,7 @@ pub fn words(list: &[String]) -> impl Iterator<Item = &str> {
 
 /// A host and its port, `HOST:PORT` or `HOST` with the port that `ordain init` gives to clients.
 fn host_and_port(text: &str) -> Result<(String, u16), String> {
-    let invalid = || format!("'{text}' is no HOST:PORT, such as 10.0.0.1:7101 or db-1:7101");
+    let invalid = || format!("'{text}' is not a valid HOST:PORT, such as 10.0.0.1:7101 or db-1:7101");
     let (host, port) = typed::host_and_port(text).ok_or_else(invalid)?;
     match Kind::Host.read(host) {
         Ok(Value::Word(host)) => Ok((host, port)),
@@ -211,18 +212,18 @@ fn reachable(found: Vec<io::Result<SocketAddr>>, host: impl Fn(usize) -> String)
     // The placeholder has the family of an address that was found. If none was, there is nobody to ask.
     let nobody = known.map(|known| unspecified(known.is_ipv4()));
     let message = |at: usize, cause: &io::Error| {
-        format!("server {}: its name {} has no address here ({cause})", at + 1, host(at))
+        format!("server {}: cannot resolve the host name {} ({cause})", at + 1, host(at))
     };
     let mut servers = Vec::with_capacity(found.len());
     for (at, address) in found.into_iter().enumerate() {
         let address = match (address, nobody) {
             (Ok(address), _) => address,
             (Err(cause), Some(nobody)) => {
-                out::note(format_args!("ordain: {}; the others are asked", message(at, &cause)));
+                out::note(format_args!("ordain: {}; continuing with the other servers", message(at, &cause)));
                 nobody
             }
             (Err(cause), None) => {
-                return Err(Error::usage(format!("{}: write addresses, or fix name resolution", message(at, &cause))));
+                return Err(Error::usage(format!("{}; use IP addresses, or fix name resolution", message(at, &cause))));
             }
         };
         servers.push(address);
@@ -233,7 +234,7 @@ fn reachable(found: Vec<io::Result<SocketAddr>>, host: impl Fn(usize) -> String)
 /// Reads a server's id.
 pub(super) fn server_id(text: &str) -> Result<ServerId, String> {
     let id = typed::value(text).parse::<usize>().ok().and_then(|id| id.checked_sub(1)).and_then(ServerId::from_index);
-    id.ok_or_else(|| "allowed: a server's id from 1 to 7".to_owned())
+    id.ok_or_else(|| "allowed: a server id from 1 to 7".to_owned())
 }
 
 /// Checks that the cluster has the server that `--server` names.
@@ -291,7 +292,7 @@ pub fn rate(text: &str, least: f64, most: f64) -> Result<f64, String> {
     };
     let rate =
         number.trim_end().parse::<f64>().ok().map(|rate| rate * factor).filter(|rate| (least..=most).contains(rate));
-    rate.ok_or_else(|| format!("allowed: {least} to {most} requests a second, such as 5000 or 20k"))
+    rate.ok_or_else(|| format!("allowed: {least} to {most} requests per second, such as 5000 or 20k"))
 }
 
 /// A list of ids: `1,2,3`, `1 2 3`, `1-3`, `1..3`; ranges include both ends.
@@ -322,7 +323,7 @@ pub fn ids(text: &str, allowed: &RangeInclusive<u32>, most: usize) -> Result<Ids
             None => (one(word)?, one(word)?),
         };
         if low > high {
-            return Err(format!("the range {word} ends before it begins: write {high}-{low}"));
+            return Err(format!("the range {word} is reversed; write {high}-{low}"));
         }
         // The range adds `high - low + 1` ids. They are counted first, since there may be billions.
         if found.len() as u64 + u64::from(high - low) >= most as u64 {
@@ -334,7 +335,7 @@ pub fn ids(text: &str, allowed: &RangeInclusive<u32>, most: usize) -> Result<Ids
         let low = allowed.start();
         let high = allowed.end();
         return Err(format!(
-            "no id is given; each is a whole number from {low} to {high}, several such as 1,2,3 or 1-3"
+            "no id was given; ids are whole numbers from {low} to {high}, and a list looks like 1,2,3 or 1-3"
         ));
     }
     Ok(Ids(found))
@@ -348,7 +349,7 @@ pub fn tx_id(text: &str) -> Result<TxId, String> {
     let digits = typed::value(text);
     let parts: Vec<usize> = digits.split('-').map(str::len).collect();
     let digits = if parts == [8, 4, 4, 4, 12] { digits.replace('-', "") } else { digits.to_owned() };
-    let allowed = || "a transaction id has 32 hexadecimal digits; a UUID may keep its hyphens".to_owned();
+    let allowed = || "a transaction id has 32 hexadecimal digits; a UUID with hyphens is also accepted".to_owned();
     parse_hex(&digits).map(TxId::new).ok_or_else(allowed)
 }
 
@@ -426,7 +427,7 @@ mod tests {
         assert_eq!((servers[1], servers[0], servers[0].port()), (known, servers[2], 0));
         assert!(servers[0].is_ipv6(), "all in one family");
         let none = reachable(vec![lost()], |_| "db-1".to_owned()).unwrap_err().to_string();
-        assert!(none.contains("server 1: its name db-1 has no address"), "{none}");
+        assert!(none.contains("server 1: cannot resolve the host name db-1"), "{none}");
     }
 
     #[test]

@@ -23,14 +23,14 @@ pub(super) fn replace(
     let draft = match Draft::exclusive(&new, 0o600) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             return Err(io::Error::other(format!(
-                "{} exists; remove it unless `ordain key` or `keygen` runs",
+                "{} exists; remove it, unless another `ordain key` or `ordain keygen` is still running",
                 new.display()
             )));
         }
         opened => opened?,
     };
     if !is_unchanged(&path)? {
-        return Err(io::Error::other("another command has changed it meanwhile; run this one again"));
+        return Err(io::Error::other("another command changed the file at the same time; run this command again"));
     }
     copy_access(draft.file(), &original)?;
     // A leftover of this name is deleted, so it must be one that no operator would choose.

@@ -26,7 +26,7 @@ pub(crate) struct Grants {
     /// Let the client read the transactions of these participants
     #[arg(long, value_name = "IDS", value_parser = ids)]
     read: Option<String>,
-    /// Let the client act for these participants: acknowledge their transactions, and give their outcomes
+    /// Let the client act for these participants: acknowledge their transactions, and report their outcomes
     #[arg(long, value_name = "IDS", value_parser = ids)]
     act: Option<String>,
     /// Let the client register and remove these participants, and set their quotas
@@ -41,7 +41,7 @@ fn ids(text: &str) -> Result<String, String> {
         if typed::is(text, "none") || acl::range(&ids).is_ok() {
             return Ok(ids);
         }
-        Err(format!("`{item}`: write ids up to {} and rising ranges, like 7,8,100-199, or all, or none", u32::MAX))
+        Err(format!("`{item}`: write ids up to {} and ascending ranges, like 7,8,100-199, or all, or none", u32::MAX))
     };
     let items = typed::list(text).flat_map(|item| item.split('+'));
     let ranges = items.map(one).collect::<Result<Vec<_>, _>>()?;
@@ -64,7 +64,10 @@ pub(crate) fn doubts(config: &Config) -> Vec<String> {
     let mut doubts = Vec::new();
     for Row { key, value, origin, .. } in &rows {
         if expects_all_lists && *origin == Origin::Default {
-            doubts.push(format!("{key} is not set, so it is `{value}`; set it to that, or to those who need it"));
+            doubts.push(format!(
+                "{key} is not set, so it defaults to `{value}`; set it explicitly, either to that value or to the \
+                 principals that need the right"
+            ));
         }
         let unknown = acl::entries(value).filter_map(acl::name_in).filter(is_unknown);
         doubts.extend(unknown.map(|name| format!("{key}: no key was made for {name}; check the spelling")));
@@ -96,7 +99,7 @@ fn with_entry_replaced(
     warnings: &mut Vec<String>,
 ) -> String {
     let is_lost = |entry: &&str| acl::name_in(entry) == Some(name) && Some(*entry) != new_entry;
-    warnings.extend(acl::entries(list).filter(is_lost).map(|entry| format!("{key} loses `{entry}`")));
+    warnings.extend(acl::entries(list).filter(is_lost).map(|entry| format!("removing `{entry}` from {key}")));
     let others = acl::entries(list).filter(|entry| acl::name_in(entry) != Some(name));
     others.chain(new_entry).collect::<Vec<_>>().join(", ")
 }
@@ -127,7 +130,9 @@ impl Grants {
         let is_any_given = given.iter().any(Option::is_some);
         let has_fixed_rights = name == LOCAL || name.starts_with(MONITOR);
         if is_any_given && has_fixed_rights {
-            return Err(Error::usage(format!("the rights of {name} are fixed; choose another name")));
+            return Err(Error::usage(format!(
+                "the rights of {name} are built in and cannot be changed; choose another name"
+            )));
         }
         let before = Config::text(path)?;
         let mut edit = Edit { after: before.clone(), before, warnings: Vec::new() };
@@ -138,7 +143,7 @@ impl Grants {
             let key = row.key;
             let list = row.value.as_str();
             if ids.is_some() && matches!(in_force.origin, Origin::Set | Origin::Variable(_)) {
-                let why = format!("is set outside the file, by {}; give the right there", in_force.origin);
+                let why = format!("is set outside the file, by {}; grant the right there", in_force.origin);
                 return Err(refusal(path, key, &why));
             }
             if list == "all" || inherits(list) {
@@ -150,7 +155,9 @@ impl Grants {
             edit.warnings.push(format!("{name} may have more rights than you gave it: {}", open_lists.join(", ")));
         }
         if !has_fixed_rights && !has_any_right(&Config::parse(path, &edit.after, &[])?, name) {
-            edit.warnings.push(format!("{name} has no rights: make its key with --write, --read, --act or --admin"));
+            edit.warnings.push(format!(
+                "{name} has no rights; to grant some, create its key with --write, --read, --act or --admin"
+            ));
         }
         Ok(edit)
     }
@@ -178,7 +185,7 @@ impl Edit {
         if let Err(error) = reload() {
             out::note(format_args!("ordain: warning: {error}"));
         }
-        out::note(format_args!("{}: has the rights. If there are other hosts: {ROLL_OUT}", path.display()));
+        out::note(format_args!("{}: updated the access lists. {ROLL_OUT}", path.display()));
         Ok(())
     }
 
@@ -198,7 +205,11 @@ impl Edit {
             if ids.is_none() || is_covered {
                 return Ok(());
             }
-            return Err(refusal(path, key, &format!("is `{list}`; first set it to `none`, or to those who need it")));
+            return Err(refusal(
+                path,
+                key,
+                &format!("is `{list}`; first set it to `none`, or to the principals that need the right"),
+            ));
         }
         if ids.is_none() {
             return Ok(());

@@ -40,16 +40,18 @@ const HELP: &str = "Examples:
   ordain key revoke billing-7 --config d/ordain.toml
   ssh host-1 ordain status --json | ordain key switch --config d/ordain.toml --stdin
 
-Each step rewrites the key file of this host, and keeps the previous one as FILE.previous. After each, copy the file to the \
-other hosts and reload the servers. Give clients and participants new keys between `switch` and `end`.
+Each step rewrites the key file of this host, and keeps the previous one as FILE.previous. After each step, copy the \
+file to the other hosts and reload the servers. Give clients and participants new keys between `switch` and `end`.
 
-`end` waits for --quiet-for since the last use of an old key, and since each server's last reload or start. A refused \
-step changes nothing. It exits with 2 if it is out of sequence, with 1 if it is too early, and with 69 if a server is \
-silent. To undo a step, put FILE.previous back, copy it and reload. Undoing `end` or `revoke` needs `reload --force`.
+`end` is refused until the time --quiet-for has passed since an old key was last used, and since each server was last \
+reloaded or started. A refused step changes nothing. The command exits with 2 if the step is out of sequence, with 1 \
+if it is too early, and with 69 if a server does not respond. To undo a step, put FILE.previous back, copy it and \
+reload. Undoing `end` or `revoke` needs `reload --force`.
 
-A server with an empty disk compares its keys with its peers' when it joins. They can tell it of a dropped cluster \
-key, and of up to eight revoked principals whose names it already knows. If one server has at least eight revocations \
-fewer than another, `ordain status --check` cannot compare their lists, and assumes that this server is only behind.";
+When a server joins with an empty disk, it compares its keys with those of its peers. This detects a removed cluster \
+key, and up to eight revoked principals whose names the server already knows. If one server has at least eight fewer \
+revocations than another, `ordain status --check` cannot compare their lists, and assumes that the first server is \
+merely behind.";
 
 /// What `ordain key` takes.
 #[derive(Debug, clap::Args)]
@@ -61,7 +63,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Step {
-    /// Step 1: add a new cluster key, which servers accept and do not use yet
+    /// Step 1: add a new cluster key, which the servers accept but do not use yet
     #[command(after_help = HELP)]
     Add(Which),
     /// Step 2: use the new key, and still accept the old one
@@ -69,7 +71,7 @@ enum Step {
     Switch {
         #[command(flatten)]
         which: Which,
-        /// Take the servers' keys from `ordain status --json` on standard input, if this host cannot reach them
+        /// Read the servers' key status from `ordain status --json` on standard input, if this host cannot reach them
         #[arg(long, conflicts_with = "force")]
         stdin: bool,
         /// Do not check that every server accepts the new key
@@ -84,7 +86,7 @@ enum Step {
         /// Require that no server has seen an old key for this long. Choose a time longer than any client stays idle
         #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = span)]
         quiet_for: Span,
-        /// Take the servers' keys from `ordain status --json` on standard input, if this host cannot reach them
+        /// Read the servers' key status from `ordain status --json` on standard input, if this host cannot reach them
         #[arg(long, conflicts_with = "force")]
         stdin: bool,
         /// Do not check that the servers and clients use the new key
@@ -102,7 +104,7 @@ enum Step {
         #[arg(long)]
         force: bool,
     },
-    /// Make this host's servers load its key file and its lists of rights, without a restart
+    /// Make this host's servers reload the key file and the access lists, without a restart
     #[command(after_help = HELP)]
     Reload {
         #[command(flatten)]
@@ -173,7 +175,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             // A name that cannot be revoked at all is reported before any server is asked about it.
             or_usage_error(old_keys.clone().revoke(name))?;
             let name = if *force { name.clone() } else { resolve_name(name, &config, &old_keys, source)? };
-            let next_step = "give it a new key with `ordain keygen`, if it needs one";
+            let next_step = "create a new key for that name with `ordain keygen`, if it still needs access";
             (or_usage_error(old_keys.clone().revoke(&name))?, format!("revoked the key of {name}"), next_step)
         }
         Step::Reload { pid, force, .. } => {
@@ -188,7 +190,9 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let previous = replace_keys(&path, &old_keys, &new_keys)?;
     let path = path.display();
     let previous = previous.display();
-    out::note(format_args!("{path}: {summary}; the file as it was is {previous}. {ROLL_OUT}. Then {next_step}"));
+    out::note(format_args!(
+        "{path}: {summary}; the previous version is saved as {previous}. {ROLL_OUT}. Then {next_step}"
+    ));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -218,7 +222,8 @@ fn resolve_name(
     if is_principal {
         if is_monitor {
             out::note(format_args!(
-                "ordain: warning: the monitor of this name keeps its key; its full name is {monitor}"
+                "ordain: warning: a monitor with the same name keeps its key; to revoke that key too, use its full \
+                 name, {monitor}"
             ));
         }
         return Ok(name.to_owned());
@@ -234,8 +239,8 @@ fn unknown_name(name: &str, names: &[String], config: &Config) -> Error {
     let bare = names.iter().map(|known| known.strip_prefix(MONITOR).unwrap_or(known));
     let near = nearest(name, bare).map(|near| format!(" (did you mean {near}?)")).unwrap_or_default();
     Error::usage(format!(
-        "nothing was revoked: {} does not list {name}, and no server names it{near}; check the spelling, or use \
-         --force if its key was made on another host",
+        "nothing was revoked: {} does not list {name}, and no server reports that name{near}; check the spelling, or \
+         use --force if its key was made on another host",
         principals::path(config).display()
     ))
 }

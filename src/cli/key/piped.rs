@@ -18,19 +18,24 @@ const BYTES_MAX: u64 = 16 << 20;
 
 pub(super) fn read(config: &Config) -> Result<Vec<Report>, Error> {
     let wrong = |why: &str| {
-        Error::usage(format!("--stdin: {why}; pipe `ordain status --json` into it, from a host or pod of this cluster"))
+        Error::usage(format!(
+            "--stdin: {why}; pipe `ordain status --json` from a host or pod of this cluster into this command"
+        ))
     };
     if io::stdin().is_terminal() {
         return Err(wrong("standard input is a terminal"));
     }
     let mut bytes = Vec::new();
     io::stdin().take(BYTES_MAX).read_to_end(&mut bytes).map_err(|cause| Error::io("standard input", &cause))?;
-    let text = ordain_keys::decode(&bytes).ok_or_else(|| wrong("this is not text"))?;
+    let text = ordain_keys::decode(&bytes).ok_or_else(|| wrong("the input is not text"))?;
     let objects: Result<Vec<Value>, _> = serde_json::Deserializer::from_str(&text).into_iter().collect();
-    let objects = objects.map_err(|_| wrong("this is not JSON"))?;
+    let objects = objects.map_err(|_| wrong("the input is not JSON"))?;
     let servers = config.servers().len();
     if objects.len() != servers || (1_u64..).zip(&objects).any(|(id, object)| object["id"] != id) {
-        return Err(wrong(&format!("it has {} reports, and not those of servers 1 to {servers}", objects.len())));
+        return Err(wrong(&format!(
+            "the input has {} reports, but must have one for each of servers 1 to {servers}",
+            objects.len()
+        )));
     }
     let mut reports: Vec<_> = (1..).zip(&objects).map(|(id, object)| report(id, servers, object)).collect();
     name_users(&mut reports, config);

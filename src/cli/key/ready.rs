@@ -44,11 +44,12 @@ pub(super) fn to_end(witness: &Witness<'_>, new: KeyId, quiet: Span) -> Result<(
     // The server that has watched for the shortest time decides. One that does not say (`None`) sorts first.
     match watched.min() {
         Some((None, id)) => Err(Error::unreachable(format!(
-            "server {id} does not say for how long it has watched for old keys; run this on its host, or go on with --force"
+            "server {id} does not report how long it has been watching for old keys; run this command on its host, or \
+             skip the check with --force"
         ))),
         Some((Some(ms), id)) if ms < quiet_ms => Err(Error::no(format!(
-            "server {id} was started or reloaded {} s ago, and cannot know who used an old key before; try again in {} s, \
-             or go on with --force",
+            "server {id} was started or reloaded {} s ago, so it cannot tell whether an old key was used before then; \
+             try again in {} s, or skip the check with --force",
             ms / 1_000,
             (quiet_ms - ms).div_ceil(1_000)
         ))),
@@ -67,8 +68,9 @@ fn all_servers(witness: &Witness<'_>, verb: &str, is_ready: impl Fn(&Keys) -> bo
         };
         if is_asked && servers.iter().all(|server| server.told_by.is_none() && server.stranger.is_none()) {
             return Err(Error::unreachable(
-                "server 1 does not say which keys it has, and no other can be reached from this host. If they run, pipe \
-                 `ordain status --json` from one of their hosts or pods into this command, and add --stdin; if not, start them",
+                "server 1 did not report its keys, and no other server can be reached from this host. If the servers \
+                 are running, pipe `ordain status --json` from one of their hosts or pods into this command, and add \
+                 --stdin. Otherwise, start them",
             ));
         }
         let checked = (1..).zip(&servers).try_for_each(|(id, server)| check_server(id, server, verb, &is_ready));
@@ -92,7 +94,7 @@ fn check_server(id: u64, server: &Report, verb: &str, is_ready: impl Fn(&Keys) -
         ))),
         None if let Some(other) = &server.stranger => Err(Error::unreachable(instance::foreign(id, other))),
         None => Err(Error::unreachable(format!(
-            "server {id} does not say which keys it has; start or upgrade it, or go on without it with --force"
+            "server {id} did not report its keys; start or upgrade that server, or skip the check with --force"
         ))),
     }
 }

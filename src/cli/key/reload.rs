@@ -15,8 +15,8 @@ use crate::error::Error;
 use crate::out;
 use crate::status::report::Report;
 
-pub(super) const ROLL_OUT: &str = "Copy the file to every host that has it, and reload each server: `systemctl reload 'ordain@*'`, or \
-                        `ordain key reload`. On Kubernetes, update the secret instead";
+pub(super) const ROLL_OUT: &str = "Copy the file to any other hosts that use it, and reload each server with \
+    `systemctl reload 'ordain@*'` or `ordain key reload`. On Kubernetes, update the secret instead";
 
 /// A server that runs on this host.
 pub(super) struct LocalServer {
@@ -41,7 +41,8 @@ pub(super) fn of_this_host(config: &Config, servers: &[Report]) -> Result<Vec<Lo
     }
     if found.is_empty() {
         return Err(Error::unreachable(
-            "no server of this cluster is found on this host; run this on each server's host, or name the process with --pid",
+            "no server of this cluster is running on this host; run this command on each server's host, or name the \
+             process with --pid",
         ));
     }
     Ok(found)
@@ -79,7 +80,8 @@ fn reload(server: &LocalServer, ring: &Keyring, force: bool) -> Result<(), Error
     let name = &server.name;
     let Some(pid) = server.pid else {
         return Err(Error::unreachable(format!(
-            "{name} runs on this host, but no stats file names its process, so it keeps its keys; reload it with --pid"
+            "{name} runs on this host, but its process id is not in any stats file, so its keys were not reloaded; \
+             reload it with --pid"
         )));
     };
     let answer = hand_over(pid, ring, force).map_err(|cause| unanswered(name, &cause))?;
@@ -92,11 +94,11 @@ fn unanswered(name: &str, cause: &io::Error) -> Error {
     match cause.kind() {
         ErrorKind::PermissionDenied => Error::permission(format!("{name}: {cause}")),
         ErrorKind::ConnectionRefused => Error::unreachable(format!(
-            "{name} takes no reload request: it is starting, has ended, or runs in another network namespace. If it \
-             runs an older release, restart it instead, once `ordain status --check` succeeds"
+            "{name} is not accepting reload requests: it is starting, has exited, or runs in another network \
+             namespace. If it runs an older release, restart it instead, once `ordain status --check` succeeds"
         )),
         ErrorKind::WouldBlock | ErrorKind::TimedOut => Error::unreachable(format!(
-            "{name} has not answered in time, and may still take the keys; check its disk, and `ordain status`"
+            "{name} did not answer in time, but may still load the keys; check its disk, and run `ordain status`"
         )),
         _ => Error::unreachable(format!("{name}: {cause}")),
     }

@@ -22,7 +22,7 @@ const EXAMPLES: &str = "Examples:
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The directory under which man pages and completions are looked for, such as /usr/local/share
+    /// The directory to install the man pages and completions under, such as /usr/local/share
     #[arg(value_name = "DIR")]
     dir: PathBuf,
 }

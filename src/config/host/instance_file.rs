@@ -35,9 +35,9 @@ const LOCK_TIMEOUT: Span = Span::secs(2);
 #[derive(Debug, thiserror::Error)]
 pub enum InstanceFileError {
     /// The file is damaged.
-    #[error("{}: damaged ({what}): this server's instance is unknown. Restore the file from a copy; or, if all servers \
-             lost their state, run `ordain new-instance --config FILE --id N --yes ID` with the id that the other servers \
-             name", .path.display())]
+    #[error("{}: the file is damaged ({what}), so this server's instance is unknown. Restore the file from a copy. If \
+        all servers have lost their state, run `ordain new-instance --config FILE --id N --yes ID` with the instance \
+        id that the other servers report", .path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -45,12 +45,13 @@ pub enum InstanceFileError {
         what: String,
     },
     /// The file belongs to another cluster.
-    #[error("{}: of another cluster, whose key is not this one's: give every cluster a state_dir of its own, or put its key \
-             back; remove the file only if the key was replaced on purpose", .0.display())]
+    #[error("{}: the file belongs to another cluster, which has a different key. Give every cluster its own state_dir, \
+        or restore the original key. Remove the file only if you replaced the key on purpose", .0.display())]
     OtherCluster(PathBuf),
     /// Written under another `auth` than this server has now.
-    #[error("{}: written when `auth` was {}, and it is not now: set it back. If the change is meant, stop all servers, give all \
-             the same `auth`, and remove this file of each: they then go on with the order that they have saved", .path.display(), auth(*.had_key))]
+    #[error("{}: the file was written when `auth` was {}, and that setting has changed. Change it back. If the change \
+        is intended, stop all servers, give them all the same `auth`, and remove this file on each one; they then \
+        continue from their saved state", .path.display(), auth(*.had_key))]
     OtherAuth {
         /// The file.
         path: PathBuf,
@@ -58,8 +59,8 @@ pub enum InstanceFileError {
         had_key: bool,
     },
     /// The file belongs to another server.
-    #[error("{}: of server {found}, and this is server {mine}: mount its own disk, give every server a state_dir of its own (state-{{id}}), or \
-             start it under its own id", .path.display())]
+    #[error("{}: the file belongs to server {found}, but this is server {mine}. Mount the right disk, give every \
+        server its own state_dir (state-{{id}}), or start the server with the right id", .path.display())]
     OtherServer {
         /// The file.
         path: PathBuf,
@@ -69,7 +70,8 @@ pub enum InstanceFileError {
         mine: ServerId,
     },
     /// The file of another instance has appeared while the server runs.
-    #[error("{}: now names instance {found}, and is left alone: if its disk was mounted late, restart this server", .path.display())]
+    #[error("{}: the file now names a different instance, {found}, and was not overwritten; if its disk was mounted \
+        late, restart this server", .path.display())]
     #[non_exhaustive]
     OtherInstance {
         /// The file.
@@ -78,7 +80,7 @@ pub enum InstanceFileError {
         found: Instance,
     },
     /// The server is already running.
-    #[error("{}: held by another process: server {id} runs here; stop it first", .path.display())]
+    #[error("{}: locked by another process, so server {id} is running on this host; stop it first", .path.display())]
     Running {
         /// The lock.
         path: PathBuf,
@@ -161,26 +163,26 @@ impl Written {
             Err(source) => return Err(failed(dir, &path, source)),
         }
         let damaged = |what: &str| InstanceFileError::Damaged { path: path.clone(), what: what.to_owned() };
-        let text = String::from_utf8(bytes).map_err(|_| damaged("no text"))?;
+        let text = String::from_utf8(bytes).map_err(|_| damaged("it is not text"))?;
         let (contents, check) =
-            text.split_once("check ").ok_or_else(|| damaged("no line `check`, which is its last one"))?;
+            text.split_once("check ").ok_or_else(|| damaged("its last line, `check`, is missing"))?;
         if check.trim_end() != digest(contents) {
             return Err(damaged("its checksum does not match its contents"));
         }
         let mut lines = contents.lines();
         if lines.next() != Some(TITLE) {
-            return Err(damaged("not of a version that is known here"));
+            return Err(damaged("its format version is unknown"));
         }
         let mut field = |name: &'static str| {
             let value = lines.next().and_then(|line| line.strip_prefix(name)).and_then(|rest| rest.strip_prefix(' '));
-            value.ok_or_else(|| damaged(&format!("no line `{name}` where it belongs")))
+            value.ok_or_else(|| damaged(&format!("the line `{name}` is missing or misplaced")))
         };
-        let hex = |text: &str| u64::from_str_radix(text, 16).map_err(|_| damaged("an invalid number"));
+        let hex = |text: &str| u64::from_str_radix(text, 16).map_err(|_| damaged("it contains an invalid number"));
         let cluster = KeyId(hex(field("cluster")?)?);
         let server = field("server")?.parse::<u8>();
         let instance = hex(field("instance")?)?;
         let vacant = field("vacant")?.parse::<u8>();
-        let (Ok(server), Ok(vacant)) = (server, vacant) else { return Err(damaged("an invalid number")) };
+        let (Ok(server), Ok(vacant)) = (server, vacant) else { return Err(damaged("it contains an invalid number")) };
         Ok(Some(Self { cluster, server, remembered: Remembered { instance: Instance::new(instance), vacant } }))
     }
 }
@@ -393,7 +395,7 @@ mod tests {
         drop(instance_file);
         assert_eq!(InstanceFile::open(&dir, id(2), &key).unwrap().read().unwrap(), contents);
         let other = InstanceFile::open(&dir, id(3), &key).unwrap().read().unwrap_err();
-        assert!(other.to_string().contains("of server 2, and this is server 3"), "{other}");
+        assert!(other.to_string().contains("belongs to server 2, but this is server 3"), "{other}");
         let other = InstanceFile::open(&dir, id(2), &Keyring::new(ClusterKey::from_bytes([8; 32])))
             .unwrap()
             .read()

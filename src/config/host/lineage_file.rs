@@ -124,7 +124,9 @@ impl LineageFile {
         let new = Contents { server: self.id.id().into(), lineage, dir: std::path::absolute(dir)? };
         let old = Contents::read(&self.path)?;
         if old != self.seen && old.is_some() {
-            return Err(io::Error::other("another file has taken its place, and is left alone; restart this server"));
+            return Err(io::Error::other(
+                "it was replaced by another file, which was not overwritten; restart this server",
+            ));
         }
         let text = new.text();
         let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;

@@ -29,7 +29,8 @@ struct FreeMemory {
 /// There is less free memory than the server needs.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "this server takes {} MiB of memory, and {} MiB are free ({bound}); {key} alone asks for {} MiB: lower it, or free some memory",
+    "this server needs {} MiB of memory, but only {} MiB are free ({bound}). {key} alone needs {} MiB; lower that \
+     setting, or free some memory",
     mib(*.needed), mib(*.free), mib(*.share)
 )]
 pub struct NotEnoughMemory {
@@ -206,7 +207,7 @@ mod tests {
     #[test]
     fn shortage_names_the_largest_setting() {
         let report = check(usize::MAX / 2, &[("a.small", 5), ("b.large", 7 << 20)]).unwrap_err().to_string();
-        assert!(report.contains("b.large alone asks for 7 MiB") && report.contains("are free ("), "{report}");
+        assert!(report.contains("b.large alone needs 7 MiB") && report.contains("are free ("), "{report}");
         assert!(check(1, &[]).is_ok());
     }
 }

@@ -84,8 +84,8 @@ impl fmt::Display for Shortage {
         let got = self.granted.got;
         write!(
             f,
-            "udp {}: asked for a buffer of {asked} bytes, got {got}; bursts may be lost: sysctl -w {}={asked}, or \
-             give the process CAP_NET_ADMIN",
+            "udp {}: asked for a buffer of {asked} bytes, got {got}, so bursts may be lost; run sysctl -w {}={asked}, \
+             or give the process CAP_NET_ADMIN",
             self.local, self.sysctl
         )
     }
@@ -140,7 +140,7 @@ impl Socket {
         }
         if !must_exist {
             tolerate_refusal(
-                "IP_FREEBIND, so an address must exist before the start",
+                "IP_FREEBIND, so an address must exist before the server starts",
                 setsockopt(&fd, sockopt::IpFreebind, &true),
             );
         }

@@ -66,17 +66,17 @@ impl fmt::Display for SocketError {
         match self {
             Self::InUse { address } => write!(
                 f,
-                "cannot bind udp {address}: the port is in use, perhaps by another server or an earlier one still \
-                 running; `ss -ulpn sport = :{port}` shows who: stop it or choose another port",
+                "cannot bind udp {address}: the port is in use, perhaps by another server or an earlier one that is \
+                 still running. Find the process with `ss -ulpn sport = :{port}`, and stop it or choose another port",
                 port = address.port()
             ),
             Self::NotHere { address } => {
-                write!(f, "cannot bind udp {address}: this host has no such address; `ip addr` lists those it has")
+                write!(f, "cannot bind udp {address}: this host has no such address; `ip addr` lists its addresses")
             }
             Self::Forbidden { address } => write!(
                 f,
-                "cannot bind udp {address}: not allowed; ports below 1024 need CAP_NET_BIND_SERVICE (in a unit: \
-                 AmbientCapabilities=CAP_NET_BIND_SERVICE), or choose a port above"
+                "cannot bind udp {address}: permission denied. Ports below 1024 need CAP_NET_BIND_SERVICE (in a \
+                 systemd unit: AmbientCapabilities=CAP_NET_BIND_SERVICE); grant it, or choose a higher port"
             ),
             Self::TooManyFiles { address } => write!(
                 f,
@@ -84,8 +84,8 @@ impl fmt::Display for SocketError {
             ),
             Self::NoFamily { address } => write!(
                 f,
-                "cannot make a socket for udp {address}: the system does not offer this address family; use the \
-                 other (IPv4 or IPv6)"
+                "cannot make a socket for udp {address}: the system does not support this address family; use the \
+                 other one (IPv4 or IPv6)"
             ),
             Self::Other { step, address, cause } => write!(f, "cannot {step} udp {address}: {cause}"),
         }

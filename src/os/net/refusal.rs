@@ -46,23 +46,29 @@ impl fmt::Display for RefusedSend {
         let host = self.to.ip();
         match self.errno {
             // The BSDs and macOS report a full device queue. Linux drops such a datagram without an error.
-            libc::ENOBUFS if !cfg!(target_os = "linux") => f.write_str("its link is overloaded, so send less"),
+            libc::ENOBUFS if !cfg!(target_os = "linux") => {
+                f.write_str("its network link is overloaded; reduce the load")
+            }
             libc::EPERM => f.write_str(
-                "allow outgoing UDP in its firewall, which `nft list ruleset` shows, or raise nf_conntrack_max if \
-                 `dmesg` says that its table is full",
+                "allow outgoing UDP in its firewall (see `nft list ruleset`), or raise nf_conntrack_max if `dmesg` \
+                 reports that the connection tracking table is full",
             ),
-            libc::EACCES => write!(f, "a route or a security policy forbids that, see `ip route get {host}`"),
-            libc::EADDRNOTAVAIL => f.write_str("it lacks the address to send from, so restore that, see `ip addr`"),
+            libc::EACCES => write!(f, "a route or a security policy forbids it; see `ip route get {host}`"),
+            libc::EADDRNOTAVAIL => {
+                f.write_str("the source address is missing from the host; restore it (see `ip addr`)")
+            }
             // A blackhole route gives EINVAL.
             libc::ENETUNREACH | libc::EHOSTUNREACH | libc::ENETDOWN | libc::ENODEV | libc::EINVAL => {
-                write!(f, "it has no route, so bring its link up or add one, see `ip route get {host}`")
+                write!(f, "it has no route; bring the link up or add a route (see `ip route get {host}`)")
             }
             libc::EAGAIN => f.write_str(
-                "its send buffers are full, so relieve its link if that is overloaded, or else raise \
-                 net.core.wmem_max and the limit of open files",
+                "its send buffers are full; reduce the traffic if the link is overloaded, or else raise \
+                 net.core.wmem_max and the limit on open files",
             ),
-            libc::ENOBUFS | libc::ENOMEM => f.write_str("its kernel lacks memory or neighbour entries, see `dmesg`"),
-            _ => write!(f, "check its routes and its firewall, see `ip route get {host}`"),
+            libc::ENOBUFS | libc::ENOMEM => {
+                f.write_str("its kernel is out of memory or neighbour table entries; see `dmesg`")
+            }
+            _ => write!(f, "check its routes and its firewall; see `ip route get {host}`"),
         }
     }
 }
@@ -114,7 +120,7 @@ mod tests {
         for (errno, fix) in [
             (libc::EPERM, "to 127.0.0.2:7100 (Operation not permitted): allow outgoing UDP in its firewall"),
             (libc::EPERM, "nf_conntrack_max"),
-            (libc::ENETUNREACH, "add one, see `ip route get 127.0.0.2`"),
+            (libc::ENETUNREACH, "add a route (see `ip route get 127.0.0.2`)"),
             (libc::EADDRNOTAVAIL, "`ip addr`"),
             (libc::EIO, "check its routes"),
         ] {

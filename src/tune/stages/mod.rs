@@ -151,7 +151,8 @@ impl Checker<'_> {
     fn check_buffers(&mut self) {
         let Some(want) = self.profile.socket_buffer else { return };
         let enough = |value: &str| value.parse::<u64>().is_ok_and(|value| value >= want);
-        let effect = "documented: a socket gets no larger buffer, so a burst that comes while its server is busy is dropped and retransmitted";
+        let effect = "expected effect: socket buffers are capped at this size, so a burst that arrives while the \
+            server is busy is dropped and retransmitted";
         for path in ["/proc/sys/net/core/rmem_max", "/proc/sys/net/core/wmem_max"] {
             let is_supported = self.check_kernel("buffers", path, &want.to_string(), enough, effect);
             if !is_supported {
@@ -163,7 +164,7 @@ impl Checker<'_> {
     fn check_pages(&mut self) {
         let Some(want) = self.profile.large_pages.clone() else { return };
         let path = "/sys/kernel/mm/transparent_hugepage/enabled";
-        let effect = "documented: the ledger's tables are in pages of 4 KiB, which causes more TLB misses";
+        let effect = "expected effect: the server's tables use 4 KiB pages, which causes more TLB misses";
         let is_supported = self.check_kernel("pages", path, &want, |value| value == want || value == "always", effect);
         if !is_supported {
             self.note_impossible("pages", path, "this kernel has no transparent huge pages");
@@ -180,12 +181,15 @@ impl Checker<'_> {
         let path = format!("{dir}/current_clocksource");
         match fast.iter().find(|name| offered.split_whitespace().any(|offered| offered == **name)) {
             Some(best) => {
-                let effect = "documented: every reading of the clock is a system call, and a server reads it several times a turn";
+                let effect = "expected effect: every clock read is a system call, and a server reads the clock several \
+                    times per pass of its event loop";
                 self.check_kernel("clock", &path, best, |value| fast.contains(&value), effect);
             }
-            None => {
-                self.note_impossible("clock", &path, "the kernel offers no clock that is read without a system call")
-            }
+            None => self.note_impossible(
+                "clock",
+                &path,
+                "the kernel offers no clock source that can be read without a system call",
+            ),
         }
     }
 
@@ -199,7 +203,7 @@ impl Checker<'_> {
         if version(&self.kernel_release()) >= (6, 12) && !self.has_realtime_groups() {
             return;
         }
-        let effect = "documented: real-time threads are stopped for 50 ms in each second that they would use whole";
+        let effect = "expected effect: busy real-time threads are paused for 50 ms every second";
         self.check_kernel("realtime", path, "-1", |value| value == "-1", effect);
     }
 
@@ -219,7 +223,7 @@ impl Checker<'_> {
     fn check_governor(&mut self) {
         let Some(want) = self.profile.governor.clone() else { return };
         let effect =
-            "documented: a processor that was idle begins at a low frequency, and so does the work that woke it";
+            "expected effect: an idle processor wakes up at a low frequency, which slows the work that woke it";
         let mut is_supported = false;
         for cpu in self.cpus.clone() {
             let path = format!("/sys/devices/system/cpu/cpu{cpu}/cpufreq/scaling_governor");
@@ -228,7 +232,7 @@ impl Checker<'_> {
         if !is_supported {
             self.note_impossible(
                 "governor",
-                "frequency of the processors",
+                "processor frequency",
                 "it is set by the firmware or the hypervisor, not by this kernel",
             );
         }
@@ -246,13 +250,13 @@ impl Checker<'_> {
                 if latency > most {
                     let name = about("name").unwrap_or_default();
                     let effect =
-                        format!("documented by this kernel: to leave the idle state {name} takes {latency} us");
+                        format!("reported by this kernel: waking from the idle state {name} takes {latency} us");
                     self.check_kernel("idle", &format!("{dir}/{state}/disable"), "1", |value| value == "1", &effect);
                 }
             }
         }
         if !is_supported {
-            let why = "this kernel manages none: in a virtual machine the hypervisor does";
+            let why = "this kernel does not manage idle states; in a virtual machine, the hypervisor does";
             self.note_impossible("idle", "idle states", why);
         }
     }
@@ -268,7 +272,8 @@ impl Checker<'_> {
             return;
         }
         let path = "/sys/module/haltpoll/parameters/guest_halt_poll_ns";
-        let effect = "measured in a KVM guest: a round trip between two idle processors takes 75 us, and 15 us with it";
+        let effect = "measured in a KVM guest: a round trip between two idle processors takes 75 us without halt \
+            polling, and 15 us with it";
         let enough = |value: &str| value.parse::<u64>().is_ok_and(|value| value >= want);
         let is_supported = self.check_kernel("haltpoll", path, &want.to_string(), enough, effect);
         if !is_supported {
@@ -291,7 +296,11 @@ impl Checker<'_> {
             [("rings", largest_rings), ("coalescing", coalesce_us.is_some()), ("stamps", hardware_stamps)]
         {
             if wanted && names.is_empty() {
-                self.note_impossible(stage, "network devices", "none is up; apply the profile again once one is");
+                self.note_impossible(
+                    stage,
+                    "network devices",
+                    "no device is up; apply the profile again when one is up",
+                );
             }
         }
         for name in &names {
@@ -309,7 +318,7 @@ impl Checker<'_> {
 
     fn check_rings(&mut self, name: &str) {
         let read = device::rings(name).map(|rings| (rings.now, rings.most));
-        let effect = "documented: a burst longer than the ring is dropped by the device";
+        let effect = "expected effect: a burst longer than the ring is dropped by the device";
         let fix = |[receive, send]: [u32; 2]| format!("ethtool -G {name} rx {receive} tx {send}");
         self.check_device("rings", name, Knob::Rings(name.to_owned()), read, effect, fix);
     }
@@ -317,20 +326,20 @@ impl Checker<'_> {
     fn check_coalescing(&mut self, name: &str, us: u32) {
         // The wanted pair is: adaptive coalescing off, and this delay.
         let read = device::coalescing(name).map(|now| (now, [0, us]));
-        let effect = "documented: the device delays received packets by up to this many microseconds";
+        let effect = "expected effect: the device delays received packets by up to this many microseconds";
         let fix = |[_, us]: [u32; 2]| format!("ethtool -C {name} adaptive-rx off rx-usecs {us}");
         self.check_device("coalescing", name, Knob::Coalescing(name.to_owned()), read, effect, fix);
     }
 
     fn check_hardware_stamps(&mut self, name: &str) {
         if !device::can_stamp(name) {
-            let why = "the device has no clock that stamps all received packets; the kernel stamps them instead";
+            let why = "the device cannot timestamp all received packets, so the kernel timestamps them instead";
             self.note_impossible("stamps", name, why);
             return;
         }
         let read = device::stamps(name).map(|now| (now, stamping(now)));
         let effect =
-            "documented: clocks are read with the delay of an interrupt, which widens the bound on their error";
+            "expected effect: receive timestamps include the interrupt latency, which widens the clock error bound";
         let fix = |_| format!("hwstamp_ctl -i {name} -r 1");
         self.check_device("stamps", name, Knob::Stamps(name.to_owned()), read, effect, fix);
     }
@@ -389,24 +398,26 @@ impl Checker<'_> {
         let mut wanted = Vec::new();
         if self.profile.isolate && !self.processors.reserved.is_empty() {
             let list = show_list(&self.processors.reserved);
-            let effect = "documented: other threads and the kernel's own work are scheduled on the server's processors";
+            let effect =
+                "expected effect: other threads and the kernel's own work are scheduled on the server's processors";
             wanted.push((format!("isolcpus=managed_irq,domain,{list}"), effect));
             wanted.push((
                 format!("nohz_full={list}"),
-                "documented: the timer interrupts the server 100 to 1000 times a second",
+                "expected effect: the timer interrupts the server 100 to 1,000 times per second",
             ));
             wanted.push((
                 format!("rcu_nocbs={list}"),
-                "documented: the kernel's deferred work runs on the server's processors",
+                "expected effect: the kernel's deferred work runs on the server's processors",
             ));
         }
         if self.lacks_haltpoll_driver() {
-            let effect = "seen here: no idle driver is loaded, so that guest_halt_poll_ns has no effect, and an idle processor halts at once";
+            let effect = "found on this host: no idle driver is loaded, so guest_halt_poll_ns has no effect, and an \
+                idle processor halts at once";
             wanted.push(("cpuidle_haltpoll.force=1".to_owned(), effect));
         }
         if self.profile.fifo && self.has_realtime_groups() {
             let effect =
-                "documented: RT_GROUP_SCHED refuses real-time priority to a service in a control group of its own";
+                "expected effect: RT_GROUP_SCHED denies real-time priority to a service that has its own control group";
             wanted.push(("rt_group_sched=0".to_owned(), effect));
         }
         wanted
@@ -415,8 +426,10 @@ impl Checker<'_> {
     /// Checks the settings that need the kernel's command line.
     fn check_boot(&mut self) {
         if self.profile.isolate && self.processors.reserved.is_empty() {
-            let why =
-                format!("it has {} processors; from four on, two can be kept for the server alone", self.cpus.len());
+            let why = format!(
+                "this host has {} processors, and at least four are needed to reserve two for the server",
+                self.cpus.len()
+            );
             self.note_impossible("boot", "isolated processors", &why);
         }
         let wanted = self.boot_parameters();

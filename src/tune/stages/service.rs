@@ -34,7 +34,7 @@ impl Checker<'_> {
             "SystemCallFilter=bpf capset",
         ];
         if self.profile.af_xdp {
-            let effect = "documented: servers cannot bypass the kernel's network stack (engine.path)";
+            let effect = "expected effect: servers cannot bypass the kernel's network stack (engine.path)";
             self.check_drop_in("af_xdp", RIGHTS_DROP_IN, &lines.map(str::to_owned), effect, "ordain@.service");
         }
     }
@@ -48,7 +48,8 @@ impl Checker<'_> {
             options.push(format!("--set engine.map={}", map.to_string().replace(' ', "")));
         }
         if self.processors.shares_cores {
-            let why = "the profile names a thread of every core, so other work runs on their siblings: name fewer";
+            let why = "the profile reserves a thread on every core, so other work runs on their SMT siblings; reserve \
+                fewer processors";
             self.note_impossible(STAGE, "whole cores", why);
         }
         let mut lines = Vec::new();
@@ -62,7 +63,8 @@ impl Checker<'_> {
             lines.extend(["PrivateDevices=no", "DeviceAllow=char-ptp r"].map(str::to_owned));
         }
         if !lines.is_empty() {
-            let effect = "documented: servers run with the system's limits, on any processor, and with the priority of everybody else";
+            let effect = "expected effect: servers run with the default resource limits, on any processor, and at \
+                normal priority";
             self.check_drop_in(STAGE, DROP_IN, &lines, effect, "ordain@.service");
         }
     }
@@ -72,8 +74,8 @@ impl Checker<'_> {
         let Some(CommandLine { path, passes_tuning }) = self.operators_command_line() else { return };
         if !passes_tuning {
             let values = Values { is: "ExecStart= without $ORDAIN_TUNING".to_owned(), want: "with it".to_owned() };
-            let effect = "documented: servers get neither their processors nor their priority";
-            let fix = "add $ORDAIN_TUNING after `--id %i`, then: systemctl daemon-reload".to_owned();
+            let effect = "expected effect: servers are not pinned to their processors, and run at normal priority";
+            let fix = "add $ORDAIN_TUNING after `--id %i`, then run: systemctl daemon-reload".to_owned();
             self.add_finding(STAGE, &path, values, CheckOutcome::ByHand, effect, fix);
         }
     }

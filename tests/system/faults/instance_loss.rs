@@ -68,7 +68,7 @@ fn s38_all_memory_lost_is_said_and_numbers_start_again_only_when_told() {
 
     let (code, text) = new_instance(&cluster, 1, &["--yes", &id_of]);
     assert_eq!(code, Some(1), "{text}");
-    assert!(text.contains("server 1 runs here; stop it first"), "{text}");
+    assert!(text.contains("server 1 is running on this host; stop it first"), "{text}");
     for id in 1..=3 {
         assert_eq!(cluster.terminate(id).code(), Some(0), "{}", cluster.log(id));
     }
@@ -147,7 +147,7 @@ fn vacant_server_slots_are_left_out_and_filled_later() {
         cluster.kill(id);
     }
     for (words, said) in
-        [("4", "there is no server 4"), ("1", "1 is this server itself"), ("2,3", "can begin without 1 at most")]
+        [("4", "there is no server 4"), ("1", "1 is this server itself"), ("2,3", "can leave out at most 1")]
     {
         let (code, text) = new_instance(&cluster, 1, &["--yes", &id_of, "--vacant", words]);
         assert_eq!(code, Some(2), "{text}");
@@ -222,7 +222,7 @@ fn a_hostile_instance_file_is_refused_by_name() {
         assert_eq!(fs::read_to_string(&path).unwrap(), damaged);
     }
     fs::write(&path, foreign).unwrap();
-    refuses("of another cluster");
+    refuses("belongs to another cluster");
     fs::remove_file(&path).unwrap();
     fs::create_dir(&path).unwrap();
     refuses("directory");

@@ -66,12 +66,12 @@ fn a_gateway_that_cannot_start_says_how_to_fix_that() {
     let good = format!("--secret-file {}", path("good"));
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     for (flags, words) in [
-        (good.clone(), "does not use the cluster key"),
+        (good.clone(), "cannot use the cluster key"),
         (format!("{good} --key {}", path("cluster.key")), "keygen --client"),
         (format!("{key} --secret-file {}", path("missing")), "no such file. To make a secret, run"),
         (format!("{key} --secret-file {}", path("exposed")), "chmod 600"),
         (format!("{key} --secret-file {}", path("short")), "needs at least 16"),
-        (format!("{key} {good} --listen {}", taken.local_addr().unwrap()), "choose another with --listen"),
+        (format!("{key} {good} --listen {}", taken.local_addr().unwrap()), "choose another port with --listen"),
         (format!("{key} {good} --listen 7080"), "such as 127.0.0.1:7080"),
         (format!("{key} {good} --listen 127.0.0.1:0 --timeout 2h"), "timeout"),
     ] {

@@ -124,7 +124,7 @@ fn a_manual_bootstrap_needs_the_operator_each_time() {
         cluster.spawn_all();
         wait_verdict(&cluster, "no permission to begin");
         stop_all(&mut cluster);
-        assert!(cluster.run("new-instance --id 1").said().contains("belonged to no instance"));
+        assert!(cluster.run("new-instance --id 1").said().contains("server 1 is ready to form a new cluster"));
         cluster.spawn_all();
         assert_orders(&cluster, 1);
         cluster.kill_all();

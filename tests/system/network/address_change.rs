@@ -38,5 +38,5 @@ fn name_without_an_address_costs_only_its_own_server() {
     let mut client = RawClient::connect(&cluster, "local", cluster.client_address(2));
     assert!(matches!(client.order(cluster.client_address(2), 1, 1, &[9], 0), Reply::Ordered { .. }));
     let order = cluster.run("order --participants 1-3 --set server.3.host=no-such-host.invalid");
-    order.expect_err(0, "server 3: its name no-such-host.invalid has no address here");
+    order.expect_err(0, "server 3: cannot resolve the host name no-such-host.invalid");
 }

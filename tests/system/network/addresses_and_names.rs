@@ -228,9 +228,9 @@ fn hosts_that_cannot_work_are_refused_with_cause_and_fix() {
             ("init DIR/e --hosts 10.8.1.2,fd08:2::2,10.8.3.2", "give every host an IPv4 address"),
             ("init DIR/e --hosts ord-1,ord-2,ord-3", "server 3 (ord-3) has only fd08:3::2"),
             (&format!("{check} server.2.host=fe80::2"), "as a zone"),
-            (&format!("{check} server.2.host=fe80::2%eth7"), "eth7 is no interface of this host"),
+            (&format!("{check} server.2.host=fe80::2%eth7"), "eth7 is not an interface of this host"),
             (&format!("{check} server.2.host=ord-2"), "server 2 (ord-2) has only 10.8.2.2"),
-            (&format!("{serve} server.1.host=fe80::1%eth7"), "eth7 is no interface of this host"),
+            (&format!("{serve} server.1.host=fe80::1%eth7"), "eth7 is not an interface of this host"),
             (&format!("{serve} server.2.host=10.8.2.2"), "IPv4 and IPv6 are mixed"),
             ("order --participants 1 --servers [fe80::1]:7101 --key DIR/k", "as a zone"),
         ] {

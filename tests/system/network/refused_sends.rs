@@ -82,11 +82,11 @@ fn a_firewall_is_named_with_af_xdp() {
 fn a_missing_route_a_lost_address_and_a_rule_for_the_clock_are_named() {
     in_own_network(|_| {
         let lan = Lan::start(3, Addressing::Ipv4, &[]);
-        let no_route = "it has no route, so bring its link up or add one, see `ip route get 10.8.2.2`";
+        let no_route = "it has no route; bring the link up or add a route (see `ip route get 10.8.2.2`)";
         assert_named(&lan, "ip route add blackhole 10.8.2.2", no_route, "ip route del 10.8.2.2", local_status);
 
         let restore = "ip addr add 10.8.1.2/24 dev eth0; ip route add 10.8.0.0/16 dev eth0";
-        assert_named(&lan, "ip addr del 10.8.1.2/24 dev eth0", "it lacks the address", restore, local_status);
+        assert_named(&lan, "ip addr del 10.8.1.2/24 dev eth0", "the source address is missing", restore, local_status);
 
         let ports = [lan.cluster.peer_address(1), lan.cluster.client_address(1)].map(|address| address.port());
         let other_ports = firewall(&format!("udp sport != {}-{}", ports[0], ports[1]));

@@ -48,7 +48,7 @@ fn too_little_memory_is_found() {
     let cluster = Cluster::prepare(1, &[]);
     let script = r#"ulimit -v 2000000; exec "$0" config check "$1" --set ledger.retain_parts=1073741824"#;
     let check = Run::of(Command::new("sh").args(["-c", script]).arg(ordain().get_program()).arg(cluster.config()));
-    check.expect_err(2, "ledger.retain_parts alone asks for");
+    check.expect_err(2, "ledger.retain_parts alone needs");
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn the_files_of_another_server_are_found() {
     fs::rename(&second, &first).unwrap();
     expect(&cluster, SAME, 2, "belongs to server 2");
     fs::copy(second.with_file_name("instance"), first.with_file_name("instance")).unwrap();
-    expect(&cluster, SAME, 2, "instance: of server 2, and this is server 1");
+    expect(&cluster, SAME, 2, "instance: the file belongs to server 2, but this is server 1");
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn root_checks_the_permissions_of_the_servers_user() {
         expect(&cluster, "journal.dir=new", 0, "");
         assert_eq!(expect(&cluster, "archive.size=1MiB archive.dir=new", 0, ""), "");
         expect(&cluster, "archive.size=1TiB archive.dir=new", 0, "lower archive.size");
-        expect(&cluster, "archive.size=1MiB archive.dir=new journal.dir=new", 2, "a directory of its own");
+        expect(&cluster, "archive.size=1MiB archive.dir=new journal.dir=new", 2, "its own directory");
     });
 }
 
@@ -150,7 +150,12 @@ fn an_address_that_the_servers_host_does_not_have_is_found() {
         // Nothing shows yet that this host is meant to run a server.
         expect_of_file(&cluster, &public, 0, "no server can start here");
         expect_of_file(&cluster, &[&public[..], &["--id", "1"]].concat(), 2, fix);
-        expect_of_file(&cluster, &[&public[..], &["--set", "listen=all"]].concat(), 0, "checked as server 1");
+        expect_of_file(
+            &cluster,
+            &[&public[..], &["--set", "listen=all"]].concat(),
+            0,
+            "checking this host as server 1",
+        );
         cluster.spawn(1, &[]);
         cluster.wait_log(1, "ready: instance");
         expect_of_file(&cluster, &public, 2, fix);
@@ -170,8 +175,8 @@ fn servers_of_one_host_may_share_a_port_only_at_different_addresses() {
             expect_of_file(&cluster, &flags.split(' ').collect::<Vec<_>>(), code, words);
         };
         check("--set server.2.host=127.0.0.2", 0, "");
-        check("--set server.2.host=127.0.0.2 --set listen=all", 69, "beside server 2");
-        check("--set server.2.host=127.0.0.2 --set listen=all --id 2", 69, "beside server 1");
-        check("--set server.2.host=localhost", 69, "both would listen at 127.0.0.1");
+        check("--set server.2.host=127.0.0.2 --set listen=all", 69, "alongside server 2");
+        check("--set server.2.host=127.0.0.2 --set listen=all --id 2", 69, "alongside server 1");
+        check("--set server.2.host=localhost", 69, "both would listen on 127.0.0.1");
     });
 }

@@ -71,7 +71,7 @@ fn the_environment_overrides_the_file_and_flags_override_both() {
         ("ORDAIN_SET_FLOW_WEIGHTS", "billing=4,", 0, "flow.weights = \"billing=4\""),
         ("ORDAIN_SET_STATE_DIR", "'/mnt/a'", 0, "state_dir = \"/mnt/a\""),
         ("ORDAIN_SET_STATE_DIR", "\"/mnt/a", 2, "a quote is not closed"),
-        ("ORDAIN_SET_STATE_DIR", "/mnt/a # fast", 2, "no comments behind a value"),
+        ("ORDAIN_SET_STATE_DIR", "/mnt/a # fast", 2, "cannot have a comment after a value"),
         ("ORDAIN_SET_JOURNAL_ON", "perhaps", 2, "ORDAIN_SET_JOURNAL_ON: "),
         ("ORDAIN_SET_JORNAL_ON", "true", 2, "`ORDAIN_SET_JOURNAL_ON`"),
     ] {
@@ -103,7 +103,7 @@ fn a_key_step_takes_the_status_from_a_pipe_where_no_server_can_be_reached() {
     };
     step("key add", b"", 0, "added");
     step("key switch", b"", 69, "add --stdin");
-    step("key switch --stdin", b"", 2, "it has 0 reports");
+    step("key switch --stdin", b"", 2, "the input has 0 reports");
     step("key switch --stdin", b"orders", 2, "not JSON");
     step("key switch --stdin", &status(), 1, "does not accept the new key yet");
     roll_out("next");

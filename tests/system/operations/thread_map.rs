@@ -121,5 +121,5 @@ fn map_in_force_is_shown_and_an_impossible_one_refused() {
     let refused = config("show", "engine.map=order|order");
     let text = String::from_utf8_lossy(&refused.stderr);
     assert_eq!(refused.status.code(), Some(2), "{text}");
-    assert!(text.contains("engine.map") && text.contains("one order"), "{text}");
+    assert!(text.contains("engine.map") && text.contains("one `order` role"), "{text}");
 }

@@ -224,7 +224,7 @@ fn a_device_counts_while_its_link_comes_up_and_having_none_is_reported() {
     let Some(mock) = Mock::with_four_cores() else { return };
     mock.write("sys/class/net/mock0/device/vendor", "");
     mock.write("sys/class/net/mock0/operstate", "down\n");
-    for (flags, reported) in [("0x1002\n", "none is up"), ("0x1003\n", "mock0")] {
+    for (flags, reported) in [("0x1002\n", "no device is up"), ("0x1003\n", "mock0")] {
         mock.write("sys/class/net/mock0/flags", flags);
         assert!(mock.tune("check --stage rings", 0).contains(reported), "{flags}");
     }

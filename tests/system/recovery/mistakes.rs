@@ -51,7 +51,11 @@ fn a_restore_refuses_what_could_give_a_number_twice() {
     site.start_all();
     site.repeat("ordain status --check");
     assert_eq!(site.send(11..=11), [11]);
-    site.expect(&format!("ordain participant ack 1 1 --instance {parent}"), 1, "continues it after number 10");
+    site.expect(
+        &format!("ordain participant ack 1 1 --instance {parent}"),
+        1,
+        "continues that instance after order number 10",
+    );
 
     site.lose(&[3]);
     site.expect("ordain restore next --id 3", 0, "will fetch its state from the other servers");

@@ -204,7 +204,7 @@ fn status_tells_a_rollout_from_key_files_that_have_diverged() {
 #[test]
 fn a_monitor_reads_status_and_servers_refuse_it_everything_else() {
     let cluster = Cluster::start_with(3, &[SMALL]);
-    expect(&cluster, "keygen --monitor nagios watch", 0, "can only read status");
+    expect(&cluster, "keygen --monitor nagios watch", 0, "can only read the status");
     let run = |key: &str, words, status, text: &str| {
         wait_until(&format!("`{words}` to end with {status} and say `{text}`"), || {
             let output = client(&cluster, key, words).output().unwrap();
@@ -246,7 +246,12 @@ fn a_monitor_reads_status_and_servers_refuse_it_everything_else() {
 #[test]
 fn a_reload_names_a_server_of_this_host_that_it_cannot_find() {
     let cluster = Cluster::start_with(1, &[SMALL]);
-    expect(&cluster, "key reload --set state_dir=elsewhere", 69, "server 1 runs on this host, but no stats file");
+    expect(
+        &cluster,
+        "key reload --set state_dir=elsewhere",
+        69,
+        "server 1 runs on this host, but its process id is not in any stats file",
+    );
 }
 
 #[ignore = "needs a past release"]

@@ -80,14 +80,14 @@ fn a_revoked_principal_is_refused_and_gets_a_new_key_under_its_name() {
 fn a_step_needs_force_while_a_server_is_down_and_none_once_all_are_ready() {
     let mut cluster = Cluster::prepare(1, &["ledger.profile=laptop"]);
     expect(&cluster, "key add", 0, "added a new key");
-    expect(&cluster, "key switch", 69, "server 1 does not say which keys it has");
+    expect(&cluster, "key switch", 69, "server 1 did not report its keys");
     expect(&cluster, "key switch --force", 0, "switched");
     cluster.spawn(1, &[]);
     expect(&cluster, "status", 0, "old keys were used by nobody");
-    expect(&cluster, "key end", 1, "cannot know who used an old key before");
+    expect(&cluster, "key end", 1, "cannot tell whether an old key was used before");
     cluster.stop(1);
     wait_status(&cluster, 1, |server| server["frozen"] == true);
-    expect(&cluster, "key end --quiet-for 1ms", 69, "server 1 does not say");
+    expect(&cluster, "key end --quiet-for 1ms", 69, "server 1 did not report");
     cluster.signal(1, "-CONT");
     wait_status(&cluster, 1, |server| server["keys"]["age_ms"].as_u64() > Some(1_000));
     expect(&cluster, "key revoke a --force", 0, "");

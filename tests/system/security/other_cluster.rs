@@ -155,7 +155,7 @@ fn host_that_remembers_its_instance_notices_a_majority_of_foreign_servers() {
     let port = |cluster: &Cluster| format!("client_port = {}", cluster.client_address(2).port());
     let text = fs::read_to_string(two.own.config()).unwrap().replace(&port(&two.own), &port(&two.other));
     fs::write(two.own.config(), text).unwrap();
-    let disagreement = format!("names instance {other}, but this host's last belonged to {own}");
+    let disagreement = format!("reports instance {other}, but the server on this host last belonged to {own}");
     assert_said(&two.run("stop --all"), 1, &disagreement);
     assert_said(&two.run(&format!("query stream --json --instance {own}")), 0, "\"order\":1,");
     two.assert_other_is_untouched();

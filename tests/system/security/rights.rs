@@ -119,11 +119,11 @@ fn production_starts_closed_and_keygen_changes_only_its_own_entries() {
     let closed = fs::read_to_string(cluster.config()).unwrap();
     assert_eq!(closed.matches("\nallowed = \"none\"").count(), 4);
     expect(&cluster, "keygen --client a a", 0, "a has no rights");
-    expect(&cluster, "keygen --client a --admin all a", 2, "exists already");
-    expect(&cluster, "keygen --client a --read 9-7 x", 2, "rising ranges");
-    expect(&cluster, "keygen --client a --read 1 --act 1 a2", 0, "has the rights");
-    expect(&cluster, "keygen --client b --read all b", 0, "has the rights");
-    expect(&cluster, "keygen --client a --read 7,8,10-12 --act none a3", 0, "act.allowed loses `a=1`");
+    expect(&cluster, "keygen --client a --admin all a", 2, "already exists");
+    expect(&cluster, "keygen --client a --read 9-7 x", 2, "ascending ranges");
+    expect(&cluster, "keygen --client a --read 1 --act 1 a2", 0, "updated the access lists");
+    expect(&cluster, "keygen --client b --read all b", 0, "updated the access lists");
+    expect(&cluster, "keygen --client a --read 7,8,10-12 --act none a3", 0, "removing `a=1` from act.allowed");
     let expected = closed.replacen("\nallowed = \"none\"", "\nallowed = \"b=all, a=7+8+10..12\"", 1);
     assert_eq!(fs::read_to_string(cluster.config()).unwrap(), expected);
 }
@@ -250,8 +250,8 @@ fn an_ended_cluster_key_does_not_come_back_with_an_older_key_file() {
 #[test]
 fn keygen_lets_a_key_give_outcomes_on_an_open_cluster_and_takes_no_right_from_others() {
     let mut cluster = Cluster::prepare(1, &[SMALL, STEADY]);
-    expect(&cluster, "keygen --client shard --act 1 shard", 0, "has the rights");
-    expect(&cluster, "keygen --client other --act 2 other", 0, "has the rights");
+    expect(&cluster, "keygen --client shard --act 1 shard", 0, "updated the access lists");
+    expect(&cluster, "keygen --client other --act 2 other", 0, "updated the access lists");
     assert!(fs::read_to_string(cluster.config()).unwrap().contains("allowed = \"inherit, shard=1, other=2\""));
     start(&mut cluster, 1);
 

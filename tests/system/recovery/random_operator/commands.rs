@@ -50,7 +50,9 @@ pub(super) fn between<'a>(text: &'a str, before: &str, after: &str) -> Option<&'
 
 /// The file that an error tells to remove after a change of the key.
 pub(super) fn file_to_remove(said: &str) -> Option<&Path> {
-    said.lines().find_map(|line| line.split_once(": of another cluster")?.0.rsplit(' ').next()).map(Path::new)
+    said.lines()
+        .find_map(|line| line.split_once(": the file belongs to another cluster")?.0.rsplit(' ').next())
+        .map(Path::new)
 }
 
 impl Operator {
@@ -98,7 +100,7 @@ impl Operator {
     /// What the operator makes of a refusal: the next command.
     fn follow(&mut self, line: &Line, said: &str) -> Option<Line> {
         let last = said.lines().last()?;
-        let ids = ["add --yes ", "say so: --yes "].into_iter().find_map(|words| last.rsplit_once(words));
+        let ids = ["add --yes ", "confirm with --yes "].into_iter().find_map(|words| last.rsplit_once(words));
         if let Some(path) = file_to_remove(last) {
             remove(path);
         } else if last.contains("still runs") || last.contains("is still running") || last.contains("top it") {
