@@ -639,7 +639,7 @@ fn older_subscriber(cluster: &mut Testbed) -> Result<(), Broken> {
     assert_eq!(cluster.lost.len(), 1);
     hold!(last <= 3, "R-READS-LONG", "it was sent long transactions");
     hold!(last == 3, "R-READS-LONG", "it was refused after transaction {last}");
-    assert!(matches!(&end, End::Error(text) if text.contains("more than 1024 bytes")), "{end:?}");
+    assert!(matches!(&end, End::Error(text) if text.contains("more than 1,024 bytes")), "{end:?}");
     assert_eq!(cluster.follow(A, Bookmark::START, Span::secs(1)), End::SilenceAfter(104));
     Ok(())
 }
