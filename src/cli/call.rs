@@ -19,9 +19,11 @@ const EXAMPLES: &str = "Examples:
   ordain call --config d/ordain.toml --participants 4200000001 --data 'add apples 5'
   ordain call --config d/ordain.toml --participants 4200000001,4200000002 --data 'move 5 from a to b' --json
 
-The result is that of the first participant. If it does not come in time, or you press Ctrl-C, the command to retry \
-with is printed. That command gets the same result, and never applies the transaction twice. Exit status: 0 the \
-result is printed; 1 refused, or the service declined it or failed; 69 no answer in time; 77 the key may not do this.";
+Prints the result of the first participant. If the call times out, or you press Ctrl-C, a command for retrying it is \
+printed. That command returns the same result, and never applies the transaction twice.
+
+Exit status: 0 the result was printed; 1 the call was refused, was declined by the service, or failed; 69 timed out; \
+77 permission denied for this key.";
 
 /// What `ordain call` takes.
 #[derive(Debug, clap::Args)]

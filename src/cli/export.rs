@@ -20,14 +20,18 @@ use crate::{out, participant};
 pub(super) const HELP: &str = "Examples:
   ordain journal export d/state-1 --json > order.jsonl
   ordain journal export d/archive-1 --json > order.jsonl
-  ordain journal export d/state-1 d/state-2 monday.backup > /dev/null      which is the newest?
+  ordain journal export d/state-1 d/state-2 monday.backup > /dev/null      # shows which source is the newest
 
-Of the newest source, it prints the transactions as `ordain query stream` does: first those that only backlogs still hold, \
-then all retained ones. The registrations follow, as from `ordain participant list --votes`. What each source holds, \
-and what could not be read, goes to stderr. Of a damaged journal, it reads the newest whole checkpoint and what \
-follows that, up to the next damage. Of archives, it prints every transaction of each instance once, also those that a restore has cut off, and warns of numbers that none has.
+Prints the transactions of the newest source, in the format of `ordain query stream`: first those that remain only in \
+backlogs, then all retained ones. The registrations follow, in the format of `ordain participant list --votes`. A \
+summary of each source, and any read errors, go to standard error.
 
-Exit status: 0 done; 1 a source is damaged, numbers are missing, the files are of two histories, or none has a state; 2 usage, or unreadable; 77 permission.";
+A damaged journal is read from its newest intact checkpoint up to the next damaged spot. From archives, every \
+transaction of each instance is printed once, including those that a restore discarded, with a warning about order \
+numbers that are missing from all archives.
+
+Exit status: 0 success; 1 a source is damaged, order numbers are missing, the files come from two different \
+histories, or no source contains a saved state; 2 usage error or unreadable file; 77 permission denied.";
 
 pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<Status, Error> {
     let (archives, others) = Archives::among(paths, Depth::EveryByte, out::NOTICES)?;
@@ -35,7 +39,9 @@ pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<Status, Error> {
         return inspect::export(archives, json);
     }
     if !archives.is_empty() {
-        return Err(Error::usage("export archives apart from journals and backups"));
+        return Err(Error::usage(
+            "archives cannot be exported together with journals or backups; export them separately",
+        ));
     }
     let (sources, directories) = journals_and_backups(paths, None, None, out::NOTICES)?;
     let recovered = sources.recovered;
@@ -50,7 +56,9 @@ pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<Status, Error> {
         ));
     }
     if let count @ 1.. = recovered.undecided() {
-        out::note(format_args!("ordain: {count} later transactions are left out, since no source shows their numbers"));
+        out::note(format_args!(
+            "ordain: {count} later transactions are left out, because no source records their order numbers"
+        ));
     }
     for line in older.values() {
         out::text(String::from_utf8_lossy(line))?;

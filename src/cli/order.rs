@@ -30,10 +30,11 @@ const EXAMPLES: &str = "Examples:
   ordain order --config d/ordain.toml --participants 4200000001 --history 16 --json
   ordain order --config d/ordain.toml --participants 4200000001 --tx 000102030405060708090a0b0c0d0e0f
 
-If the request was sent and no answer comes in time, it prints the command to retry with. That command gets the \
-transaction's original place, or a refusal if the servers no longer know it. It never orders the transaction twice. \
-The same --tx without its --retry-token is safe only while the servers remember the id. Exit status: 0 ordered; 1 \
-refused; 69 no answer in time; 77 the key may not do this.";
+If the request was sent but times out, a command for retrying it is printed. That command returns the transaction's \
+original position, or is refused if the servers no longer know it. It never orders the transaction twice. Reusing \
+--tx without its --retry-token is safe only while the servers still remember the id.
+
+Exit status: 0 ordered; 1 refused; 69 timed out; 77 permission denied for this key.";
 
 /// What `ordain order` takes.
 #[derive(Debug, clap::Args)]
@@ -48,11 +49,11 @@ pub struct Args {
     /// several outcomes [default: 0]
     #[arg(long, value_name = "NUMBER", num_args = 0..=1, default_missing_value = "0")]
     outcome: Option<u8>,
-    /// Print a provisional place at once (insurance.mode = deadline), and the place again once it is final
+    /// Print a provisional position immediately (insurance.mode = deadline), and then the final position
     #[arg(long)]
     provisional: bool,
-    /// Print one line of JSON, as `ordain verify` reads it. With --provisional, a provisional place gets its own line
-    /// first
+    /// Print one line of JSON, as `ordain verify` reads it. With --provisional, a provisional position gets its own
+    /// line first
     #[arg(long)]
     json: bool,
 }
@@ -75,11 +76,11 @@ pub(crate) struct Request {
     /// reserved for tests
     #[arg(long, value_name = "ID,...", num_args = 1.., required = true, value_parser = participants_of)]
     participants: Vec<Ids>,
-    /// The transaction's data, up to the servers' write.data_max: at most 64,000 bytes. Its participants get it by
-    /// subscription
+    /// The transaction's payload, up to the servers' write.data_max (at most 64,000 bytes). Participants receive it
+    /// through their subscriptions
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     data: Option<OsString>,
-    /// Read the data from a file, or with `-` from standard input
+    /// Read the payload from a file, or from standard input with `-`
     #[arg(long, value_name = "FILE", conflicts_with = "data")]
     data_file: Option<PathBuf>,
     /// How long to wait for an answer, retries included
@@ -319,9 +320,9 @@ fn flag_of_other_instance(args: &Request, running: Instance) -> Option<Error> {
     }
     let token = args.retry_token?;
     Some(Error::no(format!(
-        "--retry-token is of instance {}, but the cluster runs instance {running}. Check the token. If it is \
-         right, the cluster began a new order or runs another restore. Only if the participants do not have \
-         the transaction, ask without --retry-token",
+        "--retry-token belongs to instance {}, but the cluster runs instance {running}. Check the token. If it is \
+         correct, the cluster has started a new order or is running a different restore. Retry without --retry-token \
+         only if the participants do not have the transaction",
         token.instance()
     )))
 }
@@ -329,13 +330,15 @@ fn flag_of_other_instance(args: &Request, running: Instance) -> Option<Error> {
 /// An error's text, and the command that repeats the transaction safely.
 pub(crate) fn with_retry(error: impl Display, args: &Request, tx: TxId, token: RetryToken) -> String {
     if args.tx.is_some() && args.retry_token.is_none() {
-        out::note("ordain: if this id was asked for before, use the --retry-token of that first attempt instead");
+        out::note(
+            "ordain: if this transaction id was asked for before, use the --retry-token of that first attempt instead",
+        );
     }
     match &args.data_file {
-        Some(path) if is_stdin(path) => out::note("ordain: give the retry the same data on standard input"),
+        Some(path) if is_stdin(path) => out::note("ordain: when you retry, pass the same payload on standard input"),
         // A pipe or a descriptor cannot be read again.
         Some(path) if !path.is_file() || path.starts_with("/dev") => {
-            out::note("ordain: give the retry the same data with --data-file")
+            out::note("ordain: when you retry, pass the same payload with --data-file")
         }
         _ => {}
     }
@@ -393,7 +396,7 @@ fn text(tx: TxId, place: &Place, took: Span, proof: Option<Proof>) -> String {
     for part in place.parts() {
         text += &format!("participant {:>10}  sequence {:>10}  after", part.id, part.seq);
         if part.history.is_empty() {
-            text += if part.seq.get() == 1 { " nothing" } else { " (no history asked)" };
+            text += if part.seq.get() == 1 { " nothing" } else { " (no history requested)" };
         }
         for (order, tx) in part.history {
             text += &format!(" {order}:{tx}");

@@ -32,12 +32,14 @@ const EXAMPLES: &str = "Examples:
   ordain query participant 7 --follow --config d/ordain.toml
   ordain query stream --follow --config d/ordain.toml --server 2 --json
 
-A transaction's data is printed last, in quotes and escaped. With --json it is `data`, in base64, and `sender` is the id of \
-the principal that sent it; both are left out if there is no data. `ts` is above 2^53: read it as a whole number of 64 bits, which JavaScript and jq before 1.7 do not.
+A transaction's payload is printed last, quoted and escaped. With --json, `data` is the payload in base64, and \
+`sender` is the id of the principal that sent it. Both are omitted if there is no payload. `ts` is larger than 2^53, \
+so parse it as a 64-bit integer; JavaScript and jq before 1.7 round it.
 
-One server may be a moment ahead of another or behind it, but their answers never contradict each other. Exit status: \
-0 done; 1 there is no such record, or what was asked for is past retention (then it says where the retained records \
-begin); 69 no answer in time.";
+One server may be slightly ahead of another, but their answers never contradict each other.
+
+Exit status: 0 success; 1 the record does not exist or is past retention (the error says where the retained records \
+start); 69 timed out.";
 
 /// What `ordain query` takes.
 #[derive(Debug, clap::Args)]
@@ -92,7 +94,7 @@ struct Limit {
     /// Begin at a time, such as 2026-12-26T14:03:20 in UTC or 2026-12-26T15:03:20+01:00, or this long ago, such as 15min
     #[arg(long, value_name = "TIME", value_parser = since, conflicts_with = "from")]
     since: Option<Timestamp>,
-    /// Maximum number of records; all if not given
+    /// The maximum number of records to print [default: all]
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     limit: Option<u64>,
     /// Keep printing new records until you interrupt it, --limit is reached, or no server answers for --timeout
@@ -110,13 +112,13 @@ struct At {
     target: Target,
     #[command(flatten)]
     expected: Expected,
-    /// The server to ask; any that answers if not given
+    /// The server to ask [default: any that answers]
     #[arg(long, value_name = "N", value_parser = server_id)]
     server: Option<ServerId>,
     /// How long to wait for an answer, retries included
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = span)]
     timeout: Span,
-    /// Print one JSON object a line
+    /// Print one JSON object per line
     #[arg(long)]
     json: bool,
 }
@@ -158,7 +160,9 @@ fn one(tx: TxId, at: &At) -> Result<(), Error> {
     let (mut reader, _) = at.reader()?;
     let (batch, _) = reader.read(Lookup::Tx(tx), 1)?;
     if batch.is_empty() {
-        let text = format!("transaction {tx}: no record of it: never ordered, not yet, or past retention");
+        let text = format!(
+            "transaction {tx}: no record of it was found. Either it has not been ordered, or it is past retention"
+        );
         return Err(Error::no(text));
     }
     print(&batch, at.json)
@@ -226,7 +230,7 @@ impl<'a> Listing<'a> {
         match reader.bookmark_before(self.participant, time) {
             Ok(bookmark) => Ok(bookmark.position().seq.get() + 1),
             Err(QueryError::Gone { from }) => Err(Error::no(format!(
-                "--since: that time is past retention; the oldest that is left is --from {from}"
+                "--since: that time is past retention; to start at the oldest retained record, use --from {from}"
             ))),
             Err(error) => Err(error.into()),
         }
@@ -279,8 +283,8 @@ impl<'a> Listing<'a> {
             }
             if feed.silence() >= self.at.timeout {
                 let from = self.next.map(|next| format!(" --from {next} and")).unwrap_or_default();
-                let why = format!("{}; or they have too many subscribers", QueryError::Unreachable);
-                let text = format!("{why}. Go on with{from} a longer --timeout");
+                let why = format!("{}. The servers may also have too many subscribers", QueryError::Unreachable);
+                let text = format!("{why}. Continue with{from} a longer --timeout");
 
                 return Err(Error::unreachable(text));
             }
@@ -310,7 +314,7 @@ impl<'a> Listing<'a> {
     }
 
     fn gone(&self, next: u64, from: u64) -> Error {
-        Error::no(format!("{}s {next}..{} are past retention; go on with --from {from}", self.what(), from - 1))
+        Error::no(format!("{}s {next}..{} are past retention; continue with --from {from}", self.what(), from - 1))
     }
 
     fn print(&mut self, batch: &Batch) -> Result<(), Error> {
@@ -336,14 +340,16 @@ fn check_first_page(lookup: Lookup, from: Option<u64>, page: &Page, records: usi
     {
         let from = page.from;
         return Err(Error::no(format!(
-            "--from {asked}: past retention: {subject} can be had from {what} {from} on; ask with --from {from}"
+            "--from {asked}: past retention: the oldest retained record of {subject} has {what} {from}; use --from \
+             {from}"
         )));
     }
     if page.gone_below {
         note_begin(page.from, what);
         if matches!(lookup, Lookup::Order(_)) {
             out::note(
-                "ordain: backlogs may hold older ones; `ordain backup` and `ordain journal export` include those",
+                "ordain: backlogs may still contain older transactions; `ordain backup` and `ordain journal export` \
+                 include them",
             );
         }
     }
@@ -352,11 +358,14 @@ fn check_first_page(lookup: Lookup, from: Option<u64>, page: &Page, records: usi
     }
     match (lookup, from) {
         (Lookup::Participant(id, _), _) if page.next == 1 => {
-            Err(Error::no(format!("participant {id} is unknown: nothing of it has been ordered yet")))
+            Err(Error::no(format!("participant {id} is unknown: no transaction has been ordered for it yet")))
         }
         (_, Some(asked)) if asked > page.next => {
             let last = page.next - 1;
-            Err(Error::no(format!("--from {asked}: {subject} has come to {what} {last}; the next is {}", page.next)))
+            Err(Error::no(format!(
+                "--from {asked}: {subject} has only reached {what} {last}; the next is {}",
+                page.next
+            )))
         }
         _ => Ok(()),
     }

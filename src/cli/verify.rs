@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use ordain_client::trace;
+use ordain_hist::percentiles::grouped;
 use ordain_types::{Instance, OrderNo};
 use ordain_workload::verify::{Kind, Options, Others, Report, SHOWN_MAX, Trace, check_among};
 use serde::Serialize;
@@ -20,12 +21,13 @@ const EXAMPLES: &str = "Examples:
   ordain verify --shared mine.trace
   ordain verify run.trace --records got.jsonl
 
-Give the traces of all clients that ran at the same time. A number that is in none of them may be another client's or \
-may have been skipped; the traces cannot tell, so the order is not verified in full. Say which it is with --shared or \
---strict. Numbers before the smallest one seen are taken for earlier runs, unless --from says where the traces begin.
+Give the traces of all clients that ran at the same time. If an order number appears in none of the traces, either \
+another client got it or the cluster skipped it. The traces cannot tell which, so the order is not fully verified. \
+Use --shared if there were other clients, or --strict if there were none. Numbers below the lowest one in the traces \
+are assumed to belong to earlier runs, unless you give --from.
 
-Exit status 1: the traces contradict each other, something could not be checked (but see --shared), or nothing was \
-ordered.";
+The exit status is 1 if the traces contradict each other, if something could not be checked (but see --shared), or if \
+nothing was ordered.";
 
 /// What `ordain verify` takes.
 #[derive(Debug, clap::Args)]
@@ -51,8 +53,8 @@ pub struct Args {
     /// `ledger.retain_entries`, or fewer if `retain_parts` or `retain_data` ran out first (metric `ordain_records_used`)
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     retained: Option<u64>,
-    /// Also compare what a reader got, as `ordain query --json` prints it, with what was sent: numbers, data, and that
-    /// no record is missing or repeated. One file for each reader
+    /// Also compare the records that a reader received (the output of `ordain query --json`) with the traces. This
+    /// checks order numbers and payloads, and that no record is missing or repeated. Give one file per reader
     #[arg(long, value_name = "FILE")]
     records: Vec<PathBuf>,
     /// Print one JSON object
@@ -83,7 +85,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     };
     let report = check_among(&traces, &args.records, options, others)?;
     for trace in &report.cut {
-        out::note(format_args!("ordain: {trace}: the last line is cut short, and left out"));
+        out::note(format_args!("ordain: {trace}: the last line is truncated, and was skipped"));
     }
     if args.json {
         out::before_verdict(out::line(json(&report, others)))?;
@@ -138,32 +140,40 @@ fn text_among(report: &Report, others: Others) -> String {
     let mut text = String::new();
     if report.seems_incomplete && others != Others::Expected {
         text += &format!(
-            "a trace seems to be missing: {} of the numbers {}..{} are in none of these. Give the traces of all who used the \
-             cluster at that time, together; a load that was killed leaves none of its last requests\n",
+            "a trace seems to be missing: {} of the numbers {}..{} are not in these traces. Give the traces of all \
+             clients that used the cluster at that time. If a load test was killed, its last requests are missing \
+             from its trace\n",
             report.holes, report.order_first, report.order_last
         );
     }
     text += &format!(
-        "requests      {:>12}: {} ordered, {} unanswered, {refused} refused{}\n",
-        report.lines,
-        report.ordered,
-        report.unanswered,
+        "requests      {:>12}: {} ordered, {} unanswered, {} refused{}\n",
+        grouped(report.lines),
+        grouped(report.ordered),
+        grouped(report.unanswered),
+        grouped(refused),
         if report.provisional > 0 { format!(", {} provisional", report.provisional) } else { String::new() },
     );
     if report.ordered > 0 {
         text += &numbers_line(report);
     }
-    text +=
-        &format!("participants  {:>12}: {} history entries compared\n", report.participants, report.history_entries);
+    text += &format!(
+        "participants  {:>12}: {} history entries compared\n",
+        grouped(report.participants),
+        grouped(report.history_entries)
+    );
     if let Some(records) = report.records {
-        let note =
-            if records == 0 { ": none of those given is of these traces" } else { " compared with what was sent" };
-        text += &format!("records       {records:>12}{note}\n");
+        let note = if records == 0 {
+            ": none of the given records belongs to these traces"
+        } else {
+            " compared with what was sent"
+        };
+        text += &format!("records       {:>12}{note}\n", grouped(records));
     }
     for trace in &report.rounded {
         text += &format!(
-            "timestamps    another program has rounded those of {trace} (`jq` before 1.7 and JavaScript do): they are compared as \
-             far as they are known\n"
+            "timestamps    rounded in {trace} by another program (such as JavaScript, or `jq` before 1.7), and \
+             compared at that precision\n"
         );
     }
     text += &limits(report, others);
@@ -175,12 +185,12 @@ fn text_among(report: &Report, others: Others) -> String {
 fn numbers_line(report: &Report) -> String {
     let mut line = format!("numbers       {:>12}..{}", report.order_first, report.order_last);
     match report.holes {
-        0 => line += ", dense",
+        0 => line += ", no gaps",
         holes => line += &format!(", {holes} missing"),
     }
     let before = report.order_first.saturating_sub(1);
     if before > 0 {
-        line += &format!("; the {before} before are of earlier runs");
+        line += &format!("; the first {before} belong to earlier runs");
     }
     line + "\n"
 }
@@ -208,30 +218,35 @@ fn limits(report: &Report, others: Others) -> String {
     let mut text = String::new();
     if report.lines_missing > 0 {
         text += &format!(
-            "lines missing {:>12}: their sessions' request numbers have gaps, so the traces are not whole\n",
+            "lines missing {:>12}: the traces are incomplete, because some sessions have gaps in their request \
+             numbers\n",
             report.lines_missing
         );
     }
     for (kind, count) in &report.unchecked {
         let what = match kind {
             Kind::NumberHole => {
-                format!("that no number was skipped: the {} missing may be other clients'", report.holes)
+                format!("that no number was skipped: the {} missing numbers may belong to other clients", report.holes)
             }
             Kind::SequenceHole => {
-                format!("that sequences are dense: other clients' transactions fit in the gaps ({count})")
+                format!("that sequences have no gaps: other clients' transactions may fill the gaps ({count})")
             }
             Kind::HistoryLength => {
-                format!("whether the short histories ({count}) end where the servers' retention does (see --retained)")
+                format!(
+                    "whether the short histories ({count}) were shortened by the servers' retention (see --retained)"
+                )
             }
-            _ => format!("who asked for the transactions in histories that no line here has ({count} entries)"),
+            _ => {
+                format!("who sent the transactions that appear in histories but not in these traces ({count} entries)")
+            }
         };
         text += &format!("not checked   {what}\n");
     }
     if !report.unchecked.is_empty() {
-        text += "checked       one number a transaction, one transaction a number, rising sequences and time stamps, \
-                 real-time order, histories against these lines and each other\n";
+        text += "checked       order numbers and transactions match one to one, sequence numbers and timestamps \
+                 increase, the order respects real time, and histories agree with the traces and with each other\n";
         if others == Others::Unknown {
-            text += "if other clients used the cluster, --shared accepts their requests; if none did, --strict shows each hole\n";
+            text += "use --shared if other clients used the cluster, or --strict to report each gap as a violation\n";
         }
     }
     text
@@ -244,7 +259,8 @@ fn several_orders(report: &Report) -> String {
     let named: Vec<String> =
         traces.iter().map(|(instance, traces)| format!("instance {instance} ({})", traces.join(", "))).collect();
     let mut text = format!(
-        "order not verified: these are traces of {} orders, each with its own numbers: {}. Verify each alone",
+        "order not verified: these traces come from {} instances, each with its own numbering: {}. Verify each \
+         instance separately",
         traces.len(),
         named.join(", ")
     );
@@ -254,7 +270,7 @@ fn several_orders(report: &Report) -> String {
         .iter()
         .find(|(one, trace)| report.instances.iter().any(|(other, other_trace)| other != one && other_trace == trace));
     if let Some((instance, trace)) = in_one {
-        text += &format!("; `grep {instance} {trace}` prints the lines of one");
+        text += &format!("; `grep {instance} {trace}` prints the lines of one instance");
     }
     text + "\n"
 }
@@ -283,17 +299,17 @@ fn verdict(report: &Report, others: Others) -> String {
     if report.verified() && !report.unchecked.is_empty() {
         return match is_proved(report, others) {
             true => "order verified for these requests; those of other clients are not checked\n".to_owned(),
-            false => "order not verified in full: all that could be checked holds\n".to_owned(),
+            false => "order not verified in full: all possible checks passed\n".to_owned(),
         };
     }
     if report.seems_incomplete
         && report.contradiction_counts.keys().all(|kind| is_due_to_missing_trace(report, others, *kind))
     {
-        return "order not verified: what there is of it does not contradict itself\n".to_owned();
+        return "order not verified: the traces are incomplete, but consistent\n".to_owned();
     }
     match report.contradictions_total() {
         0 if report.ordered == 0 => "nothing to verify: no request was ordered\n".to_owned(),
-        0 if report.records == Some(0) => "not verified: no record is of a transaction in the traces\n".to_owned(),
+        0 if report.records == Some(0) => "not verified: no record matches a transaction in the traces\n".to_owned(),
         0 => "order verified\n".to_owned(),
         1 => "order contradicted once\n".to_owned(),
         total => format!("order contradicted {total} times\n"),

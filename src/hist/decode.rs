@@ -21,13 +21,12 @@ use hdrhistogram::Histogram;
 use hdrhistogram::serialization::{DeserializeError, Deserializer};
 
 /// The row ends before its histogram does.
-pub(super) const SHORT: &str = "the histogram is cut short: copy the log again, or delete this line";
+pub(super) const SHORT: &str = "the histogram is truncated: copy the log again, or delete this line";
 const DAMAGED: &str = "the histogram is damaged: copy the log again, or delete this line";
 const DOUBLE: &str =
-    "a DoubleHistogram, of floating-point values, which is not read: record whole nanoseconds in a Histogram";
-const SHIFTED: &str = "a histogram of version V1 whose values were shifted, which is not read: write it again as V2";
-const UNKNOWN: &str =
-    "the histogram's encoding is none of the versions V0, V1 and V2, or it is damaged: copy the log again";
+    "a DoubleHistogram (floating-point values) is not supported: record integer nanoseconds in a Histogram";
+const SHIFTED: &str = "a V1 histogram whose values were shifted is not supported: write it again as V2";
+const UNKNOWN: &str = "the histogram is damaged, or its encoding is not version V0, V1 or V2: copy the log again";
 
 /// Cookies, without the size of a word. The compressed form of each has the next number.
 const V0: u32 = 0x1c84_9308;

@@ -113,6 +113,13 @@ impl Change {
     }
 }
 
+/// An event's text for people. Logs keep the stored words, by which all releases understand them.
+#[doc(hidden)]
+#[must_use]
+pub fn shown(text: &str) -> String {
+    text.replace(Change::SetAside.words(), "was excluded as slow")
+}
+
 /// An event, as far as its text is understood.
 struct Event {
     at: Timestamp,

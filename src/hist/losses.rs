@@ -16,8 +16,8 @@ const INCOMPLETE: &str = "incomplete";
 const UNFINISHED: &str = "unfinished";
 
 /// What is said of a log with [`Losses::is_unfinished`].
-pub const UNFINISHED_NOTE: &str =
-    "unfinished (the load was killed or still runs, or its log is cut), so more requests may be lost";
+pub const UNFINISHED_NOTE: &str = "unfinished (the load test was killed or is still running, or the log is \
+     truncated), so more requests may have been lost";
 
 /// What a row, or several, lost. A request counts in the row in which it ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,7 +124,8 @@ impl std::iter::Sum for Losses {
 impl fmt::Display for Losses {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let bound = if self.is_complete { "" } else { "at least " };
-        write!(f, "{bound}{} refused, {} unanswered", self.refused, self.unanswered)
+        let [refused, unanswered] = [self.refused, self.unanswered].map(crate::percentiles::grouped);
+        write!(f, "{bound}{refused} refused, {unanswered} unanswered")
     }
 }
 

@@ -147,8 +147,22 @@ pub fn requests_needed(name: &str) -> u64 {
     NAMES.into_iter().zip(ONE_IN).find(|(known, _)| *known == name).map_or(1, |(_, one_in)| one_in)
 }
 
+/// A number with thousands separators, such as `1,234,567` or `1,234.5`.
+#[doc(hidden)]
+#[must_use]
+pub fn grouped(number: impl std::fmt::Display) -> String {
+    let mut text = format!("{number}");
+    let mut digits = text.bytes().take_while(u8::is_ascii_digit).count();
+    while digits > 3 {
+        digits -= 3;
+        text.insert(digits, ',');
+    }
+    text
+}
+
 /// Explains the cell of [`Percentile::Lost`].
-pub const LOST_NOTE: &str = "lost: refused and unanswered requests count as slower than any answer";
+pub const LOST_NOTE: &str =
+    "lost: this percentile falls among the refused and unanswered requests, which count as the slowest";
 
 /// The lines under a table with these `rows`, which explain the cells without a number.
 pub fn notes(rows: impl IntoIterator<Item = Percentiles>) -> Vec<String> {
@@ -164,9 +178,9 @@ pub fn notes(rows: impl IntoIterator<Item = Percentiles>) -> Vec<String> {
         notes.push(LOST_NOTE.to_owned());
     }
     let needs = NAMES.into_iter().zip(ONE_IN).skip(lowest_left_out);
-    let needs: Vec<String> = needs.map(|(name, count)| format!("{name} needs {count}")).collect();
+    let needs: Vec<String> = needs.map(|(name, count)| format!("{name} needs {}", grouped(count))).collect();
     if !needs.is_empty() {
-        notes.push(format!("-: left out, too few requests ({})", needs.join(", ")));
+        notes.push(format!("a dash means too few samples for that percentile ({})", needs.join(", ")));
     }
     notes
 }
@@ -175,6 +189,12 @@ pub fn notes(rows: impl IntoIterator<Item = Percentiles>) -> Vec<String> {
 mod tests {
     use super::Percentile::{Lost, TooFew, Took};
     use super::*;
+
+    #[test]
+    fn thousands_are_separated() {
+        assert_eq!([0, 999, 1_000, 1_234_567].map(grouped), ["0", "999", "1,000", "1,234,567"]);
+        assert_eq!(grouped(1234.5), "1,234.5");
+    }
 
     /// Of requests that took 1, 2, 3 .. `answered` nanoseconds.
     fn of(answered: u64, lost: u64) -> Percentiles {
@@ -206,6 +226,6 @@ mod tests {
     fn only_cells_that_occur_are_explained() {
         assert!(notes([of(10_000, 0)]).is_empty());
         assert_eq!(notes([of(10_000, 1)]), [LOST_NOTE]);
-        assert_eq!(notes([of(1_000, 0)]), ["-: left out, too few requests (p99.99 needs 10000)"]);
+        assert_eq!(notes([of(1_000, 0)]), ["a dash means too few samples for that percentile (p99.99 needs 10,000)"]);
     }
 }

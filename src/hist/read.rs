@@ -61,20 +61,22 @@ const HEAD: &str = "StartTimestamp";
 /// The name of the last column, for writers that call the first something else.
 const LAST_COLUMN: &str = "Interval_Compressed_Histogram";
 
-const NO_ROW: &str = "neither a comment nor a row: is this an HdrHistogram log? `ordain load --hist` writes one";
-const TABLE: &str = "a table of percentiles, which has no histograms: give the interval log that it was made from";
-const NO_END: &str = "no line end in 64 MiB: is this an HdrHistogram log? `ordain load --hist` writes one";
-const ZEROS: &str = "zero bytes without a line end: is this an HdrHistogram log? If it is, `tr -d '\\0'` removes them";
-const GZIP: &str = "the gzip data is damaged or cut short: copy the file again, or save what `zcat` can read of it";
+const NO_ROW: &str =
+    "this line is neither a comment nor a row: is this an HdrHistogram log? `ordain load --hist` writes one";
+const TABLE: &str = "this is a table of percentiles, without histograms; use the interval log that it was made from";
+const NO_END: &str = "no line break in 64 MiB: is this an HdrHistogram log? `ordain load --hist` writes one";
+const ZEROS: &str =
+    "found zero bytes and no line break: is this an HdrHistogram log? If it is, `tr -d '\\0'` removes them";
+const GZIP: &str = "the gzip data is damaged or truncated: copy the file again, or save what `zcat` can read of it";
 /// How the files of other compressors begin.
 const COMPRESSED: [(&[u8], &str); 3] = [
-    (b"\xfd7zXZ", "compressed with xz, and only gzip is read: unpack it with `unxz`"),
-    (b"\x28\xb5\x2f\xfd", "compressed with zstd, and only gzip is read: unpack it with `unzstd`"),
-    (b"BZh", "compressed with bzip2, and only gzip is read: unpack it with `bunzip2`"),
+    (b"\xfd7zXZ", "compressed with xz, but only gzip is supported: unpack it with `unxz`"),
+    (b"\x28\xb5\x2f\xfd", "compressed with zstd, but only gzip is supported: unpack it with `unzstd`"),
+    (b"BZh", "compressed with bzip2, but only gzip is supported: unpack it with `bunzip2`"),
 ];
 const ERROR_CELL: &str = "a spreadsheet has put an error in place of a number: copy the log again, or delete this line";
 const LOSSES: &str = "the count of lost requests is damaged: copy the log again, or delete this line";
-const WIDE: &str = "text in UTF-16, as some programs on Windows save it: save it as UTF-8";
+const WIDE: &str = "the file is in UTF-16, which some Windows programs write: save it as UTF-8";
 
 /// The rows and events that a reader returns; all by default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -697,11 +699,11 @@ mod tests {
         let text = String::from_utf8(log()).unwrap();
         let row = text.lines().find(|line| line.contains("HISTF")).unwrap();
         for (text, want) in [
-            ("what\n".to_owned(), "x:1: neither"),
+            ("what\n".to_owned(), "x:1: this line is neither"),
             (format!("#x\n\n0.0,1.0,1.0,!!!\n{row}"), "x:3: the histogram is damaged"),
-            (format!("#x\n0.0,1.0\n{row}\n"), "x:2: neither"),
+            (format!("#x\n0.0,1.0\n{row}\n"), "x:2: this line is neither"),
             (format!("#x\n#REF!{}\n{row}\n", &row[5..]), "x:2: a spreadsheet"),
-            ("{\"session\":\"6cd9\"}".to_owned(), "x:1: neither"),
+            ("{\"session\":\"6cd9\"}".to_owned(), "x:1: this line is neither"),
         ] {
             let error = read(text.as_bytes()).unwrap_err();
             assert!(error.contains(want), "{error}");

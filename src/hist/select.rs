@@ -159,7 +159,7 @@ impl Source {
     #[must_use]
     pub fn contents(&self, zero: Timestamp) -> String {
         let path = self.path.display();
-        let Some(Range { start, end }) = self.extent() else { return format!("{path} has no row") };
+        let Some(Range { start, end }) = self.extent() else { return format!("{path} has no rows") };
         let seconds = |at: Timestamp| std::time::Duration::from_nanos(at.since(zero).get()).as_secs_f64();
         let clock =
             if is_dated(start) { format!("{} to {} UTC", utc(start), utc(end)) } else { "no time of day".into() };
@@ -214,8 +214,8 @@ impl Selection {
         if self.is_all() || sources.iter().any(Source::has_chosen) {
             return Ok(());
         }
-        let of_tags = if self.tags.is_empty() { "" } else { " of these tags" };
-        Err(format!("no row{of_tags} has its middle in the time that --from and --to choose"))
+        let of_tags = if self.tags.is_empty() { "" } else { " with these tags" };
+        Err(format!("no row{of_tags} has its midpoint between --from and --to"))
     }
 
     /// The filter for a log whose times count from `zero`. `dated_extent` spans all logs that have a time of day.

@@ -48,7 +48,12 @@ impl Time {
     ) -> Result<Timestamp, &'static str> {
         let (time, dated) = match (self, dated) {
             (Self::After(span), _) => return Ok(Timestamp::new(zero.get().saturating_add(span.get()))),
-            (_, None) => return Err("needs a header with the time of day; give seconds, such as 30s"),
+            (_, None) => {
+                return Err(
+                    "cannot be a time of day, because the log has no header with its start time; give seconds, such \
+                     as 30s",
+                );
+            }
             (Self::At(at), _) => return Ok(at),
             (Self::OfDay(time), Some(dated)) => (time.get(), dated),
         };
@@ -59,7 +64,7 @@ impl Time {
         let on_same_day = start_midnight + time % DAY;
         let next = if on_same_day >= start { on_same_day } else { on_same_day + DAY };
         if after.is_none() && next + DAY < end {
-            return Err("is in these logs on several days; give the date too, such as 2026-12-26T14:03");
+            return Err("matches several days in these logs; give the date too, such as 2026-12-26T14:03");
         }
         if next <= end {
             return Ok(Timestamp::new(next));

@@ -60,7 +60,11 @@ impl Kind {
 #[derive(Debug, thiserror::Error)]
 pub enum OutputError {
     /// The file has content of another kind.
-    #[error("{flag} {}: this file is not {}, and is not overwritten; choose another name, or remove it first", path.display(), kind.description())]
+    #[error(
+        "{flag} {}: this file is not {}, so it will not be overwritten; choose another name, or remove it first",
+        path.display(),
+        kind.description()
+    )]
     Foreign {
         /// The flag that names it.
         flag: &'static str,
@@ -70,7 +74,7 @@ pub enum OutputError {
         kind: Kind,
     },
     /// Another run writes it.
-    #[error("{flag} {}: another run is writing this file; give each its own", path.display())]
+    #[error("{flag} {}: another run is writing this file; give each run its own file", path.display())]
     InUse {
         /// The flag that names it.
         flag: &'static str,
@@ -78,7 +82,7 @@ pub enum OutputError {
         path: PathBuf,
     },
     /// Two outputs name the same file.
-    #[error("{one} and {other} name the same file, {}; give each its own", path.display())]
+    #[error("{one} and {other} name the same file, {}; use a different file for each", path.display())]
     Shared {
         /// The first output's flag.
         one: &'static str,

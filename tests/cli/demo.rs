@@ -38,7 +38,7 @@ impl Demo {
         let mut said = String::new();
         BufReader::new(process.stderr.as_mut().unwrap()).read_line(&mut said).unwrap();
         let servers = children(process.id());
-        assert!(said.contains("instance formed") && servers.len() == 3, "{said}: {servers:?}");
+        assert!(said.contains("started a cluster of 3 servers") && servers.len() == 3, "{said}: {servers:?}");
         Self { process, servers }
     }
 
@@ -126,7 +126,7 @@ fn crash(mode: &str) -> Value {
     assert!(report["verified"] == true && report["killed"] == 1, "{said}");
     assert!(report["unanswered"] == 0 && ms("d_ms") > 0.0 && ms("back_ms") > 0.0, "{said}");
     assert!(ms("ordered") > 0.0 && ms("stall_ms").max(ms("stall_killed_ms")) > 0.0, "{said}");
-    assert!(errors.contains("server 1 killed") && errors.contains("server 1 is a member again"), "{errors}");
+    assert!(errors.contains("server 1 killed") && errors.contains("server 1 has caught up"), "{errors}");
     report
 }
 
@@ -141,12 +141,12 @@ fn text_explains_its_counts_gaps_and_units() {
         let [line] = text.lines().filter(|line| line.starts_with(label)).collect::<Vec<_>>()[..] else {
             panic!("not one line '{label}': {text}")
         };
-        line.split(' ').filter_map(|word| word.parse().ok()).collect()
+        line.replace(',', "").split(' ').filter_map(|word| word.parse().ok()).collect()
     };
     let ordered = numbers("requests")[1];
     let checked = numbers("checked");
-    assert!(checked[1] == ordered && checked[0] == ordered + checked[2] && text.contains("of the warm-up"), "{text}");
-    assert!(text.contains("anywhere in the run") && text.contains("right after the kill"), "{text}");
+    assert!(checked[1] == ordered && checked[0] == ordered + checked[2] && text.contains("from the warm-up"), "{text}");
+    assert!(text.contains("over the whole run") && text.contains("right after the crash"), "{text}");
     let mut words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
     assert!(words.all(|word| !["us", "D"].contains(&word) && !word.starts_with("server_")), "{text}");
 }

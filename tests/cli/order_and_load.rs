@@ -737,7 +737,7 @@ fn search_reports_the_best_of_its_confirmed_steps() {
         Some(step) => {
             assert!(step["seconds"] == report["seconds"] && step["seconds"].as_f64() > Some(0.25), "{report}")
         }
-        None => assert!(stderr(&output).contains("no rate kept the target"), "{output:?}"),
+        None => assert!(stderr(&output).contains("no rate met the target"), "{output:?}"),
     }
 }
 
@@ -748,7 +748,7 @@ fn missed_target_is_reported_with_what_was_measured() {
         let output = stand_in.ordain(&flags);
         let text = stderr(&output);
         assert_eq!(output.status.code(), Some(1), "{text}");
-        assert!(text.contains("--target-p99 was missed: p99 is ") && text.contains("target 1 us"), "{text}");
+        assert!(text.contains("--target-p99 was missed: p99 is ") && text.contains("target of 1 us"), "{text}");
     });
 }
 
@@ -759,7 +759,7 @@ fn search_in_which_some_are_refused_has_no_best_step_and_says_why() {
         let output = stand_in.ordain(&["load", "--rate", "max", "--duration", "1s", "--target-p99", "5s", "--json"]);
         let text = stderr(&output);
         assert_eq!((output.status.code(), &json(&output)["best_rate"]), (Some(1), &Value::Null), "{text}");
-        assert!(text.contains("no rate kept the target"), "{text}");
+        assert!(text.contains("no rate met the target"), "{text}");
         assert!(
             text.split_once("requests refused: ").is_some_and(|(_, reasons)| reasons.contains("overloaded")),
             "{text}"

@@ -568,7 +568,9 @@ fn contradictions_are_found_among_the_requests_of_another_client() {
         ("timestamp: ", |lines| lines[50].order = OrderNo::new(1_000)),
         ("history_wrong: ", |lines| lines[50].order = OrderNo::new(102)),
         ("history_wrong: ", |lines| lines[50].history[0].tx = tx(9_999)),
-        ("an earlier place of it has the later number", |lines| lines[99].history[2].order = OrderNo::new(2)),
+        ("an earlier transaction of this participant has the later number", |lines| {
+            lines[99].history[2].order = OrderNo::new(2)
+        }),
         ("sequence_hole: ", |lines| lines[99].parts[0].seq = ParticipantSeq::new(200)),
         ("history_length: ", |lines| lines[50].parts[0].depth = 1),
         ("lines missing            1", |lines| drop(lines.remove(50))),
@@ -619,12 +621,13 @@ fn command_says_in_one_line_that_there_are_two_orders() {
     }
     let traces = [Trace::of("before", &before), Trace::of("after", &after)];
     let text = ordain::cli::verify::text(&check(&traces, Options::default()).unwrap());
-    let named = "instance 000000000000004d (before), instance 000000000000004e (after). Verify each alone\n";
+    let named =
+        "instance 000000000000004d (before), instance 000000000000004e (after). Verify each instance separately\n";
     assert!(text.ends_with(named) && text.lines().count() == 1, "{text}");
     let both = command(&[before, after].concat(), &["run.trace"]);
     let text = String::from_utf8_lossy(&both.stdout);
     assert_eq!(both.status.code(), Some(1));
-    assert!(text.ends_with("; `grep 000000000000004d run.trace` prints the lines of one\n"), "{text}");
+    assert!(text.ends_with("; `grep 000000000000004d run.trace` prints the lines of one instance\n"), "{text}");
 }
 
 /// `jq` 1.6 and JavaScript round timestamps, which exceed 2^53: in binary, and again when they print them.

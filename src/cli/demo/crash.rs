@@ -71,7 +71,7 @@ impl Crash {
         let failure_timeout_ns = failure_timeout_ns.unwrap_or(config.settings().bound.ceil.get());
         let killed = clock::monotonic();
         servers.processes.kill(VICTIM);
-        out::note(format_args!("server {VICTIM} killed with SIGKILL: it loses all its memory"));
+        out::note(format_args!("server {VICTIM} killed with SIGKILL"));
         let mut crash = Self { killed, failure_timeout_ns, back: None };
         let down = Span::secs(1).min(Span::new(phase.duration.get() / 8));
         if !wait_for(|| clock::monotonic() >= killed.plus(down), ended) {
@@ -79,12 +79,12 @@ impl Crash {
         }
         let restarted = clock::monotonic();
         let pid = servers.spawn(VICTIM)?;
-        out::note(format_args!("server {VICTIM} started again: it copies the state of the others"));
+        out::note(format_args!("server {VICTIM} restarted, and is copying the state from the other servers"));
         let deadline = restarted.plus(START_STOP_TIMEOUT);
         while crash.back.is_none() && clock::monotonic() < deadline {
             if is_back(&config, pid) {
                 crash.back = Some(clock::monotonic().since(restarted));
-                out::note(format_args!("server {VICTIM} is a member again: it has caught up, and takes requests"));
+                out::note(format_args!("server {VICTIM} has caught up, and is serving requests again"));
             } else {
                 std::thread::park_timeout(POLL_INTERVAL);
             }
@@ -117,16 +117,16 @@ impl Cost {
     pub(super) fn text(&self) -> String {
         let Self { killed, stall_ms, stall_killed_ms, d_ms, back_ms } = self;
         let back = back_ms.map_or_else(
-            || format!("{:>10} server {killed} did not catch up before the demo ended", "never:"),
-            |ms| format!("{ms:>10.3} ms from its restart until server {killed} took requests again"),
+            || format!("server {killed} did not catch up before the demo ended"),
+            |ms| format!("{ms:.1} ms from the restart until server {killed} served requests again"),
         );
         format!(
-            "crash of server {killed}: the gaps right after the kill, counted from when requests were sent\n  \
-             gap         {stall_ms:>10.3} ms among the requests for the other servers\n  \
-             gap         {stall_killed_ms:>10.3} ms among those for server {killed}, which were retried at another\n  \
-             timeout     {d_ms:>10.3} ms: how long servers wait for a silent one, by recent delays\n  \
+            "\ncrash of server {killed} (pauses right after the crash, measured from when requests were sent)\n  \
+             pause       {stall_ms:.1} ms for requests sent to the other servers\n  \
+             pause       {stall_killed_ms:.1} ms for requests sent to server {killed} and retried elsewhere\n  \
+             timeout     {d_ms:.1} ms before the cluster continues without a silent server (from measured delays)\n  \
              recovery    {back}\n  \
-             the processor time of server {killed} is not known across its restart\n"
+             CPU time    not measured for server {killed}, because it restarted\n"
         )
     }
 }

@@ -15,6 +15,7 @@ pub(super) mod servers;
 
 use ordain_client::sans_io::Choice;
 use ordain_client::{seed, trace};
+use ordain_hist::percentiles::grouped;
 use ordain_os::clock;
 use ordain_os::net::Coalesce;
 use ordain_types::{OrderNo, Span};
@@ -51,7 +52,7 @@ pub struct Args {
     /// The number of servers: 1, 3, 5 or 7
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = servers::count)]
     servers: u8,
-    /// How many requests to send a second
+    /// Requests per second
     #[arg(long, value_name = "R", default_value_t = 5_000.0, value_parser = |text: &str| rate(text, 0.1, 10e6))]
     rate: f64,
     /// How long to measure
@@ -125,7 +126,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         out::note(format_args!("ordain: {warning}"));
     }
     if interrupted {
-        out::note("ordain: interrupted: the results are of a part of the run");
+        out::note("ordain: interrupted: the results cover only part of the run");
     }
     let has_recovered = !args.crash || cost.is_some_and(|cost| cost.is_over());
     if !has_recovered && !interrupted {
@@ -137,12 +138,12 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 /// Says what runs, and which load follows.
 fn announce(args: &Args) {
     out::note(format_args!(
-        "{} on this machine; instance formed: a new order, which begins at number 1",
-        if args.servers == 1 { "1 server runs".to_owned() } else { format!("{} servers run", args.servers) },
+        "started {} on this machine",
+        if args.servers == 1 { "1 server".to_owned() } else { format!("a cluster of {} servers", args.servers) },
     ));
     out::note(format_args!(
-        "a load generator offers {} requests a second: {} of warm-up, then {} measured",
-        args.rate,
+        "sending {} requests per second: warming up for {}, then measuring for {}",
+        grouped(args.rate),
         seconds(WARMUP),
         seconds(args.duration)
     ));
@@ -180,7 +181,7 @@ fn print_results(report: &Report, cost: Option<&Cost>, checked: &Checked, outcom
     match outcome {
         RunOutcome::Verified => out::text(proof(checked, report))?,
         RunOutcome::Unverified => {
-            out::line("the check of all answers, those of the warm-up included, found:")?;
+            out::line("\nresults of checking all answers, including those from the warm-up:")?;
             out::text(verify::text(checked))?;
         }
         RunOutcome::ServerFailed => out::line("order not verified: a server did not exit cleanly")?,
@@ -191,17 +192,20 @@ fn print_results(report: &Report, cost: Option<&Cost>, checked: &Checked, outcom
 /// What the check of a verified run has found.
 fn proof(checked: &Checked, report: &Report) -> String {
     let Checked { ordered, order_first, order_last, participants, history_entries, .. } = checked;
-    let measured = report.ordered;
-    let warmup = ordered.saturating_sub(report.ordered);
+    let warmup = grouped(ordered.saturating_sub(report.ordered));
+    let [ordered, measured] = [*ordered, report.ordered].map(grouped);
+    let [first, last] = [order_first, order_last].map(grouped);
+    let participants = grouped(participants);
+    let history_entries = grouped(history_entries);
     let missing = match checked.holes {
-        0 => "none missing".to_owned(),
-        holes => format!("{holes} to requests that got no answer"),
+        0 => "no gaps".to_owned(),
+        holes => format!("{} assigned to unanswered requests", grouped(holes)),
     };
     format!(
-        "checked       {ordered:>10} answers: the {measured} ordered above, and {warmup} of the warm-up\n\
-         order numbers {order_first:>10} to {order_last}: each given once, {missing}\n\
-         participants  {participants:>10} (such as shards): each sees its transactions in that order\n\
-         histories     {history_entries:>10} mentions of earlier transactions in answers: all agree with it\n\
+        "\nchecked       {ordered} answers: {measured} from the measured run and {warmup} from the warm-up\n\
+         order numbers {first} to {last}: no duplicates, {missing}\n\
+         participants  {participants} (such as shards), and each sees its transactions in the global order\n\
+         histories     {history_entries} references to earlier transactions, all consistent with that order\n\
          order verified\n"
     )
 }
@@ -252,7 +256,7 @@ fn load(
         let loading = scope.spawn(load);
         let ended = || loading.is_finished() || stop.is_set();
         let crash = Crash::run(servers, &begun, phase, &ended);
-        let report = loading.join().map_err(|_| Error::no("the load panicked"))??;
+        let report = loading.join().map_err(|_| Error::no("the load generator panicked"))??;
         Ok((report, crash?))
     })
 }

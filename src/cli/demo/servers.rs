@@ -88,7 +88,9 @@ impl Servers {
         let is_over = || stop.is_set() || status.collect().servers.iter().all(has_archive_started);
         let is_in_time = launch::wait_for(START_STOP_TIMEOUT, is_over);
         if !is_in_time {
-            out::note("ordain: warning: the archives still wait for the disk, so there is room for fewer services");
+            out::note(
+                "ordain: warning: the archives are still waiting for the disk, so fewer services can be registered",
+            );
         }
         Ok(())
     }
@@ -122,13 +124,13 @@ impl Servers {
             servers.terminate_all(START_STOP_TIMEOUT);
         }
         if let Some(id) = servers.running().first() {
-            return Err(Error::no(format!("server {id} did not end when asked to")));
+            return Err(Error::no(format!("server {id} did not shut down when asked to")));
         }
         let mut clean = true;
         for id in servers.ids() {
             let Some(status) = servers.ended(id).filter(|status| !status.success()) else { continue };
             clean = false;
-            out::note(format_args!("ordain: server {id} ended with {status}; its log ends:"));
+            out::note(format_args!("ordain: server {id} exited with {status}. The last lines of its log:"));
             let log = servers.log(id);
             let skipped = log.lines().count().saturating_sub(10);
             for line in log.lines().skip(skipped) {

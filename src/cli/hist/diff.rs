@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use ordain_hist::about::{self, About, Difference};
 use ordain_hist::compare::{self, Conclusion, LeftOut, Measure, RUNS_MIN};
 use ordain_hist::losses::Losses;
-use ordain_hist::percentiles::{LOST_NOTE, Percentile, requests_needed};
+use ordain_hist::percentiles::{LOST_NOTE, Percentile, grouped, requests_needed};
 use ordain_hist::series::Log;
 use ordain_types::duration::readable;
 use ordain_workload::load::report::{float, seconds};
@@ -29,13 +29,15 @@ const EXAMPLES: &str = "Examples:
   ordain hist diff a.hlog b.hlog
   ordain hist diff --before old-*.hlog --after new-*.hlog
 
-Two single logs show a difference, but not whether it is more than noise: that takes at least 5 runs a side. Alternate \
-them (old, new, old, new, ..), so that whatever else changes on the machine affects both sides alike. If nothing has \
-changed, a slowdown is falsely reported at most once in 200 times. Exit status 1: the later runs are slower, \
-or any of them has a refused or unanswered request, or an unfinished log. It is also 1 if the runs cannot be \
-compared: their logs record different rates or workloads, one is of `--rate max`, only the later runs were \
-interrupted or had a flaw, such as a server that did not answer, or a later run lacks the requests of a tag that all \
-earlier runs have. The hiccups of the load's host are shown, but not judged.";
+Two logs can show a difference, but telling it apart from noise takes at least 5 runs on each side. Alternate the \
+runs (old, new, old, new, ...), so that other changes on the machine affect both sides equally. If nothing has \
+changed, the chance of a false alarm is at most 1 in 200. Host hiccups are shown, but do not affect the result.
+
+The exit status is 1 if the later runs are slower, or if any of them has a lost request or an unfinished log. It is \
+also 1 if the runs cannot be compared, for one of these reasons:
+  - Their rates or workloads differ, or one of them used `--rate max`.
+  - Only the later runs were interrupted or had a problem, such as a server that did not answer.
+  - A tag that is in all earlier runs is missing from a later run.";
 
 /// If logs do not record their loads, a note is given where one side's requests per second exceed the other's by this
 /// factor.
@@ -48,13 +50,13 @@ const USAGE: &str = "ordain hist diff [OPTIONS] <BEFORE> <AFTER>
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES, override_usage = USAGE)]
 pub(super) struct Args {
-    /// A log of a run before the change, and one of a run after it
+    /// One log from before the change, and one from after it
     #[arg(value_names = ["BEFORE", "AFTER"], num_args = 2.., required_unless_present = "before", conflicts_with_all = ["before", "after"])]
     files: Vec<PathBuf>,
     /// Logs of runs before the change
     #[arg(long, value_name = "FILE", num_args = 1.., requires = "after")]
     before: Vec<PathBuf>,
-    /// Logs of runs after it
+    /// Logs of runs after the change
     #[arg(long, value_name = "FILE", num_args = 1.., requires = "before")]
     after: Vec<PathBuf>,
     /// Print one JSON object
@@ -69,7 +71,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
         [before, after] => (std::slice::from_ref(before), std::slice::from_ref(after)),
         [_, _, _, ..] => {
             return Err(Error::usage(format!(
-                "{} logs, and which are of runs before the change? Say so: --before FILE .. --after FILE ..",
+                "got {} logs; to compare more than two, use --before FILE... --after FILE...",
                 args.files.len()
             )));
         }
@@ -87,9 +89,7 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
     // Losses in the later runs fail the comparison even if no latency can be compared.
     if comparison.measures.is_empty() && !comparison.may_have_later_losses() {
         let needed = requests_needed("p50");
-        return Err(Error::usage(format!(
-            "nothing to compare: no kind of latency is in all of these logs at least {needed} times"
-        )));
+        return Err(Error::usage(format!("nothing to compare: no tag has at least {needed} latencies in every log")));
     }
     let names = before.iter().chain(after).map(|path| path.display().to_string());
     let mut remarks = Vec::from_iter(on_units);
@@ -141,12 +141,12 @@ impl Loads {
         if !self.differences.is_empty() {
             let differences: Vec<String> = self.differences.iter().map(ToString::to_string).collect();
             return Some(format!(
-                "the runs had different loads ({}); repeat them with one load",
+                "the runs had different loads ({}); repeat them with the same load",
                 differences.join("; ")
             ));
         }
         if self.has_search {
-            return Some("a search with --rate max chooses its own rates; compare runs at one rate".to_owned());
+            return Some("a search with --rate max chooses its own rates; compare runs at a fixed rate".to_owned());
         }
         if self.has_new_interruption {
             return Some("a later run was interrupted; repeat it".to_owned());
@@ -158,7 +158,8 @@ impl Loads {
                  choose the other tags with --tag"
             ));
         }
-        self.has_new_flaw.then(|| "a later run did not measure the whole load or cluster; repeat it".to_owned())
+        self.has_new_flaw
+            .then(|| "a later run had a problem that invalidates its results (see the notes); repeat it".to_owned())
     }
 }
 
@@ -204,7 +205,7 @@ impl Side {
             0 if self.losses.is_complete => "lost none".to_owned(),
             0 if self.losses.is_unfinished => "may have lost some".to_owned(),
             0 => "did not count their losses".to_owned(),
-            lost => format!("lost {lost} of {} requests ({})", self.requests(), self.losses),
+            lost => format!("lost {} of {} requests ({})", grouped(lost), grouped(self.requests()), self.losses),
         }
     }
 
@@ -296,7 +297,9 @@ impl Comparison {
         let are_apart = before.max(after) > RATES_APART * before.min(after);
         (are_apart && !self.loads.are_all_recorded).then(|| {
             format!(
-                "the runs had different rates, {before:.0}/s before and {after:.0}/s after, so their loads may differ"
+                "the runs had different rates, {}/s before and {}/s after, so their loads may differ",
+                grouped(before.round()),
+                grouped(after.round())
             )
         })
     }
@@ -355,7 +358,7 @@ impl Comparison {
         };
         let sides = [&self.before, &self.after];
         let mut lines = vec![line("", ["before", "after"].map(str::to_owned), "change", "noise")];
-        lines.push(line("answered", sides.map(|side| side.answered.to_string()), "", ""));
+        lines.push(line("answered", sides.map(|side| grouped(side.answered)), "", ""));
         if sides.iter().any(|side| side.losses.total() > 0) {
             lines.push(line("refused", sides.map(|side| lost::cell(side.losses.refused, side.losses)), "", ""));
             lines.push(line("unanswered", sides.map(|side| lost::cell(side.losses.unanswered, side.losses)), "", ""));
@@ -383,9 +386,9 @@ impl Comparison {
         }
         for LeftOut { tag, point, runs, .. } in &self.left_out {
             notes.push(format!(
-                "{} is left out: too few requests in {runs} of the runs; it needs {}",
+                "{} is not shown: it needs {} requests, and {runs} of the runs had fewer",
                 name(tag.as_deref(), point),
-                requests_needed(point)
+                grouped(requests_needed(point))
             ));
         }
         if self.before.losses.total() > 0 && !self.has_later_losses() {
@@ -419,7 +422,7 @@ impl Comparison {
         }
         let difference = |word: &str, measure: &Measure, chance: f64| {
             let by = change(measure).map(|change| format!(" by {change}")).unwrap_or_default();
-            let odds = format!("equal sides differ as much {:.2} times in 100", 100.0 * chance);
+            let odds = if chance < 0.001 { "p < 0.001".to_owned() } else { format!("p = {chance:.3}") };
             format!("{word}: {}{by} ({odds})", name(measure.tag.as_deref(), measure.point))
         };
         match self.verdict {
@@ -430,8 +433,8 @@ impl Comparison {
             }
             Conclusion::Same => "no difference beyond the noise between runs, among the answered requests".to_owned(),
             Conclusion::CannotTell => format!(
-                "cannot tell: {} and {} runs do not show how much runs differ by themselves; give at least {RUNS_MIN} a \
-                 side, with --before and --after",
+                "cannot tell: too few runs to tell a change from noise ({} before, {} after); give at least \
+                 {RUNS_MIN} logs each to --before and --after",
                 self.before.runs, self.after.runs
             ),
         }

@@ -1,6 +1,7 @@
 //! How `show` and `diff` tell of lost requests.
 
 use ordain_hist::losses::{Losses, UNFINISHED_NOTE};
+use ordain_hist::percentiles::grouped;
 use serde::Serialize;
 
 /// Losses in JSON.
@@ -21,9 +22,9 @@ impl From<Losses> for Counts {
 /// A count of `losses` in a table. Where nobody has counted, zero would be a claim.
 pub(super) fn cell(count: u64, losses: Losses) -> String {
     match (losses.is_complete, count) {
-        (true, _) => count.to_string(),
+        (true, _) => grouped(count),
         (false, 0) => "?".to_owned(),
-        (false, _) => format!("{count}+"),
+        (false, _) => format!("{}+", grouped(count)),
     }
 }
 
@@ -38,7 +39,8 @@ pub(super) fn notes(files: impl IntoIterator<Item = (String, Losses)>) -> Vec<St
             uncounted.push(file);
         }
     }
-    let not_counted = "requests without an answer are not counted; only `ordain load` counts them, since 0.1.4";
+    let not_counted =
+        "requests without an answer are not counted (only logs from `ordain load` 0.1.4 or later record them)";
     note(unfinished, UNFINISHED_NOTE).into_iter().chain(note(uncounted, not_counted)).collect()
 }
 

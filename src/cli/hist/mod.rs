@@ -13,6 +13,7 @@ use std::process::ExitCode;
 
 use ordain_hist::losses::UNFINISHED_NOTE;
 use ordain_hist::merge::{MergeError, merge_from};
+use ordain_hist::percentiles::grouped;
 use ordain_hist::plot::{self, Servers, Subjects};
 use ordain_hist::select::Source;
 use ordain_workload::output_file::{Kind, Output, OutputError};
@@ -30,21 +31,23 @@ const EXAMPLES: &str = "Examples:
 
 To combine several logs, merge them: percentiles cannot be averaged.
 
-Other programs' logs can be read too, except those of floating-point values. Their format does not state a unit, so \
-give --unit unless they hold nanoseconds.
+HdrHistogram logs from other programs work too, unless they contain floating-point values. The format does not record \
+a unit, so use --unit if the values are not nanoseconds.
 
-A load's log records its rate and workload, and remarks on the run, such as declined calls or a server that did not \
-answer. Its tag `host_hiccups` has the pauses of the load's own host, which are not requests.
+The log of a load test records its rate and workload, and notes such as declined calls or a server that did not \
+answer. The tag `host_hiccups` records pauses of the load generator's host, rather than requests.
 
-A server's log has a tag for each stage of a request. `ring` and `answer` are the waits between the server's threads, \
-on the way in and out. `majority` lasts until a majority held the request, and is long if links or disks are slow in \
-general. `promise` lasts from then until all servers had promised to put nothing before it, and is long if one server \
-is slow. `order` is both of these, plus the work on earlier requests.
+A server's log has one tag for each stage of a request. `ring` and `answer` are the queueing times between the \
+server's threads, on the way in and on the way out. `majority` is the time until a majority of the servers has the \
+request; it is high if the links or disks are generally slow. `promise` is the time from then until every server has \
+promised to order nothing before the request; it is high if one server is slow. `order` covers both of these stages, \
+plus the work on earlier requests.
 
-Only the logs of loads count lost requests, each in the second in which it ends. So an unanswered request appears \
-after its --timeout, or at the end of the log or of --to if it has waited through the whole last second. If a load was \
-killed or still runs, or its log was cut, the log lacks the requests that were in flight. It is then `unfinished`, and \
-losses_counted is false in JSON. A load that you stop with Ctrl-C finishes its log.";
+Only the logs of load tests count lost requests. Each is counted in the second in which it failed. So an unanswered \
+request appears after its --timeout, or at the end of the log (or at --to) if it was waiting throughout the last \
+second. If the load test was killed or is still running, or if its log was truncated, the requests that were in \
+flight are missing. Such a log is reported as `unfinished`, and losses_counted is false in JSON. Stopping a load test \
+with Ctrl-C leaves a finished log.";
 
 /// What `ordain hist` takes.
 #[derive(Debug, clap::Args)]
@@ -58,7 +61,7 @@ pub struct Args {
 enum Command {
     /// Show the percentiles and the lost requests of each log
     Show(show::Args),
-    /// Tell whether later runs lost requests, or are slower than earlier ones beyond the noise between runs
+    /// Compare runs before and after a change, and fail if the later runs lost requests or are significantly slower
     Diff(diff::Args),
     /// Merge logs that were written at the same time into one
     Merge(Merge),
@@ -88,12 +91,14 @@ struct Merge {
   ordain hist plot run.hlog d/state-*/server-?.hlog -o run.svg
   ordain hist plot --separate --tag promise d/state-*/server-?.hlog -o servers.svg
 
-Each load's log is one curve. Servers' logs of the same time are merged into one curve, which shows the stage `order` \
-unless --tag names others. Marks show when servers started, fell silent or came back. Lost requests appear in a red \
-band above the latencies, and times in which no request was answered are grey. A panel of its own shows when the load's \
-host paused. A mark that the load failed over does not say whether the server or the network was at fault.
+The log of each load test is one curve. Server logs that cover the same time are merged into one curve, which shows \
+the stage `order` unless you choose others with --tag. Markers show when servers started, went silent or came back. \
+Lost requests appear in a red band above the latencies, and periods without any answer are grey. A separate panel \
+shows pauses of the load generator's host. A failover marker does not tell you whether the server or the network was \
+at fault.
 
-Logs that overlap in time share their time axis; others each begin at 0. Seconds given to --from and --to are those of this axis.")]
+Logs that overlap in time share a time axis; all others start at 0. Times such as 10s in --from and --to refer to \
+this axis.")]
 struct Plot {
     /// Interval logs
     #[arg(value_name = "FILE", required = true)]
@@ -126,7 +131,7 @@ fn merged(args: &Merge) -> Result<ExitCode, Error> {
     let inputs = args.files.iter().filter_map(|path| path.canonicalize().ok());
     if args.output.canonicalize().is_ok_and(|out| out.is_file() && inputs.into_iter().any(|path| path == out)) {
         return Err(Error::usage(format!(
-            "-o {}: is one of the logs to be merged; choose another name",
+            "-o {}: this file is one of the logs to be merged; choose another name",
             args.output.display()
         )));
     }
@@ -141,7 +146,12 @@ fn merged(args: &Merge) -> Result<ExitCode, Error> {
         })
     })?;
     let lost = if done.losses.total() > 0 { format!("; {}", done.losses) } else { String::new() };
-    out::note(format_args!("{}: {} latencies of {} logs{lost}", args.output.display(), done.count, args.files.len()));
+    out::note(format_args!(
+        "{}: merged {} latencies from {} logs{lost}",
+        args.output.display(),
+        grouped(done.count),
+        args.files.len()
+    ));
     if done.losses.is_unfinished {
         out::note(format_args!("ordain: one of these logs is {UNFINISHED_NOTE}"));
     }
@@ -158,7 +168,7 @@ fn plotted(args: &Plot) -> Result<ExitCode, Error> {
     let Subjects { logs, zeros, mut notes, .. } = Subjects::of(sources, &zeros, servers)?;
     notes.extend(on_units.as_deref().map(plot::plain));
     if !logs.iter().any(|(_, log)| log.has_requests()) {
-        return Err(Error::no("nothing to draw: no latency in these logs"));
+        return Err(Error::no("nothing to draw: these logs contain no latencies"));
     }
     let is_stretch = args.part.from.or(args.part.to).is_some();
     let picture = plot::svg_of_part(&logs, &zeros, is_stretch, &notes).map_err(Error::no)?;
@@ -170,7 +180,9 @@ fn plotted(args: &Plot) -> Result<ExitCode, Error> {
     }
     if let (Some(path), Some(ending)) = (&args.output, foreign) {
         let path = path.display();
-        out::note(format_args!("ordain: {path}: holds SVG, not {ending}; some programs open it only as .svg"));
+        out::note(format_args!(
+            "ordain: {path} contains SVG, not {ending}; rename it to .svg if your viewer cannot open it"
+        ));
     }
     Ok(Status::Done.into())
 }

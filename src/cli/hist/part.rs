@@ -23,7 +23,7 @@ pub(super) struct Part {
     /// 2026-12-26T14:03)
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub(super) from: Option<Time>,
-    /// Use only rows before this time, which is written as for --from
+    /// Use only rows before this time (same formats as --from)
     #[arg(long, value_name = "TIME", value_parser = time)]
     pub(super) to: Option<Time>,
     /// Use only rows with one of these tags, such as `order` in a server's log; `-` means rows without a tag
@@ -47,7 +47,7 @@ impl Part {
         selection.apply(&mut sources, &zeros).map_err(Error::usage)?;
         for (source, zero) in sources.iter().zip(&zeros) {
             if !source.log.series.is_empty() && !source.has_chosen() {
-                out::note(format_args!("ordain: none of its rows is chosen: {}", source.contents(*zero)));
+                out::note(format_args!("ordain: no rows of this log match the selection: {}", source.contents(*zero)));
             }
         }
         Ok((sources, zeros))
@@ -68,7 +68,7 @@ impl Part {
                 ))
             }
             (None, Some(unit)) if unit != Unit::Nanoseconds => {
-                Some("--unit is ignored, since these logs show that their values are nanoseconds".to_owned())
+                Some("--unit is ignored, because these logs are known to be in nanoseconds".to_owned())
             }
             _ => None,
         }
@@ -123,7 +123,9 @@ fn time(text: &str) -> Result<Time, String> {
         return Ok(if is_dated(date) { Time::At(date) } else { Time::After(Span::new(ns)) });
     }
     Time::of_clock(text).ok_or_else(|| {
-        "allowed: a time since the beginning, such as 90s or 2m, or a time in UTC, such as 14:03 or 2026-12-26T14:03:20".into()
+        "allowed: a time since the start of the log, such as 90s or 2m, or a time in UTC, such as 14:03 or \
+         2026-12-26T14:03:20"
+            .into()
     })
 }
 
@@ -142,17 +144,20 @@ fn read(path: &Path, unit: Option<Unit>) -> Result<Source, Error> {
     let note = |what: &str| out::note(format_args!("ordain: {}: {what}", path.display()));
     if source.zeros > 0 {
         note(&format!(
-            "{} zero bytes are skipped; logrotate's copytruncate or a power failure leaves such",
+            "skipped {} zero bytes, which logrotate's copytruncate or a power failure can leave behind",
             source.zeros
         ));
     }
     if source.assumed_base.is_some() {
-        note("the first rows have no header, so their time of day is unknown; they are put just before the others");
+        note(
+            "the first rows have no header, so their time of day is unknown; assuming that they come just before the \
+             other rows",
+        );
     }
     if source.log.is_cut {
-        note("the last row is cut short, and left out");
+        note("the last row is truncated, and was skipped");
     } else if source.log.series.is_empty() {
-        note("has no row");
+        note("the log has no rows");
     }
     Ok(source)
 }

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use ordain_hist::HICCUPS;
 use ordain_hist::about::{About, Load};
 use ordain_hist::losses::Losses;
-use ordain_hist::percentiles::{self, NAMES, Percentiles};
+use ordain_hist::percentiles::{self, NAMES, Percentiles, grouped};
 use ordain_hist::series::{Log, Point, Series};
 use ordain_types::Timestamp;
 use ordain_workload::load::report::{Latency, micros, seconds};
@@ -23,10 +23,10 @@ const EXAMPLES: &str = "Examples:
   ordain hist show --from 10s --to 20s run.hlog
   ordain hist show --tag order --from 14:03 --to 14:05 d/state-1/server-1.hlog
 
-Seconds given to --from and --to count from the beginning of each log, as --rows shows them. Refused and \
-unanswered requests count as slower than any answer; a percentile that falls among them is shown as `lost`. Their \
-columns appear only if there may be any. In JSON, `offered_latency_us` follows that rule. `latency_us` and `mean_us` \
-cover only the answered requests, so losses can improve them.";
+Times such as 10s in --from and --to count from the start of each log, as shown by --rows. Refused and unanswered \
+requests count as slower than any answer, and a percentile that falls among them is shown as `lost`. The columns for \
+these requests appear only if some may have been lost. In JSON, `offered_latency_us` includes lost requests. \
+`latency_us` and `mean_us` cover only the answered requests, so losing requests can make them look better.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -34,7 +34,7 @@ pub(super) struct Args {
     /// Interval logs
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
-    /// Show every row too
+    /// Also show each interval (row) of the log
     #[arg(long)]
     rows: bool,
     /// Print one JSON object
@@ -95,7 +95,7 @@ impl Run {
     }
 
     fn text(&self) -> String {
-        let loads = self.loads.iter().map(|load| format!("load with {load}"));
+        let loads = self.loads.iter().map(|load| format!("load settings: {load}"));
         loads.chain(self.remarks.iter().cloned()).map(|line| format!("{}: {line}\n", self.file)).collect()
     }
 }
@@ -212,7 +212,7 @@ impl Layout {
         let refused = lost::cell(losses.refused, losses);
         let unanswered = lost::cell(losses.unanswered, losses);
         let cells = requests.offered_latency_us.all().map(|cell| cell.to_string());
-        self.line(&requests.count.to_string(), &refused, &unanswered, &format!("{seconds:.3}"), cells, name)
+        self.line(&grouped(requests.count), &refused, &unanswered, &format!("{seconds:.3}"), cells, name)
     }
 }
 
@@ -230,7 +230,7 @@ fn table(summaries: &[Summary]) -> String {
         for row in &summary.rows {
             let waiting = match row.requests.losses.waiting {
                 0 => String::new(),
-                count => format!(", {count} still waiting"),
+                count => format!(", {} still waiting", grouped(count)),
             };
             text += &layout.line_of(&row.requests, row.seconds, &format!("  from {:.3} s{waiting}", row.offset_s));
             shown.push(row.requests.offered_latency_us);
@@ -238,7 +238,9 @@ fn table(summaries: &[Summary]) -> String {
     }
     let mut notes = percentiles::notes(shown);
     if summaries.iter().any(Summary::is_hiccups) {
-        notes.push(format!("{HICCUPS}: not requests, but how late an idle thread on the load's host ran"));
+        notes.push(format!(
+            "{HICCUPS}: pauses of the load generator's host, as seen by an idle thread (these are not requests)"
+        ));
     }
     notes.extend(lost::notes(summaries.iter().map(|summary| (summary.file.clone(), summary.requests.losses))));
     for note in notes {
@@ -267,7 +269,7 @@ mod tests {
         assert_eq!((summaries[0].requests.count, summaries[0].intervals), (100, 2));
         let latency = summaries[0].requests.latency_us;
         assert!((990.0..1_010.0).contains(&latency.p50) && (2_990.0..3_010.0).contains(&latency.p90), "{latency:?}");
-        assert_eq!(table(&summaries).lines().take_while(|line| !line.starts_with("-:")).count(), 4);
+        assert_eq!(table(&summaries).lines().take_while(|line| !line.starts_with("a dash")).count(), 4);
         let empty = Series { tag: None, total: ordain_hist::sum(), points: Vec::new() };
         assert!(table(&[Summary::of_one("x", &empty, None)]).contains("-        -  x\n"));
     }

@@ -23,53 +23,58 @@ const EXAMPLES: &str = "Examples:
   ordain load --config d/ordain.toml --workload subscribers --rate max --target-p99 5ms --duration 60s
   ordain load --config d/ordain.toml --service 7 --data-from calls.txt --rate 500 --json
 
-The transactions of a load are real. They take order numbers, and push older records out of retention. Each participant id \
-stays in the servers' table (ledger.participants), and each of --clients holds a session while the load runs.
+A load test writes real transactions. They consume order numbers and push older records out of retention. Each \
+participant id stays in the servers' table (ledger.participants), and each of the --clients uses a session during the \
+test.
 
-Latency is measured from the time at which a request was due to be sent, so that stalls are included, until its first \
-answer, even a provisional one. With subscribers it ends when the last of them has read the transaction, and with calls \
-when the result has come. A refused or unanswered request counts as slower than any answer. In JSON, offered_latency_us \
-and offered_service_us follow that rule; latency_us, service_us and a step's p99_us cover only the answered requests, so \
-losses can improve them.
+Latency is measured from the time a request was scheduled to be sent, so stalls are included. It ends at the first \
+answer, even a provisional one. With subscribers it ends when the last subscriber has read the transaction, and with \
+calls when the result arrives. A refused or unanswered request is `lost`, and counts as slower than any answer. In \
+JSON, offered_latency_us and offered_service_us follow that rule. latency_us, service_us and a step's p99_us cover \
+only the answered requests, so losing requests can make them look better.
 
-The report excludes the warm-up. Its `latency` is the sum of `send lag`, by which the generator sent a request late, \
-and `service`, the time from sending to the answer. If it says that the generator itself was late, read `service`. \
-Requests that backpressure kept from being sent are refused as `held_back`.
+The report excludes the warm-up. A request's `latency` has two parts: `send lag`, which is how late the load \
+generator sent the request, and `from send to answer`. If the report warns that the generator itself was late, use \
+the second part. Requests that were never sent because of backpressure count as refused, with the reason `held_back`.
 
---target-p99 is missed if the p99 is above it, or if more than 1 % of the requests are lost. With fewer than 100 \
-requests, the maximum is judged. It is also missed if the last answer comes over 5 % of the duration after the planned \
-end, or, without --target-ordered, if a request is unanswered. `--rate max` estimates the rate in steps of a 40th of \
-the duration, and confirms it in steps of a fifth. In JSON, its result is best_rate.
+A run misses --target-p99 if its p99 is above the target, or if more than 1 % of the requests are lost. With fewer \
+than 100 requests, the maximum latency is used instead of the p99. The run also misses this target if the last answer \
+arrives more than 5 % of the duration after the planned end, or if any request is unanswered and --target-ordered is \
+not given. `--rate max` estimates the highest rate in short steps (1/40 of the duration each), and then confirms it \
+in long steps (1/5 each). In JSON, the result is best_rate.
 
-A run meets no target if it was interrupted, if the service declined more than half of the calls, or if a server \
-answered none of the requests or was avoided for 90 % of the time. To test while a server is down, name another with --server. \
-The servers that were not used are then noted beside the targets. In JSON, see workload.declined, servers, and \
-warnings, which has every warning that is printed.
+A run misses all targets if it was interrupted, if the service declined more than half of the calls, or if a server \
+answered no requests or was avoided for 90 % of the time. To test while a server is down, choose another one with \
+--server. The report then lists the unused servers next to the targets. In JSON, see workload.declined, servers and \
+warnings.
 
-`host hiccups` shows how late an idle thread of the load ran, which it tries every millisecond. Pauses of this host \
-are in the latency too, and are never subtracted. The interval log has them under the tag host_hiccups.
+`host hiccups` shows pauses of the machine that runs the load generator: an idle thread wakes every millisecond and \
+records how late it is. These pauses also add to the latency, and are never subtracted. The interval log stores them \
+under the tag host_hiccups.
 
-The report divides the latency into parts, from about 1,000 sampled requests a second. `median` is the mean of those \
-from the 45th to the 55th percentile, and `slowest 1 %` of those beyond p99, which needs 1,000 samples. `mean` is \
-of all samples, and so shows a fault that hits only some requests. A server or link is named if it explains three quarters of the requests that a part has delayed, so spread the load over all \
-servers. A link that is named under `slowest peer` loses datagrams. In JSON, breakdown.median, \
-breakdown.slowest_hundredth and breakdown.mean have total_us, parts_us, largest, servers, other_causes and \
-host_paused_us, or are null if there are too few samples.
+The latency breakdown is based on about 1,000 sampled requests per second. The column `median` averages the samples \
+between the 45th and 55th percentiles. `slowest 1 %` averages those above p99, and needs 1,000 samples. `mean` \
+averages all samples, so it reveals a fault that affects only some requests. The report blames a server or link if it \
+accounts for three quarters of the requests that were delayed in a part, so spread the load over all servers. A link \
+that is blamed for `slowest peer` is losing packets. In JSON, breakdown.median, breakdown.slowest_hundredth and \
+breakdown.mean contain total_us, parts_us, largest, servers, other_causes and host_paused_us, or are null if there \
+are too few samples.
 
-With subscribers or calls, a request is `ordered` only once it is complete. Otherwise it is `unanswered`, or refused \
-as `failed` if the service has failed it. In JSON, workload.incomplete counts these by reason, and workload.answer_us \
-has the latency to the answer alone. --service needs only the right to write, and a running replica of its first id.
+With subscribers or calls, a request counts as `ordered` only once it has been read or has a result. Otherwise it \
+counts as `unanswered`, or as refused with the reason `failed` if the service reported a failure. In JSON, \
+workload.incomplete counts these requests by reason, and workload.answer_us is the latency up to the servers' answer. \
+--service needs only write permission, and a running replica for its first id.
 
-The built-in participants run in the load's process, have ids that only this key's loads use, and are not registered. \
-To include the cost of backlogs, as the published figures do, run `ordain participant add ID --quota 16MiB` for each \
-of the participant_ids in the JSON, and remove them after your tests.
+The built-in participants run inside the load generator and are not registered. Each key has its own ids for them. To \
+include the cost of backlogs, as the published figures do, run `ordain participant add ID --quota 16MiB` for each of \
+the participant_ids in the JSON, and remove those participants after your tests.
 
---trace, --hist and --report replace an existing file only if it is of the same kind. If the disk fills up, the file \
-ends with a whole line, and the run exits with 1. These files are written before the results are printed. If standard \
-output has gone, the results go to standard error, and the run exits with 1.
+--trace, --hist and --report overwrite an existing file only if it is of the same kind. If the disk fills up, the \
+file ends with a complete line, and the exit status is 1. The files are written before the results are printed. If \
+standard output is closed, the results go to standard error, and the exit status is 1.
 
-Exit status 1: an order number was assigned twice, all requests were refused, a target was \
-missed, or the run was interrupted; 69: nothing was answered; 77: the key lacks a right that the workload needs.";
+Exit status: 1 if an order number was assigned twice, all requests were refused, a target was missed, or the run was \
+interrupted; 69 if no request was answered; 77 if the key is missing a permission that the workload needs.";
 
 /// What `ordain load` takes.
 #[derive(Debug, clap::Args)]
@@ -79,8 +84,7 @@ pub struct Args {
     pub(super) target: Target,
     #[command(flatten)]
     pub(super) expected: Expected,
-    /// How many requests to send a second, or `max` to search for the highest rate that meets the targets, and confirm
-    /// it
+    /// Requests per second, or `max` to find the highest rate that meets the targets
     #[arg(long, value_name = "R|max")]
     pub(super) rate: Rate,
     /// How long to measure; with --rate max, how long the whole search takes
@@ -89,18 +93,18 @@ pub struct Args {
     /// How long to send at the same rate before measuring
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = span)]
     pub(super) warmup: Span,
-    /// Run the production load, with 256 bytes of data and 4 participants that have test ids. With `subscribers`, two
-    /// of them read and acknowledge each transaction; with `calls`, one reads it and returns a result; with `sends`,
-    /// nobody reads it
+    /// Run a production-like workload, with 256-byte payloads and 4 participants that have test ids. With
+    /// `subscribers`, two of them read and acknowledge each transaction; with `calls`, one reads it and returns a
+    /// result; with `sends`, nobody reads it
     #[arg(long, value_name = "subscribers|calls|sends", value_parser = workload)]
     workload: Option<Workload>,
-    /// Call your own service, which applies every call. With several ids, each call names all, and the first returns
-    /// the result
+    /// Call your own service, which really applies every call. With several ids, each call involves all of them, and
+    /// the first returns the result
     #[arg(long, value_name = "ID,...", value_parser = service)]
     #[arg(conflicts_with_all = ["participants", "participant_space", "skew", "test_ids"])]
     service: Option<Ids>,
-    /// Take the data of the transactions from the lines of this file, one after the other, and begin again after the
-    /// last. For binary data, name a directory: each of its files, unless hidden, is the data of one transaction
+    /// Use each line of this file as a payload, and start over after the last line. For binary payloads, give a
+    /// directory: each non-hidden file in it is one payload
     #[arg(long, value_name = "FILE", conflicts_with = "data_bytes")]
     pub(super) data_from: Option<PathBuf>,
     /// The number of client sessions, each with up to 64 requests in flight. Sessions of earlier runs count against the
@@ -120,15 +124,16 @@ pub struct Args {
     /// How participants are drawn: uniformly, or the k-th with weight 1 / k^S
     #[arg(long, value_name = "uniform|zipf:S", default_value = "uniform", value_parser = skew)]
     pub(super) skew: Skew,
-    /// How many earlier transactions each answer lists for each participant [default: 4, or 0 with a workload]
+    /// How many earlier transactions each answer lists per participant [default: 4, or 0 with a workload]
     #[arg(long, value_name = "H", value_parser = |text: &str| number(text, 0..=16_u8))]
     history: Option<u8>,
-    /// Bytes of data in each transaction, up to the servers' write.data_max: at most 64,000. Once a transaction has had
-    /// data, or more than 1,024 bytes, servers of releases without that feature cannot join [default: 0, or 256 with a workload]
+    /// Payload size in bytes, up to the servers' write.data_max (at most 64,000). Once the cluster has ordered a
+    /// payload, or one above 1,024 bytes, servers from releases without that feature can no longer join [default: 0,
+    /// or 256 with a workload]
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 0..=LONG_DATA_MAX))]
     data_bytes: Option<usize>,
-    /// Have the transactions ordered in the order of sending. This uses one session, with as many requests in flight as
-    /// all --clients would have. Afterwards, servers of releases without that feature cannot join
+    /// Keep the transactions in the order in which they are sent. This uses one session, with as many requests in
+    /// flight as all --clients together. Afterwards, servers from releases without this feature can no longer join
     #[arg(long)]
     pub(super) in_order: bool,
     /// The server to send to, or `spread` for all of them; retries may go to another
@@ -143,7 +148,7 @@ pub struct Args {
     /// The load generator's network I/O backend, like engine.path for a server; af_xdp needs root, or capabilities
     #[arg(long, value_name = "auto|io_uring|plain|af_xdp", default_value = "auto", value_parser = path)]
     pub(super) path: Path,
-    /// Poll instead of sleeping, which takes a whole processor
+    /// Busy-poll instead of sleeping; this uses a full CPU core
     #[arg(long)]
     pub(super) spin: bool,
     /// The distribution of the requests' start times
@@ -161,11 +166,11 @@ pub struct Args {
     /// Write a self-contained HTML page with the results, charts, settings and machine
     #[arg(long, value_name = "FILE.html")]
     pub(super) report: Option<PathBuf>,
-    /// The p99 latency that must not be exceeded; a lost request counts as slower than any answer [with `max`: 10ms]
+    /// Fail if the p99 latency is above this; lost requests count as the slowest [default with --rate max: 10ms]
     #[arg(long, value_name = "TIME", value_parser = span)]
     target_p99: Option<Span>,
-    /// The share of the offered requests that must be ordered, such as 99.9% [with `max`: 100%; otherwise, with
-    /// --target-p99: 99% and none unanswered]
+    /// Fail unless this share of the requests is ordered, such as 99.9% [default with --rate max: 100%; with
+    /// --target-p99 alone: 99%, and no request unanswered]
     #[arg(long, value_name = "PERCENT")]
     target_ordered: Option<Share>,
     /// Repeat the start times and participants of the run with this seed. Sessions and transaction ids are new in every
@@ -191,7 +196,7 @@ impl Args {
         }
         if self.data_from.is_none() && self.data_bytes.is_none() {
             return Err(Error::usage(
-                "--service needs data that the service understands; give --data-from FILE, with one call on each line",
+                "--service needs payloads that your service understands; give --data-from FILE, with one call per line",
             ));
         }
         Ok(Some(Workload::Service(ids.iter().copied().map(NodeId::new).collect())))
@@ -208,13 +213,14 @@ impl Args {
         let space = self.participant_space.unwrap_or(shape.participant_space.max(most));
         if space < most {
             return Err(Error::usage(format!(
-                "--participant-space {space}: fewer than the {most} of --participants; raise it to at least {most}"
+                "--participant-space {space} is fewer than the {most} participants that a transaction may have; raise \
+                 it to at least {most}"
             )));
         }
         if space > BUILT_IN_MAX && workload.is_some_and(Workload::is_built_in) {
             return Err(Error::usage(format!(
-                "--participant-space {space}: a load plays at most {BUILT_IN_MAX} participants; for more, run several \
-                 loads with a key for each"
+                "--participant-space {space}: a workload runs at most {BUILT_IN_MAX} participants; for more, run \
+                 several load tests, each with its own key"
             )));
         }
         shape.participant_space = space;

@@ -5,6 +5,7 @@
 //! **Not here**: the thresholds (`targets`), advice on refusals and timeouts ([`super::show`]).
 
 use ordain_hist::about::{self, Remark};
+use ordain_hist::percentiles::grouped;
 use ordain_types::Instance;
 use ordain_workload::load::conditions::{Conditions, Participation, ServerUse};
 use ordain_workload::load::report::{Report, float};
@@ -20,11 +21,11 @@ const AVOIDED_THROUGHOUT: f64 = 0.9;
 /// A busy host causes shorter failovers all the time.
 const AVOIDED_MIN_S: f64 = 0.25;
 
-const INTERRUPTED: &str = "interrupted: the results are of a part of the run";
-const ABOUT_DECLINES: &str = "a declined call counts as ordered, but may cost the service far less than one that it \
-                              applies; give --data-from enough calls that succeed";
-const ABOUT_SERVERS: &str = "`ordain status` shows whether it is down or excluded as slow; if it is a healthy member, \
-                             check the network between it and this host";
+const INTERRUPTED: &str = "interrupted: the results cover only part of the run";
+const ABOUT_DECLINES: &str = "declined calls count as ordered, but may be much cheaper for the service than \
+                              successful ones, so use --data-from with calls that succeed";
+const ABOUT_SERVERS: &str = "run `ordain status` to see whether the server is down or excluded as slow. If it is \
+                             healthy, check the network between that server and this host";
 
 /// What has happened during a run, apart from its requests.
 #[derive(Debug, Default)]
@@ -64,7 +65,8 @@ impl Assessment {
             remarks.push(Remark::Flaw("the order is broken".to_owned()));
         }
         if let Some((first, last)) = instances {
-            let text = format!("the order ended during the run: instance {first} was followed by {last}");
+            let text =
+                format!("the cluster started a new order during the run: instance {last} replaced instance {first}");
             warnings.push(text.clone());
             remarks.push(Remark::Flaw(text));
         }
@@ -92,9 +94,9 @@ impl Assessment {
         let mut targets_missed = targets.missed(result);
         if has_targets {
             let flaws = remarks.iter().filter(|remark| remark.is_flaw());
-            targets_missed.extend(flaws.map(|flaw| format!("the run meets no target, because {}", flaw.text())));
+            targets_missed.extend(flaws.map(|flaw| format!("all targets count as missed, because {}", flaw.text())));
             if interrupted {
-                targets_missed.push("the run meets no target, because it was interrupted".to_owned());
+                targets_missed.push("all targets count as missed, because the run was interrupted".to_owned());
             }
         }
         warnings.extend(targets_missed.iter().cloned());
@@ -117,8 +119,8 @@ pub(super) fn declines(report: &Report) -> Option<Remark> {
     let summary = report.workload.as_ref().filter(|summary| summary.declined > 0)?;
     // The reason is another program's, and must not steer the terminal.
     let reason = summary.first_decline.as_deref().unwrap_or_default().escape_debug();
-    let text =
-        format!("the service declined {} of {} calls (the first with: {reason})", summary.declined, report.offered);
+    let [declined, offered] = [summary.declined, report.offered].map(grouped);
+    let text = format!("the service declined {declined} of {offered} calls (first reason: {reason})");
     Some(if 2 * summary.declined > report.ordered { Remark::Flaw(text) } else { Remark::Caveat(text) })
 }
 
@@ -143,7 +145,7 @@ fn servers(conditions: &Conditions, seconds: f64) -> Vec<Remark> {
     let mut remarks: Vec<_> = conditions.servers.iter().filter_map(remark).collect();
     let are_all_affected = conditions.servers.len() > 1 && remarks.len() == conditions.servers.len();
     if are_all_affected && conditions.servers.iter().all(|server| server.answered > 0) {
-        let advice = "the load failed over from every server, so check its own link before any one server";
+        let advice = "the load failed over from every server, so check the load generator's own network first";
         remarks.push(Remark::Caveat(advice.to_owned()));
     }
     remarks
@@ -172,7 +174,7 @@ pub(super) fn server_rows(conditions: &Conditions) -> Vec<(String, String)> {
             Participation::Answered => {
                 format!("{:.0} % of the answers", 100.0 * float(server.answered) / float(answered))
             }
-            Participation::NotAsked => "not used, so the run does not show whether it is up".to_owned(),
+            Participation::NotAsked => "not used in this run, so it may be down".to_owned(),
             _ => "no answers".to_owned(),
         };
         if server.avoided_s >= 0.001 {

@@ -2,6 +2,7 @@
 //!
 //! **Not here**: measuring it ([`ordain_workload::load::breakdown`]).
 
+use ordain_hist::percentiles::grouped;
 use ordain_types::duration::readable;
 use ordain_workload::load::breakdown::{Breakdown, Culprit, Group, MEDIAN_NEEDS, Part, SLOWEST_NEEDS};
 use ordain_workload::load::report::Report;
@@ -61,7 +62,7 @@ fn cause(part: Part, culprit: Culprit) -> String {
         }
         (Part::NetworkBetweenServers, Culprit::Server(server)) => format!("the links of server {server}"),
         (Part::DiskSync, Culprit::Server(server)) => format!("the journal of server {server}"),
-        (Part::SlowestPeer, Culprit::Server(server)) => format!("server {server}, or losses on its links"),
+        (Part::SlowestPeer, Culprit::Server(server)) => format!("server {server}, or packet loss on its links"),
         (_, Culprit::Server(server)) => format!("server {server}"),
         (_, Culprit::Link(one, other)) => format!("the link between servers {one} and {other}"),
         _ => "one server or link".to_owned(),
@@ -73,9 +74,10 @@ fn hint(part: Part, report: &Report) -> Option<&'static str> {
     let is_built_in = report.workload.as_ref().is_some_and(|summary| summary.registered.is_some());
     match part {
         Part::DiskSync => Some("`ordain status` shows each server's sync times"),
-        Part::Participant if is_built_in => {
-            Some("the load's own participants do no work, so this is their thread, or their network to the servers")
-        }
+        Part::Participant if is_built_in => Some(
+            "the built-in participants do no work, so the time is spent in their thread or on the network to the \
+             servers",
+        ),
         Part::Participant => Some("this includes the network between the servers and the service's replicas"),
         _ => None,
     }
@@ -85,7 +87,8 @@ fn hint(part: Part, report: &Report) -> Option<&'static str> {
 fn finding(column: &Column<'_>, report: &Report, samples: usize) -> String {
     let Column { title, needs, .. } = column;
     let Some(group) = column.group else {
-        return format!("{title}: left out, since it needs {needs} samples and has {samples}; run for longer");
+        let [needs, samples] = [*needs, samples].map(grouped);
+        return format!("{title}: not shown, because it needs {needs} samples and this run has {samples}; run longer");
     };
     let share = |part: Part| format!("{} ({} %)", part.name(), percent(group, part));
     let mut text = format!("{title}: the largest part is {}", share(group.largest));
@@ -99,7 +102,7 @@ fn finding(column: &Column<'_>, report: &Report, samples: usize) -> String {
     }
     let paused = percent_of_total(group, group.host_paused);
     if paused >= PAUSED_PERCENT_MIN {
-        text += &format!("; the load's own host was paused for {paused} % of this time");
+        text += &format!("; the load generator's host was paused for {paused} % of this time");
     }
     text
 }
@@ -111,10 +114,10 @@ fn findings(report: &Report, breakdown: &Breakdown) -> Vec<String> {
         let ids: Vec<String> = breakdown.servers_without_times.iter().map(u8::to_string).collect();
         // Their requests may also have failed over to an older server, or their few reports may have been lost.
         let why = match ids.as_slice() {
-            [] => "the times of some requests were lost, or too many were in flight".to_owned(),
-            [id] => format!("no times came for the requests to server {id}; servers before 0.1.4 report none"),
+            [] => "the timings of some requests were lost, or too many requests were in flight".to_owned(),
+            [id] => format!("no timings arrived from server {id} (releases before 0.1.4 do not report them)"),
             _ => {
-                format!("no times came for the requests to servers {}; those before 0.1.4 report none", ids.join(", "))
+                format!("no timings arrived from servers {} (releases before 0.1.4 do not report them)", ids.join(", "))
             }
         };
         lines.push(format!("{}: {why}", Part::NotSplit.name()));
@@ -131,12 +134,12 @@ pub(super) fn text(report: &Report) -> String {
         format!("  {name:<25}{median:<18}{slowest:<18}{mean}").trim_end().to_owned() + "\n"
     };
     let [median, slowest, mean] = columns.each_ref().map(|column| column.title);
-    let mut text = format!("{:<27}{median:>9}{slowest:>18}{mean:>18}\n", "where the time goes");
+    let mut text = format!("\n{:<27}{median:>9}{slowest:>18}{mean:>18}\n", "latency breakdown");
     for part in listed(breakdown) {
         text += &row(part.name(), &|group| format!("{:>9} {:>3} %", time(group.part(part)), percent(group, part)));
     }
     text += &row("total", &|group| format!("{:>9}", time(group.total())));
-    text += &format!("  means among {} sampled requests; lost requests have no parts\n", breakdown.samples);
+    text += &format!("  averages from {} sampled requests, not including lost requests\n", grouped(breakdown.samples));
     for finding in findings(report, breakdown) {
         text += &format!("  {finding}\n");
     }
@@ -151,7 +154,7 @@ pub(super) fn html(report: &Report) -> String {
         let empty = || "<td class=\"n\">-<td>-".to_owned();
         format!("<tr><td>{name}{}</tr>\n", columns.each_ref().map(|it| it.group.map_or_else(empty, cells)).concat())
     };
-    let mut page = "<h2>Where the time goes</h2>\n".to_owned();
+    let mut page = "<h2>Latency breakdown</h2>\n".to_owned();
     for finding in findings(report, breakdown) {
         page += &format!("<p>{finding}</p>\n");
     }
@@ -170,7 +173,7 @@ pub(super) fn html(report: &Report) -> String {
     }
     page += &row("total", &|group| format!("<td class=\"n\">{}<td>100&nbsp;%", time(group.total())));
     page + &format!(
-        "</table>\n<p>Means among {} sampled requests. Lost requests have no parts.</p>\n",
-        breakdown.samples
+        "</table>\n<p>Averages from {} sampled requests, not including lost requests.</p>\n",
+        grouped(breakdown.samples)
     )
 }

@@ -49,8 +49,8 @@ pub(super) fn svg(timeline: &Timeline, servers: usize) -> Result<String, PlotErr
         root.fill(&WHITE)?;
         let (upper, rest) = root.split_vertically(PANEL);
         let (middle, lower) = rest.split_vertically(PANEL);
-        rates(&upper, timeline, "requests a second", &RATE)?;
-        rates(&middle, timeline, "not ordered, a second", &LOSS)?;
+        rates(&upper, timeline, "requests per second", &RATE)?;
+        rates(&middle, timeline, "lost requests per second", &LOSS)?;
         failovers(&lower, timeline, servers)?;
         root.present()?;
     }
@@ -112,7 +112,7 @@ fn failovers(area: &Area<'_>, timeline: &Timeline, servers: u32) -> Result<(), P
     let mut chart = builder(area, 2 * BELOW).build_cartesian_2d(0.0..end, 0.0..top)?;
     let mut mesh = chart.configure_mesh();
     mesh.light_line_style(TRANSPARENT).label_style(FONT).axis_desc_style(FONT).x_labels(11).y_labels(0);
-    mesh.x_label_formatter(&label).x_desc("time, seconds since the warm-up").draw()?;
+    mesh.x_label_formatter(&label).x_desc("seconds since the end of the warm-up").draw()?;
     for lane in 0..servers {
         area.draw(&Text::new(format!("server {}", lane + 1), (12, (ABOVE + lane * LANE + 6).cast_signed()), FONT))?;
     }
@@ -126,7 +126,7 @@ fn failovers(area: &Area<'_>, timeline: &Timeline, servers: u32) -> Result<(), P
     });
     chart.draw_series(bars)?;
     if timeline.failovers().next().is_some() {
-        names.push(("other servers were asked", RED.stroke_width(10)));
+        names.push(("requests sent elsewhere", RED.stroke_width(10)));
     }
     for (at, _) in timeline.events.iter().filter(|(at, _)| *at <= timeline.end()) {
         chart.draw_series(LineSeries::new([(seconds(*at), 0.0), (seconds(*at), top)], BLACK.stroke_width(2)))?;

@@ -18,7 +18,7 @@ const BYTES_MAX: usize = 256 << 20;
 pub(super) fn read(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
     let all = if path.is_dir() { files(path)? } else { lines(path)? };
     if all.is_empty() {
-        return Err(invalid(path, "it is empty; give the data of at least one transaction"));
+        return Err(invalid(path, "it is empty; provide at least one payload"));
     }
     Ok(all)
 }
@@ -31,7 +31,7 @@ fn lines(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
     }
     // Split at its line feeds, such text would give calls that nobody has written.
     if text.starts_with(b"\xff\xfe") || text.starts_with(b"\xfe\xff") {
-        return Err(invalid(path, "text in UTF-16; save it as UTF-8, or name a directory for binary data"));
+        return Err(invalid(path, "the file is in UTF-16; save it as UTF-8, or use a directory for binary payloads"));
     }
     let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&text);
     let mut all = Vec::new();
@@ -41,7 +41,7 @@ fn lines(path: &Path) -> Result<Vec<Vec<u8>>, Error> {
             let bytes = line.len();
             return Err(invalid(
                 path,
-                &format!("line {number} has {bytes} bytes; a transaction carries at most {LONG_DATA_MAX}"),
+                &format!("line {number} has {bytes} bytes, but a payload can have at most {LONG_DATA_MAX}"),
             ));
         }
         if !line.is_empty() {
@@ -63,7 +63,10 @@ fn files(dir: &Path) -> Result<Vec<Vec<u8>>, Error> {
     for path in paths {
         let data = read_up_to(&path, LONG_DATA_MAX + 1)?;
         if data.len() > LONG_DATA_MAX {
-            return Err(invalid(&path, &format!("too long; a transaction carries at most {LONG_DATA_MAX} bytes")));
+            return Err(invalid(
+                &path,
+                &format!("the file is too large; a payload can have at most {LONG_DATA_MAX} bytes"),
+            ));
         }
         bytes += data.len();
         if bytes > BYTES_MAX {
@@ -86,7 +89,13 @@ fn unreadable(path: &Path, cause: &io::Error) -> Error {
 }
 
 fn too_much(path: &Path) -> Error {
-    invalid(path, &format!("more than {} MiB; give less, which the load then repeats", BYTES_MAX >> 20))
+    invalid(
+        path,
+        &format!(
+            "the payloads exceed {} MiB in total; provide fewer, and the load test will repeat them",
+            BYTES_MAX >> 20
+        ),
+    )
 }
 
 fn invalid(path: &Path, why: &str) -> Error {

@@ -7,6 +7,7 @@
 use std::fmt;
 
 use ordain_client::tx_host::Options;
+use ordain_hist::percentiles::grouped;
 use ordain_server::config::Config;
 use ordain_types::NodeId;
 use ordain_workload::load::report::{float, human, seconds};
@@ -50,7 +51,9 @@ pub(super) fn notes(
 ) -> Vec<String> {
     let mut notes = Vec::new();
     if matches!(workload, Some(Workload::Service(_))) {
-        notes.push("the service applies the calls of this load like any others, also those that time out".to_owned());
+        notes.push(
+            "your service will really apply the calls of this load test, including those that time out".to_owned(),
+        );
     } else if !NodeId::new(ids.first).is_test() {
         notes.push(format!(
             "this load uses up sequence numbers of participants {ids}; give --test-ids to keep it away from real participants"
@@ -58,7 +61,8 @@ pub(super) fn notes(
     }
     let Rate::PerSecond(rate) = args.rate else {
         notes.push(
-            "--rate max overloads the cluster: other clients wait longer, and memory retains records only briefly"
+            "--rate max overloads the cluster: other clients will see higher latency, and records will leave the \
+             servers' memory quickly"
                 .to_owned(),
         );
         notes.extend(config.and_then(|config| table(shape, f64::INFINITY, config)));
@@ -75,8 +79,8 @@ pub(super) fn notes(
     // Without one, the load does harm if it fills the retention, and replaces a record before a client gives up.
     if !has_archive && requests > records && records / rate < seconds(timeout) {
         notes.push(format!(
-            "at this rate the servers retain a record for {:.1} s, and clients retry for {}: a late retry is refused \
-             (ledger.retain_entries, ledger.retain_parts, archive.size)",
+            "at this rate the servers retain a record for {:.1} s, but clients retry for {}, so a late retry is \
+             refused (see ledger.retain_entries, ledger.retain_parts, archive.size)",
             records / rate,
             human(timeout)
         ));
@@ -96,8 +100,10 @@ fn table(shape: Shape, requests: f64, config: &Config) -> Option<String> {
     let capacity = config.settings().ledger.participants;
     (10.0 * ids > float(capacity as u64)).then(|| {
         format!(
-            "up to {ids:.0} of the {capacity} participant ids that the servers can hold (ledger.participants) stay taken \
-             after this load; a smaller --participant-space takes fewer"
+            "up to {} of the {} participant ids that the servers can store (ledger.participants) will remain in use \
+             after this load test; lower --participant-space to use fewer",
+            grouped(ids.round()),
+            grouped(capacity)
         )
     })
 }

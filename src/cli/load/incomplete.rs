@@ -2,15 +2,16 @@
 //!
 //! **Not here**: counting them ([`ordain_workload::load::workload`]).
 
+use ordain_hist::percentiles::grouped;
 use ordain_workload::load::report::Report;
 use ordain_workload::load::workload::{FAILED, NO_REPLICA, NO_RESULT, NOT_READ, Summary, Workload};
 
 /// What ends the wait that a report's latency measures.
 pub(super) fn end_of_latency(report: &Report) -> &'static str {
     match &report.workload {
-        None => "its answer",
+        None => "its answer arrives",
         Some(summary) if summary.name == Workload::Subscribers.name() => "its last subscriber has read it",
-        Some(_) => "its result",
+        Some(_) => "its result arrives",
     }
 }
 
@@ -20,9 +21,9 @@ pub(super) fn workload(report: &Report) -> Option<String> {
     let participants = match registered {
         None => "to your service",
         Some(true) => "with registered participants",
-        Some(false) => "with participants that are not registered",
+        Some(false) => "with unregistered participants",
     };
-    let complete = if *name == Workload::Subscribers.name() { "it is read" } else { "it has its result" };
+    let complete = if *name == Workload::Subscribers.name() { "it has been read" } else { "its result arrives" };
     Some(format!("{name} {participants}; a request counts as ordered once {complete}"))
 }
 
@@ -44,14 +45,14 @@ pub(super) fn warnings(report: &Report) -> Vec<String> {
     let mut warnings = Vec::new();
     for (reason, count) in &summary.incomplete {
         let why = explain(reason, summary);
-        warnings.push(format!("{count} of {offered} requests have a place in the order, but {why}"));
+        warnings.push(format!("{} of {} requests got an order number, but {why}", grouped(count), grouped(offered)));
     }
     // Up to 1 % of foreign transactions get no warning: they may be the last of an earlier load.
     if 100 * summary.foreign > offered {
         warnings.push(format!(
-            "the participants also read {} transactions of another load with this key, which costs time; give each \
-             load its own key",
-            summary.foreign
+            "the participants also read {} transactions from another load test with this key, which slows them down; \
+             give each load test its own key",
+            grouped(summary.foreign)
         ));
     }
     warnings
@@ -63,23 +64,25 @@ fn explain(reason: &str, summary: &Summary) -> String {
                      network from the servers to this host"
             .to_owned(),
         NO_RESULT => {
-            "had no result in time, so they count as unanswered; check that the participant keeps up, and that \
-                      neither its network nor this host's loses datagrams"
+            "had no result in time, so they count as unanswered; check that the participant keeps up, and look for \
+             packet loss on its network and on this host's"
                 .to_owned()
         }
         // The load's own participants cannot be started.
         NO_REPLICA if summary.registered.is_some() => {
-            "the servers did not reach the load's participants, so they count as unanswered; check the network between \
-             them and this host"
+            "the servers could not reach the built-in participants, so the requests count as unanswered; check the \
+             network between the servers and this host"
                 .to_owned()
         }
         NO_REPLICA => {
-            "no replica answered, so they count as unanswered; check that one runs, and reaches the servers".to_owned()
+            "no replica answered, so they count as unanswered; check that a replica is running and can reach the \
+             servers"
+                .to_owned()
         }
         FAILED => {
             // The reason is another program's, and must not steer the terminal.
             let first = summary.first_failure.as_deref().unwrap_or_default().escape_debug();
-            format!("the service failed them, so they count as refused; its first reason: {first}")
+            format!("failed in the service, so they count as refused; first reason: {first}")
         }
         other => other.to_owned(),
     }

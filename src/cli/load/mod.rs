@@ -165,7 +165,7 @@ enum Printed {
 /// Prints the results. Unlike those of other commands, they cannot be had again, so they go to stderr if stdout fails.
 fn print(results: &str) -> Printed {
     let Err(broken) = out::text(results) else { return Printed::OnStdout };
-    out::note(format_args!("ordain: {broken}; the results follow here"));
+    out::note(format_args!("ordain: {broken}; printing the results to standard error instead"));
     out::notes(results.trim_end());
     Printed::OnStderr
 }
@@ -202,7 +202,7 @@ fn all_warnings(generator: &Generator, report: &Report, verdict: &Assessment) ->
     warnings.extend(generator.refused_send().map(|send| format!("during the run, this host {send}")));
     warnings.extend(verdict.warnings.iter().cloned());
     for error in generator.files().lost() {
-        warnings.push(format!("{error}: it ends there; the results are of the whole run"));
+        warnings.push(format!("{error}; the file is incomplete, but the results cover the whole run"));
     }
     warnings
 }
@@ -237,7 +237,8 @@ fn plan(args: &Args, shape: Shape) -> Result<(Plan, Connector, Option<Config>), 
     if cluster.name.starts_with(MONITOR) {
         let name = &cluster.name;
         return Err(Error::permission(format!(
-            "--key: {name} may only read status; make a key with `ordain keygen --client`"
+            "--key: {name} is a monitoring key and cannot send transactions; create a client key with `ordain keygen \
+             --client`"
         )));
     }
     let confirm_wait = confirm_wait(config.as_ref());
@@ -246,7 +247,8 @@ fn plan(args: &Args, shape: Shape) -> Result<(Plan, Connector, Option<Config>), 
     // `--in-order` uses one session, however many clients there are.
     if let Some(per_key) = per_key.filter(|per_key| clients > *per_key && !args.in_order) {
         out::note(format_args!(
-            "ordain: warning: --clients {clients} is more than ledger.sessions_per_key = {per_key}: some will be refused"
+            "ordain: warning: --clients {clients} is more than ledger.sessions_per_key = {per_key}, so some sessions \
+             will be refused"
         ));
     }
     if let Choice::Server(server) = args.server {
@@ -378,7 +380,7 @@ fn search(
         let missed = if must_end {
             Some("interrupted".to_owned())
         } else if was_swamped.get() {
-            Some("more than a second of requests was waiting".to_owned())
+            Some("more than one second's worth of requests was queued".to_owned())
         } else if let Some(Remark::Flaw(mostly_declined)) = assessment::declines(&report) {
             Some(mostly_declined)
         } else {

@@ -6,7 +6,7 @@
 
 use std::fs;
 
-use ordain_hist::percentiles::{self, NAMES, Percentile, Percentiles};
+use ordain_hist::percentiles::{self, NAMES, Percentile, Percentiles, grouped};
 use ordain_hist::plot::{self, PlotError};
 use ordain_hist::series::Log;
 use ordain_server::config::{Config, Origin};
@@ -47,17 +47,17 @@ impl Page<'_> {
         let report = &self.result.report;
         let command: Vec<String> = std::env::args_os().map(|word| crate::out::quoted(&word)).collect();
         let mut title = if report.ordered > 0 {
-            let rate = report.ordered_per_s;
+            let rate = grouped(report.ordered_per_s.round());
             let p99 = match report.offered_latency_us.p99() {
-                Percentile::Took(ns) => format!("p99 {}", readable(ns)),
-                Percentile::Lost => "too many lost for a p99".to_owned(),
-                _ => "too few for a p99".to_owned(),
+                Percentile::Took(ns) => format!("p99 latency {}", readable(ns)),
+                Percentile::Lost => "too many lost requests to compute p99".to_owned(),
+                _ => "too few requests to compute p99".to_owned(),
             };
             let shortfall = match report.offered.saturating_sub(report.ordered) {
                 0 => String::new(),
-                count => format!("; {count} of {} were not ordered", report.offered),
+                count => format!("; {} of {} requests were not ordered", grouped(count), grouped(report.offered)),
             };
-            format!("{rate:.0} requests a second ordered, {p99}{shortfall}")
+            format!("Throughput {rate}/s, {p99}{shortfall}")
         } else {
             "No request was ordered".to_owned()
         };
@@ -83,16 +83,16 @@ impl Page<'_> {
         }
         page += "<h2>Rate, refusals and failovers over time</h2>\n";
         page += &charts::svg(self.timeline, report.longest_gap_ms.by_server.len())?;
-        page += "<p>An ordered request counts when its answer came, any other when it was due. In a failover the generator \
-                 turns to the other servers, because one takes no requests or is not heard in time. A slow or lossy network \
-                 causes that too.</p>\n";
+        page += "<p>Ordered requests are plotted at the time of their answer, and all others at the time they were \
+                 scheduled. A failover means that the load generator switched to other servers, because one server \
+                 refused requests or did not answer in time. A slow or lossy network can also cause a failover.</p>\n";
         page += &self.failovers();
         if self.log.has_requests() {
-            page += "<h2>Latency from when each request was due</h2>\n";
+            page += "<h2>Latency, measured from each request's scheduled time</h2>\n";
             page += &plot::svg(&[("latency".to_owned(), self.log.clone())])?;
         }
         page += &self.settings();
-        page += &table("Machine of the generator", &machine());
+        page += &table("Load generator's machine", &machine());
         Ok(page + "</body></html>\n")
     }
 
@@ -100,7 +100,7 @@ impl Page<'_> {
         let (best, confirmed) = show::best(self.result);
         let mut text = format!(
             "<h2>Search for the highest rate</h2>\n<p>Best: {best}{confirmed}. The charts show all steps.</p>\n<table><tr><th>kind<th class=\"n\">seconds\
-             <th class=\"n\">offered/s<th class=\"n\">ordered/s<th class=\"n\">lost<th class=\"n\">p99<th>verdict</tr>\n"
+             <th class=\"n\">offered/s<th class=\"n\">ordered/s<th class=\"n\">lost<th class=\"n\">p99<th>result</tr>\n"
         );
         for step in &self.result.steps {
             text += &format!(
@@ -129,7 +129,7 @@ impl Page<'_> {
             let until = if failover.lasts { ", until the end" } else { "" };
             events.push((failover.start, format!("failover from server {server}, for {length}{until}")));
         }
-        events.extend(self.timeline.events.iter().cloned());
+        events.extend(self.timeline.events.iter().map(|(at, text)| (*at, ordain_hist::events::shown(text))));
         events.sort();
         let mut rows: Vec<_> = events.into_iter().map(|(at, text)| (format!("{:.3} s", seconds(at)), text)).collect();
         for (count, what) in [(more, "shorter failovers"), (self.timeline.dropped, "still shorter ones, not drawn")] {
@@ -146,15 +146,15 @@ impl Page<'_> {
         let servers = config.servers().iter().map(|server| (format!("server {}", server.id), server.host.clone()));
         let set = config.rows().filter(|row| !matches!(row.origin, Origin::Default));
         let set = set.map(|row| (row.key.to_owned(), row.value));
-        table("Cluster: settings other than the defaults", &servers.chain(set).collect::<Vec<_>>())
+        table("Servers and non-default settings", &servers.chain(set).collect::<Vec<_>>())
     }
 }
 
 fn latencies(report: &Report, hiccups: Option<Percentiles>) -> String {
-    let latency = format!("latency: from when a request was due until {}", incomplete::end_of_latency(report));
+    let latency = format!("latency: from a request's scheduled time until {}", incomplete::end_of_latency(report));
     let of_host = format!("host hiccups: {HICCUPS}");
     let names =
-        [latency.as_str(), "service: from when it was sent", "send lag: how late the generator sent it", &of_host];
+        [latency.as_str(), "from send to answer", "send lag: how late the load generator sent the request", &of_host];
     let rows: Vec<Percentiles> = report.offered_percentiles().into_iter().chain(hiccups).collect();
     let mut text = "<table><tr><th>percentile".to_owned();
     for point in NAMES {
@@ -180,19 +180,19 @@ fn latencies(report: &Report, hiccups: Option<Percentiles>) -> String {
 fn counts(report: &Report, verdict: &Assessment) -> String {
     let mut rows = vec![
         ("workload".to_owned(), incomplete::workload(report).unwrap_or_default()),
-        ("requests offered".to_owned(), report.offered.to_string()),
-        ("ordered".to_owned(), report.ordered.to_string()),
+        ("requests offered".to_owned(), grouped(report.offered)),
+        ("ordered".to_owned(), grouped(report.ordered)),
     ];
     if let Some(declined) = incomplete::declined(report) {
-        rows.push(("of these".to_owned(), format!("{declined} declined by the service")));
+        rows.push(("of these".to_owned(), format!("{} declined by the service", grouped(declined))));
     }
-    rows.push(("refused".to_owned(), report.refused.values().sum::<u64>().to_string()));
+    rows.push(("refused".to_owned(), grouped(report.refused.values().sum::<u64>())));
     for (reason, count) in &report.refused {
-        rows.push(("of these".to_owned(), format!("{count} {}", show::reason_text(reason))));
+        rows.push(("of these".to_owned(), format!("{} {}", grouped(count), show::reason_text(reason))));
     }
-    rows.push(("unanswered".to_owned(), report.unanswered.to_string()));
+    rows.push(("unanswered".to_owned(), grouped(report.unanswered)));
     if report.never_sent > 0 {
-        rows.push(("of these".to_owned(), format!("{} never sent: {NEVER_SENT}", report.never_sent)));
+        rows.push(("of these".to_owned(), format!("{} never sent: {NEVER_SENT}", grouped(report.never_sent))));
     }
     rows.extend(server_rows(&verdict.conditions));
     rows.push(("targets".to_owned(), verdict.text().unwrap_or_default()));
@@ -200,7 +200,7 @@ fn counts(report: &Report, verdict: &Assessment) -> String {
     rows.push(("measured time".to_owned(), format!("{:.3} s", report.seconds)));
     let gap = show::of_millis(report.longest_gap_ms.overall);
     rows.push(("longest time without an answer".to_owned(), gap));
-    rows.push(("processor time".to_owned(), show::processor_time(report)));
+    rows.push(("CPU time".to_owned(), show::processor_time(report)));
     rows.push(("engine".to_owned(), report.engine.clone()));
     if report.duplicates + report.contradictions > 0 {
         let broken = format!("{} duplicates, {} contradictions", report.duplicates, report.contradictions);
@@ -219,8 +219,8 @@ fn machine() -> Vec<(String, String)> {
     };
     let cores = std::thread::available_parallelism().map_or_else(|_| "unknown".to_owned(), |cores| cores.to_string());
     [
-        ("name", read("/proc/sys/kernel/hostname").trim().to_owned()),
-        ("processor", format!("{}, {cores} of them usable", field(&read("/proc/cpuinfo"), "model name"))),
+        ("host name", read("/proc/sys/kernel/hostname").trim().to_owned()),
+        ("CPU", format!("{}; usable cores: {cores}", field(&read("/proc/cpuinfo"), "model name"))),
         ("memory", field(&read("/proc/meminfo"), "MemTotal")),
         ("Linux", read("/proc/sys/kernel/osrelease").trim().to_owned()),
         ("ordain", env!("CARGO_PKG_VERSION").to_owned()),

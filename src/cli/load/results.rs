@@ -1,6 +1,6 @@
 //! What a run or a search has measured, and the words for requests that were not ordered.
 
-use ordain_hist::percentiles::Percentiles;
+use ordain_hist::percentiles::{Percentiles, grouped};
 use ordain_workload::load::report::Report;
 use serde::Serialize;
 
@@ -76,12 +76,15 @@ impl Step {
 
 /// What to add wherever requests are called unanswered.
 pub(super) fn never_sent(report: &Report) -> String {
-    if report.never_sent > 0 { format!(" ({} of them never sent)", report.never_sent) } else { String::new() }
+    if report.never_sent > 0 { format!(" ({} of them never sent)", grouped(report.never_sent)) } else { String::new() }
 }
 
 /// How much was refused, by reason; `None` if nothing was.
 pub(super) fn refused_counts(report: &Report) -> Option<String> {
     let refused: u64 = report.refused.values().sum();
-    let reasons: Vec<String> = report.refused.iter().map(|(name, count)| format!("{name} {count}")).collect();
-    (refused > 0).then(|| format!("{refused} of {} requests refused: {}", report.offered, reasons.join(", ")))
+    let reasons: Vec<String> =
+        report.refused.iter().map(|(name, count)| format!("{name} {}", grouped(count))).collect();
+    (refused > 0).then(|| {
+        format!("{} of {} requests refused: {}", grouped(refused), grouped(report.offered), reasons.join(", "))
+    })
 }

@@ -3,7 +3,7 @@
 //! **Not here**: what the results mean ([`ordain_workload::load::report`]).
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use ordain_hist::percentiles::{self, NAMES, Percentiles};
+use ordain_hist::percentiles::{self, NAMES, Percentiles, grouped};
 use ordain_types::duration::readable;
 use ordain_types::{Cause, Refusal};
 use ordain_workload::load::Progress;
@@ -58,13 +58,13 @@ fn message(progress: &Progress) -> String {
     // The running p99 is of the answered requests only.
     let news = match progress.failed {
         0 => format!("p99 {}", readable(progress.latency_p99.get())),
-        lost => format!("{lost} lost"),
+        lost => format!("{} lost", grouped(lost)),
     };
     let mut text = format!(
-        "{:.1} s, {:.0}/s, {} ordered, {} in flight, {news}",
+        "{:.1} s, {}/s, {} ordered, {} in flight, {news}",
         seconds(progress.elapsed),
-        progress.rate,
-        progress.ordered,
+        grouped(progress.rate.round()),
+        grouped(progress.ordered),
         progress.in_flight,
     );
     text.truncate(MESSAGE_CHARS_MAX);
@@ -98,23 +98,24 @@ pub(super) fn text(result: &LoadResult, verdict: &Assessment) -> String {
     for step in &result.steps {
         let kind = step.kind();
         let p99 = step.offered_latency_us.p99();
-        let lost = step.lost();
+        let lost = grouped(step.lost());
         let Step { rate, ordered_per_s, seconds, .. } = step;
+        let [rate, ordered_per_s] = [rate.round(), ordered_per_s.round()].map(grouped);
         let numbers = format!(
-            "{rate:>10.0}/s offered {ordered_per_s:>10.0}/s ordered in {seconds:>5.2} s {lost:>7} lost   p99 {p99:>7}"
+            "{rate:>10}/s offered {ordered_per_s:>10}/s ordered in {seconds:>5.2} s {lost:>7} lost   p99 {p99:>7}"
         );
         text += &format!("{kind:<13} {numbers}   {}\n", step.verdict());
     }
     if !result.steps.is_empty() {
         let (rate, confirmation) = best(result);
-        text += &format!("best step     {rate:>12}{confirmation}\n");
+        text += &format!("best step     {rate}{confirmation}\n\n");
     }
     text += &table_under(&result.report, &verdict.conditions);
     text += &breakdown::text(&result.report);
     match verdict.text() {
         Some(targets) => text += &format!("targets       {targets}\n"),
         // Without the line of the targets, whoever keeps only stdout would miss the remarks.
-        None => text.extend(verdict.remarks.iter().map(|remark| format!("remark        {}\n", remark.text()))),
+        None => text.extend(verdict.remarks.iter().map(|remark| format!("note          {}\n", remark.text()))),
     }
     text
 }
@@ -122,20 +123,22 @@ pub(super) fn text(result: &LoadResult, verdict: &Assessment) -> String {
 /// The result of a search, and the rest of the sentence: what confirmed it.
 pub(super) fn best(result: &LoadResult) -> (String, String) {
     let Some(best) = result.best else {
-        return ("none".to_owned(), ": no rate was confirmed; the results are of the last step".to_owned());
+        return ("none".to_owned(), ": no rate was confirmed; the results are from the last step".to_owned());
     };
     let failed = result.steps.iter().filter(|step| step.confirmation && !step.passed).map(|step| step.rate);
     let above = failed.filter(|rate| *rate > best).reduce(f64::min);
-    let above =
-        above.map_or_else(|| "no higher rate was tried for as long".to_owned(), |rate| format!("{rate:.0}/s was not"));
+    let above = above.map_or_else(
+        || "no higher rate was tried for as long".to_owned(),
+        |rate| format!("{}/s missed the targets", grouped(rate)),
+    );
     (
-        format!("{best:.0}/s"),
-        format!(", confirmed for {:.1} s ({above}); the results are of that step", result.report.seconds),
+        format!("{}/s", grouped(best.round())),
+        format!(", confirmed for {:.1} s ({above}); the results are from that step", result.report.seconds),
     )
 }
 
 /// Why a request may time out before it is sent.
-pub(super) const NEVER_SENT: &str = "the generator was late, or waited for earlier answers";
+pub(super) const NEVER_SENT: &str = "the load generator was running late, or was waiting for earlier answers";
 
 /// How the requests ended.
 fn counted(report: &Report) -> String {
@@ -145,24 +148,21 @@ fn counted(report: &Report) -> String {
     }
     let refused: u64 = report.refused.values().sum();
     let Report { offered, ordered, unanswered, seconds, .. } = report;
+    let [offered, ordered, refused, unanswered] = [*offered, *ordered, refused, *unanswered].map(grouped);
     let ends = format!("{ordered} ordered, {refused} refused, {unanswered} unanswered{}", never_sent(report));
-    text += &format!("requests      {offered:>10} offered, {ends} in {seconds:.3} s\n");
+    text += &format!("requests      {offered} offered in {seconds:.3} s: {ends}\n");
     if let Some(declined) = incomplete::declined(report) {
-        text += &format!("  declined    {declined:>10} of the ordered calls, by the service\n");
+        text += &format!("  declined    {} of the ordered calls were declined by the service\n", grouped(declined));
     }
     for (reason, count) in &report.refused {
-        text += &format!("  refused     {count:>10} {}\n", reason_text(reason));
+        text += &format!("  refused     {} {}\n", grouped(count), reason_text(reason));
     }
     text
 }
 
 /// The name of a refusal, explained if no server gave it.
 pub(super) fn reason_text(reason: &str) -> String {
-    if reason == HELD_BACK {
-        format!("{reason}: never sent, since the servers took no more")
-    } else {
-        reason.to_owned()
-    }
+    if reason == HELD_BACK { format!("{reason} (never sent, because of backpressure)") } else { reason.to_owned() }
 }
 
 /// Milliseconds, in a readable unit.
@@ -172,7 +172,7 @@ pub(super) fn of_millis(ms: f64) -> String {
 }
 
 /// What the row of hiccups shows.
-pub(super) const HICCUPS: &str = "how late an idle thread on the load's host ran, by share of the time";
+pub(super) const HICCUPS: &str = "pauses of the load generator's host, as seen by an idle thread";
 
 /// A sentence if this host has paused for so long that the slowest requests may show that, rather than the cluster.
 pub(super) fn note_on_hiccups(report: &Report, hiccups: Percentiles) -> Option<String> {
@@ -181,7 +181,10 @@ pub(super) fn note_on_hiccups(report: &Report, hiccups: Percentiles) -> Option<S
     let slowest = report.offered_latency_us.max().ns()?;
     let may_explain = pause >= PAUSE_MIN_NS && 2 * pause >= slowest;
     may_explain.then(|| {
-        format!("the load's host paused for up to {}, which may explain the slowest requests", readable(pause))
+        format!(
+            "the load generator's host paused for up to {}, which may explain the slowest requests",
+            readable(pause)
+        )
     })
 }
 
@@ -189,18 +192,18 @@ pub(super) fn note_on_hiccups(report: &Report, hiccups: Percentiles) -> Option<S
 fn points(report: &Report, hiccups: Option<Percentiles>) -> String {
     let line = |name: &str, cells: [String; 6]| {
         let cells = cells.map(|cell| format!("{cell:>10}"));
-        format!("{name:<13} {}\n", cells.join(" "))
+        format!("{name:<19}{}\n", cells.concat())
     };
-    let mut text = line("percentile", NAMES.map(str::to_owned));
-    for (name, row) in ["latency", "service", "send lag"].into_iter().zip(report.offered_percentiles()) {
+    let mut text = format!("\n{}", line("percentile", NAMES.map(str::to_owned)));
+    for (name, row) in ["latency", "from send to answer", "send lag"].into_iter().zip(report.offered_percentiles()) {
         text += &line(name, row.all().map(|cell| cell.to_string()));
     }
     if let Some(hiccups) = hiccups {
         text += &line("host hiccups", hiccups.all().map(|cell| cell.to_string()));
     }
     let end = incomplete::end_of_latency(report);
-    text += &format!("              latency: from when a request was due until {end}, in two parts:\n");
-    text += "              send lag until the load generator sent it, service from then on\n";
+    text += &format!("  latency: from a request's scheduled time until {end}\n");
+    text += "  send lag: how late the load generator sent the request (included in the latency)\n";
     let mut notes = Vec::new();
     if let Some(hiccups) = hiccups {
         notes.push(format!("host hiccups: {HICCUPS}"));
@@ -208,9 +211,9 @@ fn points(report: &Report, hiccups: Option<Percentiles>) -> String {
     }
     notes.extend(percentiles::notes(report.offered_percentiles().into_iter().chain(hiccups)));
     for note in notes {
-        text += &format!("              {note}\n");
+        text += &format!("  {note}\n");
     }
-    text
+    text + "\n"
 }
 
 /// Processor time by process.
@@ -228,32 +231,33 @@ pub fn table(report: &Report) -> String {
 /// The same, with what is known of the servers and of this host.
 fn table_under(report: &Report, conditions: &Conditions) -> String {
     let mut text = counted(report);
-    text += &format!("throughput    {:>10.0} ordered/s\n", report.ordered_per_s);
+    text += &format!("throughput    {} transactions per second\n", grouped(report.ordered_per_s.round()));
     for (index, (name, share)) in server_rows(conditions).into_iter().enumerate() {
         let indented = if index == 0 { name } else { format!("  {name}") };
         text += &format!("{indented:<13} {share}\n");
     }
     text += &points(report, conditions.host_hiccups_us);
     let gaps = &report.longest_gap_ms;
-    text += &format!("longest gap   {:>10} without any answer, anywhere in the run\n", of_millis(gaps.overall));
+    text += &format!("longest gap   {} without any answer, over the whole run\n", of_millis(gaps.overall));
     if gaps.by_server.len() > 1 {
         // A server that was asked nothing has a gap of zero, which would look like the best of all.
         for (id, gap) in gaps.by_server.iter().filter(|(_, gap)| **gap > 0.0) {
-            text += &format!("              {:>10} among the requests for server {id}\n", of_millis(*gap));
+            text += &format!("              {} among the requests for server {id}\n", of_millis(*gap));
         }
     }
     if !report.cpu_seconds.is_empty() {
-        text += &format!("processor     time used: {}\n", processor_time(report));
+        text += &format!("CPU time      {}\n", processor_time(report));
     }
     if report.provisional > 0 {
         text += &format!(
-            "provisional   {:>10} answers came before they were final: {} confirmed, {} corrected\n",
-            report.provisional, report.confirmed, report.corrected
+            "provisional   {} answers were provisional: {} were later confirmed, and {} corrected\n",
+            grouped(report.provisional),
+            grouped(report.confirmed),
+            grouped(report.corrected)
         );
     }
     if report.duplicates + report.contradictions > 0 {
-        text +=
-            &format!("numbers       {:>10} duplicates, {} contradictions\n", report.duplicates, report.contradictions);
+        text += &format!("order errors  {} duplicates, {} contradictions\n", report.duplicates, report.contradictions);
     }
     text
 }
@@ -269,13 +273,13 @@ pub fn warnings(report: &Report) -> Vec<String> {
     warnings.extend(silence(report));
     warnings.extend(incomplete::warnings(report));
     if report.never_sent > 0 {
-        let Report { never_sent, unanswered, .. } = report;
+        let [never_sent, unanswered] = [report.never_sent, report.unanswered].map(grouped);
         warnings.push(format!("{never_sent} of the {unanswered} unanswered requests were never sent: {NEVER_SENT}"));
     }
     warnings.extend(late_sends(report));
     if report.duplicates + report.contradictions > 0 {
         warnings.push(format!(
-            "{} requests got two numbers, {} numbers went to two requests: the order is broken",
+            "the order is broken: {} requests got two order numbers, and {} order numbers went to two requests",
             report.duplicates, report.contradictions
         ));
     }
@@ -293,16 +297,16 @@ fn late_sends(report: &Report) -> Option<String> {
         return None;
     }
     let [lag, latency] = [lag, latency].map(|us| of_millis(us / 1_000.0));
-    let share = format!("send lag makes up {lag} of the {latency} of p99 latency");
+    let share = format!("send lag accounts for {lag} of the p99 latency of {latency}");
     Some(if report.breakdown.as_ref().is_some_and(|breakdown| breakdown.is_backpressured) {
         format!(
-            "backpressure delayed the requests: {share}. At times, no more could be in flight; give more --clients if the \
-             servers are far away, and otherwise lower --rate"
+            "backpressure delayed the requests: {share}. The limit on requests in flight was reached. Raise --clients \
+             if the servers are far away; otherwise lower --rate"
         )
     } else {
         format!(
-            "the generator itself was late: {share}. `service` leaves that lag out; lower --rate, or give the generator \
-             a processor of its own on a host that does not pause"
+            "the generator itself was late: {share}. The row `from send to answer` excludes this lag. Lower --rate, \
+             or give the generator its own CPU core on a host that does not pause"
         )
     })
 }
@@ -312,18 +316,18 @@ fn late_sends(report: &Report) -> Option<String> {
 pub fn refusals(report: &Report) -> Option<String> {
     let refused: u64 = report.refused.values().sum();
     let named = |(name, count): (&&'static str, &u64)| match remedy(name) {
-        Some(remedy) => format!("{name} {count} ({remedy})"),
-        None => format!("{name} {count}"),
+        Some(remedy) => format!("{name} {} ({remedy})", grouped(count)),
+        None => format!("{name} {}", grouped(count)),
     };
     let reasons: Vec<String> = report.refused.iter().map(named).collect();
     let other_causes = if report.refused.contains_key(Refusal::Overloaded.name()) { ALSO_OVERLOADS } else { "" };
-    let offered = report.offered;
-    (refused > 0).then(|| format!("{refused} of {offered} requests were refused: {}{other_causes}", reasons.join("; ")))
+    let [count, offered] = [refused, report.offered].map(grouped);
+    (refused > 0).then(|| format!("{count} of {offered} requests were refused: {}{other_causes}", reasons.join("; ")))
 }
 
 /// The causes of `overloaded` that a lower rate does not fix.
 const ALSO_OVERLOADS: &str =
-    ". A slow server, disk or archive, or other clients, also cause overload; `ordain status --details` shows those";
+    ". Other clients, or a slow server, disk or archive, can also cause overload; check with `ordain status --details`";
 
 /// A warning if requests were unanswered.
 fn silence(report: &Report) -> Option<String> {
@@ -334,25 +338,23 @@ fn silence(report: &Report) -> Option<String> {
         return None;
     }
     let said = report.said.iter().map(|(name, count)| match remedy(name) {
-        Some(remedy) => format!("{count} times {name} ({remedy})"),
-        None => format!("{count} times {name}"),
+        Some(remedy) => format!("{name} {} times ({remedy})", grouped(count)),
+        None => format!("{name} {} times", grouped(count)),
     });
     let said: Vec<String> = said.collect();
     let said = if said.is_empty() {
-        "the servers gave no reason; `ordain status` shows which run. If they order, check the network from this host, \
-         and whether --timeout is too short"
+        "the servers gave no reason. Run `ordain status` to see which are up. If the cluster is healthy, check the \
+         network from this host, or raise --timeout"
             .to_owned()
     } else {
-        format!("the servers said {}", said.join("; "))
+        format!("the servers replied {}", said.join("; "))
     };
     let never_sent = never_sent(report);
+    let unanswered = grouped(unanswered);
     Some(match report.ordered + placed {
-        0 => format!("nothing was ordered, and {unanswered} requests had no answer in time{never_sent}; {said}"),
+        0 => format!("nothing was ordered, and {unanswered} requests timed out{never_sent}; {said}"),
         _ => {
-            format!(
-                "{unanswered} of {} requests had no answer in time, and count as the slowest; {said}",
-                report.offered
-            )
+            format!("{unanswered} of {} requests timed out, and count as the slowest; {said}", grouped(report.offered))
         }
     })
 }
@@ -361,26 +363,27 @@ fn silence(report: &Report) -> Option<String> {
 fn remedy(refusal: &str) -> Option<&'static str> {
     if refusal == HELD_BACK {
         return Some(
-            "the servers took no more when these were due, or large answers filled the socket: lower --rate, unless a \
-             long gap or a pause of this host explains it",
+            "not sent because of backpressure from the servers, or because large answers filled the socket; lower \
+             --rate, unless an outage or a pause of this host was the cause",
         );
     }
     if let Some(cause) = Cause::from_name(refusal) {
         return Some(match cause {
             Cause::Backlogged(_) | Cause::OrderBacklogged => {
-                "a registered participant is behind: see `ordain participant list`, or give --test-ids"
+                "a registered participant has fallen behind; see `ordain participant list`, or use --test-ids"
             }
             Cause::Forbidden => {
-                "write.allowed does not let this key name these participants: see `ordain keygen --write`"
+                "write.allowed does not let this key write to these participants; see `ordain keygen --write`"
             }
             Cause::DataTooLong => {
-                "raise write.data_max on all servers, lower --data-bytes, or shorten the data of --data-from"
+                "raise write.data_max on all servers, lower --data-bytes, or use smaller payloads in --data-from"
             }
             Cause::QuotaTooSmall(_) | Cause::OrderQuotaTooSmall => {
-                "long data may fill at most half of a quota: raise it with `ordain participant add --quota`, or send less"
+                "a large payload may use at most half of a quota; raise the quota with `ordain participant add \
+                 --quota`, or send smaller payloads"
             }
             Cause::DataUnsupported => "upgrade all servers, or give --data-bytes 0",
-            Cause::OutOfTurn => "with --in-order, all that are in flight behind a failure fail too",
+            Cause::OutOfTurn => "with --in-order, a failed request also fails all later requests in flight",
             Cause::InOrderUnsupported => "upgrade all servers, or leave out --in-order",
             _ => return None,
         });
@@ -388,25 +391,24 @@ fn remedy(refusal: &str) -> Option<&'static str> {
     let refusal = Refusal::ALL.into_iter().find(|known| known.name() == refusal)?;
     Some(match refusal {
         Refusal::Overloaded => "lower --rate",
-        Refusal::NoQuorum => "a majority is down or out of touch: `ordain status` says which",
-        Refusal::NotMember => "the servers asked are not members: their logs say why",
-        Refusal::WindowExceeded => "lower --rate, or give more --clients",
-        Refusal::SessionUnknown => {
-            "the servers no longer had these sessions, as after a long pause or outage: run again"
-        }
+        Refusal::NoQuorum => "most servers are down or unreachable; `ordain status` shows which",
+        Refusal::NotMember => "these servers are not currently members of the cluster; their logs say why",
+        Refusal::WindowExceeded => "lower --rate, or raise --clients",
+        Refusal::SessionUnknown => "the sessions expired, for example after a long pause or outage; run the test again",
         Refusal::SessionsFull => SESSIONS_FULL,
         Refusal::ParticipantsFull => {
-            "fewer --participant-space, or raise the limit on participant ids that `ordain status` names"
+            "lower --participant-space, or raise the limit on participant ids that `ordain status` shows"
         }
-        Refusal::WrongInstance => "the cluster began a new order: run again",
-        Refusal::Version => "use the client of the servers' release",
+        Refusal::WrongInstance => "the cluster started a new order; run the test again",
+        Refusal::Version => "use a client from the same release as the servers",
         Refusal::RequestDiffers | Refusal::TxDiffers | Refusal::Malformed => return None,
     })
 }
 
 /// What to do when the session table is full.
-const SESSIONS_FULL: &str = "fewer --clients than ledger.sessions_per_key, or wait ledger.session_ttl, 60 s if not set, \
-                             for sessions of earlier runs to end; other keys' may also have filled ledger.sessions";
+const SESSIONS_FULL: &str = "keep --clients below ledger.sessions_per_key, or wait for the sessions of earlier runs \
+                             to expire after ledger.session_ttl, 60 s by default; other keys may also have filled \
+                             ledger.sessions";
 
 #[cfg(test)]
 mod tests {
@@ -440,7 +442,7 @@ mod tests {
             ["latency", "lost", "lost", "lost", "lost", "lost", "lost"]
         );
         let why = warnings(&report).join("\n");
-        assert!(why.contains("the servers said 120 times no_quorum (a majority is down or out of touch"), "{why}");
+        assert!(why.contains("the servers replied no_quorum 120 times (most servers are down or unreachable"), "{why}");
         let held = Report { refused: [(HELD_BACK, 9)].into(), ..report.clone() };
         assert!(held.is_unanswered() && warnings(&held) == [why]);
         // The cluster has died during the run, and requests waited for it before they were sent.
@@ -450,7 +452,7 @@ mod tests {
         answered.record_n(1_000, 20_000).unwrap();
         some.offered_latency_us = Percentiles::of(&answered, 123);
         let [why] = &warnings(&some)[..] else { panic!("{:?}", warnings(&some)) };
-        assert!(why.starts_with("123 of 124 requests had no answer in time"), "{why}");
+        assert!(why.starts_with("123 of 124 requests timed out"), "{why}");
     }
 
     #[test]
@@ -472,7 +474,7 @@ mod tests {
         let report = Report { offered: 100, refused, ..Report::default() };
         let text = refusals(&report).unwrap();
         assert!(text.starts_with(&format!("{} of 100 requests were refused", 2 * Refusal::ALL.len())), "{text}");
-        assert!(text.contains("sessions_full 2 (fewer --clients than ledger.sessions_per_key, or wait"), "{text}");
+        assert!(text.contains("sessions_full 2 (keep --clients below ledger.sessions_per_key, or wait"), "{text}");
         assert!(!text.contains('\n') && !text.contains("  "), "{text}");
         assert_eq!(refusals(&Report::default()), None);
     }

@@ -6,6 +6,7 @@
 
 use std::str::FromStr;
 
+use ordain_hist::percentiles::grouped;
 use ordain_types::Span;
 use ordain_types::duration::readable;
 use ordain_workload::load::Progress;
@@ -26,7 +27,7 @@ impl FromStr for Share {
             // Taken as percent, 0.99 would let nearly any run pass.
             Some(share) if share > 0.0 && share <= 1.0 && !text.ends_with('%') => {
                 // This is the share in percent, rounded to seven decimals to hide floating-point noise.
-                Err(format!("write {}% if that is meant, or {text}%", (share * 1e9).round() / 1e7))
+                Err(format!("this is ambiguous; write either {}% or {text}%", (share * 1e9).round() / 1e7))
             }
             Some(percent) => Ok(Self(percent)),
             None => Err("allowed: 0% to 100%, such as 99.9%".to_owned()),
@@ -129,13 +130,12 @@ impl Targets {
             return None;
         }
         let targets = self.text()?;
-        let last = result
-            .steps
-            .last()
-            .map(|step| format!("; {}/s last: {}", step.rate, step.missed.as_deref().unwrap_or("passed")));
+        let last = result.steps.last().map(|step| {
+            format!(". Last step, at {}/s: {}", grouped(step.rate), step.missed.as_deref().unwrap_or("passed"))
+        });
         let long =
             if result.steps.iter().any(|step| step.passed) { " for long enough; give a longer --duration" } else { "" };
-        Some(format!("no rate kept the targets ({targets}){long}{}", last.unwrap_or_default()))
+        Some(format!("no rate met the targets ({targets}){long}{}", last.unwrap_or_default()))
     }
 
     /// Why the target for the ordered share was missed; `None` if it was met, or there is none.
@@ -153,13 +153,13 @@ impl Targets {
             let what = if latency.p99().ns().is_some() {
                 "p99"
             } else {
-                "there are too few requests for p99, and the maximum"
+                "there are too few requests for p99, and the maximum latency"
             };
-            return Some(format!("{what} is {}, the target {}", readable(measured), human(target)));
+            return Some(format!("{what} is {}, above the target of {}", readable(measured), human(target)));
         }
         let took = report.seconds;
         let planned = seconds(duration);
-        (took > 1.05 * planned + slack_s).then(|| format!("answers took {took:.3} s, the run was {planned} s"))
+        (took > 1.05 * planned + slack_s).then(|| format!("the cluster took {took:.3} s to answer {planned} s of load"))
     }
 }
 
@@ -170,10 +170,11 @@ fn is_missed(share: Share, report: &Report) -> bool {
 /// What became of the requests that were not ordered.
 fn shortfall(report: &Report) -> String {
     let Report { offered, ordered, unanswered, .. } = report;
+    let [offered, ordered] = [offered, ordered].map(grouped);
     let mut parts = Vec::new();
     parts.extend(refused_counts(report));
     if *unanswered > 0 {
-        parts.push(format!("{unanswered} of {offered} requests unanswered{}", never_sent(report)));
+        parts.push(format!("{} of {offered} requests unanswered{}", grouped(unanswered), never_sent(report)));
     }
     if parts.is_empty() { format!("{ordered} of {offered} requests ordered") } else { parts.join("; ") }
 }
@@ -206,9 +207,9 @@ mod tests {
     fn each_target_is_judged_by_itself_and_exactly() {
         assert!(missed(None, None, 500, 400).is_empty());
         assert!(missed(None, Some("99.9%"), 1, 0).is_empty() && missed(Some(2), Some("90"), 5, 5).is_empty());
-        let share = "--target-ordered 99.9% was missed: 2 of 1000 requests unanswered (1 of them never sent)";
+        let share = "--target-ordered 99.9% was missed: 2 of 1,000 requests unanswered (1 of them never sent)";
         assert_eq!(missed(Some(2), Some("99.9%"), 0, 2), [share]);
-        let p99 = "--target-p99 was missed: p99 is 2.00 ms, the target 1 ms";
+        let p99 = "--target-p99 was missed: p99 is 2.00 ms, above the target of 1 ms";
         assert_eq!(missed(Some(1), Some("99.9%"), 0, 2), [p99, share]);
     }
 
@@ -221,13 +222,13 @@ mod tests {
 
     #[test]
     fn a_lenient_share_does_not_take_lost_requests_out_of_p99() {
-        let why = "--target-p99 was missed: 50 of 1000 requests refused: overloaded 50";
+        let why = "--target-p99 was missed: 50 of 1,000 requests refused: overloaded 50";
         assert_eq!(missed(Some(2), Some("90%"), 50, 0), [why]);
     }
 
     #[test]
     fn share_that_may_be_a_fraction_is_refused() {
-        assert_eq!(Share::from_str("0.999").unwrap_err(), "write 99.9% if that is meant, or 0.999%");
+        assert_eq!(Share::from_str("0.999").unwrap_err(), "this is ambiguous; write either 99.9% or 0.999%");
         assert!(["101%", "-1", "nan", "", "%"].iter().all(|text| Share::from_str(text).is_err()));
     }
 }

@@ -55,31 +55,33 @@ The values of --faults:
          are killed at once.
   far    Like all, but always with round trips of 0.02 to 200 ms.
   production
-         Every schedule has encryption, journals, data, archives and cursors.
-         Besides losses, crashes and power cuts, archives are short, full,
+         Every schedule has encryption, journals, payloads, archives and cursors.
+         Besides packet loss, crashes and power cuts, archives are small, full,
          unreadable or damaged, retries come late, and an operator replaces the
          hosts. Some schedules have an older release, a minority that stays
          broken, or restores.
   services
-         Replicas of a sharded bank crash, raise and differ, while callers make
-         mistakes, servers fail, and an operator fails calls and restores. All
-         is compared with a serial execution. From 1000 schedules on, the run
-         also fails if it has tried any of this too rarely.
+         Replicas of a sharded bank crash, raise exceptions and diverge, while
+         callers make mistakes, servers fail, and an operator aborts calls and
+         restores backups. The results are compared with a serial execution.
+         A run of 1,000 schedules or more also fails if any of these faults
+         occurred too rarely.
   standby
          A standby's follower crashes, loses power and is cut off, while servers
          fail and cursors change. Its directory is restored again and again.
          Schedules end with a failover and the first site's return, or with a
-         rollback or a restore there. A run fails as for services.
+         rollback or a restore there. As with services, a run also fails
+         if any of these faults occurred too rarely.
 
-With any value, some schedules have data, registered participants and subscribers.
+With any value, some schedules have payloads, registered participants and subscribers.
 
 With --keep-going and --json, the field rate has schedules, violations, text (such as 'below 3 in 10000') and groups. \
 Each group has an invariant, its count, and the violation and replay of its earliest schedule. \
 A panic is a violation too, and 100 panics end the run.
 
-Exit status 1: an invariant did not hold; the seed and the command that replays it are printed. The status is also 1 \
-if a run of 1000 schedules or more, with --mode deadline and --faults all, had too few provisional answers, or too few \
-wrong ones, to test them; or with --faults production, too few of any of its faults.";
+The exit status is 1 if an invariant was violated; the seed and a command to replay it are printed. It is also 1 if a \
+run of 1,000 schedules or more tested too little: too few provisional or corrected answers (with --mode deadline and \
+--faults all), or too few of any fault (with --faults production).";
 
 /// What `ordain sim` takes.
 #[derive(Debug, clap::Args)]
@@ -88,7 +90,7 @@ pub struct Args {
     /// How many servers: 1, 3, 5 or 7
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = servers)]
     servers: usize,
-    /// How many schedules (simulated runs) to play [default: 1000; with --mode deadline 20000, so that enough answers
+    /// How many schedules (simulated runs) to run [default: 1000; with --mode deadline 20000, so that enough answers
     /// need correcting]
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     schedules: Option<u64>,
@@ -102,7 +104,7 @@ pub struct Args {
     /// (deadline)
     #[arg(long, value_enum, default_value_t = Mode::Quorum)]
     mode: Mode,
-    /// Go on after a violation; in the end, print the violations by invariant, and their rate
+    /// Continue after a violation, and finally print the violations grouped by invariant, and their rate
     #[arg(long)]
     keep_going: bool,
     /// Print one JSON object
@@ -167,7 +169,8 @@ fn too_rare(campaign: &Campaign, tally: &Tally) -> Option<String> {
     let corrected = least(CORRECTED_MIN);
     (tally.provisional < provisional || tally.corrected < corrected).then(|| {
         format!(
-            "{} provisional answers and {} corrected ones: {} schedules should have at least {provisional} and {corrected}",
+            "only {} provisional answers and {} corrected ones: {} schedules should have at least {provisional} and \
+             {corrected}",
             tally.provisional, tally.corrected, campaign.schedules
         )
     })
@@ -226,7 +229,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             return Err(Error::no(shortfall));
         }
         out::note(format_args!(
-            "ordain: warning: {shortfall}; below {SCHEDULES_SIGNIFICANT} schedules that may be chance"
+            "ordain: warning: {shortfall}; with fewer than {SCHEDULES_SIGNIFICANT} schedules, this may be due to chance"
         ));
     }
     Ok(Status::Done.into())
@@ -267,7 +270,7 @@ fn print_results(
 /// Takes a seed from the clock. It is printed at once, because a run that is interrupted prints nothing else.
 fn announce_new_seed() -> u64 {
     let seed = clock::realtime().get() % 1_000_000_000;
-    out::note(format_args!("playing with --seed {seed}"));
+    out::note(format_args!("running with --seed {seed}"));
     seed
 }
 
@@ -292,7 +295,7 @@ const fn keep_freed_memory() {}
 fn seed_of_environment() -> Result<Option<u64>, Error> {
     let Ok(text) = std::env::var("ORDAIN_SEED") else { return Ok(None) };
     let seed = text.parse().map_err(|_| {
-        Error::usage(format!("ORDAIN_SEED={text:?} is no number: unset it, or give a number from 0 to 2^64-1"))
+        Error::usage(format!("ORDAIN_SEED={text:?} is not a number: unset it, or give a number from 0 to 2^64-1"))
     })?;
     Ok(Some(seed))
 }
@@ -588,44 +591,47 @@ fn text(summary: &Summary, campaign: &Campaign) -> String {
         sim::Mode::Deadline => {
             let provisional = summary.provisional;
             let corrected = summary.corrected;
-            format!(
-                "provisional   {provisional:>12}   answers before they were final; {corrected} wrong, and corrected\n"
-            )
+            format!("provisional   {provisional:>12}   answers; {corrected} of them were later corrected\n")
         }
     };
     let verdict = match violations {
         0 => "no invariant was violated",
-        _ => "an invariant did not hold",
+        _ => "an invariant was violated",
     };
     let servers = campaign.servers.unwrap_or_default();
     format!(
         "seed          {seed:>12}\n\
          schedules     {schedules:>12}   {servers} servers, faults {}, {seconds:.1} s\n\
-         entries       {entries:>12}   numbered; {retries} retries\n\
-         calls         {calls:>12}   of clients: {places} got a place, {without_place} none, {undecided} undecided\n\
-         failovers     {failovers:>12}   of clients; {client_restarts} restarts, {operator_calls} calls of registries and readers\n\
-         with data     {entries_with_data:>12}   {registrations} changes of participants, {acks} acks, {backlogged} backlogged\n\
-         long data     {entries_with_long_data:>12}   in {with_long_data} schedules; {long_data_cut} cuts and \
-         {snapshots_amid_pieces} snapshots amid the pieces\n\
+         entries       {entries:>12}   ordered; {retries} retries\n\
+         calls         {calls:>12}   by clients: {places} ordered, {without_place} not ordered, {undecided} undecided\n\
+         failovers     {failovers:>12}   by clients; {client_restarts} client restarts, {operator_calls} registry and \
+         reader calls\n\
+         payloads      {entries_with_data:>12}   {registrations} participant changes, {acks} acks, {backlogged} \
+         backlogged\n\
+         long payloads {entries_with_long_data:>12}   in {with_long_data} schedules; {long_data_cut} cuts and \
+         {snapshots_amid_pieces} snapshots in the middle of a payload\n\
          cursors       {cursors:>12}   with names; {cursor_acks} acks, {cursors_dropped} dropped by their rules\n\
          archives      {with_archives:>12}   schedules; {archive_faults} faults, {late_retries} late retries answered\n\
-         with holes    {archive_holes:>12}   archives; {archives_unreadable} unreadable, {archives_full} full, {archives_short} short, \
-         {hosts_replaced} on replaced hosts\n\
-         stalls        {archive_stalls:>12}   of all archives; {shared_holes} reports of a hole in all\n\
-         read          {read:>12}   by subscribers; {read_past_retention} past retention\n\
+         archive gaps  {archive_holes:>12}   archives with gaps; {archives_unreadable} unreadable, {archives_full} \
+         full, {archives_short} short, {hosts_replaced} on replaced hosts\n\
+         stalls        {archive_stalls:>12}   of all archives at once; {shared_holes} reports of a gap in every \
+         archive\n\
+         records read  {read:>12}   by subscribers; {read_past_retention} past retention\n\
          datagrams     {losses:>12}   lost; {duplicated} duplicated, {reordered} reordered\n\
          replays       {replays:>12}   of recorded datagrams; {moves} servers came back at another address\n\
-         cuts          {cuts:>12}   of links; {partitions} partitions, {pauses} pauses\n\
+         link failures {cuts:>12}   {partitions} partitions, {pauses} pauses\n\
          crashes       {crashes:>12}   {drains} graceful stops, {epochs} epochs, {clock_jumps} clock steps\n\
-         power cuts    {power_cuts:>12}   {power_cuts_of_all} of all; {stops_of_all} stops of all, {disk_failures} failed disks, \
-         {journals_spoilt} spoilt journals\n\
-         slow syncs    {slow_syncs:>12}   of up to seconds, in {with_slow_disks} schedules\n\
-         disks         {disks_missing:>12}   missing; {disks_unreadable} unreadable, {disks_swapped} swapped, {disks_back} back later\n\
+         power cuts    {power_cuts:>12}   {power_cuts_of_all} cluster-wide; {stops_of_all} full shutdowns, \
+         {disk_failures} failed disks, {journals_spoilt} damaged journals\n\
+         slow syncs    {slow_syncs:>12}   lasting up to seconds, in {with_slow_disks} schedules\n\
+         disks         {disks_missing:>12}   missing; {disks_unreadable} unreadable, {disks_swapped} swapped, \
+         {disks_back} returned later\n\
          restores      {restores:>12}   from journals or backups; {rollbacks} rollbacks of all disks\n\
-         older builds  {with_releases:>12}   schedules; in {with_lasting_faults}, a minority stayed broken\n\
+         older builds  {with_releases:>12}   schedules; a minority stayed broken in {with_lasting_faults} schedules\n\
          catch-ups     {catch_ups:>12}   by state transfer, of servers that were far behind\n\
-         set aside     {set_asides:>12}   times that a server saw a slow one step aside\n\
-         recovery ms   {p50:>12.1}   from the faults' end until all is answered, p50; p99 {p99:.1}, at most {max:.1}\n\
+         exclusions    {set_asides:>12}   times a server saw a peer excluded as slow\n\
+         recovery      {p50:>9.1} ms   median from the last fault to the last answer; p99 {p99:.1} ms, max {max:.1} \
+         ms\n\
          {early}steps         {steps:>12}   checked one by one\n\
          {verdict}\n",
         campaign.faults.name()

@@ -15,7 +15,7 @@ pub(super) const RED: RGBColor = RGBColor(190, 20, 20);
 
 /// Why a plot could not be drawn.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot be drawn: {0}")]
+#[error("cannot draw the plot: {0}")]
 pub struct PlotError(String);
 
 impl<E: std::error::Error + Send + Sync> From<DrawingAreaErrorKind<E>> for PlotError {

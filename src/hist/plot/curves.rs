@@ -7,7 +7,7 @@ use plotters::prelude::*;
 use super::canvas::{Area, FONT, LEFT, LINE, PlotError, RED, plain};
 use super::text;
 use crate::losses::Losses;
-use crate::percentiles::{NAMES, Percentiles};
+use crate::percentiles::{NAMES, Percentiles, grouped};
 use crate::series::{Log, Series};
 
 /// A palette that colour-blind people can distinguish (Okabe and Ito).
@@ -115,9 +115,9 @@ impl Entry<'_> {
         let lost = self.losses.total();
         let requests = self.answered.len().saturating_add(lost);
         if lost > 0 {
-            return format!("{lost} of {requests} requests lost: {}", self.losses);
+            return format!("{} of {} requests lost: {}", grouped(lost), grouped(requests), self.losses);
         }
-        let mut summary = format!("{requests} requests");
+        let mut summary = format!("{} requests", grouped(requests));
         let percentiles = NAMES.into_iter().zip(Percentiles::of(&self.answered, 0).all());
         for (name, value) in percentiles.filter(|(name, _)| ["p50", "p99", "max"].contains(name)) {
             if value.ns().is_some() {

@@ -37,6 +37,7 @@ pub(super) fn of(logs: &[(String, Log)], zeros: &[Timestamp]) -> Vec<Mark> {
     let mut marks = Vec::new();
     for (zero, Run { name, reports }) in runs {
         for (at, text) in events::join_servers(&events::once(reports)) {
+            let text = events::shown(&text);
             let text = if has_several_runs { format!("{text} ({name})") } else { text };
             marks.push(Mark { seconds: seconds(at, zero), text: plain(&text) });
         }
@@ -127,10 +128,7 @@ pub(super) fn list(marks: &[Mark]) -> Vec<String> {
         .zip(marks)
         .map(|(number, Mark { seconds, text })| format!("{number}: {seconds:.decimals$} s, {text}"));
     let more = marks.get(LISTED_MAX).map(|Mark { seconds, .. }| {
-        format!(
-            "and {} more from {seconds:.decimals$} s on: choose a shorter time with --from and --to",
-            marks.len() - LISTED_MAX
-        )
+        format!("and {} more from {seconds:.decimals$} s on; zoom in with --from and --to", marks.len() - LISTED_MAX)
     });
     listed.chain(more).collect()
 }

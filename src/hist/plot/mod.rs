@@ -174,7 +174,7 @@ mod tests {
         let logs = [("a<b>.hlog".to_owned(), log_from(100)), ("b\u{1b}.hlog".to_owned(), log_from(1_000))];
         let picture = svg(&logs).unwrap();
         assert!(picture.starts_with("<svg") && picture.contains(MARK) && picture.trim_end().ends_with("</svg>"));
-        for word in ["a&lt;b&gt;.hlog", "99.9 %", "5 ms", "time, seconds", "epoch 2: &lt;suspected&gt;"] {
+        for word in ["a&lt;b&gt;.hlog", "99.9 %", "5 ms", "time in seconds", "epoch 2: &lt;suspected&gt;"] {
             assert!(picture.contains(word), "{word} is not in {picture}");
         }
         assert!(!picture.contains('\u{1b}'));

@@ -50,7 +50,7 @@ pub(super) fn draw_distribution(area: &Area<'_>, curves: &[Curve<'_>]) -> Result
     chart
         .configure_mesh()
         .light_line_style(TRANSPARENT)
-        .x_desc("share of requests that took no longer; percentiles with too few requests are left out")
+        .x_desc("percentile (not drawn where there are too few requests)")
         .x_label_formatter(&|nines| share(*nines))
         .y_label_formatter(&|height| scale.label(*height))
         .label_style(FONT)
@@ -81,9 +81,9 @@ fn time_title(curves: &[Curve<'_>]) -> String {
     match curves.first().filter(|first| is_dated(first.zero) && curves.iter().all(|curve| curve.zero == first.zero)) {
         Some(first) => {
             let second = first.zero.get() / 1_000_000_000;
-            format!("time, seconds since {:02}:{:02}:{:02} UTC", second / 3_600 % 24, second / 60 % 60, second % 60)
+            format!("seconds since {:02}:{:02}:{:02} UTC", second / 3_600 % 24, second / 60 % 60, second % 60)
         }
-        None => "time, seconds".to_owned(),
+        None => "time in seconds".to_owned(),
     }
 }
 
@@ -182,7 +182,7 @@ pub(super) fn draw_hiccups(area: &Area<'_>, hiccups: &[Curve<'_>], time: &Range<
     let scale = Scale::of(&rows.map(|point| TimeLine::MAX.value_at(point)).collect::<Vec<_>>());
     let longest = hiccups.iter().map(|curve| curve.series.total.max()).max().unwrap_or(0);
     let title =
-        format!("Hiccups of the load's own host: its longest pause in each second, up to {}", readable(longest));
+        format!("Hiccups of the load generator's host: longest pause in each second (maximum {})", readable(longest));
     let mut chart = panel(area, &title, 0)?.build_cartesian_2d(time.clone(), scale.axis())?;
     chart
         .configure_mesh()
@@ -210,7 +210,7 @@ pub(super) fn note_on_stalls(curves: &[Curve<'_>]) -> Option<String> {
     curves
         .iter()
         .any(|curve| !stalls(curve).is_empty())
-        .then(|| "In the grey times, no request was answered.".to_owned())
+        .then(|| "Grey marks the periods in which no request was answered.".to_owned())
 }
 
 /// The line under the plot that says where the line of p99 shows something else, if it does.
@@ -219,7 +219,7 @@ pub(super) fn note_on_p99(curves: &[Curve<'_>]) -> Option<String> {
     let has_too_few = rows.any(|point| point.count > 0 && point.percentiles.p99() == Percentile::TooFew);
     let needed = requests_needed("p99");
     has_too_few
-        .then(|| format!("Where a row has fewer than {needed} requests, p99 is left out, and the maximum is drawn."))
+        .then(|| format!("For intervals with fewer than {needed} requests, the maximum is drawn instead of p99."))
 }
 
 /// How many rows make one point.
@@ -253,7 +253,7 @@ fn plot_points(curve: &Curve<'_>, height: impl Fn(&Point) -> Option<f64>) -> Vec
 pub(super) fn draw_losses(area: &Area<'_>, curves: &[Curve<'_>], time: &Range<f64>) -> Result<(), PlotError> {
     let bars: Vec<_> = curves.iter().map(loss_bars).collect();
     let top = bars.iter().flatten().map(|(_, per_s)| *per_s).fold(2.0, f64::max) * 1.1;
-    let title = "Lost requests a second, at the time of their refusal or timeout";
+    let title = "Lost requests per second, at the time they were refused or timed out";
     let mut chart = panel(area, title, 0)?.build_cartesian_2d(time.clone(), 0.0..top)?;
     chart
         .configure_mesh()

@@ -62,10 +62,14 @@ impl Subjects {
             }
         }
         if hides_stages {
-            subjects.notes.push(format!("Of the servers' stages, only `{MAIN_STAGE}` is drawn; --tag chooses others."));
+            subjects
+                .notes
+                .push(format!("Only the servers' stage `{MAIN_STAGE}` is drawn; choose other stages with --tag."));
         }
         if clusters.values().any(|cluster| cluster.len() > 1) {
-            subjects.notes.push("The servers' logs are merged; --separate draws each.".to_owned());
+            subjects
+                .notes
+                .push("The servers' logs are merged; use --separate to draw one curve per server.".to_owned());
         }
         for (zero, cluster) in clusters {
             subjects.add_cluster(cluster, zero)?;

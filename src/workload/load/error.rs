@@ -38,8 +38,8 @@ pub enum LoadError {
     File(#[from] OutputError),
     /// No session was opened in time.
     #[error(
-        "no answer from any of {servers} in {}: are the servers running, and is the key theirs? If so, check that UDP \
-         gets through to these ports and back",
+        "no answer from any of {servers} in {}: are the servers running, and is this the right key? If so, check that \
+         UDP traffic can reach these ports and return",
         human(*waited)
     )]
     Unreachable {
@@ -49,10 +49,10 @@ pub enum LoadError {
         waited: Span,
     },
     /// No session was opened, and this host refuses the sends.
-    #[error("no server is reached, because this host {0}")]
+    #[error("cannot reach any server, because this host {0}")]
     SendsRefused(RefusedSend),
     /// Sessions were refused.
-    #[error("sessions are refused: {open} of {wanted} are open; {said}{}", advice(verdict.refusal))]
+    #[error("could open only {open} of {wanted} sessions; {said}{}", advice(verdict.refusal))]
     Refused {
         /// The latest refusal.
         verdict: RefusalDetails,
@@ -65,7 +65,8 @@ pub enum LoadError {
     },
     /// A server uses another wire version.
     #[error(
-        "server {server} uses wire version {version}, this client {VERSION}: use the client of the servers' release"
+        "server {server} uses wire version {version}, but this client uses {VERSION}: use a client from the same \
+         release as the servers"
     )]
     Version {
         /// Which server.
@@ -74,7 +75,7 @@ pub enum LoadError {
         version: u8,
     },
     /// Interrupted before anything was measured.
-    #[error("interrupted before the load began")]
+    #[error("interrupted before the load test started")]
     Interrupted,
 }
 
@@ -82,10 +83,10 @@ pub enum LoadError {
 const fn advice(refusal: Refusal) -> &'static str {
     match refusal {
         Refusal::SessionsFull => {
-            "; give fewer --clients than ledger.sessions_per_key, or wait ledger.session_ttl, 60 s if not set, for sessions \
-             of earlier runs to end; other keys' sessions may also have filled ledger.sessions"
+            ". Keep --clients below ledger.sessions_per_key, or wait for the sessions of earlier runs to expire \
+             (ledger.session_ttl, 60 s by default). Other keys may also have filled ledger.sessions"
         }
-        Refusal::NotMember | Refusal::NoQuorum => "; the servers' logs say what they wait for",
+        Refusal::NotMember | Refusal::NoQuorum => "; the servers' logs say what they are waiting for",
         _ => "",
     }
 }

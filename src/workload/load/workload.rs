@@ -199,8 +199,8 @@ impl Workload {
 pub enum WorkloadError {
     /// The key lacks a right.
     #[error(
-        "`{list}` does not name this key for the load's participants; make a key with `ordain keygen --client NAME \
-         {grants} FILE`, copy the configuration to all servers, and reload them"
+        "`{list}` does not grant this key access to the load test's participants; create a key with `ordain keygen \
+         --client NAME {grants} FILE`, copy the configuration to all servers, and reload them"
     )]
     Forbidden {
         /// The list of rights.
@@ -209,19 +209,19 @@ pub enum WorkloadError {
         grants: String,
     },
     /// The servers lack this feature.
-    #[error("servers of this cluster run a release without {0}; upgrade all of them, or run a load without a workload")]
+    #[error("some servers run a release without {0}; upgrade all servers, or run the load test without a workload")]
     Unsupported(&'static str),
     /// No replica of the user's service listens.
     #[error(
-        "no replica of service {0} answers; check the id, and start a replica whose key has `--read {0} --act {0}`. If \
-         one runs, its log says why it does not reach the servers"
+        "no replica of service {0} answers; check the id, and start a replica whose key has `--read {0} --act {0}`. \
+         If a replica is already running, its log says why it cannot reach the servers"
     )]
     Absent(NodeId),
     /// A subscriber got other data than the load has sent.
-    #[error("transaction {0} reached a subscriber with other data than was sent: the order is broken")]
+    #[error("transaction {0} reached a subscriber with a different payload than was sent: the order is broken")]
     WrongData(OrderNo),
     /// Interrupted before anything was measured.
-    #[error("interrupted before the load began")]
+    #[error("interrupted before the load test started")]
     Interrupted,
     /// The end of a sequence could not be read.
     #[error(transparent)]
@@ -230,13 +230,13 @@ pub enum WorkloadError {
     #[error(transparent)]
     Registry(#[from] RegistryError),
     /// A built-in participant cannot read.
-    #[error("a subscriber of the load has stopped: {0}")]
+    #[error("a built-in subscriber has stopped: {0}")]
     Subscription(#[from] SubscriptionError),
     /// Results cannot be given or asked for.
     #[error(transparent)]
     Outcome(#[from] OutcomeError),
     /// A socket or a thread failed.
-    #[error("the load's participants: {0}")]
+    #[error("built-in participants: {0}")]
     Io(#[from] io::Error),
 }
 

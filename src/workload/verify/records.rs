@@ -79,7 +79,7 @@ pub(super) fn check(checker: &mut Checker<'_>, index: &Index, path: &Path) -> Re
             continue;
         }
         let (record, tx, data) = parse(text).map_err(|why| {
-            let why = format!("line {number}: {why}; give what `ordain query --json` prints");
+            let why = format!("line {number}: {why}; expected the output of `ordain query --json`");
             failed(std::io::Error::new(std::io::ErrorKind::InvalidData, why))
         })?;
         let location = || format!("{}:{number}", path.display());
@@ -128,17 +128,22 @@ fn compare(
         if lines.entry(line).order != order {
             checker.violation(Kind::TxTwice, &[line], || format!("{}: {tx} has the number {order}", location()));
         } else if !answered.eq(record.parts.iter().map(|part| (part.id, part.seq))) {
-            checker
-                .violation(Kind::AnswerDiffers, &[line], || format!("{}: other participants or sequences", location()));
+            checker.violation(Kind::AnswerDiffers, &[line], || {
+                format!("{}: the participants or sequence numbers differ from the trace", location())
+            });
         } else if lines.data(line) != data {
-            checker.violation(Kind::DataDiffers, &[line], || format!("{}: not the data that was sent", location()));
+            checker.violation(Kind::DataDiffers, &[line], || {
+                format!("{}: the payload differs from what was sent", location())
+            });
         }
     } else if let Some(line) = known.unanswered {
         // Any of the unanswered attempts may be the one that was ordered.
         let mut attempts = lines.of_tx(tx).filter(|attempt| lines.entry(*attempt).end == End::Unanswered);
         let was_sent = attempts.any(|attempt| lines.data(attempt) == data);
         if !was_sent {
-            checker.violation(Kind::DataDiffers, &[line], || format!("{}: not the data that was sent", location()));
+            checker.violation(Kind::DataDiffers, &[line], || {
+                format!("{}: the payload differs from what was sent", location())
+            });
         }
     }
 }

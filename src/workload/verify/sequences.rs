@@ -166,11 +166,14 @@ fn check_gaps(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partici
         let later = own.seq(pair[1]);
         let both = [line_of(pair[0]), line_of(pair[1])];
         if later == earlier {
-            checker
-                .violation(Kind::SequenceTwice, &both, || format!("participant {id}: {earlier} has two transactions"));
+            checker.violation(Kind::SequenceTwice, &both, || {
+                format!("participant {id}: sequence number {earlier} has two transactions")
+            });
         } else if later < earlier {
             checker.violation(Kind::SequenceFalls, &both, || {
-                format!("participant {id}: from {earlier} to {later} while the order rises")
+                format!(
+                    "participant {id}: the sequence goes from {earlier} to {later} while the order number increases"
+                )
             });
         } else if later - earlier > 1 {
             let missing = later - earlier - 1;
@@ -179,7 +182,7 @@ fn check_gaps(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partici
             let what = || {
                 format!(
                     "participant {id}: {missing} missing between {earlier} and {later}; {gaps} numbers are missing there, and \
-                     {unanswered} unanswered requests may have named it"
+                     {unanswered} unanswered requests may have involved this participant"
                 )
             };
             // Each missing transaction needs a missing order number, whoever has sent it.
@@ -205,7 +208,10 @@ fn check_first(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partic
     let room_before = index.from.saturating_sub(1).saturating_add(gaps);
     if first_seq.saturating_sub(1) > room_before {
         checker.violation(Kind::SequenceHole, &[line], || {
-            format!("participant {id} begins at {first_seq}, with {room_before} transactions that could come before")
+            format!(
+                "participant {id} starts at sequence number {first_seq}, but only {room_before} transactions \
+                     could have come before"
+            )
         });
     }
 }
@@ -234,10 +240,10 @@ fn check_length(
     // `next` is the order number of the first transaction that the history leaves out.
     let next = number_of(checker.lines, index, own, part.seq.get().saturating_sub(depth + 1));
     let what = || {
-        let hint = if depth < wanted { "; if the rest had left retention, say so with --retained" } else { "" };
+        let hint = if depth < wanted { "; if the older entries were past retention, use --retained" } else { "" };
         let id = part.id;
         let seq = part.seq;
-        format!("participant {id} at {seq}: {depth} entries of history, not min({asked_depth}, {seq} - 1){hint}")
+        format!("participant {id} at {seq}: {depth} history entries, expected min({asked_depth}, {seq} - 1){hint}")
     };
     let omits_retained = next.is_some_and(|next| next >= index.retained_from);
     // `retained_from` is 0 unless `--retained` was given.
@@ -332,22 +338,30 @@ impl Unplaced {
             });
         } else if let Some(line) = known.and_then(|known| known.placed) {
             checker.violation(Kind::HistoryWrong, &[self.at, line], || {
-                format!("{}, whose own line has number {} and not this place", says(), lines.entry(line).order)
+                format!(
+                    "{}, but that transaction's own trace line has number {} and does not match this position",
+                    says(),
+                    lines.entry(line).order
+                )
             });
         } else if let Some(position) = index.position(lines, order) {
             checker.violation(Kind::HistoryWrong, &[self.at, index.order[position]], || {
-                format!("{}, but this number is another transaction's", says())
+                format!("{}, but this number belongs to another transaction", says())
             });
         } else if let Some(line) = known.filter(|known| known.unanswered.is_none()).map(|known| known.any) {
             checker.violation(Kind::HistoryUnknown, &[self.at, line], || format!("{}, which was refused", says()));
         } else if let Some(before) = self.before.filter(|before| lines.entry(*before).order > order) {
             checker.violation(Kind::HistoryWrong, &[self.at, before], || {
-                format!("{}, but an earlier place of it has the later number {}", says(), lines.entry(before).order)
+                format!(
+                    "{}, but an earlier transaction of this participant has the later number {}",
+                    says(),
+                    lines.entry(before).order
+                )
             });
         } else {
             if known.is_none() && order >= index.from {
                 checker.violation_if_alone(Kind::HistoryUnknown, &[self.at], || {
-                    format!("{}, which no line of these traces asked for", says())
+                    format!("{}, which no request in these traces sent", says())
                 });
             }
             self.check_agreement(checker, known.and_then(|known| known.unanswered), reported, &says());
@@ -366,7 +380,7 @@ impl Unplaced {
             let asked = checker.lines.ids(line);
             if !asked.is_empty() && !asked.contains(&self.part.id) {
                 checker.violation(Kind::HistoryWrong, &[self.at, line], || {
-                    format!("{says}, which did not name this participant")
+                    format!("{says}, which did not involve this participant")
                 });
             }
         }

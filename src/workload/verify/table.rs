@@ -367,7 +367,7 @@ impl<'a> Lines<'a> {
             let end = self.starts.get(number + 1).copied().unwrap_or(self.end());
             let mut unread = self.starts[number]..end;
             let changed = || {
-                let source = io::Error::other("it was changed while it was read: run again");
+                let source = io::Error::other("the file changed while it was being read; run the command again");
                 ReadError::File { path: PathBuf::from(&trace.name), source }
             };
             self.sources[number].each_line(trace.path(), Histories::Parse, &mut |_, line| match unread.next() {

@@ -17,7 +17,7 @@ pub(super) fn check_line(
 ) {
     if line.done_ns < line.sent_ns {
         checker.violation(Kind::Backwards, &[at], || {
-            format!("done {} ns before it was sent", line.sent_ns - line.done_ns)
+            format!("the request was completed {} ns before it was sent", line.sent_ns - line.done_ns)
         });
     }
     if line.certain() == Outcome::Ordered {
@@ -40,13 +40,15 @@ fn check_participants(checker: &mut Checker<'_>, at: LineIndex, line: &Line) {
         checker.violation(Kind::Participants, &[at], || format!("{count} participants, not 1 to {PARTICIPANTS_MAX}"));
     }
     if !line.asked.is_empty() && !line.asked.iter().copied().eq(ids()) {
-        checker.violation(Kind::Participants, &[at], || "answered for other participants than asked".to_owned());
+        checker.violation(Kind::Participants, &[at], || {
+            "the answer lists different participants than the request".to_owned()
+        });
     }
     let twice = ids().enumerate().find(|(index, id)| ids().take(*index).any(|other| other == *id));
     if let Some((_, id)) = twice
         && count <= PARTICIPANTS_MAX
     {
-        checker.violation(Kind::Participants, &[at], || format!("participant {id} twice"));
+        checker.violation(Kind::Participants, &[at], || format!("participant {id} is listed twice"));
     }
 }
 
@@ -105,7 +107,7 @@ pub(super) fn check_same_number(checker: &mut Checker<'_>, first: LineIndex, aga
         });
     } else if lines.data(first) != lines.data(again) {
         checker.violation(Kind::DataDiffers, &[first, again], || {
-            format!("number {} was given for two different data", one.order)
+            format!("number {} was assigned to two different payloads", one.order)
         });
     }
 }
@@ -131,7 +133,10 @@ pub(super) fn check_gaps(checker: &mut Checker<'_>, index: &Index) {
     }
     let describe = |from: u64, to: u64| {
         let unanswered = index.may_be_placed;
-        format!("{from}..{to} missing; {gaps} in all, and only {unanswered} unanswered requests could have them")
+        format!(
+            "{from}..{to} missing; {gaps} numbers are missing in total, but only {unanswered} unanswered requests \
+             could account for them"
+        )
     };
     if number(first) > index.from {
         checker.violation_if_alone(Kind::NumberHole, &[first], || describe(index.from, number(first) - 1));
@@ -179,11 +184,17 @@ pub(super) fn check_timestamps(checker: &mut Checker<'_>, index: &Index) {
         equal = if one.ts == two.ts { equal + 1 } else { 1 };
         if compare_timestamps(two.ts, one.ts).is_lt() {
             checker.violation(Kind::Timestamp, pair, || {
-                format!("number {} has {earlier}, number {} the earlier {later}", one.order, two.order)
+                format!(
+                    "number {} has timestamp {earlier}, but number {} has the earlier timestamp {later}",
+                    one.order, two.order
+                )
             });
         } else if equal > SERVERS_MAX && !is_rounded {
             checker.violation(Kind::Timestamp, pair, || {
-                format!("{equal} numbers up to {} share {later}; there are at most {SERVERS_MAX} servers", two.order)
+                format!(
+                    "{equal} numbers up to {} share the timestamp {later}, but there are at most {SERVERS_MAX} servers",
+                    two.order
+                )
             });
         }
     }

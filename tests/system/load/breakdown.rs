@@ -181,7 +181,7 @@ fn text_and_page_show_the_parts_and_say_what_has_too_few_samples() {
         let findings = [
             "median: the largest part is ",
             "mean: the largest part is ",
-            "slowest 1 %: left out, since it needs 1000 samples",
+            "slowest 1 %: not shown, because it needs 1,000 samples",
         ];
         for words in parts.into_iter().chain(findings) {
             assert!(shown.contains(words), "{words}: {shown}");

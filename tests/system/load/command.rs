@@ -78,7 +78,7 @@ fn load_says_what_else_it_uses_up() {
     assert!(!said.contains("late retry"), "the archive answers it: {said}");
     let (_, _, said) = load(&cluster, &[&wide[..], &["--set", "archive.size=0"]].concat());
     assert!(
-        said.contains("up to 1000 of the 5000 participant ids") && said.contains("retain a record for 0.1 s"),
+        said.contains("up to 1,000 of the 5,000 participant ids") && said.contains("retain a record for 0.1 s"),
         "{said}"
     );
 }
@@ -121,11 +121,13 @@ fn requests_that_were_never_sent_are_called_so() {
     assert_eq!(count("offered"), count("ordered") + refused + count("unanswered"), "{report}");
     assert!(never_sent > 0 && count("offered") == count("sent") + held_back + never_sent, "{report}");
     assert!(
-        said.contains(&format!("{never_sent} of the {} unanswered requests were never sent", count("unanswered"))),
+        said.replace(',', "")
+            .contains(&format!("{never_sent} of the {} unanswered requests were never sent", count("unanswered"))),
         "{said}"
     );
     let page = fs::read_to_string(page).unwrap();
-    assert!(page.contains(&format!("<td>{never_sent} never sent")) && page.contains("timed out, never sent"), "{page}");
+    let has_count = page.replace(',', "").contains(&format!("<td>{never_sent} never sent"));
+    assert!(has_count && page.contains("timed out, never sent"), "{page}");
 }
 
 #[ignore = "long"]
@@ -146,7 +148,7 @@ fn page_shows_a_failover_without_the_servers_files_and_has_no_blank_cell() {
     });
     let failover = page.lines().find(|line| line.contains("failover from server 2") && line.contains("until the end"));
     assert!(
-        failover.is_some() && page.contains("requests a second\n") && page.contains("not ordered, a second"),
+        failover.is_some() && page.contains("\nrequests per second\n") && page.contains("lost requests per second"),
         "{page}"
     );
     for row in page.lines().filter(|line| line.starts_with("<tr><td")) {

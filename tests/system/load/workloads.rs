@@ -134,7 +134,7 @@ fn loads_at_once_count_only_their_own_transactions() {
         wait_until("a load to read the other's transactions", || {
             let Run { report, said, .. } = run(load(&cluster), &format!("{BRIEF} {PATIENT} --workload {workload}"));
             assert_all_ordered(&report);
-            said.contains("transactions of another load with this key")
+            said.contains("transactions from another load test with this key")
         });
     }
     let other = other.finish();
@@ -235,7 +235,7 @@ fn service_gets_the_users_data_and_its_failures_miss_the_targets() {
     assert_eq!((status, &report["targets_met"]), (Some(1), &json!(false)), "{said}");
     assert_eq!((&report["ordered"], &report["refused"]), (&json!(75), &json!({"failed": 75})), "{report}");
     assert_eq!(report["workload"]["incomplete"], json!({"failed": 75}));
-    assert!(said.contains("its first reason: no such\\u{1b} account"), "{said}");
+    assert!(said.contains("first reason: no such\\u{1b} account"), "{said}");
     assert_eq!(service.calls.iter().filter(|call| *call == b"two\nlines\xff").count(), 75);
 }
 
@@ -253,10 +253,7 @@ fn declined_calls_are_in_every_output_and_miss_the_targets_if_they_are_most() {
         let page = fs::read_to_string(cluster.file("run.html")).unwrap();
         let shown = cluster.command("hist show run.hlog").output().unwrap();
         for output in [said, report["warnings"].to_string(), page, String::from_utf8(shown.stdout).unwrap()] {
-            assert!(
-                output.contains(&format!("declined {declined} of 150 calls (the first with: sold_out)")),
-                "{output}"
-            );
+            assert!(output.contains(&format!("declined {declined} of 150 calls (first reason: sold_out)")), "{output}");
         }
     }
 }
@@ -271,7 +268,7 @@ fn calls_without_a_result_are_in_the_report_the_log_and_the_targets() {
     let Run { status, report, said } = service.serve(&cluster, &flags);
     assert_eq!((status, count(&report["ordered"]), count(&report["unanswered"])), (Some(1), 100, 50), "{said}");
     assert_eq!(report["workload"]["incomplete"], json!({"no_result": 50}));
-    assert!(said.contains("50 of 150 requests have a place in the order, but had no result in time"), "{said}");
+    assert!(said.contains("50 of 150 requests got an order number, but had no result in time"), "{said}");
     assert!(said.contains("--target-p99 was missed"), "{said}");
     let shown = cluster.command("hist show --json run.hlog").output().unwrap();
     let shown: Value = serde_json::from_slice(&shown.stdout).unwrap();
@@ -326,7 +323,7 @@ fn search_judges_its_steps_by_subscribers_and_results() {
         ["subscribers", "calls"].map(|workload| run(load(&cluster), &format!("{search} --workload {workload}"))),
     );
     for Run { status, report, said } in runs {
-        assert!(status == Some(1) && said.contains("no rate kept the targets"), "{said}");
+        assert!(status == Some(1) && said.contains("no rate met the targets"), "{said}");
         assert!(count(&report["ordered"]) > 0 && report["workload"]["incomplete"] == json!({}), "{report}");
         assert!(report["steps"].as_array().unwrap().iter().all(|step| step["passed"] == false), "{report}");
     }

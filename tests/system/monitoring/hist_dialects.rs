@@ -88,7 +88,7 @@ fn three_rows_of_five_seconds_are_that_in_every_spelling() {
         folder.done("hist merge log -o merged");
         assert_eq!(folder.shown("log merged", "/seconds"), [15.0; 2], "{text}");
         assert_eq!(folder.shown("--from 2024-03-01T00:00:00 log merged", "/count"), [20; 2], "{text}");
-        assert!(!folder.piped("hist show log", b"").2.contains("cut short"), "{text}");
+        assert!(!folder.piped("hist show log", b"").2.contains("truncated"), "{text}");
     }
 }
 
@@ -100,7 +100,7 @@ fn a_header_may_be_in_any_code_page_and_a_table_of_percentiles_is_named() {
     let table = b"       Value     Percentile TotalCount 1/(1-Percentile)\n\n 0.016 0.000000000000 1 1.00\n";
     let folder = Folder::with(&[("latin", &latin), ("table", table)]);
     assert_eq!(folder.shown("latin", "/count"), [10]);
-    folder.refused("hist show table", &["table:1: a table of percentiles"]);
+    folder.refused("hist show table", &["table:1: this is a table of percentiles"]);
 }
 
 #[test]

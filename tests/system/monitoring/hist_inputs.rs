@@ -123,7 +123,7 @@ fn empty_choice_is_refused_with_what_there_is() {
     let there = "server has rows from 0.000s to 10.000s (2024-02-29T23:59:55 to 2024-03-01T00:00:05 UTC), and the tags ring, order";
     for command in ["show", "plot", "merge -o out"] {
         folder.refused(&format!("hist {command} --tag order,oder server"), &["--tag oder: no row has this tag", there]);
-        folder.refused(&format!("hist {command} --from 1m server"), &["no row has its middle in the time", there]);
+        folder.refused(&format!("hist {command} --from 1m server"), &["no row has its midpoint between", there]);
     }
     folder.refused("hist show --from 5 --to 5 server", &["--from is not before --to"]);
     folder.refused("hist show --from 12:00 server", &["no row", there]);
@@ -132,7 +132,7 @@ fn empty_choice_is_refused_with_what_there_is() {
         folder.refused(&format!("hist show --from {wrong} load"), &["such as 90s or 2m"]);
     }
     let days = Folder::with(&[("days", &[log(BASE_S, &[None], &[]), log(BASE_S + 86_400, &[None], &[])].concat())]);
-    days.refused("hist show --from 00:00 days", &["several days; give the date"]);
+    days.refused("hist show --from 00:00 days", &["several days in these logs; give the date"]);
 }
 
 #[test]
@@ -148,7 +148,8 @@ fn a_cluster_is_one_curve_with_each_event_once() {
     let [one, two, three] = [1, 2, 3].map(of_server);
     let folder = Folder::with(&[("server-1.hlog", &one), ("server-2.hlog", &two), ("server-3.hlog", &three)]);
     let plot = |flags: &str| folder.done(&format!("hist plot {flags}server-1.hlog server-2.hlog server-3.hlog"));
-    for (flags, requests, curves) in [("", 3_069, 1), ("--tag ring,answer ", 3_069, 2), ("--separate ", 1_023, 3)] {
+    for (flags, requests, curves) in [("", "3,069", 1), ("--tag ring,answer ", "3,069", 2), ("--separate ", "1,023", 3)]
+    {
         let picture = plot(flags);
         let count = |words: &str| picture.matches(words).count();
         assert_eq!([count(" requests, p50"), count(&format!("\n{requests} requests"))], [curves; 2], "{flags}");
@@ -239,7 +240,7 @@ fn old_encodings_are_read_or_refused_by_name() {
     let whole = compressed(0x1c84_9314, &v2);
     let double = [&0x0c72_124f_u32.to_be_bytes()[..], &[0; 12], &whole].concat();
     one_row(&double).refused("hist show log", &["log:2: a DoubleHistogram"]);
-    one_row(&compressed(0x1c84_9316, &v2)).refused("hist show log", &["none of the versions V0, V1 and V2"]);
+    one_row(&compressed(0x1c84_9316, &v2)).refused("hist show log", &["not version V0, V1 or V2"]);
     let damaged = [&whole[..12], &vec![0xff; whole.len() - 12]].concat();
     one_row(&damaged).refused("hist show log", &["log:2: the histogram is damaged"]);
 }
@@ -270,9 +271,9 @@ fn logs_that_logrotate_touched_are_read() {
     assert_eq!(folder.shown("--from 9 bare zeros log.gz", "/count"), [512; 3]);
     assert_eq!(folder.shown("restarted joined no-base", "/rows/10/offset_s"), [10.0, 100.0, 100.0]);
     let reported = folder.piped("hist plot restarted", b"").2;
-    assert!(reported.contains("999 zero bytes are skipped") && reported.contains("have no header"), "{reported}");
-    folder.refused("hist show --from 14:03 bare", &["--from needs a header with the time of day"]);
-    folder.refused("hist show cut.gz", &["gzip data is damaged or cut short"]);
+    assert!(reported.contains("skipped 999 zero bytes") && reported.contains("have no header"), "{reported}");
+    folder.refused("hist show --from 14:03 bare", &["--from cannot be a time of day, because the log has no header"]);
+    folder.refused("hist show cut.gz", &["gzip data is damaged or truncated"]);
     folder.refused("hist show log.xz", &["compressed with xz"]);
     folder.refused("hist show blank", &["zero bytes"]);
 }
@@ -284,7 +285,7 @@ fn endless_input_is_refused_by_every_command() {
     for file in ["/dev/zero", "./huge"] {
         folder.refused(&format!("verify {file}"), &[file, ":1: no line ending within 4 MiB"]);
         for command in ["hist show", "hist plot", "hist merge -o out"] {
-            folder.refused(&format!("{command} {file}"), &[file, ":1: zero bytes without a line end"]);
+            folder.refused(&format!("{command} {file}"), &[file, ":1: found zero bytes and no line break"]);
         }
         for command in ["status", "top", "config check", "tune check"] {
             folder.refused(&format!("{command} {file}"), &[file]);

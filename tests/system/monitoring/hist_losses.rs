@@ -72,7 +72,7 @@ fn show_counts_lost_requests_as_the_slowest_and_keeps_its_released_fields() {
     let lines: Vec<String> = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
     assert_eq!(lines[1], "500 30 970 4.000 lost lost lost lost lost lost hung");
     assert_eq!(lines[2], "500 ? ? 4.000 1.00 ms 1.00 ms 1.00 ms - - 1.00 ms old");
-    assert!(table.contains("left out, too few requests (p99.9 needs 1000,"), "{table}");
+    assert!(table.contains("too few samples for that percentile (p99.9 needs 1,000,"), "{table}");
     assert!(table.contains("old: requests without an answer are not counted"), "{table}");
 }
 
@@ -96,15 +96,15 @@ fn merge_keeps_every_loss_and_what_is_not_known() {
 fn diff_fails_if_a_later_run_lost_a_request() {
     let folder = runs();
     for (logs, status, verdict, words) in [
-        ("good hung", 1, "slower", "the later runs lost 1000 of 1500 requests (30 refused, 970 unanswered)"),
-        ("good one-lost", 1, "slower", "lost 1 of 1000 requests"),
+        ("good hung", 1, "slower", "the later runs lost 1,000 of 1,500 requests (30 refused, 970 unanswered)"),
+        ("good one-lost", 1, "slower", "lost 1 of 1,000 requests"),
         ("good killed", 1, "slower", "400 unanswered"),
         ("brief dead", 1, "slower", "the earlier ones lost none"),
         ("old hung", 1, "slower", "the earlier ones did not count their losses"),
-        ("hung hung-too", 1, "cannot_tell", "the earlier ones lost 1000 of 1500"),
+        ("hung hung-too", 1, "cannot_tell", "the earlier ones lost 1,000 of 1,500"),
         ("hung good", 0, "cannot_tell", "the later ones lost none"),
         ("good old", 0, "cannot_tell", "old: requests without an answer are not counted"),
-        ("good brief", 0, "cannot_tell", "p99 is left out: too few requests in 1 of the runs; it needs 100"),
+        ("good brief", 0, "cannot_tell", "p99 is not shown: it needs 100 requests, and 1 of the runs had fewer"),
     ] {
         let (found, text, _) = folder.piped(&format!("hist diff {logs}"), b"");
         assert!(found == status && text.contains(words), "{logs}: {found}, {text}");
@@ -149,10 +149,11 @@ fn runs_that_no_longer_lose_requests_are_faster() {
 #[test]
 fn plot_shows_losses_even_if_nothing_was_answered() {
     let folder = runs();
-    for (logs, words) in [("good hung", "1000 of 1500 requests lost: 30 refused"), ("dead", "500 of 500 requests lost")]
+    for (logs, words) in
+        [("good hung", "1,000 of 1,500 requests lost: 30 refused"), ("dead", "500 of 500 requests lost")]
     {
         let picture = folder.done(&format!("hist plot {logs}"));
-        assert!([words, "\nlost\n", "Lost requests a second"].iter().all(|word| picture.contains(word)), "{picture}");
+        assert!([words, "\nlost\n", "Lost requests per second"].iter().all(|word| picture.contains(word)), "{picture}");
     }
     assert!(!folder.done("hist plot good").to_lowercase().contains("lost"));
 }
@@ -165,5 +166,5 @@ fn a_damaged_count_is_refused_and_a_cut_one_is_reported() {
     let folder = Folder::with(&[("damaged", damaged.as_bytes()), ("cut", &text.as_bytes()[..last + 15])]);
     folder.refused("hist show damaged", &["damaged:9: the count of lost requests is damaged"]);
     let (status, _, reported) = folder.piped("hist show cut", b"");
-    assert!(status == 0 && reported.contains("the last row is cut short"), "{reported}");
+    assert!(status == 0 && reported.contains("the last row is truncated"), "{reported}");
 }

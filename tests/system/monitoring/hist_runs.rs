@@ -61,7 +61,7 @@ fn diff_passes_only_runs_of_one_load_and_does_not_judge_hiccups() {
         (USUAL, flawed.clone(), 1, "server 3 answered none"),
         (flawed.clone(), flawed, 0, "server 3 answered none"),
         (USUAL, Run { remark: Some(Remark::Caveat("few declined".to_owned())), ..USUAL }, 0, "few declined"),
-        (Run { load: None, requests: 1_800, ..USUAL }, USUAL, 0, "different rates, 1800/s before and 600/s after"),
+        (Run { load: None, requests: 1_800, ..USUAL }, USUAL, 0, "different rates, 1,800/s before and 600/s after"),
         (USUAL, Run { hiccup: Span::millis(50), ..USUAL }, 0, "3000"),
     ];
     for (before, after, status, words) in cases {
@@ -70,6 +70,8 @@ fn diff_passes_only_runs_of_one_load_and_does_not_judge_hiccups() {
         let folder = Folder::with(&names.map(|(run, name)| (name, &logs[run / 5][..])).collect::<Vec<_>>());
         let diff = "hist diff --before a b c d e --after f g h i j";
         let (found, text, _) = folder.piped(diff, b"");
+        // Only the table has thousands separators.
+        let text = text.replace("3,000", "3000");
         assert!(found == status && text.contains(words) && text.contains("longest host hiccup"), "{found}: {text}");
         let (_, text, _) = folder.piped(&format!("{diff} --json"), b"");
         let json: Value = serde_json::from_str(&text).unwrap();
@@ -83,7 +85,7 @@ fn diff_passes_only_runs_of_one_load_and_does_not_judge_hiccups() {
 fn a_merge_keeps_loads_and_remarks_and_counts_no_hiccup_as_a_request() {
     let flawed = Run { remark: Some(Remark::Flaw("server 3 answered none".to_owned())), ..USUAL };
     let folder = Folder::with(&[("a", &USUAL.log()), ("b", &flawed.log())]);
-    assert!(folder.piped("hist merge a b -o both", b"").2.contains("1200 latencies of 2 logs"));
+    assert!(folder.piped("hist merge a b -o both", b"").2.contains("1,200 latencies from 2 logs"));
     assert_eq!(folder.shown("both a", "/count"), [1_200, 600, 2_000, 1_000]);
     assert!(folder.done("hist show both").contains("both: server 3 answered none"));
     assert!(folder.piped("hist diff a both", b"").1.contains("rate 600 before, 600+600 after"));

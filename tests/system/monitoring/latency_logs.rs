@@ -100,9 +100,14 @@ fn logs_of_load_and_servers_are_read_merged_compared_and_drawn() {
         ["a.hlog", "b.hlog", "server-1.hlog: order", "Latency", "99.9 %"].iter().all(|word| picture.contains(word))
     );
     let single = done(hist(&["diff", "a.hlog", "b.hlog"]));
-    assert!(String::from_utf8_lossy(&single.stdout).contains("cannot tell: 1 and 1 runs"), "{single:?}");
+    assert!(
+        String::from_utf8_lossy(&single.stdout)
+            .contains("cannot tell: too few runs to tell a change from noise (1 before, 1 after)"),
+        "{single:?}"
+    );
     let page = fs::read_to_string(dir.join("a.html")).unwrap();
-    assert!(page.contains("<svg") && page.contains(&format!("<td>{ordered}<")) && !page.contains("http://ordain"));
+    let has_count = page.replace(',', "").contains(&format!("<td>{ordered}<"));
+    assert!(page.contains("<svg") && has_count && !page.contains("http://ordain"));
 
     let Some(python) = python() else {
         return not_tested("there is no other reader: pip install hdrhistogram, or set ORDAIN_TEST_PYTHON");

@@ -373,8 +373,8 @@ fn what_can_not_be_answered_is_reported_in_a_line() {
     let unknown = "00".repeat(16);
     says(&cluster, &["tx", &unknown], 1, &[&unknown, "no record"]);
     says(&cluster, &["participant", "77"], 1, &["participant 77 is unknown"]);
-    says(&cluster, &["participant", "5", "--from", "9"], 1, &["--from 9", "has come to sequence number 4"]);
-    says(&cluster, &["stream", "--from", "6"], 1, &["--from 6", "has come to order number 4", "next is 5"]);
+    says(&cluster, &["participant", "5", "--from", "9"], 1, &["--from 9", "has only reached sequence number 4"]);
+    says(&cluster, &["stream", "--from", "6"], 1, &["--from 6", "has only reached order number 4", "next is 5"]);
     for (args, words) in [
         (&["stream", "--from", "0"][..], "allowed: a whole number from 1"),
         (&["stream", "--limit", "0"], "allowed: a whole number from 1 to"),
@@ -440,13 +440,13 @@ fn retention_and_silence_end_a_subscription_with_a_reason() {
     let last = more.last().unwrap().order.get();
     let oldest = last - 999;
     let said = std::fs::read_to_string(out.with_extension("err")).unwrap();
-    assert!(said.contains(&format!("past retention; go on with --from {oldest}")), "{said}");
+    assert!(said.contains(&format!("past retention; continue with --from {oldest}")), "{said}");
     // What it printed before is a beginning of the order, without a gap.
     let printed = objects(&std::fs::read(&out).unwrap());
     let whole: Vec<Value> = all.into_iter().chain(more.iter().map(reported)).collect();
     assert_eq!(printed, whole[..printed.len()]);
     let said = refused(&cluster, &["stream", "--from", "7"], 1);
-    assert!(said.contains(&format!("can be had from order number {oldest} on")), "{said}");
+    assert!(said.contains(&format!("record of the order has order number {oldest};")), "{said}");
     let output = query(&cluster, &["stream", "--json"]);
     assert_eq!(lines(&output), whole[whole.len() - 1_000..]);
     assert!(text(&output.stderr).contains(&format!("order numbers below {oldest} are past retention")));

@@ -217,7 +217,7 @@ fn a_monitor_reads_status_and_servers_refuse_it_everything_else() {
     expect(&cluster, &format!("status --check --key watch --set key=none {REMOTE}"), 0, "any one server");
     run("watch", "order --participants 1", 77, "a monitor's key can only read status");
     run("watch", "query stream", 77, "can only read status");
-    run("watch", "load --rate 1 --duration 1s", 77, "may only read status");
+    run("watch", "load --rate 1 --duration 1s", 77, "is a monitoring key and cannot send transactions");
     run(cluster.key_file("billing").to_str().unwrap(), "status", 77, "keygen --monitor");
 
     let to = cluster.client_address(1);
