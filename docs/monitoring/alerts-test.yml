@@ -14,7 +14,7 @@ tests:
           - exp_labels: {severity: critical, job: ordain, server: "2"}
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainrolledback
-              summary: A client of server 2 has seen a transaction that the order lacks.
+              summary: A client of server 2 has seen a transaction that the cluster no longer has.
               description: The disks were rolled back. Stop the Tx hosts, and reconcile the participants.
   - name: a healthy cluster raises nothing
     interval: 5s
@@ -88,12 +88,12 @@ tests:
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainserverdown
               summary: The server at b cannot be scraped.
-              description: It may still be running. Check with `ordain status`, and stop no other server meanwhile.
+              description: It may still be running. Check with `ordain status`, and do not stop another server.
           - exp_labels: {severity: warning, job: ordain, instance: c}
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainserverdown
               summary: The server at c cannot be scraped.
-              description: It may still be running. Check with `ordain status`, and stop no other server meanwhile.
+              description: It may still be running. Check with `ordain status`, and do not stop another server.
 
   - name: no server can be scraped
     interval: 5s
@@ -108,7 +108,8 @@ tests:
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainnotscraped
               summary: No server can be scraped, so the state of the cluster is unknown.
-              description: Run `ordain status --config FILE --check`. If all is well, check the metrics ports.
+              description: >-
+                Run `ordain status --config FILE --check`. If the cluster is healthy, check the metrics ports.
 
   - name: a link works one way, a clock is off, requests are refused, datagrams are dropped, servers come and go
     interval: 5s
@@ -165,7 +166,7 @@ tests:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainrefuses
-              summary: Server 1 refuses 100 requests a second.
+              summary: Server 1 refuses 100 requests per second.
               description: That server's log gives the cause and the fix.
       - eval_time: 11m
         alertname: OrdainDropsDatagrams
@@ -173,7 +174,7 @@ tests:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaindropsdatagrams
-              summary: The kernel drops datagrams for server 1.
+              summary: The kernel is dropping datagrams for server 1.
               description: Raise net.core.rmem_max and engine.socket_buffer, or give the server more CPU time.
       - eval_time: 11m
         alertname: OrdainChangesOften
@@ -182,7 +183,7 @@ tests:
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainchangesoften
               summary: There were 120 epoch changes in ten minutes.
-              description: A server is flapping. The pane `epochs` of `ordain top` shows when and why.
+              description: A server is flapping. The `epochs` pane of `ordain top` shows when and why.
 
   - name: after two minutes limits are near, a disk stalls, an id is claimed twice, instances differ
     interval: 5s
@@ -249,7 +250,8 @@ tests:
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainretentionshort
               summary: Records are kept for only 15 s.
-              description: "`ordain status` names the setting to raise. No archive works, so late retries may fail."
+              description: >-
+                `ordain status` names the setting to raise. No archive is working, so late retries may fail.
       - {eval_time: 2m, alertname: OrdainDiskStalls}
       - eval_time: 4m
         alertname: OrdainDiskStalls
@@ -257,7 +259,7 @@ tests:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaindiskstalls
-              summary: The disk of server 1 accepts no writes.
+              summary: The disk of server 1 is not accepting writes.
               description: Ordering needs the disk only for a journal. Keep the server running, and check the disk.
       - {eval_time: 2m, alertname: OrdainSecondProcess}
       - eval_time: 4m
@@ -297,7 +299,8 @@ tests:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainreplicastopped
               summary: Replica b of participant 7 has stopped or was overruled.
               description: >-
-                Its log says why. Fix that. If it has stopped, start it again, from a peer's data if its own differs.
+                Fix the cause that its log gives. If it has stopped, restart it, from a copy of a peer's data if its own
+                data differs.
       - {eval_time: 8m, alertname: OrdainReplicaStopped}
 
   - name: one service stands still for a moment, and another for minutes while a server restarts
@@ -314,7 +317,7 @@ tests:
           - exp_labels: {severity: critical, job: ordain, participant: "2"}
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainservicestandsstill
-              summary: Service 2 stands still, so its calls get no results.
+              summary: Service 2 is stalled, so its calls get no results.
               description: Run `ordain participant list`. It names the shard or replica that the service waits for.
       - {eval_time: 5m, alertname: OrdainServiceStandsStill}
 
@@ -347,7 +350,7 @@ tests:
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainbacklogged
               summary: Transactions that name participant 7 are refused.
-              description: Its backlog is full. Start it, raise its quota, or remove it if it is gone for good.
+              description: Its backlog is full. Start the reader, raise its quota, or remove it if it is gone for good.
       - {eval_time: 5m, alertname: OrdainParticipantLags}
       - eval_time: 7m
         alertname: OrdainParticipantLags
@@ -356,7 +359,7 @@ tests:
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainparticipantlags
               summary: Participant 7 is 7m 0s behind.
-              description: Check that it runs, and that it acknowledges what it has applied.
+              description: Check that it is running, and that it acknowledges what it has applied.
 
   - name: the reader of the whole order stops
     interval: 1m
@@ -380,8 +383,8 @@ tests:
           - exp_labels: {severity: critical, job: ordain, participant: all}
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainbacklogged
-              summary: The reader of the whole order makes the servers refuse transactions.
-              description: Its backlog is full. Start it, raise its quota, or remove it if it is gone for good.
+              summary: Transactions are refused because a reader of the whole order is behind.
+              description: Its backlog is full. Start the reader, raise its quota, or remove it if it is gone for good.
       - eval_time: 3m
         alertname: OrdainParticipantLags
         exp_alerts:
@@ -389,7 +392,7 @@ tests:
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainparticipantlags
               summary: The reader of the whole order is 7m 0s behind.
-              description: Check that it runs, and that it acknowledges what it has applied.
+              description: Check that it is running, and that it acknowledges what it has applied.
 
   - name: one replica stops, and its cursor is dropped
     interval: 1m
@@ -405,7 +408,7 @@ tests:
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainparticipantlags
               summary: Participant 7 (cursor b) is 10m 0s behind.
-              description: Check that it runs, and that it acknowledges what it has applied.
+              description: Check that it is running, and that it acknowledges what it has applied.
       - {eval_time: 19m, alertname: OrdainCursorDropped}
       - eval_time: 25m
         alertname: OrdainCursorDropped
@@ -433,15 +436,15 @@ tests:
           - exp_labels: {severity: critical, job: ordain}
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchivenotredundant
-              summary: Less than a majority of the archives has all that cursors need.
-              description: Erase no server. `ordain status` names the archives that have it.
+              summary: Fewer than a majority of the archives have all the transactions that cursors need.
+              description: Do not erase any server. `ordain status` names the archives that have them.
       - eval_time: 20m
         alertname: OrdainArchiveShortened
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchiveshortened
-              summary: The archive of server 1 has lost files before its size or age was reached.
+              summary: The archive of server 1 has lost files before reaching its size or age limit.
               description: Its disk is nearly full, or somebody has deleted them. Its log says which.
       - eval_time: 20m
         alertname: OrdainArchiveUnreadable
@@ -469,7 +472,7 @@ tests:
           - exp_labels: {severity: critical, job: ordain}
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchivesstalled
-              summary: No archive has kept up for 30 s, so senders go on, and will leave a hole.
+              summary: No archive has kept up for 30 s, so the archives will have a gap.
               description: Check the disks of archive.dir on all servers.
       - eval_time: 16m
         alertname: OrdainArchiveHole
@@ -477,10 +480,10 @@ tests:
           - exp_labels: {severity: critical, job: ordain, first: "5000000001"}
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchivehole
-              summary: All archives lack the numbers 5000000001 to 5000070000.
+              summary: All archives are missing order numbers 5000000001 to 5000070000.
               description: >-
-                No restore can pass that hole. Take a new backup and silence this alert, or copy files that have the
-                numbers into archive.dir. It ends when the files before the hole have expired.
+                A restore cannot get past this gap. Take a new backup and silence this alert, or copy the missing files
+                into archive.dir. The alert clears when the files before the gap have expired.
       - {eval_time: 20m, alertname: OrdainArchivesStalled}
       - {eval_time: 35m, alertname: OrdainArchiveHole}
 
@@ -515,7 +518,8 @@ tests:
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainretentionshort
               summary: Records are kept for only 1 s.
-              description: "`ordain status` names the setting to raise. No archive works, so late retries may fail."
+              description: >-
+                `ordain status` names the setting to raise. No archive is working, so late retries may fail.
       - eval_time: 9m
         alertname: OrdainArchiveFilling
         exp_alerts:
@@ -524,14 +528,14 @@ tests:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchivefilling
               summary: Cursors need 60% of the archive of server 1.
               description: >-
-                Let the oldest cursor of `ordain participant list` catch up, or remove it, or raise archive.size.
+                Let the oldest cursor in `ordain participant list` catch up, remove it, or raise archive.size.
       - eval_time: 20m
         alertname: OrdainArchiveStopped
         exp_alerts:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchivestopped
-              summary: The archive of server 1 stores nothing.
+              summary: The archive of server 1 has stopped storing transactions.
               description: Its log and `ordain status` say why. Without a majority of archives, backlogs fill up.
       - eval_time: 20m
         alertname: OrdainArchiveDamaged
@@ -540,7 +544,7 @@ tests:
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchivedamaged
               summary: Server 1 has found a damaged file in its archive.
-              description: It fetches the transactions if another archive has them. Check its disk.
+              description: Check its disk. The server fetches the transactions again if another archive has them.
 
   - name: journals that are off raise nothing
     interval: 5s
@@ -567,11 +571,11 @@ tests:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaindiskcostsvote
-              summary: Server 1 has lost its vote to its disk.
+              summary: Server 1 cannot vote because of its disk.
               description: >-
-                Keep all servers running, and fix the disk; then restart a server whose journal has failed,
-                with SIGTERM, which saves its state; if a majority has failed, run `ordain stop --all` instead,
-                and start all again.
+                Keep all servers running, and fix the disk; then restart each server whose journal has failed (stop it
+                with SIGTERM, so that it saves its state). If most journals have failed, run `ordain stop --all`
+                instead, and start all servers again.
       - {eval_time: 1m, alertname: OrdainPowerCutNotSurvived}
       - eval_time: 4m
         alertname: OrdainPowerCutNotSurvived
@@ -580,7 +584,7 @@ tests:
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainpowercutnotsurvived
               summary: A power cut of all servers would lose the order.
-              description: A majority needs current journals. `ordain status` shows which servers have none.
+              description: A majority needs up-to-date journals. `ordain status` shows which servers do not have one.
       - {eval_time: 1m, alertname: OrdainHeirWaits}
       - eval_time: 4m
         alertname: OrdainHeirWaits
@@ -588,7 +592,7 @@ tests:
           - exp_labels: {severity: warning, job: ordain, server: "2"}
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainheirwaits
-              summary: Server 2 has read the order from its disk, and waits for the others.
+              summary: Server 2 has restarted from its journal, and is waiting for the others.
               description: Do not run `ordain new-instance`. Start the servers that `ordain status` names.
 
   - name: hosts refuse sends, one to all and one only to clients
@@ -627,7 +631,7 @@ tests:
           - exp_labels: {severity: warning, job: ordain, server: "1"}
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaindiskslow
-              summary: Server 1 votes late, since its disk is slow.
+              summary: Server 1 votes late, because its disk is slow.
               description: Keep all servers running, and fix the disk.
 
   - name: one host has other keys and rights
@@ -648,7 +652,7 @@ tests:
           - exp_labels: {severity: warning, job: ordain}
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainkeysdiffer
-              summary: The servers differ in keys or revocations.
+              summary: The servers have different keys or revocations.
               description: Copy the newest key file to every host, and reload. `ordain status` names the servers.
       - {eval_time: 20m, alertname: OrdainRightsDiffer}
       - eval_time: 25m
@@ -695,7 +699,7 @@ tests:
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainservermissing
               summary: Prometheus finds only 2 of the cluster's servers.
-              description: Look for a pod that is pending or gone, and stop no other server meanwhile.
+              description: Look for a pod that is pending or gone, and do not stop another server.
       - eval_time: 12m
         alertname: OrdainNotScraped
         exp_alerts:
@@ -703,7 +707,8 @@ tests:
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainnotscraped
               summary: No server can be scraped, so the state of the cluster is unknown.
-              description: Run `ordain status --config FILE --check`. If all is well, check the metrics ports.
+              description: >-
+                Run `ordain status --config FILE --check`. If the cluster is healthy, check the metrics ports.
 
   - name: with scrapes once a minute, lasting faults fire, even if one scrape is missed
     interval: 1m
@@ -1028,7 +1033,7 @@ tests:
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewayfails
               summary: The gateway at fails fails more than 5 % of its requests.
-              description: The label `code` of its requests names the cause. Begin with `ordain status`.
+              description: The `code` label of its request metrics names the cause. Begin with `ordain status`.
       - eval_time: 7m
         alertname: OrdainGatewayRefuses
         exp_alerts:
@@ -1036,7 +1041,7 @@ tests:
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewayrefuses
               summary: The gateway at refuses refuses more than 5 % of its requests.
-              description: The label `code` of its requests says whether the gateway or the cluster is full.
+              description: The `code` label of its request metrics says whether the gateway or the cluster is full.
       - eval_time: 7m
         alertname: OrdainGatewayDenies
         exp_alerts:
@@ -1052,7 +1057,7 @@ tests:
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewayfails
               summary: The gateway at fails fails more than 5 % of its requests.
-              description: The label `code` of its requests names the cause. Begin with `ordain status`.
+              description: The `code` label of its request metrics names the cause. Begin with `ordain status`.
 
   - name: a gateway nears its limit of connections, and later that of requests
     interval: 1m
@@ -1069,7 +1074,7 @@ tests:
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewaynearlimit
               summary: The gateway at g is near its limit of connections or requests.
-              description: Add a gateway, or find the program that holds them.
+              description: Add a gateway, or find the program that is using them up.
       - {eval_time: 6m, alertname: OrdainGatewayNearLimit}
       - eval_time: 11m
         alertname: OrdainGatewayNearLimit
@@ -1078,4 +1083,4 @@ tests:
             exp_annotations:
               runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewaynearlimit
               summary: The gateway at g is near its limit of connections or requests.
-              description: Add a gateway, or find the program that holds them.
+              description: Add a gateway, or find the program that is using them up.

@@ -42,7 +42,7 @@ groups:
           severity: critical
         annotations:
           summary: No server can be scraped, so the state of the cluster is unknown.
-          description: Run `ordain status --config FILE --check`. If all is well, check the metrics ports.
+          description: Run `ordain status --config FILE --check`. If the cluster is healthy, check the metrics ports.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainnotscraped
       - alert: OrdainScrapedTooRarely
         expr: group by (job, cluster, namespace) (count_over_time(up[10m]) < 8 and ordain:up)
@@ -66,7 +66,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: A client of server {{ $labels.server }} has seen a transaction that the order lacks.
+          summary: A client of server {{ $labels.server }} has seen a transaction that the cluster no longer has.
           description: The disks were rolled back. Stop the Tx hosts, and reconcile the participants.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainrolledback
       - alert: OrdainServerDown
@@ -76,7 +76,7 @@ groups:
           severity: warning
         annotations:
           summary: The server at {{ $labels.instance }} cannot be scraped.
-          description: It may still be running. Check with `ordain status`, and stop no other server meanwhile.
+          description: It may still be running. Check with `ordain status`, and do not stop another server.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainserverdown
       - alert: OrdainServerMissing
         expr: count by (job, cluster, namespace) (ordain:up) < max by (job, cluster, namespace) (ordain_servers)
@@ -85,7 +85,7 @@ groups:
           severity: critical
         annotations:
           summary: Prometheus finds only {{ $value }} of the cluster's servers.
-          description: Look for a pod that is pending or gone, and stop no other server meanwhile.
+          description: Look for a pod that is pending or gone, and do not stop another server.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainservermissing
       - alert: OrdainNotRedundant
         expr: ordain_safe_to_stop == 0 and ordain_servers > 1
@@ -146,7 +146,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Server {{ $labels.server }} refuses {{ $value | humanize }} requests a second.
+          summary: Server {{ $labels.server }} refuses {{ $value | humanize }} requests per second.
           description: That server's log gives the cause and the fix.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainrefuses
       - alert: OrdainDropsDatagrams
@@ -155,7 +155,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The kernel drops datagrams for server {{ $labels.server }}.
+          summary: The kernel is dropping datagrams for server {{ $labels.server }}.
           description: Raise net.core.rmem_max and engine.socket_buffer, or give the server more CPU time.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaindropsdatagrams
       - alert: OrdainHostRefusesSends
@@ -179,7 +179,7 @@ groups:
           severity: warning
         annotations:
           summary: There were {{ $value | humanize }} epoch changes in ten minutes.
-          description: A server is flapping. The pane `epochs` of `ordain top` shows when and why.
+          description: A server is flapping. The `epochs` pane of `ordain top` shows when and why.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainchangesoften
       - alert: OrdainParticipantIdsNearLimit
         expr: |
@@ -241,7 +241,7 @@ groups:
           severity: warning
         annotations:
           summary: Records are kept for only {{ $value | humanize }} s.
-          description: "`ordain status` names the setting to raise. No archive works, so late retries may fail."
+          description: "`ordain status` names the setting to raise. No archive is working, so late retries may fail."
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainretentionshort
       - alert: OrdainBacklogNearQuota
         expr: |
@@ -265,11 +265,11 @@ groups:
           severity: critical
         annotations:
           summary: >-
-            {{ if eq $labels.participant "all" }}The reader of the whole order makes the servers refuse transactions.
+            {{ if eq $labels.participant "all" }}Transactions are refused because a reader of the whole order is behind.
             {{- else }}Transactions that name participant {{ $labels.participant }} are refused.{{ end }}
           description: >-
-            Its backlog is full{{ with $labels.cursor }} because of cursor {{ . }}{{ end }}.
-            Start it, raise its quota, or remove it if it is gone for good.
+            Its backlog is full{{ with $labels.cursor }} because of cursor {{ . }}{{ end }}. Start the reader, raise its
+            quota, or remove it if it is gone for good.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainbacklogged
       - alert: OrdainArchiveFilling
         expr: ordain_archive_needed_bytes / ordain_archive_limit_bytes > 0.5
@@ -278,7 +278,7 @@ groups:
           severity: warning
         annotations:
           summary: Cursors need {{ $value | humanizePercentage }} of the archive of server {{ $labels.server }}.
-          description: Let the oldest cursor of `ordain participant list` catch up, or remove it, or raise archive.size.
+          description: Let the oldest cursor in `ordain participant list` catch up, remove it, or raise archive.size.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchivefilling
       - alert: OrdainArchiveStopped
         # It is full, has failed, or waits for its disk.
@@ -287,7 +287,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The archive of server {{ $labels.server }} stores nothing.
+          summary: The archive of server {{ $labels.server }} has stopped storing transactions.
           description: Its log and `ordain status` say why. Without a majority of archives, backlogs fill up.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchivestopped
       - alert: OrdainArchivesStalled
@@ -295,7 +295,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: No archive has kept up for 30 s, so senders go on, and will leave a hole.
+          summary: No archive has kept up for 30 s, so the archives will have a gap.
           description: Check the disks of archive.dir on all servers.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchivesstalled
       - alert: OrdainArchiveHole
@@ -309,10 +309,10 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: All archives lack the numbers {{ $labels.first }} to {{ $value | printf "%.0f" }}.
+          summary: All archives are missing order numbers {{ $labels.first }} to {{ $value | printf "%.0f" }}.
           description: >-
-            No restore can pass that hole. Take a new backup and silence this alert, or copy files that have the numbers
-            into archive.dir. It ends when the files before the hole have expired.
+            A restore cannot get past this gap. Take a new backup and silence this alert, or copy the missing files into
+            archive.dir. The alert clears when the files before the gap have expired.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchivehole
       - alert: OrdainArchiveLacksNeeded
         expr: max by (job, cluster, namespace) (ordain_archive_lacks_needed) == 1
@@ -329,8 +329,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: Less than a majority of the archives has all that cursors need.
-          description: Erase no server. `ordain status` names the archives that have it.
+          summary: Fewer than a majority of the archives have all the transactions that cursors need.
+          description: Do not erase any server. `ordain status` names the archives that have them.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchivenotredundant
       - alert: OrdainArchiveShortened
         # The second line is for a new target that has counted before its first scrape.
@@ -340,7 +340,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The archive of server {{ $labels.server }} has lost files before its size or age was reached.
+          summary: The archive of server {{ $labels.server }} has lost files before reaching its size or age limit.
           description: Its disk is nearly full, or somebody has deleted them. Its log says which.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchiveshortened
       - alert: OrdainArchiveUnreadable
@@ -361,7 +361,7 @@ groups:
           severity: warning
         annotations:
           summary: Server {{ $labels.server }} has found a damaged file in its archive.
-          description: It fetches the transactions if another archive has them. Check its disk.
+          description: Check its disk. The server fetches the transactions again if another archive has them.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainarchivedamaged
       - alert: OrdainParticipantLags
         # A replica's own cursor shows its lag. The one for its votes stays a few behind, even while it is idle.
@@ -377,7 +377,7 @@ groups:
             {{ if eq $labels.participant "all" }}The reader of the whole order{{ else -}}
             Participant {{ $labels.participant }}{{ end }}{{ with $labels.cursor }} (cursor {{ . }}){{ end }}
             is {{ $value | humanizeDuration }} behind.
-          description: Check that it runs, and that it acknowledges what it has applied.
+          description: Check that it is running, and that it acknowledges what it has applied.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainparticipantlags
       - alert: OrdainReplicaStopped
         # The cursor stopped.NAME marks a replica that has stopped, or that a peer's decline has overruled lately.
@@ -394,7 +394,8 @@ groups:
           summary: >-
             Replica {{ $labels.replica }} of participant {{ $labels.participant }} has stopped or was overruled.
           description: >-
-            Its log says why. Fix that. If it has stopped, start it again, from a peer's data if its own differs.
+            Fix the cause that its log gives. If it has stopped, restart it, from a copy of a peer's data if its own
+            data differs.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainreplicastopped
       - alert: OrdainServiceStandsStill
         # The series exists once a call has waited for 10 s, and no replica has moved.
@@ -403,7 +404,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: Service {{ $labels.participant }} stands still, so its calls get no results.
+          summary: Service {{ $labels.participant }} is stalled, so its calls get no results.
           description: Run `ordain participant list`. It names the shard or replica that the service waits for.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainservicestandsstill
       - alert: OrdainCursorDropped
@@ -422,7 +423,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The disk of server {{ $labels.server }} accepts no writes.
+          summary: The disk of server {{ $labels.server }} is not accepting writes.
           description: Ordering needs the disk only for a journal. Keep the server running, and check the disk.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaindiskstalls
       - alert: OrdainSecondProcess
@@ -454,11 +455,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Server {{ $labels.server }} has lost its vote to its disk.
+          summary: Server {{ $labels.server }} cannot vote because of its disk.
           description: >-
-            Keep all servers running, and fix the disk; then restart a server whose journal has failed,
-            with SIGTERM, which saves its state; if a majority has failed, run `ordain stop --all` instead,
-            and start all again.
+            Keep all servers running, and fix the disk; then restart each server whose journal has failed (stop it with
+            SIGTERM, so that it saves its state). If most journals have failed, run `ordain stop --all` instead, and
+            start all servers again.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaindiskcostsvote
       - alert: OrdainDiskSlow
         expr: |
@@ -468,7 +469,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Server {{ $labels.server }} votes late, since its disk is slow.
+          summary: Server {{ $labels.server }} votes late, because its disk is slow.
           description: Keep all servers running, and fix the disk.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaindiskslow
       - alert: OrdainPowerCutNotSurvived
@@ -481,7 +482,7 @@ groups:
           severity: warning
         annotations:
           summary: A power cut of all servers would lose the order.
-          description: A majority needs current journals. `ordain status` shows which servers have none.
+          description: A majority needs up-to-date journals. `ordain status` shows which servers do not have one.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainpowercutnotsurvived
       - alert: OrdainHeirWaits
         expr: ordain_heir == 1
@@ -489,7 +490,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Server {{ $labels.server }} has read the order from its disk, and waits for the others.
+          summary: Server {{ $labels.server }} has restarted from its journal, and is waiting for the others.
           description: Do not run `ordain new-instance`. Start the servers that `ordain status` names.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainheirwaits
       - alert: OrdainKeysDiffer
@@ -501,7 +502,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The servers differ in keys or revocations.
+          summary: The servers have different keys or revocations.
           description: Copy the newest key file to every host, and reload. `ordain status` names the servers.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordainkeysdiffer
       - alert: OrdainRightsDiffer
@@ -600,7 +601,7 @@ groups:
           severity: critical
         annotations:
           summary: The gateway at {{ $labels.instance }} fails more than 5 % of its requests.
-          description: The label `code` of its requests names the cause. Begin with `ordain status`.
+          description: The `code` label of its request metrics names the cause. Begin with `ordain status`.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewayfails
       - alert: OrdainGatewayRefuses
         expr: |
@@ -613,7 +614,7 @@ groups:
           severity: warning
         annotations:
           summary: The gateway at {{ $labels.instance }} refuses more than 5 % of its requests.
-          description: The label `code` of its requests says whether the gateway or the cluster is full.
+          description: The `code` label of its request metrics says whether the gateway or the cluster is full.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewayrefuses
       - alert: OrdainGatewayDenies
         expr: |
@@ -634,5 +635,5 @@ groups:
           severity: warning
         annotations:
           summary: The gateway at {{ $labels.instance }} is near its limit of connections or requests.
-          description: Add a gateway, or find the program that holds them.
+          description: Add a gateway, or find the program that is using them up.
           runbook_url: file:///usr/share/doc/ordain/operate/alerts.md#ordaingatewaynearlimit

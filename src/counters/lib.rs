@@ -34,7 +34,7 @@ macro_rules! with_counters {
         frame_duplicate: Counter, "";
         /// Frames that arrived before an earlier frame of their stream.
         frame_early: Counter, "";
-        /// Frames there was no room for.
+        /// Frames dropped because there was no space for them.
         frame_no_room: Counter, "";
         /// Frames of unknown streams, which are not opened yet or have ended.
         frames_unknown: Counter, "";
@@ -58,7 +58,7 @@ macro_rules! with_counters {
         probes_sent: Counter, "";
         /// Datagrams sent in fragments, since they were too large for their path; counted for every peer.
         datagrams_cut: Counter, "";
-        /// Times that this server saw a slow server, itself included, set aside.
+        /// Times that this server saw a server, possibly itself, excluded as slow.
         set_asides: Counter, "";
         /// Datagrams of another instance.
         other_instance: Counter, "";
@@ -70,7 +70,7 @@ macro_rules! with_counters {
         retries_joined: Counter, "";
         /// Repeats that got no reply, because their principal was above its share, or the archive must answer.
         repeats_withheld: Counter, "";
-        /// The highest order number that a client has seen and this order lacks. Not 0: the cluster was rolled back.
+        /// The highest order number that a client has seen and the cluster does not have. Non-zero after a rollback.
         rolled_back_from: Gauge, "";
         /// Configurations installed.
         epochs: Counter, "";
@@ -119,7 +119,7 @@ macro_rules! with_counters {
         misorders: Counter, "";
         /// Requests refused because a registered participant that they name had no quota left.
         backlogged: Counter, "";
-        /// Attempts refused because their sender keeps its order, and the request before was missing or had failed.
+        /// Attempts refused because their sender requires ordering, and the previous request was missing or failed.
         out_of_turn: Counter, "";
         /// Requests refused by the replica, by reason.
         refused: Counter of REFUSALS, "";

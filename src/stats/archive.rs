@@ -30,8 +30,9 @@ impl Hole {
         let earlier = missing.saturating_sub(last.saturating_sub(first).saturating_add(1));
         let others = if earlier > 0 { format!(", and {earlier} earlier ones") } else { String::new() };
         format!(
-            "all archives lack the numbers {first} to {last}{others}: no restore can pass that hole, so take a new backup, \
-             or copy files that have them into archive.dir. This warning ends when the files before the hole have expired"
+            "all archives are missing order numbers {first} to {last}{others}. A restore cannot get past this gap, so \
+             take a new backup, or copy files that contain these transactions into archive.dir. This warning clears \
+             when the files before the gap have expired"
         )
     }
 }
@@ -52,8 +53,11 @@ impl Stall {
     pub fn warning(self) -> String {
         let limit_s = Duration::from_nanos(STALL_MAX.get()).as_secs();
         let what = match self {
-            Self::SendersWait => format!("no archive keeps up, so senders get `overloaded` for up to {limit_s} s"),
-            Self::GivenUp => format!("no archive has kept up for {limit_s} s, so senders go on, and will leave a hole"),
+            Self::SendersWait => format!("no archive is keeping up, so senders get `overloaded` for up to {limit_s} s"),
+            Self::GivenUp => format!(
+                "no archive has kept up for {limit_s} s, so transactions are accepted again, and the archives will \
+                 have a gap"
+            ),
         };
         format!("{what}: check the disks of archive.dir")
     }
@@ -181,23 +185,26 @@ impl Archive {
     /// What follows "the archive of server 1", if an operator should act.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
-        const FIX: &str = "let the cursor that `ordain participant list` shows as oldest catch up, or remove it, or raise \
-                           archive.size and the free space of the disk";
+        const FIX: &str = "find the oldest cursor with `ordain participant list`, and let it catch up or remove it. \
+             Alternatively, raise archive.size and make sure that the disk has the space";
         let needed = size(self.needed_bytes);
         let limit = size(self.limit_bytes);
         Some(match self.concern()? {
             Concern::LacksNeeded => {
-                "lacks what a cursor needs, and so do the others: turn the archives on again, or copy the files into \
-                 archive.dir. If those are lost, remove the cursor that the log names"
+                "is missing transactions that a cursor needs, and so are the other archives: turn the archives on \
+                 again, or copy the missing files into archive.dir. If the files are lost, remove the cursor that \
+                 the log names"
                     .to_owned()
             }
             Concern::Failed => "has failed: its log has the error".to_owned(),
-            Concern::DiskFull => "is full, and stores nothing: free space on its disk".to_owned(),
+            Concern::DiskFull => "is full, and has stopped storing transactions: free up space on its disk".to_owned(),
             Concern::FullForCursors => {
-                format!("is full, and stores nothing more, since cursors need its {needed}: {FIX}")
+                format!(
+                    "is full, and has stopped storing transactions, because cursors still need {needed} of it: {FIX}"
+                )
             }
             Concern::HalfFullForCursors => {
-                format!("is more than half full with what cursors need, {needed} of {limit}: {FIX}")
+                format!("is more than half full with transactions that cursors still need ({needed} of {limit}): {FIX}")
             }
             Concern::Unreadable => format!("cannot read {} of its files: its log has the error", self.unreadable),
             Concern::Lost => format!(

@@ -273,12 +273,12 @@ impl Lag {
     pub fn warning(fullest: &[Self]) -> Option<String> {
         let mut near = fullest.iter().filter(|lag| is_near(lag.bytes, lag.quota_bytes));
         let lag @ Self { cursor, transactions, quota_bytes, share, full, .. } = *near.next()?;
-        let more = if near.next().is_some() { ", and others are near theirs" } else { "" };
+        let more = if near.next().is_some() { " (others are near their quotas too)" } else { "" };
         if lag.archived {
             let state = if full { "is backlogged" } else { "will soon be backlogged" };
             return Some(format!(
-                "{cursor} {state}, with {transactions} unacknowledged transactions{more}, because the archives of a \
-                 majority do not take more: see their state, or let it catch up"
+                "{cursor} {state}, with {transactions} unacknowledged transactions{more}, because most archives cannot \
+                 store any more: check the archives, or let it catch up"
             ));
         }
 
@@ -303,8 +303,8 @@ impl Lag {
 #[must_use]
 pub fn lacks_memory(server: &str, bytes: u64) -> String {
     format!(
-        "{server} serves no client, because a state transfer, or limits above its settings, need {} more memory: free \
-         that on its host, and it goes on by itself",
+        "{server} is not serving clients, because it needs {} more memory for a state transfer, or for cluster limits \
+         that exceed its own settings. Free that much memory on its host, and it will resume automatically",
         size(bytes)
     )
 }

@@ -209,7 +209,7 @@ impl Front {
             return Err(FrontError::Damaged("it claims to be longer than any stats file"));
         }
         if has > wants {
-            return Err(FrontError::Damaged("it goes on after its end"));
+            return Err(FrontError::Damaged("it has extra bytes at the end"));
         }
         if has < wants {
             return Err(FrontError::Truncated { has, wants });
@@ -218,7 +218,7 @@ impl Front {
             .checked_add(word_at(head, offset::LABELS_LEN))
             .and_then(|sum| sum.checked_add(HEADER_LEN as u64));
         let len = lens.filter(|len| *len <= wants).and_then(|len| usize::try_from(len).ok());
-        len.ok_or(FrontError::Damaged("directory and labels reach beyond its end"))
+        len.ok_or(FrontError::Damaged("its directory and labels extend past the end of the file"))
     }
 
     /// Decodes a front. `bytes` must have the length that [`Front::len`] returns.
@@ -227,7 +227,7 @@ impl Front {
     /// [`FrontError`].
     pub fn decode(bytes: &[u8]) -> Result<Self, FrontError> {
         if bytes.len() < HEADER_LEN || checksum(bytes) != word_at(bytes, offset::CHECKSUM) {
-            return Err(FrontError::Damaged("its checksum differs"));
+            return Err(FrontError::Damaged("its checksum does not match"));
         }
         let len = |at: usize| usize::try_from(word_at(bytes, at)).unwrap_or(usize::MAX);
         let header = Header {
@@ -245,12 +245,12 @@ impl Front {
         let (directory, labels) = bytes
             .get(HEADER_LEN..)
             .and_then(|rest| rest.split_at_checked(header.directory_len))
-            .ok_or(FrontError::Damaged("its directory reaches beyond its front"))?;
+            .ok_or(FrontError::Damaged("its directory extends past the header"))?;
         let directory: Directory =
             serde_json::from_slice(directory).map_err(|_| FrontError::Damaged("its directory cannot be read"))?;
         let labels = serde_json::from_slice(labels).map_err(|_| FrontError::Damaged("its labels cannot be read"))?;
         let front = Self { header, directory, labels };
-        if front.fits() { Ok(front) } else { Err(FrontError::Damaged("a metric lies beyond its end")) }
+        if front.fits() { Ok(front) } else { Err(FrontError::Damaged("a metric lies past the end of the file")) }
     }
 
     /// Whether every metric of every block lies within the file and is word-aligned.

@@ -312,7 +312,7 @@ fn add_derived(snapshot: &Snapshot, page: &mut Page) {
 fn add_journals(snapshot: &Snapshot, page: &mut Page) {
     let servers = snapshot.labels.get("servers").and_then(Value::as_u64).unwrap_or(0).min(SERVERS_MAX as u64);
     for (name, help) in [
-        ("journal_durable", "1 while this peer is a member whose journal is whole and current."),
+        ("journal_durable", "1 while this peer is a member whose journal is complete and up to date."),
         ("journal_no_vote", "1 while this peer cannot vote because of its disk."),
     ] {
         let Some(mask) = snapshot.block("order").and_then(|order| order.value(name)) else { continue };
@@ -330,7 +330,7 @@ fn add_backlogs(snapshot: &Snapshot, page: &mut Page) {
         for (name, help, value) in [
             ("transactions", "Transactions that this participant has not acknowledged.", real(lag.transactions)),
             ("bytes", "The size of this participant's backlog.", real(lag.bytes)),
-            ("quota_bytes", "The most that this participant's backlog may hold.", real(lag.quota_bytes)),
+            ("quota_bytes", "The maximum size of this participant's backlog.", real(lag.quota_bytes)),
             ("age_seconds", "The age of the oldest transaction in this backlog.", lag.age_s.unwrap_or(0.0)),
             ("full", "1 while a transaction that names this participant may be refused.", u8::from(lag.full).into()),
         ] {
@@ -342,7 +342,8 @@ fn add_backlogs(snapshot: &Snapshot, page: &mut Page) {
 /// Adds the series of the services that stand still.
 fn add_standstills(snapshot: &Snapshot, page: &mut Page) {
     for standstill in Standstill::read(|name, at| snapshot.block("order")?.metric(name)?.value(at)) {
-        let help = "How long a call to this service has waited while no replica has moved. Present from 10 s on.";
+        let help =
+            "How long a call to this service has waited while no replica has made progress. Only present after 10 s.";
         let label = format!(",participant=\"{}\"", standstill.participant);
         page.gauge("ordain_standstill_seconds", help, &label, real(standstill.waited_s));
     }
@@ -353,7 +354,7 @@ fn add_troubles(snapshot: &Snapshot, now_ns: u64, page: &mut Page) {
     if let Some(stored) =
         snapshot.block("house").and_then(|supervisor| supervisor.value("stored_local_ns")).filter(|ns| *ns > 0)
     {
-        let help = "How long ago the disk last took this server's metrics.";
+        let help = "Time since this server's metrics were last written to disk.";
         page.gauge("ordain_stats_file_age_seconds", help, "", real(now_ns.saturating_sub(stored)) / 1e9);
     }
     if let Some(second) = snapshot.block("order").and_then(|order| SecondProcess::read(order, now_ns)) {
@@ -379,10 +380,15 @@ fn add_in_touch(snapshot: &Snapshot, now_ns: u64, page: &mut Page) {
         let silence_s = seconds_since("heard_ns", peer);
         let deafness_s = seconds_since("hears_ns", peer);
         if let Some(silence_s) = silence_s {
-            page.gauge("ordain_peer_silence_seconds", "How long ago this peer was heard.", &label, silence_s);
+            page.gauge(
+                "ordain_peer_silence_seconds",
+                "Time since this server last heard from this peer.",
+                &label,
+                silence_s,
+            );
         }
         if let Some(deafness_s) = deafness_s {
-            let help = "How long ago this peer showed that it hears this server.";
+            let help = "Time since this peer last confirmed that it hears this server.";
             page.gauge("ordain_peer_deafness_seconds", help, &label, deafness_s);
         }
         let is_recent = |seconds: f64| seconds < IN_TOUCH_S;
@@ -391,14 +397,14 @@ fn add_in_touch(snapshot: &Snapshot, now_ns: u64, page: &mut Page) {
         }
     }
     page.gauge("ordain_servers", "How many servers the cluster has.", "", real(servers));
-    let help = "How many servers are in touch with this one, both ways, itself included.";
+    let help = "The number of servers that this server can reach in both directions, including itself.";
     page.gauge("ordain_servers_in_touch", help, "", real(servers_in_touch as u64));
     let is_member = [State::Member, State::Fenced].iter().any(|known| state == Some(known.number()));
     let has_outage = snapshot.block("order").and_then(|order| order.value("outage")).is_some_and(|cause| cause != 0);
     let orders =
         is_member && !has_outage && servers_in_touch >= majority_of(usize::try_from(servers).unwrap_or(usize::MAX));
     let help =
-        "1 while this server takes requests: it is a member, a majority can vote, and no epoch change is overdue.";
+        "1 while this server accepts requests: it is a member, a majority can vote, and no epoch change is overdue.";
     page.gauge("ordain_orders", help, "", f64::from(u8::from(orders)));
 }
 

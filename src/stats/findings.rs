@@ -35,8 +35,10 @@ impl Finding {
     #[must_use]
     pub const fn what(self) -> &'static str {
         match self {
-            Self::NotPermitted => "an empty state directory, and no permission to begin an order (bootstrap = manual)",
-            Self::StateMissing => "an empty state directory in place of the one used before",
+            Self::NotPermitted => {
+                "an empty state directory, and no permission to start a new order (bootstrap = manual)"
+            }
+            Self::StateMissing => "an empty state directory instead of the one used before",
             Self::JournalMissing => "the journal missing",
             Self::JournalOutdated => "an outdated journal",
             Self::JournalForeign => "the journal of another server or instance",
@@ -50,19 +52,21 @@ impl Finding {
     pub const fn fix(self) -> &'static str {
         match self {
             Self::NotPermitted | Self::StateMissing => {
-                "if this cluster has ordered before, see that the disk of state_dir is mounted, and restart the server; only to \
-                 begin with number 1, stop every server, run `ordain new-instance` for each, and start them"
+                "if this cluster has run before, check that the disk of state_dir is mounted, and restart the server. \
+                 Only if you want to start over at order number 1, stop every server, run `ordain new-instance` for \
+                 each, and start them"
             }
             Self::JournalMissing => {
-                "see that journal.dir is right and that the same disk is mounted there as before, and restart the server"
+                "check that journal.dir is correct and that the same disk is mounted there as before, and restart the \
+                 server"
             }
             Self::JournalOutdated => {
-                "put the newer journal back, or unmount the disk that hides it, and restart the server; never restore a journal \
-                 from a backup"
+                "put the newer journal back, or unmount the disk that hides it, and restart the server; never \
+                 restore a journal from a backup"
             }
             Self::JournalForeign => "mount the server's own disk, or correct journal.dir, and restart the server",
             Self::JournalDamaged => "repair the disk, and restart the server, which then reads that journal again",
-            Self::JournalUnusable => "the last line of the log has the fix",
+            Self::JournalUnusable => "see the last line of the server's log for the fix",
         }
     }
 

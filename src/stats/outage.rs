@@ -11,8 +11,8 @@ pub const SLOW_SYNC: Span = Span::secs(1);
 /// What to do about a disk that is slow or stalled.
 pub const FIX_DISK: &str = "keep all servers running, and fix the disk";
 /// What to do then, if its journal has failed. The state is only in memory until a clean stop saves it.
-pub const FIX_JOURNAL: &str = "then restart a server whose journal has failed, with SIGTERM, which saves its state; \
-     if a majority has failed, run `ordain stop --all` instead, and start all again";
+pub const FIX_JOURNAL: &str = "then restart each server whose journal has failed (stop it with SIGTERM, so that it \
+     saves its state). If most journals have failed, run `ordain stop --all` instead, and start all servers again";
 
 /// Why a member orders nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -72,17 +72,16 @@ impl Outage {
             format!("the disk{0} of server{0} {1}", if ids.len() == 1 { "" } else { "s" }, ids.join(", "))
         };
         match self {
-            Self::Unready => "waits until it has saved its instance and learnt the time".to_owned(),
-            Self::CatchingUp => "is far behind, and copies the order".to_owned(),
-            Self::NoMajority => "waits for a majority of the servers".to_owned(),
+            Self::Unready => "still saving its instance or waiting for the cluster time".to_owned(),
+            Self::CatchingUp => "far behind, and receiving a state transfer".to_owned(),
+            Self::NoMajority => "waiting for a majority of the servers".to_owned(),
             Self::NoVotes(servers) => {
                 format!("too few servers can vote, because of {}: {FIX_DISK}; {FIX_JOURNAL}", disks(servers))
             }
             Self::Changing(servers) if servers.is_empty() => {
-                "an epoch change does not end: keep all servers running, and check their disks and the network"
-                    .to_owned()
+                "an epoch change is stuck: keep all servers running, and check their disks and the network".to_owned()
             }
-            Self::Changing(servers) => format!("an epoch change waits for {}: {FIX_DISK}", disks(servers)),
+            Self::Changing(servers) => format!("an epoch change is waiting for {}: {FIX_DISK}", disks(servers)),
         }
     }
 }

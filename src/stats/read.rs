@@ -46,7 +46,8 @@ pub enum ReadError {
         what: FrontError,
     },
     /// It was replaced again and again while it was read.
-    #[error("{path}: replaced while it was read, {TRIES} times: its server keeps restarting; look at its log, then ask again", path = path.display())]
+    #[error("{path}: the file was replaced {TRIES} times while being read, so its server keeps restarting; check the \
+         server's log, then try again", path = path.display())]
     Replaced {
         /// The file.
         path: PathBuf,
@@ -56,14 +57,15 @@ pub enum ReadError {
 fn fix(what: &FrontError) -> &'static str {
     match what {
         FrontError::Foreign => {
-            "give the file that `ordain serve` keeps in its `state_dir`, such as d/state-1/server-1.stats"
+            "pass the file that `ordain serve` keeps in its `state_dir`, such as d/state-1/server-1.stats"
         }
         FrontError::Version { .. } => "read it with the `ordain` that wrote it",
         FrontError::Truncated { .. } => {
-            "the missing part cannot be recovered; its server may be well, so ask it with `ordain status --config FILE`"
+            "the missing part cannot be recovered; the server itself may be healthy, so query it with `ordain status \
+             --config FILE`"
         }
         FrontError::Damaged(_) => {
-            "it was altered; its server may be well, so ask it with `ordain status --config FILE`"
+            "the file was modified; the server itself may be healthy, so query it with `ordain status --config FILE`"
         }
     }
 }
@@ -140,7 +142,7 @@ impl Share {
 
 impl fmt::Display for Share {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({} in flight, its share is {})", self.principal, self.under_way, self.part)
+        write!(f, "{} ({} in flight, share {})", self.principal, self.under_way, self.part)
     }
 }
 

@@ -71,7 +71,7 @@ impl LateRetries {
     pub const fn words(self) -> &'static str {
         match self {
             Self::Searched => "are looked up in the archive",
-            Self::MayBeRefused => "may be refused, since no archive is working",
+            Self::MayBeRefused => "may be refused, because no archive is working",
             Self::Refused => "are refused",
         }
     }
@@ -91,7 +91,7 @@ pub enum SyncWait {
 
 /// What a server does during [`SyncWait::Waiting`].
 pub const AWAITS_SYNC: &str =
-    "waits for the hosts' clocks to be synchronised after a boot, for at most clock.sync_wait";
+    "is waiting for the hosts' clocks to be synchronized after a boot (for at most clock.sync_wait)";
 
 /// Such as "6.0 s ahead of", if a clock that is `ahead_ns` ahead is wrong.
 fn clock_offset(ahead_ns: i64) -> Option<String> {
@@ -106,12 +106,12 @@ pub fn wrong_cluster_time(majority_offset_ns: i64) -> Option<String> {
     let offset = clock_offset(majority_offset_ns.saturating_neg())?;
     // A positive offset means that cluster time is behind the wall clocks.
     let remedy = if majority_offset_ns > 0 {
-        "it catches up slowly, or at once if you stop and start all servers together".to_owned()
+        "cluster time will catch up slowly, or immediately if you stop and start all servers together".to_owned()
     } else {
         let takes = rough(majority_offset_ns.unsigned_abs().saturating_mul(2));
         format!(
-            "run `ordain stop --all`, and start all servers again: timestamps then run at half speed, and are the time of \
-             day after {takes}"
+            "run `ordain stop --all`, and start all servers again. Timestamps will then advance at half speed, and \
+             match the wall clocks after {takes}"
         )
     };
     Some(format!("cluster time is {offset} most hosts' wall clocks: check those clocks. If they are right, {remedy}"))
@@ -122,7 +122,7 @@ pub fn wrong_cluster_time(majority_offset_ns: i64) -> Option<String> {
 pub fn timestamps_ahead(lead_ns: u64) -> Option<String> {
     (lead_ns > CLOCK_OFFSET_MAX.get()).then(|| {
         format!(
-            "timestamps are {} ahead of cluster time, and run at half speed for another {}",
+            "timestamps are {} ahead of cluster time, and will advance at half speed for another {}",
             rough(lead_ns),
             rough(lead_ns.saturating_mul(2))
         )
@@ -145,9 +145,9 @@ pub fn wrong_wall_clock(server: u64, offset_ns: i64, majority_offset_ns: i64) ->
 pub fn rollback(from: u64) -> Option<String> {
     (from > 0).then(|| {
         format!(
-            "the cluster was rolled back: a client has seen a transaction with order number {from} that this order lacks, \
-             so numbers are given twice; stop the Tx hosts, find out which disks were restored, and reconcile the \
-             participants; this alarm ends when the servers restart"
+            "the cluster was rolled back: a client has seen a transaction with order number {from} that the cluster no \
+             longer has, so order numbers are being assigned twice. Stop the Tx hosts, find out which disks were \
+             restored, and reconcile the participants. This alarm clears when the servers restart"
         )
     })
 }

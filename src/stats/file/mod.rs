@@ -40,7 +40,8 @@ mod restore;
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     /// The directory cannot be made.
-    #[error("{path}: cannot make this directory for the stats file: {cause}; set `state_dir` to a directory this user may write to", path = path.display())]
+    #[error("{path}: cannot create this directory for the stats file: {cause}; set `state_dir` to a directory this \
+         user may write to", path = path.display())]
     Directory {
         /// The directory.
         path: PathBuf,
@@ -49,7 +50,8 @@ pub enum FileError {
         cause: io::Error,
     },
     /// The file cannot be made.
-    #[error("{path}: cannot make the stats file: {cause}; free disk space or give access, or set `state_dir` to another directory", path = path.display())]
+    #[error("{path}: cannot create the stats file: {cause}; free up disk space, fix the permissions, or set \
+         `state_dir` to another directory", path = path.display())]
     Make {
         /// The file.
         path: PathBuf,
@@ -58,10 +60,10 @@ pub enum FileError {
         cause: io::Error,
     },
     /// `/proc` does not say which process this is.
-    #[error("/proc: {0}: the stats file needs it to identify its process; mount /proc")]
+    #[error("/proc: {0}: the server needs /proc to record its process in the stats file; mount /proc")]
     Process(#[source] io::Error),
     /// The memory for blocks outside the file cannot be allocated.
-    #[error("memory for {bytes} bytes of metrics: {cause}")]
+    #[error("cannot allocate {bytes} bytes for metrics: {cause}")]
     Memory {
         /// How much.
         bytes: usize,

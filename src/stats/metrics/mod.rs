@@ -204,11 +204,11 @@ blocks! {
         turns: Counter, "";
         /// Turns that found work.
         busy_turns: Counter, "";
-        /// Busy turns under pressure: there was more input than one turn takes, or a send was refused.
+        /// Overloaded turns: there was more input than one turn takes, or a send was refused.
         pressed_turns: Counter, "";
         /// Time spent in busy turns.
         busy_ns: Counter, "ns";
-        /// Time spent in turns under pressure.
+        /// Time spent in overloaded turns.
         pressed_ns: Counter, "ns";
         /// Datagrams passed to roles, plus the work that roles reported.
         work: Counter, "";
@@ -304,7 +304,7 @@ blocks! {
         slew_ppb: Gauge, "ppb";
         /// How long the slewing lasts.
         slew_for_ns: Gauge, "ns";
-        /// The error bound at the last change; all ones: not trusted.
+        /// The error bound at the last change; 2^64-1: not trusted.
         error_ns: Gauge, "ns";
         /// How fast the error bound grows, in 1e-9.
         aging_ppb: Gauge, "ppb";
@@ -328,9 +328,9 @@ blocks! {
         old_key_datagrams: Counter, "";
         /// Datagrams that were not sent, because a reload had made the client's key invalid.
         invalid_key_withheld: Counter, "";
-        /// The ids of the principals that sent such a datagram last; 0: none.
+        /// The ids of the principals that most recently used an old key; 0: none.
         old_key_user: Gauge of USERS, "";
-        /// When each of them did (monotonic clock).
+        /// When each listed principal last used an old key (monotonic clock).
         old_key_used_ns: Gauge of USERS, "ns";
         /// Datagrams dropped at the client socket, by reason.
         client_dropped: Counter of DROPS, "";
@@ -342,16 +342,16 @@ blocks! {
         proofs_refused: Counter, "";
         /// Datagrams that waited for address validation, and were evicted by newer ones.
         held_dropped: Counter, "";
-        /// Datagrams of clients that came a second time, and were dropped.
+        /// Datagrams of clients that arrived twice, and were dropped.
         client_duplicates: Counter, "";
         /// Datagrams with requests that were dropped because they may be copies: they were meant for an earlier process
         /// or connection, or came very late. Their clients send them again at once.
         client_unconnected: Counter, "";
-        /// Requests refused as `malformed` because they have more data than a transaction can carry.
+        /// Requests refused as `malformed` because their payload is larger than a transaction can carry.
         data_too_long: Counter, "";
-        /// Pieces of data from clients whose path does not carry a request whole.
+        /// Payload pieces from clients whose network path cannot carry a request in one datagram.
         data_pieces: Counter, "";
-        /// Requests that still lacked a piece when others evicted them. Their clients retry.
+        /// Requests that were evicted while still missing a piece. Their clients retry.
         reassemblies_evicted: Counter, "";
         /// Addresses of clients that were evicted by others before they expired.
         addresses_evicted: Counter, "";
@@ -383,9 +383,9 @@ blocks! {
         written_ns: Gauge, "ns";
         /// When the file was last refreshed by the monotonic clock, as the reference for ages of monotonic times.
         written_local_ns: Gauge, "ns";
-        /// When the disk last took the metrics (monotonic clock); written by the thread that waits for it.
+        /// When the metrics were last written to disk (monotonic clock); written by the thread that waits for it.
         stored_local_ns: Gauge, "ns";
-        /// Errors and events that are missing in the files, because too many waited for the disk.
+        /// Errors and events that are missing from the files, because too many waited for the disk.
         disk_writes_dropped: Counter, "";
         /// The commit of the server's program: 2^28 plus the first seven digits of its hash; 0: unknown.
         commit: Gauge, "";
@@ -393,10 +393,11 @@ blocks! {
         ended: Gauge, "";
         /// 1 once the server has ended with its state on disk.
         state_saved: Gauge, "";
-        /// What this process found in place of its state. 0: nothing amiss; 1: no permission to begin; 2: another, empty
-        /// state directory; its journal 3: missing, 4: outdated, 5: another's, 6: damaged, 7: unusable.
+        /// The problem that this process found with its saved state. 0: no problem; 1: no permission to start a new
+        /// order; 2: a different, empty state directory. The journal is 3: missing, 4: outdated, 5: another server's,
+        /// 6: damaged, 7: unusable.
         disk_finding: Gauge, "";
-        /// With the journal off: about how much more free space `journal.dir` needs to save the state at a stop.
+        /// With the journal off: about how much more free space `journal.dir` needs to save the state at shutdown.
         save_lacks_bytes: Gauge, "bytes";
         /// Order numbers assigned here in the last full second.
         ordered_per_s: Gauge, "per_s";
@@ -430,23 +431,25 @@ blocks! {
         key_digest: Gauge of TERMS, "";
         /// Revocations under the next or old key.
         key_second_revocations: Gauge, "";
-        /// Their digest.
+        /// A digest of the revocations under the next or old key.
         key_second_digest: Gauge of TERMS, "";
-        /// How long these keys have been in force here: since the start, or the last reload that changed them.
+        /// How long these keys have been in effect at this server: since the start, or the last reload that changed
+        /// them.
         key_age_ms: Gauge, "ms";
         /// 1 if a reload has refused the key file, and it has not been fixed since.
         key_file_refused: Gauge, "";
-        /// The same number on servers with the same keys and revocations.
+        /// A digest that is equal on servers with the same keys and revocations.
         keyring_digest: Gauge, "";
-        /// The same number on servers that give this right to the same principals.
+        /// A digest that is equal on servers that give this right to the same principals.
         rights_digest: Gauge of RIGHTS, "";
-        /// How long these rights have been in force here: since the start, or the last reload that changed them.
+        /// How long these rights have been in effect at this server: since the start, or the last reload that changed
+        /// them.
         rights_age_ns: Gauge, "ns";
         /// Refused or dropped clients that the log did not name, because it had named too many in that minute.
         denials_unlogged: Counter, "";
         /// The ids of the principals that any ingress heard last with an old key; 0: none.
         old_key_user: Gauge of USERS, "";
-        /// The time since each of them was heard with it.
+        /// The time since each listed principal last used an old key.
         old_key_idle_ms: Gauge of USERS, "ms";
         /// How long requests waited in the ring from ingress to `order`, in the last full second; 0: no samples.
         recent_ring_wait_ns: Gauge of QUANTILES, "ns";

@@ -21,7 +21,7 @@ with_counters! {
         instance: Gauge, "";
         /// The epoch of the current configuration.
         epoch: Gauge, "";
-        /// Turns completed, with or without work; the service manager's watchdog is fed by them.
+        /// Turns completed, with or without work; they feed the service manager's watchdog.
         turns: Counter, "";
         /// 1 once this process is a member.
         member: Gauge, "";
@@ -29,14 +29,14 @@ with_counters! {
         catching_up: Gauge, "";
         /// A running instance of which this process is not a member; 0: none is known.
         not_named: Gauge, "";
-        /// The instance this server belongs to and leaves only on an operator's command; 0: none yet.
+        /// The instance that this server belongs to until an operator resets it; 0: none yet.
         remembered: Gauge, "";
         /// The servers that bootstrap waits for, as a bit mask: bit 0 is server 1.
         awaited: Gauge, "";
         /// 1 if any one server may be stopped: all are members, hear this one, and have acknowledged what it delivered,
         /// and `archive_custody` is 0.
         safe_to_stop: Gauge, "";
-        /// 1 while this stopping server stays only because nothing could be ordered without it; 2: it has stopped
+        /// 1 while this stopping server keeps running only because ordering would halt without it; 2: it has stopped
         /// together with all others.
         needed: Gauge, "";
         /// Requests in flight: those of this server's clients that are being ordered.
@@ -47,8 +47,8 @@ with_counters! {
         stream_frames: Gauge of SERVERS, "";
         /// Each stream's promise, by server: no entry at or below this timestamp will follow.
         stream_promise_ns: Gauge of SERVERS, "ns";
-        /// Up to when this server knows the whole order, by cluster time: the least promise of all open streams; 0:
-        /// none is open.
+        /// The cluster time up to which this server knows the complete order: the earliest promise of all open streams;
+        /// 0: none is open.
         known_until_ns: Gauge, "ns";
         /// When a peer was last heard, by server (monotonic clock); 0: never.
         heard_ns: Gauge of SERVERS, "ns";
@@ -58,7 +58,7 @@ with_counters! {
         peer_unverified: Counter of SERVERS, "";
         /// The setting `encryption`. 0: off; 1: on; 2: required.
         encryption: Gauge, "";
-        /// Datagrams that came in clear although encryption is on, by server. They are dropped if it is required.
+        /// Datagrams that arrived unencrypted although encryption is on, by server. They are dropped if it is required.
         peer_unencrypted: Counter of SERVERS, "";
         /// Requests that waited in the ring from an ingress when it was last emptied.
         asked_depth: Gauge of INGRESSES, "";
@@ -73,7 +73,7 @@ with_counters! {
         peer_stale: Counter, "";
         /// Datagrams to peers that were sealed with the AES MAC.
         peer_aes_tags: Counter, "";
-        /// Datagrams to peers that the thread `egress` was given to send.
+        /// Datagrams to peers handed to the `egress` thread for sending.
         peer_handed_over: Counter, "";
         /// Anti-replay challenges and responses that were dropped because too many waited, or no buffer was free.
         checks_dropped: Counter, "";
@@ -82,7 +82,7 @@ with_counters! {
         copies_from_elsewhere: Counter, "";
         /// Requests refused as `malformed` because `write.allowed` does not let their principal name a participant.
         write_forbidden: Counter, "";
-        /// Requests with data refused as `malformed` because a member is of an older release.
+        /// Requests with a payload that were refused as `malformed` because a member runs an older release.
         data_unsupported: Counter, "";
         /// Subscribers: readers that receive the order, or a participant's sequence, as it grows.
         followers: Gauge, "";
@@ -96,15 +96,16 @@ with_counters! {
         responders: Gauge, "";
         /// Questions for outcomes, repeated ones included.
         outcomes_asked: Counter, "";
-        /// Those of them that found no responder.
+        /// Questions for outcomes that found no responder.
         outcomes_unattended: Counter, "";
         /// Outcomes passed on, one for each replica that answered.
         outcomes_relayed: Counter, "";
-        /// Questions, outcomes and responders turned away: no right, no room, or a transaction that this server lacks.
+        /// Questions, outcomes and responders rejected: no permission, no capacity, or this server does not have the
+        /// transaction.
         outcomes_refused: Counter, "";
         /// Outcomes that differed from what another replica had given.
         outcomes_differed: Counter, "";
-        /// The participant of the latest of those.
+        /// The participant of the latest outcome that differed.
         differing_participant: Gauge, "";
         /// The order number of the latest outcome that differed; 0 if none has.
         differing_order: Gauge, "";
@@ -119,11 +120,11 @@ with_counters! {
         /// The largest UDP payload that the path to each server carries; for this server, the configured maximum
         /// (`wire.payload`).
         path_bytes: Gauge of SERVERS, "bytes";
-        /// Why each server is set aside as slow: 1: its network; 2: its host; 0: it is not.
+        /// Why each server is excluded as slow: 1: its network; 2: its host; 0: it is not.
         set_aside: Gauge of SERVERS, "";
-        /// What is given up because a peer cannot keep up: 1: speed; 2: its spare vote; 0: nothing.
+        /// What the cluster loses because a peer cannot keep up: 1: speed; 2: its spare vote; 0: nothing.
         given_up_for: Gauge of SERVERS, "";
-        /// How long each peer takes to respond, smoothed; 0: unknown. It is measured while entries take long.
+        /// How long each peer takes to respond, smoothed; 0: unknown. It is measured only while ordering is slow.
         response_ns: Gauge of SERVERS, "ns";
         /// The failure timeout (D): the longest wait for a silent server.
         d_ns: Gauge, "ns";
@@ -144,7 +145,7 @@ with_counters! {
         clock_reference: Gauge, "";
         /// The reason code for not trusting cluster time; 0: it is trusted.
         clock_distrust: Gauge, "";
-        /// The error bound of cluster time at this server; all ones: none.
+        /// The error bound of cluster time at this server; 2^64-1: none.
         clock_error_ns: Gauge, "ns";
         /// How much faster this host's oscillator runs than cluster time, in 1e-9; two's complement.
         clock_drift_ppb: Gauge, "ppb";
@@ -152,19 +153,21 @@ with_counters! {
         clock_offset_ns: Gauge, "ns";
         /// How far a majority's wall clocks are ahead of cluster time; two's complement; 0: no majority is on one side.
         clock_majority_offset_ns: Gauge, "ns";
-        /// 1 while cluster time waits after a boot for wall clocks to be synchronised; 2: it has begun although this
-        /// host's was not.
+        /// 1 while cluster time waits after a boot for wall clocks to be synchronised; 2: cluster time started although
+        /// this host's clock was not synchronised.
         clock_sync_wait: Gauge, "";
         /// How far timestamps are ahead of cluster time. Unless it is 0, they run at half speed.
         timestamp_lead_ns: Gauge, "ns";
         /// Cluster time, trusted or not; 0: not known.
         clock_cluster_ns: Gauge, "ns";
-        /// 1 once cluster time, or a guess at it, was known here: no request is admitted before.
+        /// 1 once this server has cluster time or an estimate of it. No request is admitted until then.
         clock_known: Gauge, "";
-        /// 1 while this server refuses all requests, because it has not saved its instance or knows no time yet.
+        /// 1 while this server refuses all requests, because it has not saved its instance or does not have cluster
+        /// time yet.
         unready: Gauge, "";
-        /// Why this member orders nothing. Low byte: 0: it orders; 1: not ready; 2: far behind; 3: no majority; 4: disks cost
-        /// too many votes; 5: an epoch change is overdue. Next byte: whose disks, as a bit mask.
+        /// Why this member is not ordering. Low byte: 0: healthy; 1: not ready; 2: far behind; 3: no majority; 4: too
+        /// many servers cannot vote because of their disks; 5: an epoch change is overdue. Next byte: the servers with
+        /// those disks, as a bit mask.
         outage: Gauge, "";
         /// Flags for the clock's datagrams that the kernel timestamps: 1 received ones, 2 sent ones.
         clock_stamps: Gauge, "";
@@ -190,75 +193,77 @@ with_counters! {
         clock_handovers: Counter, "";
         /// Times this host's wall clock was set, or changed its rate so much that it counts as set.
         clock_wall_set: Counter, "";
-        /// The failure handling that is now in force: `InForce`.
+        /// The current failure handling: `InForce`.
         insurance: Gauge, "";
-        /// The age of the oldest record in memory. A later retry needs an archive to get its place; 0: no record was
-        /// dropped yet.
+        /// The age of the oldest record in memory. An older retry needs an archive to find its position; 0: no record
+        /// was dropped yet.
         retention_ns: Gauge, "ns";
         /// The age of the oldest transaction id that is remembered; 0: no id was forgotten yet.
         id_retention_ns: Gauge, "ns";
-        /// 1 if a late retry is never ordered twice: it gets its place from an archive, or is refused; 0 while a server
-        /// of an older version takes part.
+        /// 1 if a late retry is never ordered twice: it is answered from an archive, or is refused; 0 while a server of
+        /// an older version takes part.
         retries_checked: Gauge, "";
         /// The retention below which a retry after the library's default timeout may need an archive.
         retention_least_ns: Gauge, "ns";
         /// Records that are retained. At the limit the oldest is dropped, which is normal.
         records_used: Gauge, "";
-        /// The most records that are retained (`ledger.retain_entries`).
+        /// The maximum number of retained records (`ledger.retain_entries`).
         records_limit: Gauge, "";
-        /// 1 once the order has had data or a registered participant; servers of older releases cannot join then.
+        /// 1 once the cluster has had a payload or a registered participant; servers of older releases cannot join
+        /// then.
         data_in_force: Gauge, "";
         /// 1 once requests are ordered in runs (`wire.runs`); servers of 0.1.0 cannot join then.
         runs_in_force: Gauge, "";
-        /// The data of the retained records. At the limit the oldest records are dropped, which is normal.
+        /// The payload bytes of the retained records. At the limit the oldest records are dropped, which is normal.
         data_retained_bytes: Gauge, "bytes";
-        /// The most data that is retained (`ledger.retain_data`); 0: data is not in force.
+        /// The limit on retained payload bytes (`ledger.retain_data`); 0: no payloads or registered participants so
+        /// far.
         data_limit_bytes: Gauge, "bytes";
         /// Participants whose transactions are kept until they are acknowledged.
         registered_participants: Gauge, "";
         /// The quotas of all registered participants together.
         backlog_quotas_bytes: Gauge, "bytes";
-        /// The most that all quotas together may be (`ledger.backlog`); 0: data is not in force.
+        /// The limit on the sum of all quotas (`ledger.backlog`); 0: no payloads or registered participants so far.
         backlog_limit_bytes: Gauge, "bytes";
-        /// The `ledger.retain_data` that each member offers; 0: not known.
+        /// The `ledger.retain_data` that each member is configured with; 0: not known.
         data_offer_bytes: Gauge of SERVERS, "bytes";
-        /// The `ledger.backlog` that each member offers; 0: not known.
+        /// The `ledger.backlog` that each member is configured with; 0: not known.
         backlog_offer_bytes: Gauge of SERVERS, "bytes";
-        /// The memory that the next entry needs and the host lacks. Unless it is 0, this server delivers nothing.
+        /// The extra memory that the host must free for the next entry. Unless it is 0, this server delivers nothing.
         memory_lacking_bytes: Gauge, "bytes";
         /// The participants of the cursors that hold the largest share of a quota, fullest first; 2^32: the whole order.
         backlog_participant: Gauge of BACKLOGS, "";
-        /// The last sequence number that each of them has acknowledged.
+        /// The last sequence number that each listed cursor has acknowledged.
         backlog_acked: Gauge of BACKLOGS, "";
-        /// The transactions that each of them has not acknowledged.
+        /// The transactions that each listed cursor has not acknowledged.
         backlog_transactions: Gauge of BACKLOGS, "";
-        /// The bytes that those take.
+        /// The size of each listed cursor's backlog.
         backlog_bytes: Gauge of BACKLOGS, "bytes";
-        /// The quota of each of them; 0: there is no such participant.
+        /// The quota of each listed cursor; 0: there is no such participant.
         backlog_quota_bytes: Gauge of BACKLOGS, "bytes";
-        /// The age of the oldest transaction that each of them has not acknowledged.
+        /// The age of the oldest transaction that each listed cursor has not acknowledged.
         backlog_age_ms: Gauge of BACKLOGS, "ms";
         /// The name of each of these cursors, in four words.
         backlog_cursor: Gauge of NAMES, "";
-        /// Cursors, with a name or without.
+        /// The number of cursors, named or unnamed.
         cursors: Gauge, "";
-        /// Cursors that their rules have dropped since the order began.
+        /// Cursors dropped by `--drop-after` since the cluster was created.
         cursors_dropped: Gauge, "";
         /// Distinct participant ids that the servers remember.
         participant_ids_used: Gauge, "";
-        /// The most participant ids (`ledger.participants`); new ones are refused beyond it.
+        /// The maximum number of participant ids (`ledger.participants`); new ones are refused beyond it.
         participant_ids_limit: Gauge, "";
         /// Participant ids of the principal that has introduced the most.
         principal_ids_used: Gauge, "";
-        /// The most participant ids that this principal may introduce (`ledger.participants_share`).
+        /// The maximum number of participant ids that this principal may introduce (`ledger.participants_share`).
         principal_ids_limit: Gauge, "";
-        /// Sessions that cannot give way to a new one, because they were used within `ledger.session_ttl`.
+        /// Sessions that cannot be evicted for a new one, because they were used within `ledger.session_ttl`.
         sessions_used: Gauge, "";
-        /// The most sessions (`ledger.sessions`); new ones are refused beyond it.
+        /// The maximum number of sessions (`ledger.sessions`); new ones are refused beyond it.
         sessions_limit: Gauge, "";
-        /// Sessions in use of the principal that has the most.
+        /// Sessions in use by the principal that has the most.
         principal_sessions_used: Gauge, "";
-        /// The most sessions of one principal (`ledger.sessions_per_key`).
+        /// The maximum number of sessions of one principal (`ledger.sessions_per_key`).
         principal_sessions_limit: Gauge, "";
         /// The id that a second process claimed last while the member with that id was heard; 0: none has.
         second_id: Gauge, "";
@@ -266,13 +271,13 @@ with_counters! {
         second_heard_ns: Gauge, "ns";
         /// Its address: both halves of the IPv6 or IPv4-mapped address, and the port.
         second_address: Gauge of ADDRESS, "";
-        /// Settings in force here, with times in ns; the ledger's limits are the same at every server.
+        /// Settings in effect at this server, with times in ns; the ledger's limits are the same at every server.
         settings_in_force: Gauge of CHANGEABLE, "";
         /// Settings that this server is configured with, with times in ns.
         settings_offered: Gauge of CHANGEABLE, "";
-        /// Flow control: how many small requests of this server's clients may be in flight; all ones: it is off.
+        /// Flow control: how many small requests of this server's clients may be in flight; 2^64-1: it is off.
         flow_window: Gauge, "";
-        /// Flow control: the target lag, which is how much older than at light load entries may be at delivery.
+        /// Flow control: the target lag, which is the extra delivery delay allowed compared with light load.
         flow_target_ns: Gauge, "ns";
         /// Flow control: the lag at this server.
         flow_lag_ns: Gauge, "ns";
@@ -292,13 +297,13 @@ with_counters! {
         archive_state: Gauge, "";
         /// How many servers have a working archive, as far as this one hears.
         archives_working: Gauge, "";
-        /// 1 if archives relieve the backlogs.
+        /// 1 if the archives store what does not fit in the backlogs.
         archive_in_force: Gauge, "";
         /// The size of the archive's files.
         archive_bytes: Gauge, "bytes";
-        /// How much of that cursors need, so that it cannot be deleted.
+        /// The part of the archive that cursors still need, which cannot be deleted.
         archive_needed_bytes: Gauge, "bytes";
-        /// The most that `archive.size` and the disk allow.
+        /// The maximum size of the archive that `archive.size` and the disk allow.
         archive_limit_bytes: Gauge, "bytes";
         /// The oldest order number in the archive; 0: none.
         archive_oldest: Gauge, "";
@@ -306,28 +311,29 @@ with_counters! {
         archive_synced: Gauge, "";
         /// The age of the oldest transaction in the archive.
         archive_reach_ns: Gauge, "ns";
-        /// How many transactions the archive lacks between its oldest and its newest.
+        /// How many transactions are missing from the archive between its oldest and its newest.
         archive_missing: Gauge, "";
-        /// The first order number of the newest hole that all archives share; 0: there is none.
+        /// The first order number of the newest gap that all archives share; 0: there is none.
         archive_hole_first: Gauge, "";
-        /// The last order number of that hole.
+        /// The last order number of the newest gap that all archives share.
         archive_hole_last: Gauge, "";
-        /// How many transactions are missing in all holes that all archives share.
+        /// How many transactions are missing in all gaps that all archives share.
         archive_holes_missing: Gauge, "";
         /// How long no archive has kept up with the order. Senders wait for the first 30 s.
         archive_stall_ns: Gauge, "ns";
         /// 1 if a cursor needs transactions that no archive has.
         archive_lacks_needed: Gauge, "";
-        /// What this archive has of what cursors need: 0: all; 1: it is fetching some; 2: it cannot get all; 3: no archive has
-        /// all; 4: it is off; 5: unknown.
+        /// How much of the history that cursors need is in this archive: 0: all; 1: it is fetching some; 2: it cannot
+        /// get all; 3: no archive has all; 4: it is off; 5: unknown.
         archive_keeping: Gauge, "";
-        /// What cursors need: 0: a majority of the archives has it; 1: one is fetching it; 2: too few have it; 3: none has it.
+        /// Redundancy of the history that cursors need: 0: a majority of the archives has it; 1: one is fetching it; 2:
+        /// too few have it; 3: none has it.
         archive_custody: Gauge, "";
         /// 1 if all servers are members and up to date, and no archive is fetching what cursors need.
         all_caught_up: Gauge, "";
-        /// Files of the archive that were deleted before `archive.size` or `archive.age` asked for it.
+        /// Files of the archive that were deleted before `archive.size` or `archive.age` was reached.
         archive_deleted_unasked: Counter, "";
-        /// How many transactions of such files the archive has not got back.
+        /// Transactions from prematurely deleted files that the archive has not recovered.
         archive_lost: Gauge, "";
         /// Files of the archive that cannot be opened.
         archive_unreadable: Gauge, "";
@@ -339,61 +345,61 @@ with_counters! {
         archive_reads: Counter, "";
         /// How often a reader of the archive had to wait for a buffer, or was sent to another server.
         archive_reads_refused: Counter, "";
-        /// Late retries that got their place from the archive.
+        /// Late retries that were answered from the archive.
         late_retries_answered: Counter, "";
         /// Late retries that were dropped because too many waited for the archive.
         late_retries_dropped: Counter, "";
-        /// Pieces of long data that clients have sent.
+        /// Pieces of large payloads that clients have sent.
         upload_pieces: Counter, "";
-        /// Requests with long data of which all pieces have come.
+        /// Requests with a large payload whose pieces have all arrived.
         uploads_completed: Counter, "";
-        /// Attempts with long data that found no free buffer, and were refused as `overloaded`.
+        /// Uploads of large payloads that found no free buffer, and were refused as `overloaded`.
         uploads_refused: Counter, "";
-        /// Attempts that were refused as `data_too_long`, because their data exceeds `write.data_max`.
+        /// Uploads that were refused as `data_too_long`, because their payload exceeds `write.data_max`.
         uploads_too_long: Counter, "";
         /// Unfinished uploads whose buffers went to others, after a lost piece or a client's failover.
         uploads_abandoned: Counter, "";
-        /// How often a reader that does not support long data was refused at a long transaction. Upgrade its client.
+        /// How often a reader that does not support large payloads was refused when it reached one. Upgrade its client.
         long_reads_refused: Counter, "";
-        /// 1 for each of the listed cursors that archives relieve.
+        /// 1 for each of the listed cursors whose overflow is kept in the archives.
         backlog_archived: Gauge of BACKLOGS, "";
-        /// Services at which a call has waited for 10 s, while no replica has moved its cursor.
+        /// Stalled services: a call has waited for 10 s, while no replica has moved its cursor.
         standstills: Gauge, "";
-        /// The ids of some of them, first those of which no replica listens.
+        /// The ids of up to four stalled services, starting with those that have no listening replica.
         standstill_participant: Gauge of STANDSTILLS, "";
-        /// For how many seconds each has stood still; 0: there is no such service.
+        /// How many seconds each listed service has been stalled; 0: there is no such service.
         standstill_s: Gauge of STANDSTILLS, "";
-        /// 1 for each of which a replica listens at this server.
+        /// 1 for each listed service that has a replica listening at this server.
         standstill_listens: Gauge of STANDSTILLS, "";
         /// This server's journal: 0: off; 1: synced; 2: being rewritten; 3: its disk is stalled; 4: it has failed.
         journal_state: Gauge, "";
-        /// How much of the journal waits for the disk.
+        /// Journal bytes that have not been synced yet.
         journal_unsynced_bytes: Gauge, "bytes";
         /// How long the oldest record that is not synced has waited for the disk.
         journal_unsynced_ns: Gauge, "ns";
         /// Checkpoints written to the journal.
         journal_checkpoints: Counter, "";
-        /// 1 while it writes a checkpoint.
+        /// 1 while the journal is writing a checkpoint.
         journal_checkpointing: Gauge, "";
         /// Syncs of the journal.
         journal_syncs: Counter, "";
         /// Bytes written to the journal.
         journal_bytes: Counter, "bytes";
-        /// The members whose journals are whole and current, as a bit mask: bit 0 is server 1.
+        /// The members whose journals are complete and up to date, as a bit mask: bit 0 is server 1.
         journal_durable: Gauge, "";
         /// The members that cannot vote now because of their disks, as a bit mask: bit 0 is server 1.
         journal_no_vote: Gauge, "";
-        /// The last order number that this server read from its disk at its start; 0: none.
+        /// The last order number that this server read from its disk at startup; 0: none.
         journal_recovered: Gauge, "";
         /// The instance that this one continues after a restore; 0: none.
         parent: Gauge, "";
-        /// The last order number that it has kept of that one.
+        /// The last order number kept from the parent instance after a restore.
         parent_cut: Gauge, "";
-        /// How long a bare majority of restarted servers waits for one more (`journal.patience`); all ones: for ever.
+        /// How long a bare majority of restarted servers waits for one more (`journal.patience`); 2^64-1: forever.
         journal_patience_ns: Gauge, "ns";
         /// 1 if this server's journal is on, and on a file system in memory.
         journal_in_memory: Gauge, "";
-        /// The least time between the journal's syncs, while a quota of the disk or the host would stall them; else 0.
+        /// The minimum interval between journal syncs, applied while an I/O quota would stall them; otherwise 0.
         journal_sync_interval_ns: Gauge, "ns";
         /// 1 if the order would survive a power cut of all servers now; never at a server whose journal is in memory.
         survives_power_cut: Gauge, "";
@@ -411,7 +417,7 @@ with_counters! {
         majority_wait_ns: Histogram, "ns";
         /// The stage `promise`, the second part of `order`: until all had promised to put nothing before the request.
         promise_wait_ns: Histogram, "ns";
-        /// Timed requests that were answered without their times, because too many were in flight.
+        /// Timed requests that were answered without a latency measurement, because too many were in flight.
         timings_dropped: Counter, "";
         /// How long it takes to write and sync a batch of the journal.
         journal_sync_ns: Histogram, "ns";
