@@ -219,7 +219,7 @@ fn a_file_cut_anywhere_is_truncated_and_one_that_goes_on_is_damaged() {
         rewrite(&path, &whole[..len]);
         let error = Snapshot::read(&path).unwrap_err().to_string();
         assert!(matches!(front(&path), FrontError::Truncated { has, .. } if has == len as u64), "{len}: {error}");
-        assert!(error.contains("truncated") && error.contains("ask it with `ordain status"), "{error}");
+        assert!(error.contains("truncated") && error.contains("query it with `ordain status"), "{error}");
     }
     rewrite(&path, &[&whole[..], &[0]].concat());
     assert!(matches!(front(&path), FrontError::Damaged(_)), "{:?}", front(&path));

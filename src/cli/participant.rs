@@ -28,13 +28,14 @@ const EXAMPLES: &str = "Examples:
   ordain participant ack 7 340 --config d/ordain.toml
   ordain participant remove 7 --config d/ordain.toml
 
-The servers keep every transaction that names a registered participant, until it is acknowledged: in its backlog in \
-memory, and beyond that in their archives. Once those are full, or the backlog has reached a quota, transactions that \
-name that participant are refused as `backlogged`. Other transactions are not affected. The key needs `act.allowed` to \
-acknowledge, and `admin.allowed` to add or remove; both follow `read.allowed` by default.
+The servers keep every transaction that names a registered participant until the participant acknowledges it. They \
+keep this backlog in memory, and the overflow in their archives. Once the archives are full, or the backlog has \
+reached its quota, transactions that name that participant are refused as `backlogged`. Other transactions are not \
+affected. The key needs `act.allowed` to acknowledge, and `admin.allowed` to add or remove; both follow \
+`read.allowed` by default.
 
-Exit status: 0 done, or there was nothing to change; 1 the servers refuse, or the participant is not registered; 2 \
-usage; 69 no answer in time: a change may have taken effect, and is safe to repeat; 77 permission.";
+Exit status: 0 success, or nothing to change; 1 the servers refused, or the participant is not registered; 2 usage \
+error; 69 timed out (the change may have taken effect, and is safe to repeat); 77 permission denied.";
 
 const ADD: &str = "Examples:
   ordain participant add 7 --config d/ordain.toml
@@ -45,41 +46,44 @@ const ADD: &str = "Examples:
 Add a participant before its first transaction. If you add it later, its backlog begins with its latest retained \
 transactions, up to half of the space that the backlog may use. All backlogs together must fit in `ledger.backlog`.
 
-In a backlog, a transaction takes 35 bytes, 12 for each participant, and 8 plus its data if it has any. It is stored \
-in cells of 64 bytes, each of which holds 60. So one with two participants and 256 bytes of data takes 384 bytes.
+In a backlog, a transaction takes 35 bytes, plus 12 bytes per participant. A payload adds its own size and 8 bytes. \
+The total is stored in 64-byte cells that hold 60 bytes each. So a transaction with two participants and a 256-byte \
+payload takes 384 bytes.
 
-A cursor records how far one reader has acknowledged. Give each replica a named cursor: the servers keep a transaction \
-until every cursor has passed it. Without --cursor, the command adds an unnamed cursor, which must be acknowledged \
-too. To change the quota that named cursors share, name any of them.";
+A cursor records how far one reader has acknowledged. Give each replica a named cursor: the servers keep a \
+transaction until every cursor has passed it. Without --cursor, the command adds an unnamed cursor, which must be \
+acknowledged too. A participant's cursors share one quota; to change it, pass any of their names to --cursor.";
 
 const ACK: &str = "Example:
   ordain participant ack 7 340 --config d/ordain.toml
 
-A participant normally acknowledges for itself. If you acknowledge what it has not applied, it loses those transactions \
-once they are past retention.";
+A participant normally acknowledges for itself. If you acknowledge transactions that it has not applied, it loses \
+them once they are past retention.";
 
 const FAIL: &str = "Example:
   ordain participant fail 7 341 --reason 'the report is too large' --config d/ordain.toml
 
 The call then has no effect at any replica, nor at the shards that commit it together with this service. Its caller \
-gets the reason. Restart the replicas that hang, and they skip it.
+gets the reason. Restart any hung replicas, and they will skip the call.
 
-A replica logs the number of a call that hangs. After a few restarts, a call that kills the replicas is the one after \
-`acknowledged` in `ordain participant list`. A call that has succeeded cannot be failed. The key must be allowed to \
-read the service, and to act for it. The command is safe to repeat.
+A replica logs the number of a call that hangs. After a few restarts, the call that crashes the replicas is the one \
+after `acknowledged` in `ordain participant list`. A call that has succeeded cannot be failed. The key must be \
+allowed to read the service, and to act for it. The command is safe to repeat.
 
 If the call is a retry with an earlier call's id, only the retry fails, and the earlier call keeps its effects.
 
-If the call has sent a verdict to shards that commit separately, the failure replaces it. Those shards keep what they \
-have done with it. Their replicas that come to the call later stop, and need a copy of a peer's database.";
+If the call has sent a verdict to shards that commit separately, the failure replaces that verdict. Those shards keep \
+any changes that they have already made. Any of their replicas that reach the call later will stop, and will need a \
+copy of a peer's database.";
 
 const LIST: &str = "Example:
   ordain participant list --config d/ordain.toml --json
 
-A replica of a service has one row. If a service has a call to apply, and no replica of it moves for a second, a line \
-below the table says what it waits for. That needs the cluster key, or a key of that service's replicas.
+Each replica of a service has one row. If a service has a pending call and none of its replicas makes progress for 1 \
+s, a line below the table says what the service is waiting for. That needs the cluster key, or a key of that \
+service's replicas.
 
---json prints one object for each cursor, also for those of --votes, with these fields:
+--json prints one object for each cursor, including those that --votes shows, with these fields:
   participant   the participant's id, or null for the whole order
   cursor        the cursor's name
   drop_after_s  the value of --drop-after, or null
@@ -95,8 +99,8 @@ below the table says what it waits for. That needs the cluster key, or a key of 
 const REMOVE: &str = "Example:
   ordain participant remove 7 --config d/ordain.toml
 
-The participant's sequence numbers continue, but the servers no longer keep transactions for it. It loses those that \
-it has not applied once they are past retention.";
+The participant's sequence numbers continue, but the servers no longer keep transactions for it. It loses any \
+transactions that it has not applied once they are past retention.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -119,7 +123,7 @@ enum Command {
         /// Start a new cursor after this sequence number [default: at the slowest cursor]
         #[arg(long, value_name = "SEQ", requires = "cursor", value_parser = |text: &str| number(text, 0..=u64::MAX))]
         after: Option<u64>,
-        /// Drop the cursor if it has not advanced for this long, and its full backlog blocks other cursors; or `never`
+        /// Drop the cursor if it is stuck for this long while its full backlog blocks other cursors, or `never`
         /// [default: unchanged; never for a new cursor]
         #[arg(long, value_name = "TIME", requires = "cursor", value_parser = drop_after)]
         drop_after: Option<Span>,
@@ -131,13 +135,13 @@ enum Command {
     Ack {
         #[command(flatten)]
         which: Which,
-        /// The last sequence number that it has applied
+        /// The last sequence number that the participant has applied
         #[arg(value_parser = |text: &str| number(text, 0..=u64::MAX))]
         seq: u64,
         #[command(flatten)]
         at: At,
     },
-    /// Fail a call that kills or hangs every replica of a service
+    /// Fail a call that crashes or hangs every replica of a service
     #[command(after_help = FAIL)]
     Fail {
         /// The service's id
@@ -146,25 +150,25 @@ enum Command {
         /// The call's number in the service's own sequence
         #[arg(value_parser = |text: &str| number(text, 1..=u64::MAX))]
         seq: u64,
-        /// What its caller is told
+        /// The error message that the caller receives
         #[arg(long, value_name = "TEXT", default_value = "an operator has failed this call")]
         reason: String,
         #[command(flatten)]
         at: At,
     },
-    /// Show how far each registered participant and replica is behind, and what a service waits for
+    /// Show how far each registered participant and replica is behind, and what a stalled service is waiting for
     #[command(after_help = LIST)]
     List {
-        /// Print one JSON object a line
+        /// Print one JSON object per line
         #[arg(long)]
         json: bool,
-        /// Also show the cursors that accompany a replica's own: votes.NAME and stopped.NAME
+        /// Also show each replica's helper cursors: votes.NAME and stopped.NAME
         #[arg(long)]
         votes: bool,
         #[command(flatten)]
         at: At,
     },
-    /// End a participant's registration or remove a cursor, and free the transactions that were kept only for it
+    /// Unregister a participant or remove a cursor, and free the transactions that were kept only for it
     #[command(after_help = REMOVE)]
     Remove {
         #[command(flatten)]
@@ -177,7 +181,7 @@ enum Command {
 /// Which cursor.
 #[derive(Debug, clap::Args)]
 struct Which {
-    /// The participant's id, or all for the whole order
+    /// The participant's id, or `all` for a reader of the entire order
     #[arg(value_parser = sequence, requires_if("all", "cursor"))]
     id: CursorId,
     /// The cursor's name, such as replica-2 [default: the unnamed cursor]
@@ -198,7 +202,7 @@ struct At {
     target: Target,
     #[command(flatten)]
     expected: Expected,
-    /// How long to try
+    /// How long to keep trying
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = span)]
     timeout: Span,
 }
@@ -223,7 +227,7 @@ fn drop_after(text: &str) -> Result<Span, String> {
         return Ok(Span::default());
     }
     let time = crate::flags::span_like(text, "1h")?;
-    if time.get() > 0 { Ok(time) } else { Err("give a time above 0, or never".to_owned()) }
+    if time.get() > 0 { Ok(time) } else { Err("specify a time above 0, or `never`".to_owned()) }
 }
 
 fn quota(text: &str) -> Result<u64, String> {
@@ -257,7 +261,9 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
             }
             let state = registry.add_cursor(id, options)?;
             if after.is_some_and(|after| after != state.acked) {
-                out::note("ordain: the cursor exists already, and keeps its position; to set it back, remove it first");
+                out::note(
+                    "ordain: the cursor exists already, and keeps its position; to move it back, remove it first",
+                );
             }
             show(&state)?;
         }
@@ -282,7 +288,9 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
                 out::line(format_args!("{id} is no longer registered"))?;
             } else {
                 let names = names.join(", ");
-                out::line(format_args!("{id} has lost its unnamed cursor, and stays registered for these: {names}"))?;
+                out::line(format_args!(
+                    "removed the unnamed cursor of {id}, which stays registered with these cursors: {names}"
+                ))?;
             }
         }
     }
@@ -301,11 +309,12 @@ fn fail(service: NodeId, seq: ParticipantSeq, reason: &str, at: &At) -> Result<(
         out::transaction::write_line(&call.view, as_json, &mut line);
         out::text(String::from_utf8_lossy(&line))?;
     }
-    out::line(format_args!("call {seq} of participant {service} has failed; restart the replicas that hang"))?;
+    out::line(format_args!("call {seq} of participant {service} is now marked as failed; restart any hung replicas"))?;
     if failed == CallFailed::UnlessTried {
         out::line(format_args!(
-            "An earlier call of several shards is still undecided. If a replica speculates, it may have run both calls \
-             already, and its vote would then count. Run this command again after the restart to make sure."
+            "An earlier call that spans several shards is still undecided. If a replica runs calls speculatively, it \
+             may have run both calls already, and its vote would then count. Run this command again after the \
+             restart to make sure."
         ))?;
     }
     Ok(())
@@ -322,7 +331,7 @@ fn require_name(registry: &mut Registry, id: CursorId) -> Result<(), Error> {
         return Ok(());
     }
     let names = names.join(", ");
-    Err(Error::no(format!("{id} has only named cursors, which share its quota; give --cursor with one of: {names}")))
+    Err(Error::no(format!("{id} has only named cursors, which share its quota; pass --cursor with one of: {names}")))
 }
 
 /// If `id` has no name, the names of all cursors of its participant. The unnamed cursor's is empty.
@@ -393,7 +402,7 @@ fn list_and_explain(at: &At, form: Form) -> Result<(), Error> {
             }
         }
         // The table is whole, so the command has not failed.
-        Err(error) => out::note(format_args!("ordain: not known whether a service stands still: {error}")),
+        Err(error) => out::note(format_args!("ordain: could not check for stalled services: {error}")),
     }
     Ok(())
 }
@@ -420,7 +429,8 @@ impl From<FailCallError> for Error {
             FailCallError::Other(
                 ServeError::Vote(SendError::Forbidden) | ServeError::Subscription(SubscriptionError::Forbidden),
             ) => Self::permission(
-                "to fail a call, a key needs its service in `read.allowed` and `act.allowed`; use a replica's key, or the cluster key",
+                "to fail a call, a key needs its service in `read.allowed` and `act.allowed`; use a replica's key, \
+                 or the cluster key",
             ),
             FailCallError::Timeout => Self::unreachable(error),
             _ => Self::no(error),

@@ -32,28 +32,31 @@ use crate::status::verdict::absence::{Absence, CHECK_THIS_HOST, heard_by};
 const HELP: &str = "Example:
   ordain stop --all --config d/ordain.toml
 
-The order is kept, with the journal on or off: each server writes its state to disk as its process ends. This command \
-waits for the processes of this host only: let the others end before you power their hosts off. When you start the \
-servers again, they continue with the next number. To begin again from 1 instead, run `ordain new-instance` for each. \
-A server of a version without a journal loses its state, and if a majority does, the order ends. To restart a cluster \
-without a pause, restart one server at a time, each when `ordain status --check --ignore-services` passes.
+The order is kept, with the journal on or off: each server writes its state to disk as it exits. This command waits \
+only for the processes on this host, so let the others exit before you power off their hosts. When you start the \
+servers again, they continue with the next order number. To start over at 1 instead, run `ordain new-instance` for \
+each server. Old versions without a journal lose their state when they stop. If a majority runs such a version, the \
+order is lost. To restart a cluster without downtime, restart one server at a time, and wait for `ordain status \
+--check --ignore-services` to pass before each restart.
 
 Nothing is stopped while a majority of the servers has too little disk space to save its state.
 
-A server of another instance that answers at one of the addresses is left running.
+If a server from another instance answers at one of the addresses, it is left running.
 
-Exit status: 0 all have stopped; 1 the majority runs another instance than --instance or this host names, has no room to save its state, or has not saved it; 69 one did not answer, or had not ended after 40 s.";
+Exit status: 0 all servers have stopped; 1 most servers run an unexpected instance (not the one from --instance or \
+this host), do not have the disk space to save their state, or failed to save it; 69 a server did not answer, or was \
+still running after 40 s.";
 
-const AFTER_UNSAVED: &str = "start all servers again, and `ordain status` says whether it is, and what to do";
+const AFTER_UNSAVED: &str = "start all servers again, then run `ordain status` to find out, and to see what to do";
 
 /// What `ordain stop` takes.
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub struct Args {
-    /// Stop every server of the cluster, on all hosts; they keep the order
+    /// Stop every server of the cluster, on all hosts; the servers save their state first
     #[arg(long)]
     all: bool,
-    /// The configuration [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
+    /// The configuration file [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Override a setting; may be given several times
@@ -69,7 +72,7 @@ pub struct Args {
 /// What is wrong with the configuration; or which servers have not stopped.
 pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if !args.all {
-        let fix = "say --all to stop every server; to stop one server, end its process (SIGTERM)";
+        let fix = "pass --all to stop every server; to stop one server, send SIGTERM to its process";
         return Err(Error::usage(fix));
     }
     let path = locate(args.config.as_deref())?;
@@ -87,7 +90,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         && let Some(why) = no_room(&reports)
     {
         return Err(Error::no(format!(
-            "nothing was stopped, since the order could be lost: {why}. To stop all the same, send each server SIGTERM twice"
+            "nothing was stopped, because the order could be lost: {why}. To stop anyway, send each server SIGTERM \
+             twice"
         )));
     }
     for warning in warnings(fate, &reports, own).into_iter().chain(advice_at_stop(&reports)) {
@@ -102,7 +106,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 
     let unsaved = unsaved_servers(config.as_ref(), &processes, &reports, own);
     if !unsaved.is_empty() {
-        let what = format!("the state of {} was not saved: the log there says why", named(unsaved.iter().copied()));
+        let what =
+            format!("the state of {} was not saved: see the server log for the reason", named(unsaved.iter().copied()));
         if unsaved.len() >= majority_of(reports.len()) {
             problems.insert(0, format!("{what}. That is a majority, so the order is probably lost: {AFTER_UNSAVED}"));
             return Err(Error::no(problems.join("; ")));
@@ -113,7 +118,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if let Some(instance) = own {
         let when = when_to_begin_anew(fate);
         out::note(format_args!(
-            "ordain: {when}, run for each server N, on its host: ordain new-instance --config {} --id N --yes {instance}",
+            "ordain: {when}, run this on the host of each server N: ordain new-instance --config {} --id N --yes \
+             {instance}",
             out::quoted(&path)
         ));
     }
@@ -239,19 +245,20 @@ fn holds_order(server: &Report, own: Option<Instance>) -> bool {
 fn warnings(fate: Fate, seen: &[Report], own: Option<Instance>) -> Vec<String> {
     let older = seen.iter().filter(|server| holds_order(server, own) && server.journal.is_none());
     let older: Vec<u64> = older.filter_map(|server| server.id).collect();
-    let older =
-        (!older.is_empty()).then(|| format!("{}: an older version, which loses its state at a stop", named(older)));
+    let older = (!older.is_empty())
+        .then(|| format!("{}: running an older version, which loses its state when it stops", named(older)));
     let outlook = match fate {
         Fate::NoOrder => return Vec::new(),
         Fate::Kept => {
-            "the order is kept: servers write their state to disk as they end; let their processes end before a power-off"
+            "the order is kept: the servers write their state to disk as they exit, so wait for them to exit before \
+             you power off"
         }
         Fate::Unknown | Fate::NoRoom => {
-            "the order is kept only if a majority has it on disk, and too few servers can vouch for that"
+            "the order is kept only if a majority has it on disk, and too few servers can confirm that"
         }
         Fate::Ends => {
-            "the order ends with this stop: most servers keep it in memory only. Places already answered stay valid; numbers \
-             begin again from 1 after `ordain new-instance`"
+            "the order ends with this stop: most servers keep it in memory only. Positions that clients have already \
+             received stay valid. Order numbers restart at 1 after `ordain new-instance`"
         }
     };
     older.into_iter().chain(no_room(seen)).chain([outlook.to_owned()]).collect()
@@ -260,11 +267,11 @@ fn warnings(fate: Fate, seen: &[Report], own: Option<Instance>) -> Vec<String> {
 /// What precedes the advice to run `ordain new-instance`.
 const fn when_to_begin_anew(fate: Fate) -> &'static str {
     match fate {
-        Fate::Kept => "start them again to continue the order. Only to begin anew from 1",
+        Fate::Kept => "start the servers again to continue the order. Only if you want to start over at order number 1",
         Fate::Unknown | Fate::NoRoom => "start all servers again. Only if they then say that the instance is lost",
         Fate::Ends | Fate::NoOrder => {
-            "to go on from a journal or a backup, see `ordain restore --help`. To begin anew from 1 instead, before you \
-             start them again"
+            "to continue from a journal or a backup, see `ordain restore --help`. To start over at order number 1 \
+             instead, before you restart the servers"
         }
     }
 }
@@ -306,11 +313,11 @@ fn is_own(server: &Report, own: Option<Instance>) -> bool {
 /// Why a server gets no stop request.
 fn why_not_asked_to_stop(id: u8, server: &Report, address: &SocketAddr) -> String {
     if let Some(send) = server.refused_here {
-        return format!("server {id} is not reached, because this host {send}");
+        return format!("server {id} cannot be reached, because this host {send}");
     }
     match server.stranger.as_ref().or(server.instance.as_ref()) {
-        Some(other) => format!("server {id} ({address}) is of instance {other}, and was left running"),
-        None if server.running == Some(true) => format!("server {id} ({address}) is of no instance"),
+        Some(other) => format!("server {id} ({address}) belongs to instance {other}, and was left running"),
+        None if server.running == Some(true) => format!("server {id} ({address}) does not belong to any instance"),
         None => format!("server {id} ({address}) {}", Absence::of(server).words()),
     }
 }
@@ -333,16 +340,18 @@ fn obstacle(seen: &[Report], own: Option<Instance>, addresses: &[SocketAddr]) ->
                 // below.
                 return Some(why_not_asked_to_stop(id, server, address));
             }
-            let said = if absence == Absence::Foreign { absence.words() } else { "says nothing" };
+            let said = if absence == Absence::Foreign { absence.words() } else { "does not answer" };
             return Some(format!(
-                "server {id} {said}, though server {by} heard it a moment ago. If it has just ended, try again. Else {CHECK_THIS_HOST}"
+                "server {id} {said}, though server {by} heard it a moment ago. If it has just exited, try again. \
+                 Otherwise, {CHECK_THIS_HOST}"
             ));
         }
     }
     // Some server names an instance (`stranger` has it if it counts as foreign), but the cluster's own is unknown.
     if own.is_none() && seen.iter().any(|server| server.stranger.is_some() || server.instance.is_some()) {
         return Some(format!(
-            "no majority names one instance; say which is the cluster's with --instance: {}",
+            "no majority of the servers reports the same instance, so specify the cluster's instance with --instance: \
+             {}",
             describe_all()
         ));
     }
@@ -385,13 +394,13 @@ mod tests {
         for (kinds, fate, start) in [
             (["off", "off", "off"], Fate::Kept, "the order is kept: "),
             (["synced", "off", "down"], Fate::Kept, "the order is kept: "),
-            (["off", "off", "older"], Fate::Kept, "server 3: an older version"),
-            (["off", "older", "older"], Fate::Ends, "servers 2, 3: an older version"),
-            (["off", "older", "down"], Fate::Unknown, "server 2: an older version"),
+            (["off", "off", "older"], Fate::Kept, "server 3: running an older version"),
+            (["off", "older", "older"], Fate::Ends, "servers 2, 3: running an older version"),
+            (["off", "older", "down"], Fate::Unknown, "server 2: running an older version"),
             (["synced", "failed", "learner"], Fate::Unknown, "the order is kept only if"),
-            (["off", "off", "full"], Fate::Kept, "too little room to save the state at a stop of server 3"),
-            (["off", "full", "down"], Fate::Unknown, "too little room"),
-            (["off", "full", "full"], Fate::NoRoom, "too little room"),
+            (["off", "off", "full"], Fate::Kept, "not enough disk space to save the state when stopping server 3"),
+            (["off", "full", "down"], Fate::Unknown, "not enough disk space"),
+            (["off", "full", "full"], Fate::NoRoom, "not enough disk space"),
             (["lost", "lost", "down"], Fate::NoOrder, ""),
         ] {
             let (found, text) = fate_of(kinds);

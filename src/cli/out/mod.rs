@@ -23,7 +23,7 @@ pub(crate) mod transaction;
 #[derive(Debug, thiserror::Error)]
 pub enum Broken {
     /// The reader has gone: nothing more to do, and not an error.
-    #[error("stdout: the reader has gone")]
+    #[error("stdout: the reader has closed the pipe")]
     Closed,
     /// Anything else, such as a full disk.
     #[error("stdout: {0}: send the output elsewhere")]

@@ -10,7 +10,7 @@ use ordain_wire::archive::{ArchiveRedundancy, Health, Keeping};
 use super::condition::{is_live, is_member};
 use super::journal::named;
 use super::report::Report;
-use super::units::long;
+use super::units::{long, thousands};
 
 fn archives(servers: &[Report]) -> impl Iterator<Item = (u64, Archive)> + Clone {
     servers.iter().filter(|server| is_live(server)).filter_map(|server| server.id.zip(server.archive))
@@ -35,7 +35,8 @@ pub(crate) fn trouble(servers: &[Report]) -> Option<String> {
         // `warning` says what to do.
         ArchiveRedundancy::Lost => Some("a cursor needs transactions that no archive has".to_owned()),
         _ if !fetching.is_empty() => Some(format!(
-            "the archive of {} is fetching what cursors need: stop and erase no other server until it is done",
+            "the archive of {} is fetching transactions that cursors still need: do not stop or erase another server \
+             until it has finished",
             named(fetching)
         )),
         ArchiveRedundancy::Scarce if whole.len() < majority_of(servers.len()) => {
@@ -45,8 +46,8 @@ pub(crate) fn trouble(servers: &[Report]) -> Option<String> {
                 format!("only the archive of {}", named(whole))
             };
             Some(format!(
-                "{holders} is known to have all that cursors need: erase no server. Let the cursors catch up, or start, repair \
-                 or enlarge the other archives"
+                "{holders} is known to have all the transactions that cursors still need: do not erase any server. Let \
+                 the cursors catch up, or start, repair or enlarge the other archives"
             ))
         }
         ArchiveRedundancy::Scarce | ArchiveRedundancy::Fetching => {
@@ -60,7 +61,10 @@ pub(crate) fn advice_at_stop(servers: &[Report]) -> Option<String> {
     let needed = archives(servers).map(|(_, archive)| archive.needed_bytes).max().filter(|bytes| *bytes > 0)?;
     let whole = ids(servers, |archive| archive.keeping == Keeping::Whole);
     let holders = if whole.is_empty() { "all servers".to_owned() } else { named(whole) };
-    Some(format!("cursors need {} of the archive: keep archive.dir of {holders} together with the state", size(needed)))
+    Some(format!(
+        "cursors still need {} of the archive: keep archive.dir of {holders} together with the saved state",
+        size(needed)
+    ))
 }
 
 /// The worst that a server says of the archives' pace.
@@ -95,14 +99,18 @@ fn too_few_are_on(servers: &[Report]) -> Option<String> {
     if off.len() < majority_of(servers.len()) || off.len() == archives(servers).count() {
         return None;
     }
-    Some(format!("archives keep nothing for cursors until a majority has one: set archive.size at {}", named(off)))
+    Some(format!(
+        "the archives will not keep transactions for cursors until a majority of the servers has an archive: set \
+         archive.size at {}",
+        named(off)
+    ))
 }
 
 /// The cluster's overview: a line for the archive that reaches back furthest, unless all are off.
 pub(super) fn lines(servers: &[Report]) -> String {
     let on = archives(servers).filter(|(_, archive)| archive.health != Health::Off);
     let furthest = on.min_by_key(|(_, archive)| (!archive.health.is_readable(), archive.oldest.unwrap_or(u64::MAX)));
-    furthest.map(|(id, archive)| format!("archive {id}: {}\n", words(&archive))).unwrap_or_default()
+    furthest.map(|(id, archive)| format!("archive of server {id}: {}\n", words(&archive))).unwrap_or_default()
 }
 
 pub(super) fn words(archive: &Archive) -> String {
@@ -113,15 +121,15 @@ pub(super) fn words(archive: &Archive) -> String {
     };
     let mut used = format!("{} of {}", size(archive.bytes), size(archive.limit_bytes));
     if archive.needed_bytes > 0 {
-        used = format!("{used}, {} for cursors", size(archive.needed_bytes));
+        used = format!("{used}, {} needed by cursors", size(archive.needed_bytes));
     }
-    let reach = format!("from number {oldest}, {} ago", long(archive.reach_s * 1e3));
+    let reach = format!("starts at order number {oldest} ({} old)", long(archive.reach_s * 1e3));
     let mut parts = vec![archive.state.to_owned(), reach, used];
     if archive.missing > 0 {
-        parts.push(format!("lacks {} transactions", archive.missing));
+        parts.push(format!("{} transactions are missing", thousands(archive.missing)));
     }
     if archive.damaged > 0 {
-        parts.push(format!("found {} damaged files since its start: check the disk", archive.damaged));
+        parts.push(format!("found {} damaged files since startup: check the disk", archive.damaged));
     }
     parts.join("; ")
 }

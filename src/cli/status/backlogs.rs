@@ -10,7 +10,7 @@ use ordain_wire::data::votes;
 use super::condition::is_member;
 use super::fields::backlogs::Offer;
 use super::report::Report;
-use super::units::{long, or_dash};
+use super::units::{long, or_dash, thousands};
 
 /// The member that has delivered the most.
 fn latest(servers: &[Report]) -> Option<&Report> {
@@ -56,9 +56,12 @@ fn offers(server: &Report) -> Vec<String> {
     let Some(backlogs) = &server.backlogs else { return Vec::new() };
     let line = |key: &str, in_force: Option<u64>, bytes: fn(&Offer) -> u64| {
         let usual = in_force.or(data.offers.first().map(bytes))?;
-        let each: Vec<_> =
-            data.offers.iter().map(|offer| format!("server {} offers {}", offer.server, size(bytes(offer)))).collect();
-        let in_force = in_force.map(|bytes| format!("{} is in force; ", size(bytes))).unwrap_or_default();
+        let each: Vec<_> = data
+            .offers
+            .iter()
+            .map(|offer| format!("server {} is configured with {}", offer.server, size(bytes(offer))))
+            .collect();
+        let in_force = in_force.map(|bytes| format!("{} is in effect; ", size(bytes))).unwrap_or_default();
         data.offers.iter().any(|offer| bytes(offer) != usual).then(|| format!("{key}: {in_force}{}", each.join(", ")))
     };
     let retain_data = line("ledger.retain_data", data.limit_bytes, |offer| offer.retain_data_bytes);
@@ -73,14 +76,14 @@ pub(super) fn lines(servers: &[Report]) -> String {
     let dropped = match backlogs.cursors_dropped {
         0 => String::new(),
         count => {
-            format!("cursors dropped by their rules since the order began: {count}; the servers' logs name them\n")
+            format!("cursors dropped by --drop-after so far: {count} (the servers' logs name them)\n")
         }
     };
     if backlogs.fullest.is_empty() {
         return offers + &dropped;
     }
     let more = backlogs.cursors.saturating_sub(backlogs.fullest.len() as u64);
-    let more = if more > 0 { format!("and {more} more: `ordain participant list`\n") } else { String::new() };
+    let more = if more > 0 { format!("and {more} more (see `ordain participant list`)\n") } else { String::new() };
     offers + &table(&backlogs.fullest) + &more + &dropped
 }
 
@@ -137,7 +140,7 @@ fn table_row(lag: &Lag, label: String) -> String {
         (size(lag.quota_bytes), format!("{:.0} %", (lag.share * 100.0).floor()))
     };
     let acked = lag.acked.to_string();
-    let behind = lag.transactions.to_string();
+    let behind = thousands(lag.transactions);
     let age = or_dash(lag.age_s.map(|seconds| long(seconds * 1e3)));
     table_line([lag.sequence(), acked, behind, size(lag.bytes), quota, used, age, label])
 }
@@ -153,17 +156,17 @@ pub(super) fn details(server: &Report) -> Vec<String> {
     let Some(data) = &server.data else { return Vec::new() };
     let Some(backlogs) = &server.backlogs else { return Vec::new() };
     let Some((retain_data, backlog)) = data.limit_bytes.zip(backlogs.limit_bytes) else {
-        let unused = "not in force: no transaction has had data, and no participant was registered".to_owned();
+        let unused = "none so far, and no participant has been registered".to_owned();
         return [unused].into_iter().chain(offers(server)).chain(shortage(server)).collect();
     };
     let count = backlogs.registered;
     let quotas = size(backlogs.quotas_bytes);
     let mut lines = vec![
-        format!("in force; {} of {} retained", size(data.retained_bytes), size(retain_data)),
-        format!("{count} registered participants, whose quotas take {quotas} of {}", size(backlog)),
+        format!("{} of {} retained", size(data.retained_bytes), size(retain_data)),
+        format!("{count} registered participants, whose quotas add up to {quotas} of {}", size(backlog)),
     ];
     if backlogs.cursors != count || backlogs.cursors_dropped > 0 {
-        lines.push(format!("{} cursors; {} were dropped by their rules", backlogs.cursors, backlogs.cursors_dropped));
+        lines.push(format!("{} cursors; {} were dropped by --drop-after", backlogs.cursors, backlogs.cursors_dropped));
     }
     lines.extend(offers(server).into_iter().chain(shortage(server)));
     lines.extend(Lag::warning(&backlogs.fullest));

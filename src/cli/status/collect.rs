@@ -39,7 +39,7 @@ const MOVED_MS: f64 = 2_000.0;
 /// The flags that select the servers.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Files {
-    /// The configuration file, whose servers are all shown [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
+    /// Show all servers in this configuration file [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE", conflicts_with = "files")]
     config: Option<PathBuf>,
     /// Override a setting of the configuration; may be given several times
@@ -49,11 +49,11 @@ pub(crate) struct Files {
     /// [default without a configuration: $ORDAIN_SERVERS]
     #[arg(long, value_name = "HOST:PORT,...", num_args = 1.., conflicts_with_all = ["config", "set", "files"])]
     servers: Vec<String>,
-    /// Ask with a monitor's key, made by `ordain keygen --monitor`, instead of the cluster key
+    /// Authenticate with a monitor key from `ordain keygen --monitor`, instead of the cluster key
     /// [default without a configuration: $ORDAIN_KEY]
     #[arg(long, value_name = "FILE", conflicts_with = "files")]
     key: Option<PathBuf>,
-    /// Read only these stats files, and query no server
+    /// Read only these stats files, without querying any server
     #[arg(value_name = "STATSFILE")]
     files: Vec<PathBuf>,
 }
@@ -110,7 +110,7 @@ impl Source {
     pub(crate) fn cluster(path: &Path, set: &[String]) -> Result<Self, Error> {
         let source = Self::quietly(path, set)?;
         if let Self::Cluster(_, Err(error)) = &source {
-            out::note(format_args!("ordain: {error}; only servers of this host are shown"));
+            out::note(format_args!("ordain: {error}; only the servers on this host are shown"));
         }
         Ok(source)
     }
@@ -187,7 +187,7 @@ impl Source {
         }
         if seen.servers.iter().any(|server| server.not_told == Some("no_key")) {
             return Some(Error::no(
-                "no server has a stats file on this host, and none can be asked: see the line above",
+                "no server has a stats file on this host, and none can be queried: see the previous message",
             ));
         }
         if let Some(refusal) = refused_sends::warning(&seen.servers) {
@@ -196,14 +196,14 @@ impl Source {
         let range = file_range(config);
         // A closed port is reported at once, so a silent server may still be running.
         let others = if seen.servers.iter().any(|server| server.not_told == Some("no_answer")) {
-            ". If servers run on other hosts, check whether this one reaches their client ports (UDP), and whether the cluster key \
-             here is theirs"
+            ". If servers run on other hosts, check that this host can reach their client ports (UDP) and has the same \
+             cluster key"
         } else {
             ""
         };
         Some(Error::no(format!(
-            "no server of {} answers, and none has run on this host: none of {} is there; start one with `ordain serve`, or \
-             give the --set state_dir=... that it was started with{others}",
+            "no server of {} answers, and none has run on this host (no stats file at {}); start one with `ordain \
+             serve`, or pass the same --set state_dir=... that the server was started with{others}",
             config.path().display(),
             range
         )))
@@ -221,7 +221,7 @@ fn read_all(files: &[PathBuf], timeout: Span) -> Vec<Result<Report, ReadError>> 
     let until = clock::monotonic().plus(timeout);
     let readers: Vec<_> = files.iter().cloned().map(|file| Background::start(move || read(&file))).collect();
     let late = |file: &PathBuf| {
-        let cause = io::Error::new(io::ErrorKind::TimedOut, "its disk does not answer");
+        let cause = io::Error::new(io::ErrorKind::TimedOut, "the disk is not responding");
         Err(ReadError::Io { path: file.clone(), cause })
     };
     readers.into_iter().zip(files).map(|(reader, file)| reader.result(until).unwrap_or_else(|| late(file))).collect()
@@ -340,7 +340,7 @@ fn id(index: usize) -> u8 {
 fn file_error(file: &Path, error: ReadError) -> Error {
     match error {
         ReadError::Io { cause, .. } if cause.kind() == io::ErrorKind::PermissionDenied => Error::permission(format!(
-            "{}: permission denied; use sudo, or ask its server with --config FILE",
+            "{}: permission denied; use sudo, or query the server with --config FILE",
             file.display()
         )),
         ReadError::Io { ref cause, .. } if cause.kind() == io::ErrorKind::TimedOut => Error::unreachable(error),

@@ -21,7 +21,9 @@ pub(super) fn line(servers: &[Report]) -> &'static str {
     }
     match settings(servers).first() {
         Some((_, "required")) => "encryption is required\n",
-        Some((_, "on")) => "encryption is on, but not required: older servers and clients talk in clear\n",
+        Some((_, "on")) => {
+            "encryption is on, but not required: older servers and clients can still send unencrypted traffic\n"
+        }
         _ => "",
     }
 }

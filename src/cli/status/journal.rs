@@ -8,9 +8,9 @@ use ordain_types::majority_of;
 use super::condition::{is_heir, is_live, is_member, of_order};
 use super::fields::journal::Journal;
 use super::report::Report;
-use super::units::{long, ms, or_dash};
+use super::units::{long, ms, or_dash, thousands};
 
-const OFF: &str = "off: the order survives a clean stop, but no power cut";
+const OFF: &str = "off: the order survives a clean stop, but not a power cut";
 
 /// The journal of a server that runs.
 fn of_live(server: &Report) -> Option<&Journal> {
@@ -50,7 +50,10 @@ pub(crate) fn no_room(servers: &[Report]) -> Option<String> {
     let ids = whose(servers, |journal| journal.save_lacks_bytes > 0);
     let mib = shortfall.div_ceil(1 << 20);
     (shortfall > 0).then(|| {
-        format!("too little room to save the state at a stop of {}: free at least {mib} MiB in journal.dir", named(ids))
+        format!(
+            "not enough disk space to save the state when stopping {}: free at least {mib} MiB in journal.dir",
+            named(ids)
+        )
     })
 }
 
@@ -70,18 +73,18 @@ pub(super) fn lost_vote(server: &Report) -> Option<String> {
         // Before it is a member, it has no vote to lose.
         "rewriting" if has_no_state(server) => return None,
         "rewriting" if server.epoch.is_some() && !matches!(server.state, Some("learner" | "lost")) => {
-            "it writes a whole checkpoint first".to_owned()
+            "it must write a complete checkpoint first".to_owned()
         }
         _ => return None,
     };
-    Some(format!("server {id} has lost its vote to its disk ({why})"))
+    Some(format!("server {id} cannot vote because of its disk ({why})"))
 }
 
 /// Describes a disk that is steadily slow, and so keeps its server's vote.
 fn late_vote(server: &Report) -> Option<String> {
     let journal =
         of_live(server).filter(|journal| journal.state == "synced" && journal.unsynced_ms >= ms(SLOW_SYNC.get()))?;
-    Some(format!("server {} votes late, since its disk is slow ({} behind)", server.id?, long(journal.unsynced_ms)))
+    Some(format!("server {} votes late, because its disk is slow ({} behind)", server.id?, long(journal.unsynced_ms)))
 }
 
 /// The disks that cost or delay votes, with one fix for all.
@@ -98,10 +101,10 @@ pub(super) fn heirs(servers: &[Report]) -> Option<String> {
     let heirs = || servers.iter().filter(|server| is_heir(server));
     let first = heirs().next()?;
     let missing: Vec<u64> = servers.iter().filter(|server| !is_live(server)).filter_map(|server| server.id).collect();
-    let start = format!("the order was read from disk by {}", named(heirs().filter_map(|heir| heir.id)));
+    let start = format!("the state was recovered from disk by {}", named(heirs().filter_map(|heir| heir.id)));
     let awaited = if missing.is_empty() { "the others".to_owned() } else { named(missing) };
     let then = end_of_wait(servers, first)?;
-    Some(format!("{start}, and waits for {awaited}; {then}"))
+    Some(format!("{start}, and the cluster is waiting for {awaited}; {then}"))
 }
 
 /// When the heirs will go on without the missing servers, in words. `heir` is one of them.
@@ -112,20 +115,25 @@ fn end_of_wait(servers: &[Report], heir: &Report) -> Option<String> {
     let shortest_wait = servers.iter().filter_map(of_live).filter_map(wait_left_ms).min_by(f64::total_cmp);
     let words = match shortest_wait {
         Some(0.0) => {
-            "the majority goes on alone now, unless it has heard of an epoch that its journals lack".to_owned()
+            "the majority will now continue on its own, unless it has heard of an epoch that is missing from its \
+             journals"
+                .to_owned()
         }
-        Some(left) if left.is_finite() => format!("the majority goes on alone in {} (journal.patience)", long(left)),
-        Some(_) => "the majority never goes on alone (journal.patience = never); if a host is gone for good, restart \
-                    the others with a shorter one"
+        Some(left) if left.is_finite() => {
+            format!("the majority will continue on its own in {} (journal.patience)", long(left))
+        }
+        Some(_) => "the majority will never continue on its own (journal.patience = never). If a host is gone for \
+             good, restart the other servers with a shorter journal.patience"
             .to_owned(),
         None if voters < needed => {
             let stateless: Vec<u64> =
                 servers.iter().filter(|server| has_no_state(server)).filter_map(|server| server.id).collect();
-            let none = if stateless.is_empty() { String::new() } else { format!(" ({} found none)", named(stateless)) };
-            format!("it takes {needed} of {} servers with their state{none}, however long it waits", servers.len())
+            let none =
+                if stateless.is_empty() { String::new() } else { format!(" ({} found no state)", named(stateless)) };
+            format!("it cannot continue until {needed} of {} servers have their state{none}", servers.len())
         }
         None => match heir.journal.as_ref()?.patience_ms {
-            Some(patience) => format!("a bare majority goes on after {} (journal.patience)", long(patience)),
+            Some(patience) => format!("a bare majority will continue after {} (journal.patience)", long(patience)),
             None => "a bare majority is not enough (journal.patience = never)".to_owned(),
         },
     };
@@ -154,18 +162,18 @@ fn power_cut(server: &Report, all: &[Report]) -> Option<String> {
     let durable = &journal.durable;
     let needed = majority_of(servers);
     if journal.survives_power_cut? {
-        return Some("a power cut of all servers would be survived".to_owned());
+        return Some("the order would survive a power cut of all servers".to_owned());
     }
     if !in_memory.is_empty() {
         return Some(format!(
-            "a power cut of all servers would not be survived: journal.dir is in memory at {}; set it to a disk",
+            "the order would not survive a power cut of all servers: journal.dir is in memory at {}; move it to a disk",
             named(in_memory)
         ));
     }
     let lacking = named((1..=server.servers?).filter(|id| !durable.contains(id)));
     Some(format!(
-        "a power cut of all servers would not be survived: it takes {needed} of {servers} journals, and there is no \
-         current one at {lacking}"
+        "the order would not survive a power cut of all servers: that needs {needed} of {servers} journals, and there \
+         is no up-to-date journal at {lacking}"
     ))
 }
 
@@ -197,14 +205,14 @@ pub(super) fn lines(servers: &[Report]) -> String {
     let line = |[id, state, bytes, ms, p50, p99]: [String; 6]| {
         format!("{id:<6} {state:<9} {bytes:>14} {ms:>11} {p50:>13} {p99:>13}\n")
     };
-    let headings = ["server", "journal", "unsynced bytes", "behind ms", "sync p50 us", "sync p99 us"];
+    let headings = ["server", "journal", "unsynced bytes", "lag ms", "sync p50 us", "sync p99 us"];
     let mut text = line(headings.map(str::to_owned));
     for server in servers {
         let cell = |format: fn(&Journal) -> String| or_dash(of_live(server).filter(|_| is_on(server)).map(format));
         text += &line([
             or_dash(server.id),
             or_dash(of_live(server).map(|journal| journal.state)),
-            cell(|journal| journal.unsynced_bytes.to_string()),
+            cell(|journal| thousands(journal.unsynced_bytes)),
             cell(|journal| format!("{:.1}", journal.unsynced_ms)),
             cell(|journal| journal.sync("p50")),
             cell(|journal| journal.sync("p99")),
@@ -229,8 +237,8 @@ pub(crate) fn details(server: &Report) -> Vec<String> {
         }
         "off" => vec!["off".to_owned()],
         state => vec![
-            format!("{state}; {} bytes and {:.1} ms behind", journal.unsynced_bytes, journal.unsynced_ms),
-            format!("a sync takes {} us (p50), {} us (p99)", journal.sync("p50"), journal.sync("p99")),
+            format!("{state}; {} bytes and {:.1} ms behind", thousands(journal.unsynced_bytes), journal.unsynced_ms),
+            format!("sync latency {} us (p50), {} us (p99)", journal.sync("p50"), journal.sync("p99")),
         ],
     };
     let alone = std::slice::from_ref(server);
@@ -239,9 +247,9 @@ pub(crate) fn details(server: &Report) -> Vec<String> {
         lines.extend(power_cut(server, alone));
     }
     lines.extend(bad_disks(alone));
-    lines.extend(journal.recovered.map(|last| format!("read from disk at its start: the order up to number {last}")));
+    lines.extend(journal.recovered.map(|last| format!("recovered from disk at startup, up to order number {last}")));
     if is_heir(server) {
-        lines.push("an heir: it waits to be a member again".to_owned());
+        lines.push("restarted from its journal, and waiting to rejoin".to_owned());
     }
     lines
 }
@@ -296,7 +304,9 @@ mod tests {
         });
         assert_eq!(serde_json::to_value(&report.journal).unwrap(), expected);
         let page = details(&report).join("\n");
-        for words in ["stalled; 4096 bytes and 2000.0 ms behind", "110 us (p50), 900 us (p99)", "be survived", "vote"] {
+        for words in
+            ["stalled; 4,096 bytes and 2000.0 ms behind", "110 us (p50), 900 us (p99)", "survive a power cut", "vote"]
+        {
             assert!(page.contains(words), "no `{words}` in:\n{page}");
         }
     }
@@ -316,7 +326,7 @@ mod tests {
     #[test]
     fn too_little_room_to_save_is_reported() {
         let warning = no_room(&[asked(0, |_, house| house.save_lacks_bytes.set(3 << 20))]).unwrap();
-        assert!(warning.ends_with("of server 1: free at least 3 MiB in journal.dir"), "{warning}");
+        assert!(warning.ends_with("stopping server 1: free at least 3 MiB in journal.dir"), "{warning}");
     }
 
     #[test]

@@ -48,8 +48,8 @@ pub(super) fn may_read_status(key: &Path, name: &str) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::permission(format!(
-        "{}: the key of principal {name} cannot read status; make one that can with `ordain keygen --monitor NAME FILE`, \
-         or give only --config FILE",
+        "{}: the key of principal {name} cannot read status; create a monitor key with `ordain keygen --monitor NAME \
+         FILE`, or pass only --config FILE",
         key.display()
     )))
 }

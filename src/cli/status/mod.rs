@@ -47,150 +47,169 @@ const HELP: &str = "Examples:
   ordain status --config d/ordain.toml --check
   ordain status d/state-1/server-1.stats --json
 
-The command says whether the cluster is ordering transactions, and prints a line
-for each server: its last order number, orders and answers a second, latency,
-and D (the failure timeout). Latencies are of the last full second, from a
-request's timestamp until it was ordered. Servers on this host are read from
-`server-N.stats` in their `state_dir`; the others are queried, with the cluster
-key. A dead server shows its metrics from at most 0.1 s before it ended.
+The first line says whether the cluster is ordering transactions. Each server
+then has a row with its last order number, its rates, its latency, and its
+failure timeout (D). Latency is measured over the last full second, from a
+request's timestamp until the request was ordered. Servers on this host are read
+from `server-N.stats` in their `state_dir`, and the others are queried with the
+cluster key. A dead server's metrics are from at most 0.1 s before it exited.
 
 If a journal is on, a second table shows how far each disk is behind, and how
-long a sync takes. An `heir` is a server that has read the order from its disk
-after a restart, and waits to be a member again. If participants are registered,
-a table shows the eight that have used the most of their quotas.
+long a sync takes. The state `restarted` means that a server has recovered from
+its journal and is waiting to rejoin. If participants are registered, another
+table shows the eight that have used the most of their quotas.
 
 --check prints one line, and exits with:
-  0   The cluster orders, and any one server may be stopped. The line may still
-      warn of a limit that is near, of journals that would not survive a power
-      cut, or of a registered participant that is near its quota or backlogged.
-  1   The cluster orders, but has a problem, which the line names. That includes
-      a full backlog of the whole order, a replica that has stopped, and a
-      service that stands still: a call has waited 10 s, and no replica has
-      moved. Add --ignore-services to ask only whether a server may be stopped.
-  69  The cluster does not order, or too few servers answer to tell.
+  0   The cluster is healthy, and any one server may be stopped. The line may
+      still warn that a limit is near, that the journals would not survive a
+      power cut, or that a participant is near its quota or backlogged.
+  1   The cluster is ordering transactions, but has a problem, which the line
+      names. Problems include a full backlog for a reader of the entire order, a
+      stopped replica, and a stalled service (a call has waited 10 s, and no
+      replica has made progress). Add --ignore-services to check only whether a
+      server may be stopped.
+  69  The cluster is not ordering transactions, or too few servers answer to
+      tell.
   77  This user may not read the key or the stats files.
 
-With --json, that line has the fields exit, orders, well (exit is 0) and why.
+With --check --json, the line has the fields exit, orders, well (true if exit is
+0) and why. Programs should read --json and the exit status, not the text.
 
-What --json prints for each server; a name's suffix is its unit, and null means
-unknown:
-  state          member; learner: it is catching up; fenced: a member during an
-                 epoch change; draining: it was asked to stop; no_quorum: it
-                 reaches too few others; lost: too many servers lost their
-                 state, see `ordain restore --help`
-  running        null: it did not answer, and its process cannot be seen here
-  ended          how it ended; drained: gracefully. Of a server that does not
-                 answer, the others tell that it has left and has not rejoined
-  frozen         its process exists, its stats file is over a second old, and
-                 it has not answered; paused: it is stopped, as by SIGSTOP
-  unwritten_ms   for a server that was queried: the time since it last wrote
-                 its stats file
-  denied         the file that this user may not read, if no other source exists
-  stranger       the instance of a foreign server, one that answers at this
-                 address for another instance; nothing else is shown of it
-  second_process
-                 id and address of a process that uses the id of a live peer
-  slow           the servers that it finds slow: id; set_aside: the order does
-                 not wait for it; cause: network or host; response_us: its
-                 response time; given_up, if it cannot keep up: speed (the
-                 order waits for it) or spare_vote (stop no other server)
-  limits         used and limit of participant_ids and sessions, and of the
-                 principal that has the most (principal_ids, principal_sessions)
-  safe_to_stop   all servers are members and none is suspected: one may be
-                 stopped, and the others keep ordering and have what cursors
-                 need
-  d_ns           D, the failure timeout; d_parts: both hops, the retransmission
-                 timeout (eta_ns, counted twice), the reordering window
-                 (omega_ns), the relay delay, and this server's own worst
-                 delay; over_d: entries that took longer, out of `completions`
-  insurance      the failure handling in force: off, quorum, deadline;
-                 deadline_without_clock, deadline_without_bound: no provisional
-                 answers while cluster time is not trusted or is far behind the
-                 timestamps, or D is not known or at bound.ceil
-  provisional    answers sent before they were final; corrected: those that
-                 were wrong; misorders: how often the order they were based on
-                 differed from the final one
-  case2          deadline misses: entries that ordering by deadline (timestamp +
-                 D + eps_ns) would have misordered here, in any mode: found, out
-                 of judged, as a rate with its 95 % confidence bounds (rate_min,
-                 rate_max), and by what made the earlier entry late
-  epoch_changes  this process's last 32 epoch changes (epoch_changes_total:
-                 all): the reason (suspected, admit, drain, reopen, slow), how
-                 long the oldest entry here had waited (blocked_ns), and when
-                 (at: wall clock, ns)
-  flow           flow control: window: how many requests its clients may have in
-                 flight; the delivery lag here (lag_ns), at the slowest server
-                 (governing_ns, slowest), and its target (target_ns); shares:
-                 the busiest principals
-  retention      how many seconds the records cover (records_s), and the
-                 transaction ids (ids_s); null while none was dropped;
-                 retries_checked: a later retry is never ordered twice: it gets
-                 its place from an archive, or else is refused
-  data           in_force: the order has had data or a registered participant,
-                 so older releases cannot join; retained_bytes of limit_bytes;
-                 offers: each server's retain_data_bytes and backlog_bytes;
-                 memory_lacking_bytes: what delivery waits for
-  backlogs       how many participants are registered; their quotas_bytes of
-                 limit_bytes; fullest: at most eight, with the fields of
-                 `ordain participant list --json`; standstills: at most four
-                 services that stand still, with participant, waited_s, and
-                 whether a replica listens
-  archive        state: off; working; full; failed; waiting: for its disk.
-                 in_force: a majority has one, so backlogs need no quota; bytes
-                 of limit_bytes; needed_bytes: for cursors; oldest and synced:
-                 order numbers; reach_s: the age of the oldest; missing: numbers
-                 in between; lacks_needed: by a cursor; damaged: files found;
-                 has_needed: all that cursors need; unreadable: files; lost:
-                 transactions deleted before size or age was reached; hole: the
-                 newest that all archives share (first, last), and what is
-                 missing in all such; stall_s: how long none has kept up
-  journal        state: off; synced; rewriting: it has no whole checkpoint yet;
-                 stalled: a sync takes over a second; failed: until a restart.
-                 survives_power_cut: of all servers, judged by members; durable:
-                 the members whose journals are current; no_vote: those whose
-                 disks cost them their vote; unsynced_bytes, unsynced_ms: how
-                 far the disk is behind; sync_us: of the last second that had a
-                 sync; heir; recovered: the last number read at its start;
-                 one_more_wait_ms: how long a bare majority has waited for one
-                 more server, out of patience_ms (null: never); in_memory: it is
-                 on a tmpfs, and does not count; save_lacks_bytes: with the
-                 journal off, the room that is missing to save the state
-  keys           public ids of its cluster keys: current, and next or old during
-                 a rotation; old_users: the principals last seen with an old
-                 key; digest: equal on servers with equal keys and revocations;
-                 age_ms: since they were loaded; see `ordain key --help`
-  clock          state, and why it is not trusted (distrust); reference: the
-                 server that cluster time is taken from; error_ns: how far this
-                 server's can be from it; offset_ns: how far this host's wall
-                 clock is ahead of cluster time; drift_ppb:
+--json prints these fields for each server. The suffix of a name is its unit,
+and null means unknown.
+  state          member; learner (catching up); fenced (a member during an epoch
+                 change); draining (shutting down); no_quorum (cannot reach a
+                 majority); or lost (too many servers lost their state, see
+                 `ordain restore --help`)
+  running        null if the server did not answer, and its process is not
+                 visible from this host
+  ended          how the server exited; drained means gracefully. For a server
+                 that does not answer, its peers report whether it has left
+                 without rejoining
+  frozen         the process exists, but it did not answer and its stats file is
+                 over 1 s old; paused means that it is suspended, as by SIGSTOP
+  unwritten_ms   the time since a queried server last wrote its stats file
+  denied         the file that this user may not read, if there is no other
+                 source
+  stranger       set if the server at this address belongs to another instance;
+                 this is that instance, and no other details are shown
+  second_process the id and address of a process that uses the id of a live peer
+  slow           the servers that this server considers slow. set_aside:
+                 ordering does not wait for the slow server; cause: network or
+                 host; response_us: its response time; given_up: what the
+                 cluster loses if it cannot keep up, either speed (ordering
+                 waits for it) or spare_vote (do not stop another server)
+  limits         used and limit for participant_ids and sessions, and for the
+                 principal that uses the most (principal_ids,
+                 principal_sessions)
+  safe_to_stop   all servers are members and none is suspected. If one is
+                 stopped, the others keep ordering and have every transaction
+                 that cursors need
+  d_ns           the failure timeout, D. d_parts: two network hops, the
+                 retransmission timeout (eta_ns, counted twice), the reordering
+                 window (omega_ns), the relay delay, and this server's worst
+                 incoming delay; over_d: how many entries took longer than D,
+                 out of `completions`
+  insurance      the current failure handling: off, quorum or deadline.
+                 Provisional answers are suspended in deadline_without_clock
+                 (cluster time is not trusted, or is far behind the timestamps)
+                 and deadline_without_bound (D is unknown, or at bound.ceil)
+  provisional    answers sent before they were final. corrected: how many were
+                 wrong; misorders: how often the provisional order differed from
+                 the final order
+  case2          deadline misses, counted in every mode: entries that this
+                 server would have misordered if it ordered by deadline
+                 (timestamp + D + eps_ns). It gives the misses (found) out of
+                 the entries checked (judged), their rate with 95 % confidence
+                 bounds (rate_min, rate_max), and their causes
+  epoch_changes  the last 32 epoch changes of this process (epoch_changes_total
+                 counts all). Each has a reason (suspected, admit, drain,
+                 reopen, slow), how long the oldest entry had waited
+                 (blocked_ns), and a wall-clock time in ns (at)
+  flow           flow control. window: how many requests this server's clients
+                 may have in flight; lag_ns: the delivery lag here;
+                 governing_ns, slowest: the largest lag and its server;
+                 target_ns: the target lag; shares: the busiest principals
+  retention      how many seconds of records (records_s) and transaction ids
+                 (ids_s) are retained, or null if none has been dropped yet.
+                 retries_checked: an older retry is never ordered twice, but is
+                 answered from an archive or refused
+  data           payloads. in_force: the cluster has had a payload or a
+                 registered participant, so older releases cannot join;
+                 retained_bytes out of limit_bytes; offers: each server's
+                 retain_data_bytes and backlog_bytes; memory_lacking_bytes: the
+                 extra memory needed before delivery can resume
+  backlogs       the number of registered participants, and their quotas_bytes
+                 out of limit_bytes. fullest: up to eight cursors, with the
+                 fields of `ordain participant list --json`; standstills: up to
+                 four stalled services, each with participant, waited_s, and
+                 whether a replica is listening
+  archive        state: off, working, full, failed, or waiting (for its disk).
+                 in_force: a majority has an archive, so backlogs need no quota;
+                 bytes out of limit_bytes; needed_bytes: what cursors still
+                 need; oldest, synced: order numbers; reach_s: the age of the
+                 oldest transaction; missing: transactions missing in between;
+                 lacks_needed: a cursor needs missing transactions; has_needed:
+                 it has everything that cursors need; damaged, unreadable:
+                 counts of files; lost: transactions deleted before the size or
+                 age limit was reached; hole: the newest gap that all archives
+                 share (first, last), and the total missing in such gaps;
+                 stall_s: how long no archive has kept up
+  journal        state: off, synced, rewriting (no complete checkpoint yet),
+                 stalled (a sync is taking over 1 s), or failed (until a
+                 restart). survives_power_cut: whether the order would survive a
+                 power cut of all servers, reported by members only; durable:
+                 the members whose journals are up to date; no_vote: the members
+                 that cannot vote because of their disks; unsynced_bytes,
+                 unsynced_ms: how far the disk is behind; sync_us: sync latency
+                 in the last second that had a sync; heir: restarted from its
+                 journal, and waiting to rejoin; recovered: the last order
+                 number read at startup; one_more_wait_ms: how long a bare
+                 majority has waited for one more server, out of patience_ms
+                 (null means forever); in_memory: the journal is on a tmpfs, and
+                 does not count; save_lacks_bytes: with the journal off, the
+                 extra disk space needed to save the state
+  keys           the public ids of the cluster keys: current, and next or old
+                 during a rotation. old_users: the principals last seen with an
+                 old key; digest: equal on servers with the same keys and
+                 revocations; age_ms: the time since they were loaded. See
+                 `ordain key --help`
+  clock          state: whether cluster time is trusted; distrust: why not;
+                 reference: the server that provides cluster time; error_ns:
+                 this server's maximum error from the reference; offset_ns: how
+                 far this host's wall clock is ahead of cluster time; drift_ppb:
                  how much faster its oscillator runs; stamps, sent_stamps: the
                  source of rx and tx timestamps; hardware_stamps: whether the
                  network device provides them, or why not
-  eps_ns         the clock error bound. Of a peer: the sum of both servers'
-                 errors, null if one is not trusted; of the server: the largest
-                 of them, added to D once, null while its clock is not trusted
-  peers          heard: how many ms ago, null if never; one_way_fault: it is
-                 heard, and has not heard this server for a second; delay_us: by
-                 cluster time, where both servers trust it; loss: the share of
-                 clock requests to it, or of its replies, that was lost in
-                 the last half minute (0.01 is 1 %)
-  rates          of the last full second
-  told_by        the source. file: its stats file, which has everything; server:
-                 its reply, which has fewer fields; null: no status, and
-                 not_told says why
-  recent_us      stages_us of the last full second
-  stages_us      ring: from ingress to order; order: from stamp to delivery; of
-                 it majority: until a majority held the request, and promise:
-                 from then until every server had promised to put nothing before
-                 it; answer: from delivery until packed into a datagram. In JSON,
-                 all but order end in _wait. The first and the last are 0 where
-                 one worker thread runs both roles: it reads the clock once a turn
+  eps_ns         the clock error bound. For a peer, it is the sum of both
+                 servers' errors, or null if either clock is not trusted. For
+                 the server, it is the largest such sum, which is added to D
+                 once, or null if its clock is not trusted
+  peers          heard: ms since the peer was last heard, or null if never;
+                 one_way_fault: the peer is heard, but has not heard this server
+                 for 1 s; delay_us: the one-way delay, if both servers trust
+                 cluster time; loss: the share of clock requests or replies lost
+                 in the last 30 s (0.01 is 1 %)
+  rates          rates over the last full second
+  told_by        the source of the status: file (the stats file, which has every
+                 field), server (a reply, which has fewer), or null (no status;
+                 not_told says why)
+  recent_us      like stages_us, but for the last full second
+  stages_us      the latency breakdown. ring: from ingress to the ordering
+                 thread; order: from timestamp to delivery, which consists of
+                 majority (until a majority had the request) and promise (until
+                 every server had promised to put nothing before it); answer:
+                 from delivery until the answer was in a datagram. In JSON, all
+                 names except order end in _wait. Both ring and answer are 0 if
+                 one worker thread runs both roles, because it reads the clock
+                 only once per turn
   loop           each worker thread's turns (passes through its event loop).
-                 idle: it found no work; busy: it did; pressed: busy turns that
-                 left input waiting or found an output queue full, so many of
-                 them mean overload; longest_turn_us: the longest busy turn
-  errors         the distinct errors and warnings in its log. Restarts are
-                 listed too (started_anew, peer_started_anew), and are normal";
+                 idle: turns without work; busy: turns with work; pressed:
+                 overloaded turns, which left input waiting or found an output
+                 queue full; longest_turn_us: the longest busy turn
+  errors         the distinct errors and warnings in the server's log. Restarts
+                 are listed too (started_anew, peer_started_anew), and are
+                 normal";
 
 /// How long an unhealthy state must last before `--check` reports it: an epoch change takes less.
 const CHECK_TIMEOUT: Span = Span::millis(1_500);
@@ -207,11 +226,11 @@ pub struct Args {
     /// Also print everything that is known about each server
     #[arg(long, conflicts_with = "json")]
     details: bool,
-    /// Print one line for a health check. The exit status is 0 if all is well, 1 if the cluster orders but has a
-    /// problem, 69 if it does not order or that is unknown, and 77 if permission is denied
+    /// Print one line for a health check. The exit status is 0 if the cluster is healthy, 1 if it is ordering
+    /// transactions but has a problem, 69 if it is not ordering or its state is unknown, and 77 if permission is denied
     #[arg(long, conflicts_with_all = ["details", "files"])]
     check: bool,
-    /// With --check, only warn of services that are in trouble, so that they do not hold up a rolling restart
+    /// With --check, report service problems only as warnings, so that they do not block a rolling restart
     #[arg(long, requires = "check")]
     ignore_services: bool,
 }

@@ -86,7 +86,7 @@ mod tests {
     fn a_foreign_server_never_vouches_for_the_cluster() {
         let other = Some(("member", 8));
         for (own, known, marked, verdict) in [
-            ([Some(("member", 7)), Some(("member", 7))], Some(8), &[3][..], "orders, but"),
+            ([Some(("member", 7)), Some(("member", 7))], Some(8), &[3][..], "orders transactions, but"),
             ([Some(("lost", 7)), Some(("lost", 7))], None, &[3], "does not order"),
             ([Some(("no_quorum", 0)), Some(("no_quorum", 0))], None, &[3], "does not order"),
             ([Some(("no_quorum", 7)), None], Some(7), &[3], "not known"),

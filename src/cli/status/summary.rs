@@ -5,13 +5,13 @@ use std::fmt::Display;
 
 use super::condition::{is_heir, is_live};
 use super::report::Report;
-use super::units::or_dash;
+use super::units::{count_or_dash, or_dash, readable_us};
 use super::verdict::ClusterHealth;
 use super::verdict::absence::Absence;
 
 /// The headings of the columns of [`row`].
 pub(crate) const HEADINGS: [&str; 9] =
-    ["server", "state", "epoch", "ordered", "orders/s", "answers/s", "p50 us", "p99 us", "D us"];
+    ["server", "state", "epoch", "ordered", "orders/s", "answers/s", "p50", "p99", "timeout"];
 /// How wide each column is.
 pub(crate) const WIDTHS: [usize; 9] = [6, 9, 6, 11, 9, 9, 7, 8, 7];
 
@@ -37,11 +37,11 @@ fn aligned(cells: &[impl AsRef<str> + Display]) -> String {
 /// A server's cells.
 pub(crate) fn row(server: &Report) -> [String; 9] {
     let live = is_live(server);
-    let rate = |name: &str| or_dash(server.rates.get(name).copied().filter(|_| live));
+    let rate = |name: &str| count_or_dash(server.rates.get(name).copied().filter(|_| live));
     let recent = |point: &str| {
         let order = server.recent_us.get("order").and_then(Option::as_ref);
         let us = order.and_then(|order| order.get(point)).copied().filter(|us| live && *us > 0.0);
-        us.map_or_else(|| "-".to_owned(), |us| format!("{us:.0}"))
+        or_dash(us.map(readable_us))
     };
     [
         or_dash(server.id),
@@ -52,7 +52,7 @@ pub(crate) fn row(server: &Report) -> [String; 9] {
         rate("answered_per_s"),
         recent("p50"),
         recent("p99"),
-        or_dash(server.d_ns.filter(|_| live).map(|ns| ns / 1_000)),
+        or_dash(server.d_ns.filter(|_| live).map(ordain_types::duration::readable)),
     ]
 }
 
@@ -60,10 +60,10 @@ pub(crate) fn row(server: &Report) -> [String; 9] {
 pub(crate) fn state(server: &Report) -> &'static str {
     if is_live(server) {
         if is_heir(server) {
-            return "heir";
+            return "restarted";
         }
         let is_aside = server.slow.iter().any(|slow| Some(slow.id) == server.id);
-        return if is_aside { "set aside" } else { server.state.unwrap_or("unknown") };
+        return if is_aside { "excluded" } else { server.state.unwrap_or("unknown") };
     }
     Absence::of(server).word()
 }

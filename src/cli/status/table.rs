@@ -6,11 +6,12 @@ use std::fmt::Write as _;
 use ordain_server::config::as_written;
 use ordain_server::supervisor::event_log::is_restart;
 use ordain_stats::warnings::timestamps_ahead;
+use ordain_types::duration::readable;
 
 use super::condition::majority_offset_ns;
 use super::report::Report;
 use super::report::parts::{Latency, STAGES, stage_name};
-use super::units::{long, micros, or_dash, readable_us};
+use super::units::{count_or_dash, long, micros, or_dash, readable_us, thousands};
 use super::verdict::absence::Absence;
 use super::{archive, backlogs, journal, limits};
 
@@ -47,8 +48,8 @@ fn head(report: &Report, page: &mut Page) {
         (Some(true), _) if is_frozen => Absence::of(report).words(),
         (Some(true), _) => "running",
         (Some(false), Some("drained")) => "stopped gracefully",
-        (Some(false), Some("cut")) => "ended with requests unanswered",
-        (Some(false), Some(_)) => "ended by a defect",
+        (Some(false), Some("cut")) => "stopped with requests unanswered",
+        (Some(false), Some(_)) => "crashed with an internal error",
         (Some(false), None) => "dead: killed, or its host failed",
         (None, _) if report.told_by.is_some() => Absence::of(report).words(),
         (None, _) => return page.line(format_args!("server {id} of {servers}: {}", Absence::of(report).words())),
@@ -58,14 +59,14 @@ fn head(report: &Report, page: &mut Page) {
     page.line(format_args!("server {id} of {servers}: {life}; {state}"));
     let written = report.written_ago_ms.map_or_else(|| "never".to_owned(), |ms| format!("{} ago", long(ms)));
     page.line(format_args!(
-        "  process    {}, version {}, commit {}, up {}, last wrote {written}",
+        "  process    pid {}, version {}, commit {}, up {}, metrics written {written}",
         or_dash(report.pid),
         or_dash(report.version.as_ref()),
         or_dash(report.commit.as_ref()),
         or_dash(report.uptime_ms.map(long))
     ));
     page.line(format_args!(
-        "  instance   {}, epoch {}, ordered {}, safe to stop: {}",
+        "  instance   {}, epoch {}, last order number {}, safe to stop: {}",
         or_dash(report.instance.as_ref()),
         or_dash(report.epoch),
         or_dash(report.n_ordered),
@@ -74,7 +75,7 @@ fn head(report: &Report, page: &mut Page) {
     if let Some(parent @ 1..) = super::condition::of_order(report, "parent")
         && let Some(cut) = super::condition::of_order(report, "parent_cut")
     {
-        page.line(format_args!("  parent     {parent:016x}, up to number {cut}"));
+        page.line(format_args!("  parent     {parent:016x}, up to order number {cut}"));
     }
     for slow in &report.slow {
         page.line(format_args!("  slow       {}", slow.words()));
@@ -83,7 +84,7 @@ fn head(report: &Report, page: &mut Page) {
         page.line(format_args!("  retention  {}", retention.words()));
     }
     for line in backlogs::details(report) {
-        page.line(format_args!("  data       {line}"));
+        page.line(format_args!("  payloads   {line}"));
     }
     for line in journal::details(report) {
         page.line(format_args!("  journal    {line}"));
@@ -107,11 +108,12 @@ fn head(report: &Report, page: &mut Page) {
 
 fn clock_lines(report: &Report, page: &mut Page) {
     let clock = &report.clock;
-    let whose = clock.reference.map_or_else(|| "nobody".to_owned(), |server| format!("server {server}"));
+    let whose = clock.reference.map_or_else(|| "none".to_owned(), |server| format!("server {server}"));
     let error = or_dash(clock.error_ns.map(micros));
     let eps = or_dash(report.eps_ns.map(micros));
     page.line(format_args!(
-        "  clock      {}, by {whose} within {error} us, error bound {eps} us; wall clock {} ms ahead, oscillator {} ppb fast; stamps: {}",
+        "  clock      {}; reference {whose} (within {error} us); error bound {eps} us; wall clock {} ms ahead; drift \
+         {} ppb; packet timestamps: {}",
         clock.distrust.map_or_else(|| "trusted".to_owned(), |why| format!("not trusted ({why})")),
         or_dash(clock.offset_ns.map(|ns| ns / 1_000_000)),
         or_dash(clock.drift_ppb),
@@ -134,7 +136,9 @@ fn engine_lines(report: &Report, page: &mut Page) {
     if report.engine.as_ref().is_some_and(|engine| engine.starts_with("af_xdp")) && sum("received") > 0 {
         let [bypassed_in, received, bypassed_out, sent] =
             ["bypass_received", "received", "bypass_sent", "sent"].map(sum);
-        page.line(format_args!("  bypassed   {bypassed_in} of {received} received, {bypassed_out} of {sent} sent"));
+        page.line(format_args!(
+            "  bypassed   {bypassed_in} of {received} datagrams received, {bypassed_out} of {sent} sent"
+        ));
     }
 }
 
@@ -142,17 +146,24 @@ fn engine_lines(report: &Report, page: &mut Page) {
 fn settings(report: &Report, page: &mut Page) {
     for (key, setting) in report.settings.iter().filter(|(_, setting)| setting.in_force != setting.offered) {
         let [in_force, offered] = [setting.in_force, setting.offered].map(|value| as_written(key, value));
-        page.line(format_args!("  setting    {key} = {in_force} in force; {offered} once every server offers that"));
+        page.line(format_args!(
+            "  setting    {key} = {in_force} in effect; changes to {offered} once every server is configured with that \
+             value"
+        ));
     }
 }
 
 fn rates(report: &Report, page: &mut Page) {
-    let rates: Vec<String> = report.rates.iter().map(|(name, rate)| format!("{} {rate}", bare(name))).collect();
-    page.line(format_args!("  a second   {}", rates.join(", ")));
-}
-
-fn bare(name: &str) -> &str {
-    name.strip_suffix("_per_s").unwrap_or(name)
+    let rate = |name: &str| count_or_dash(report.rates.get(name).copied());
+    let [ordered, stamped, answered, refused] =
+        ["ordered_per_s", "stamped_per_s", "answered_per_s", "refused_per_s"].map(rate);
+    page.line(format_args!(
+        "  rates      {ordered} ordered/s, {stamped} accepted/s, {answered} answers/s, {refused} refused/s"
+    ));
+    let [received, sent, calls, busy] = ["received_per_s", "sent_per_s", "enters_per_s", "busy_ms_per_s"].map(rate);
+    page.line(format_args!(
+        "             {received} datagrams/s in, {sent} out, {calls} system calls/s, busy {busy} ms/s"
+    ));
 }
 
 fn stages(report: &Report, page: &mut Page) {
@@ -160,7 +171,7 @@ fn stages(report: &Report, page: &mut Page) {
     let mut row = |name: &str, times: Option<&Latency>| {
         let Some(Latency { count, p50, p99, p999, p9999, max }) = times else { return };
         let cells = [p50, p99, p999, p9999, max].map(|us| format!("{:>10}", readable_us(*us)));
-        page.line(format_args!("    {name:<14} {count:>10} {}", cells.join(" ")));
+        page.line(format_args!("    {name:<14} {:>10} {}", thousands(*count), cells.join(" ")));
     };
     for stage in STAGES {
         row(stage_name(stage), report.stages_us.get(stage).and_then(Option::as_ref));
@@ -170,15 +181,14 @@ fn stages(report: &Report, page: &mut Page) {
     }
     for worker in &report.cores {
         page.line(format_args!(
-            "  loop       {}: {} turns: {} idle, {} busy ({}), {} of them pressed (more work than one turn could do); \
-             {} sleeps",
+            "  loop       worker {}: {} turns, {} idle, {} busy ({}), {} overloaded; {} sleeps",
             worker.core,
-            worker.turns,
-            worker.idle,
-            worker.busy,
+            thousands(worker.turns),
+            thousands(worker.idle),
+            thousands(worker.busy),
             long(worker.busy_ms),
-            worker.pressed,
-            worker.sleeps
+            thousands(worker.pressed),
+            thousands(worker.sleeps)
         ));
     }
 }
@@ -187,7 +197,7 @@ fn peers(report: &Report, page: &mut Page) {
     if report.peers.is_empty() {
         return;
     }
-    page.line("  peer       heard before      delay us p50     p99.99   clock us     lost      frames held");
+    page.line("  peer         last heard      delay us p50     p99.99   clock us     loss      frames held");
     for peer in &report.peers {
         let delay = peer.delay_us.as_ref();
         let frames = report.streams.iter().find(|stream| stream.server == peer.id).map(|stream| stream.frames);
@@ -199,8 +209,8 @@ fn peers(report: &Report, page: &mut Page) {
             or_dash(delay.map(|delay| format!("{:.1}", delay.p9999))),
             or_dash(peer.eps_ns.map(micros)),
             or_dash(peer.loss.map(|share| format!("{:.1} %", 100.0 * share))),
-            or_dash(frames),
-            if peer.one_way_fault == Some(true) { "  is heard, and does not hear this server" } else { "" },
+            count_or_dash(frames),
+            if peer.one_way_fault == Some(true) { "  one-way link: the peer does not hear this server" } else { "" },
             match peer.path_bytes.filter(|_| peer.path_narrow == Some(true)) {
                 Some(bytes) => format!("  datagrams of more than {bytes} bytes do not arrive"),
                 None => String::new(),
@@ -210,27 +220,28 @@ fn peers(report: &Report, page: &mut Page) {
 }
 
 fn queues(report: &Report, page: &mut Page) {
-    page.line("  queue                      depth       most         of");
+    page.line("  queue                      depth       peak   capacity");
     for queue in &report.queues {
-        let depth = or_dash(queue.depth);
-        let most = or_dash(queue.high_water);
-        let capacity = or_dash(queue.capacity);
+        let depth = count_or_dash(queue.depth);
+        let most = count_or_dash(queue.high_water);
+        let capacity = count_or_dash(queue.capacity);
         page.line(format_args!("    {:<20} {depth:>10} {most:>10} {capacity:>10}", queue.name));
     }
 }
 
 fn counts(report: &Report, page: &mut Page) {
     let list = |counts: &std::collections::BTreeMap<String, u64>| {
-        let words: Vec<String> = counts.iter().map(|(name, count)| format!("{name} {count}")).collect();
+        let words: Vec<String> = counts.iter().map(|(name, count)| format!("{name} {}", thousands(*count))).collect();
         if words.is_empty() { "none".to_owned() } else { words.join(", ") }
     };
     page.line(format_args!("  refused    {}", list(&report.refused)));
     bound(report, page);
     if let Some(flow) = &report.flow {
-        let [target, lag, governing] = [flow.target_ns, flow.lag_ns, flow.governing_ns].map(micros);
+        let [target, lag, governing] = [flow.target_ns, flow.lag_ns, flow.governing_ns].map(readable);
         page.line(format_args!(
-            "  flow       {} requests may be in flight; lag {lag} us here, {governing} us at server {}, target {target} us",
-            flow.window,
+            "  flow       window {} requests; delivery lag {lag} here, {governing} at server {} (the slowest), target \
+             {target}",
+            thousands(flow.window),
             or_dash(flow.slowest)
         ));
         if !flow.shares.is_empty() {
@@ -239,35 +250,45 @@ fn counts(report: &Report, page: &mut Page) {
         }
     }
     if report.insurance.is_some_and(|insurance| insurance.starts_with("deadline")) {
-        let [given, corrected, misorders] = [report.provisional, report.corrected, report.misorders].map(or_dash);
+        let [given, corrected, misorders] = [report.provisional, report.corrected, report.misorders].map(count_or_dash);
         page.line(format_args!(
-            "  failures   {}; {given} provisional answers, {corrected} corrected; misordered {misorders} times",
+            "  insurance  {}; {given} provisional answers, {corrected} corrected; {misorders} misorderings",
             or_dash(report.insurance)
         ));
     }
     if let Some(case2) = &report.case2 {
-        let causes = list(&case2.by_cause);
+        let detail = if case2.found == 0 {
+            String::new()
+        } else {
+            format!(" ({}); the worst was {} late", list(&case2.by_cause), readable_us(case2.late_max_us))
+        };
         page.line(format_args!(
-            "  deadlines  {} of {} missed by late arrival ({causes}), so at most {:.1e} an entry; latest {:.1} us",
-            case2.found, case2.judged, case2.share.rate_max, case2.late_max_us
+            "  deadlines  {} of {} missed{detail}",
+            thousands(case2.found),
+            thousands(case2.judged)
         ));
     }
-    page.line(format_args!("  dropped    by the kernel {}; {}", or_dash(report.kernel_drops), list(&report.dropped)));
+    page.line(format_args!(
+        "  dropped    datagrams: {} by the kernel; by the server: {}",
+        count_or_dash(report.kernel_drops),
+        list(&report.dropped)
+    ));
 }
 
 /// D, what it is made of, and how often it was too short.
 fn bound(report: &Report, page: &mut Page) {
     let parts = report.d_parts.as_ref().map_or_else(String::new, |parts| {
-        let [eta, omega, relay] = [parts.eta_ns, parts.omega_ns, parts.relay_ns].map(micros);
-        let [hops, own] = [parts.hops_ns, parts.own_d_ns].map(|ns| or_dash(ns.map(micros)));
+        let [eta, omega, relay] = [parts.eta_ns, parts.omega_ns, parts.relay_ns].map(readable);
+        let [hops, own] = [parts.hops_ns, parts.own_d_ns].map(|ns| or_dash(ns.map(readable)));
         format!(
-            " (both hops {hops}, retransmission 2 x {eta}, reordering {omega}, relay {relay}; own worst delay {own})"
+            " (two hops {hops}, retransmission 2 x {eta}, reordering {omega}, relay {relay}); worst incoming delay \
+             {own}"
         )
     });
-    let [over, all] = [report.over_d, report.completions].map(or_dash);
-    page.line(format_args!("  D          {} us{parts}", or_dash(report.d_ns.map(micros))));
+    let [over, all] = [report.over_d, report.completions].map(count_or_dash);
+    page.line(format_args!("  timeout    D = {}{parts}", or_dash(report.d_ns.map(readable))));
     page.line(format_args!(
-        "             {over} of {all} entries took longer than D and the clocks' error, disks included"
+        "             {over} of {all} entries took longer than D plus the clock error (including disk time)"
     ));
 }
 

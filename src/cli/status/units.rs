@@ -22,6 +22,16 @@ pub(crate) fn or_dash<T: std::fmt::Display>(value: Option<T>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
+/// A count with thousands separators: `1,025`.
+pub(crate) fn thousands(count: u64) -> String {
+    if count < 1_000 { count.to_string() } else { format!("{},{:03}", thousands(count / 1_000), count % 1_000) }
+}
+
+/// A count with thousands separators, or a dash if it is unknown.
+pub(crate) fn count_or_dash(count: Option<u64>) -> String {
+    or_dash(count.map(thousands))
+}
+
 pub(crate) fn micros(ns: u64) -> String {
     format!("{}.{}", ns / 1_000, ns % 1_000 / 100)
 }

@@ -11,7 +11,7 @@ use crate::out::wrap;
 use crate::status::journal;
 use crate::status::report::Report;
 use crate::status::report::parts::{Latency, STAGES, stage_name};
-use crate::status::units::{long, micros, or_dash, readable_us};
+use crate::status::units::{count_or_dash, long, micros, or_dash, readable_us, thousands};
 
 /// A pane's lines.
 type Pane = fn(&Report) -> Vec<String>;
@@ -31,11 +31,11 @@ pub(super) const PANES: &[(&str, Pane)] = &[
 ];
 
 /// The note shown where a server's reply has less detail than its stats file.
-const ONLY_THERE: &str = "(From the server's reply; `ordain top` on its own host shows more.)";
+const ONLY_THERE: &str = "(Not available remotely. Run `ordain top` on this server's own host.)";
 
 fn latency(server: &Report) -> Vec<String> {
     let row = |name: &str, cells: [String; 4]| format!("{name:<24}{}", cells.map(|it| format!("{it:>11}")).concat());
-    let mut lines = vec![row("stage, the last second", ["p50", "p99", "p99.9", "max"].map(str::to_owned))];
+    let mut lines = vec![row("stage (last second)", ["p50", "p99", "p99.9", "max"].map(str::to_owned))];
     for stage in STAGES {
         let recent = server.recent_us.get(stage).and_then(Option::as_ref);
         let at = |point: &str| {
@@ -46,7 +46,7 @@ fn latency(server: &Report) -> Vec<String> {
     }
     lines.push(String::new());
     if server.told_by == Some("file") {
-        lines.push(row("stage, since its start", ["p50", "p99", "p99.99", "max"].map(str::to_owned)));
+        lines.push(row("stage (since startup)", ["p50", "p99", "p99.99", "max"].map(str::to_owned)));
         for stage in STAGES {
             if let Some(Latency { p50, p99, p9999, max, .. }) = server.stages_us.get(stage).and_then(Option::as_ref) {
                 lines.push(row(stage_name(stage), [*p50, *p99, *p9999, *max].map(readable_us)));
@@ -54,9 +54,9 @@ fn latency(server: &Report) -> Vec<String> {
         }
         lines.push(String::new());
     }
-    let rate = |name: &str| or_dash(server.rates.get(name));
+    let rate = |name: &str| count_or_dash(server.rates.get(name).copied());
     lines.push(format!(
-        "a second  {} received, {} sent, {} system calls, {} ms busy",
+        "rates  {} datagrams/s in, {} out, {} system calls/s, busy {} ms/s",
         rate("received_per_s"),
         rate("sent_per_s"),
         rate("enters_per_s"),
@@ -68,7 +68,7 @@ fn latency(server: &Report) -> Vec<String> {
 fn links(server: &Report) -> Vec<String> {
     let mut lines = vec![format!(
         "{:<6}{:>10}{:>16}{:>16}{:>10}{:>8}",
-        "peer", "heard", "delay us, p50", "recent max", "clock us", "lost"
+        "peer", "heard", "delay us, p50", "recent max", "clock us", "loss"
     )];
     for peer in &server.peers {
         let recent = peer.recent_delay_us.as_ref();
@@ -85,7 +85,7 @@ fn links(server: &Report) -> Vec<String> {
     }
     if let Some(deaf) = server.peers.iter().find(|peer| peer.one_way_fault == Some(true)) {
         lines.push(String::new());
-        lines.push(format!("Server {} is heard, and does not hear this one: check the network between them.", deaf.id));
+        lines.push(format!("One-way link: server {} does not hear this server. Check the network.", deaf.id));
     }
     lines
 }
@@ -104,20 +104,20 @@ fn bound(server: &Report) -> Vec<String> {
     ];
     if let Some(parts) = &server.d_parts {
         lines.push(String::new());
-        lines.push("D is made of".to_owned());
+        lines.push("components of D".to_owned());
         for (words, ns) in [
-            ("both hops through a relaying server", parts.hops_ns),
+            ("two hops through a relaying server", parts.hops_ns),
             ("twice the retransmission timeout", Some(2 * parts.eta_ns)),
-            ("the reordering window", Some(parts.omega_ns)),
-            ("how long a relay may be delayed", Some(parts.relay_ns)),
+            ("reordering window", Some(parts.omega_ns)),
+            ("maximum relay delay", Some(parts.relay_ns)),
         ] {
             lines.push(format!("  {words:<42}{:>12} us", us(ns)));
         }
     }
     lines.push(String::new());
-    let over = or_dash(server.over_d);
-    let all = or_dash(server.completions);
-    lines.push(format!("{over} of {all} entries took longer than D and the clocks' error"));
+    let over = count_or_dash(server.over_d);
+    let all = count_or_dash(server.completions);
+    lines.push(format!("{over} of {all} entries took longer than D plus the clock error"));
     let [given, corrected] = [server.provisional, server.corrected].map(or_dash);
     lines.push(format!(
         "failure handling {}: {given} provisional answers, {corrected} corrected",
@@ -131,13 +131,13 @@ fn flow(server: &Report) -> Vec<String> {
     let slowest = flow.slowest.map_or_else(String::new, |server| format!(", at server {server}"));
     let in_flight = server.queues.iter().find(|queue| queue.name == "under_way").and_then(|queue| queue.depth);
     let mut lines = vec![
-        format!("{:<44}{:>12}", "requests that may be in flight here", flow.window),
+        format!("{:<44}{:>12}", "window (limit on requests in flight)", flow.window),
         format!("{:<44}{:>12}", "requests in flight", or_dash(in_flight)),
         format!("{:<44}{:>12} us", "target delivery lag", micros(flow.target_ns)),
-        format!("{:<44}{:>12} us", "lag here", micros(flow.lag_ns)),
-        format!("{:<44}{:>12} us{slowest}", "largest lag, which governs", micros(flow.governing_ns)),
+        format!("{:<44}{:>12} us", "lag at this server", micros(flow.lag_ns)),
+        format!("{:<44}{:>12} us{slowest}", "largest lag (controls the window)", micros(flow.governing_ns)),
         String::new(),
-        format!("{:<34}{:>12}{:>14}", "busiest principals", "in flight", "of its share"),
+        format!("{:<34}{:>12}{:>14}", "busiest principals", "in flight", "share"),
     ];
     let row = |share: &Share| format!("  {:<32}{:>12}{:>14}", share.principal, share.under_way, share.part);
     lines.extend(flow.shares.iter().map(row));
@@ -149,7 +149,8 @@ fn flow(server: &Report) -> Vec<String> {
 fn counts(title: &str, counts: &BTreeMap<String, u64>) -> Vec<String> {
     let mut sorted: Vec<(&String, &u64)> = counts.iter().collect();
     sorted.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
-    let cells: Vec<String> = sorted.iter().map(|(name, count)| format!("{name:<24}{count:>13}")).collect();
+    let cells: Vec<String> =
+        sorted.iter().map(|(name, count)| format!("{name:<24}{:>13}", thousands(**count))).collect();
     let none = if cells.is_empty() { "none" } else { "" };
     let title = format!("{title:<24}{none:>13}").trim_end().to_owned();
     std::iter::once(title).chain(cells.chunks(2).map(|pair| format!("  {}", pair.join("   ")))).collect()
@@ -157,18 +158,24 @@ fn counts(title: &str, counts: &BTreeMap<String, u64>) -> Vec<String> {
 
 fn refused(server: &Report) -> Vec<String> {
     let mut lines = counts("requests refused", &server.refused);
-    lines.push(format!("{:<24}{:>13}", "  in the last second", or_dash(server.rates.get("refused_per_s"))));
+    lines.push(format!(
+        "{:<24}{:>13}",
+        "  in the last second",
+        count_or_dash(server.rates.get("refused_per_s").copied())
+    ));
     lines.push(String::new());
     lines.extend(counts("datagrams dropped", &server.dropped));
-    lines.push(format!("{:<24}{:>13}", "  by the kernel", or_dash(server.kernel_drops)));
+    lines.push(format!("{:<24}{:>13}", "  by the kernel", count_or_dash(server.kernel_drops)));
     lines
 }
 
 fn epochs(server: &Report) -> Vec<String> {
     let epoch = or_dash(server.epoch);
     let total = or_dash(server.epoch_changes_total);
-    let mut lines =
-        vec![format!("epoch {epoch} of instance {}; epoch changes here: {total}", or_dash(server.instance.as_ref()))];
+    let mut lines = vec![format!(
+        "epoch {epoch} of instance {}; epoch changes at this server: {total}",
+        or_dash(server.instance.as_ref())
+    )];
     if server.epoch_changes.is_empty() {
         if server.told_by != Some("file") {
             lines.push(ONLY_THERE.to_owned());
@@ -176,7 +183,7 @@ fn epochs(server: &Report) -> Vec<String> {
         return lines;
     }
     lines.push(String::new());
-    lines.push(format!("{:<8}{:<12}{:>24}{:>20}", "epoch", "reason", "an entry waited, us", "ago"));
+    lines.push(format!("{:<8}{:<12}{:>24}{:>20}", "epoch", "reason", "longest wait (us)", "age"));
     let now = realtime().get();
     for change in server.epoch_changes.iter().rev() {
         #[expect(clippy::cast_precision_loss, reason = "an age in milliseconds")]
@@ -188,17 +195,17 @@ fn epochs(server: &Report) -> Vec<String> {
 
 fn clock(server: &Report) -> Vec<String> {
     let clock = &server.clock;
-    let reference = clock.reference.map_or_else(|| "nobody".to_owned(), |server| format!("server {server}"));
+    let reference = clock.reference.map_or_else(|| "none".to_owned(), |server| format!("server {server}"));
     let row = |words: &str, value: String| format!("{words:<44}{value}");
     let mut lines = vec![
         row("cluster time", or_dash(clock.state).replace('_', " ")),
-        row("taken from", reference),
-        row("how far it can be from that, us", or_dash(clock.error_ns.map(micros))),
-        row("how far any two servers' can be apart, us", or_dash(server.eps_ns.map(micros))),
-        row("this host's wall clock is ahead by, ms", or_dash(clock.offset_ns.map(|ns| ns / 1_000_000))),
-        row("its oscillator is fast by, ppb", or_dash(clock.drift_ppb)),
-        row("its wall clock was set, times", or_dash(clock.wall_set)),
-        row("the network device timestamps datagrams", or_dash(clock.hardware_stamps)),
+        row("reference", reference),
+        row("maximum error from the reference (us)", or_dash(clock.error_ns.map(micros))),
+        row("maximum error between two servers (us)", or_dash(server.eps_ns.map(micros))),
+        row("wall clock ahead of cluster time (ms)", or_dash(clock.offset_ns.map(|ns| ns / 1_000_000))),
+        row("oscillator drift (ppb)", or_dash(clock.drift_ppb)),
+        row("wall clock steps", or_dash(clock.wall_set)),
+        row("hardware timestamps", or_dash(clock.hardware_stamps)),
     ];
     if let Some(why) = clock.distrust {
         lines.push(String::new());
@@ -208,18 +215,22 @@ fn clock(server: &Report) -> Vec<String> {
 }
 
 fn queues(server: &Report) -> Vec<String> {
-    let mut lines = vec![format!("{:<24}{:>13}{:>13}{:>13}", "queue", "waiting", "most ever", "of")];
+    let mut lines = vec![format!("{:<24}{:>13}{:>13}{:>13}", "queue", "waiting", "peak", "capacity")];
     for queue in &server.queues {
-        let depth = or_dash(queue.depth);
-        let most = or_dash(queue.high_water);
-        let capacity = or_dash(queue.capacity);
+        let depth = count_or_dash(queue.depth);
+        let most = count_or_dash(queue.high_water);
+        let capacity = count_or_dash(queue.capacity);
         lines.push(format!("{:<24}{depth:>13}{most:>13}{capacity:>13}", queue.name));
     }
     lines.push(String::new());
     for worker in &server.cores {
         lines.push(format!(
-            "worker {}: {} turns, {} busy, {} of them pressed; longest {:.0} us",
-            worker.core, worker.turns, worker.busy, worker.pressed, worker.longest_turn_us
+            "worker {}: {} turns, {} busy, {} overloaded; longest {:.0} us",
+            worker.core,
+            thousands(worker.turns),
+            thousands(worker.busy),
+            thousands(worker.pressed),
+            worker.longest_turn_us
         ));
     }
     lines

@@ -28,7 +28,7 @@ const SENTENCE_MIN: u16 = 16;
 /// Maximum number of lines of the verdict.
 const VERDICT_LINES: u16 = 4;
 /// The columns that a narrow table keeps longest, the most needed first.
-const NEEDED: [&str; 5] = ["server", "state", "orders/s", "p99 us", "ordered"];
+const NEEDED: [&str; 5] = ["server", "state", "orders/s", "p99", "ordered"];
 
 /// Gives the rows of the verdict their `style`. The cluster's `name` at the start of the first is a heading.
 fn styled_verdict(rows: Vec<String>, name: &str, style: Style) -> Vec<Line<'static>> {
@@ -110,7 +110,7 @@ impl Screen {
             let lines: Vec<Line<'_>> = narrowed(&lines(server), width.into()).into_iter().map(Line::from).collect();
             frame.render_widget(Paragraph::new(lines).wrap(Wrap { trim: false }), pane);
         }
-        let helps = ["1-7 up down: server   left right: pane   q: end", "arrows: server, pane   q: end", "q: end"];
+        let helps = ["1-7, up/down: server   left/right: pane   q: quit", "arrows: server, pane   q: quit", "q: quit"];
         let help = helps.into_iter().find(|help| help.len() <= width.into()).unwrap_or_default();
         frame.render_widget(Paragraph::new(help).style(Style::new().add_modifier(Modifier::DIM)), keys);
     }

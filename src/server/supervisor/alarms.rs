@@ -825,7 +825,7 @@ mod tests {
         let shares = [Share { principal: "billing-7".to_owned(), under_way: 90, part: 12 }];
         let text = refused_message(700, &[(Refusal::Overloaded, 600), (Refusal::Malformed, 100)], &shares);
         assert!(text.contains("overloaded 600, malformed 100") && text.contains("spread them"), "{text}");
-        assert!(text.ends_with("The busiest principals are billing-7 (90 in flight, its share is 12)"), "{text}");
+        assert!(text.ends_with("The busiest principals are billing-7 (90 in flight, share 12)"), "{text}");
         let text = refused_message(700, &[(Refusal::SessionsFull, 700)], &[]);
         assert!(text.contains("ledger.sessions_per_key for one principal, ledger.sessions for all"), "{text}");
         let text = refused_message(700, &[(Refusal::Malformed, 700)], &[]);

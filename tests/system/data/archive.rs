@@ -161,8 +161,8 @@ fn senders_wait_for_an_archive_that_starts_slowly_and_leave_no_hole() {
         for number in 1..=RETAINED / 4 * 3 {
             places.extend(send(&mut client, number..=number));
         }
-        wait_check(&cluster, 1, "no archive keeps up, so senders get `overloaded`");
-        cluster.wait_log(1, "no archive keeps up");
+        wait_check(&cluster, 1, "no archive is keeping up, so senders get `overloaded`");
+        cluster.wait_log(1, "no archive is keeping up");
         disk.thaw();
         places.extend(send(&mut client, places.len() as u64 + 1..=2 * RETAINED));
         wait_archived(&cluster, 1, 2 * RETAINED);
@@ -179,7 +179,8 @@ fn a_hole_is_told_with_its_numbers_also_after_a_restart_until_its_files_are_back
     files.retain(|file| file.extension().is_some_and(|it| it == "archive"));
     files.sort();
     let first_in = |file: &PathBuf| file.file_name().unwrap().to_str().unwrap()[..19].parse::<u64>().unwrap();
-    let words = format!("all archives lack the numbers {} to {}:", first_in(&files[1]), first_in(&files[2]) - 1);
+    let words =
+        format!("all archives are missing order numbers {} to {}.", first_in(&files[1]), first_in(&files[2]) - 1);
     let moved = cluster.file("moved");
     fs::rename(&files[1], &moved).unwrap();
     wait_check(&cluster, 0, &words);
@@ -212,7 +213,11 @@ fn the_check_passes_only_while_a_majority_has_what_a_cursor_needs() {
     restart_unchecked(&mut cluster, 1, &[NO_ARCHIVE]);
     wait_check(&cluster, 0, "any one server may be stopped");
     restart_unchecked(&mut cluster, 2, &[NO_ARCHIVE]);
-    wait_check(&cluster, 1, "only the archive of server 3 is known to have all that cursors need");
+    wait_check(
+        &cluster,
+        1,
+        "only the archive of server 3 is known to have all the transactions that cursors still need",
+    );
     // Each new client picks a server, and those without an archive send it on.
     for (number, place) in (1..=8).zip(&places) {
         let retried = connect(&cluster, "local").send_with(token, tx_id(number), &[AWAY], &data_of(number, LEN));

@@ -179,7 +179,7 @@ fn a_backlogged_participant_is_named_in_status_metrics_and_the_log() {
         assert!(servers.iter().any(|server| server["refused"]["backlogged"].is_u64()));
     }
     let page = text(&status(&cluster, &[], false).stdout);
-    assert!(page.contains(" full ") && page.contains("and 22 more: `ordain participant list`"), "{page}");
+    assert!(page.contains(" full ") && page.contains("and 22 more (see `ordain participant list`)"), "{page}");
     let (_, scraped) = get(metrics_port(&cluster, 1), "/metrics").unwrap();
     assert!(scraped.contains("ordain_backlog_full{server=\"1\",participant=\"7\"} 1\n"), "{scraped}");
     assert_eq!(scraped.matches("\nordain_backlog_bytes{").count(), 8);

@@ -54,7 +54,7 @@ fn a_dead_replica_is_named_and_stops_its_twin_until_a_rule_drops_it() {
     wait_status(&cluster, 1, |it| it["backlogs"]["cursors_dropped"] == 1 && it["backlogs"]["cursors"] == 1);
     wait_until("the overview to show it", || {
         let shown = text(&status(&["--config", cluster.config().to_str().unwrap()]).stdout);
-        shown.contains("cursors dropped by their rules since the order began: 1;")
+        shown.contains("cursors dropped by --drop-after so far: 1 (")
     });
     let bookmark = dead.next_batch(1, TIMEOUT).unwrap().bookmark();
     dead.acknowledge(bookmark).unwrap();
@@ -110,12 +110,17 @@ fn mistakes_are_explained_and_cursors_need_the_rights_of_their_sequence() {
     assert!(matches!(audit.add_cursor(cursor("a"), options), Err(RegistryError::MayNotAdminister(SHARD))));
     assert_eq!(audit.ack_cursor(order, one).unwrap().drop_after, Some(Span::secs(2)));
     for words in ["add 1 --quota 64KiB", "ack 1 1", "remove 1"] {
-        expect(&cluster, words, 1, "give --cursor with one of: 10, 11");
+        expect(&cluster, words, 1, "pass --cursor with one of: 10, 11");
     }
     expect(&cluster, "add 1", 0, "adds an unnamed cursor");
     expect(&cluster, "add 1 --quota 64KiB", 0, "of 64 KiB");
     expect(&cluster, "remove 1 --cursor 10", 0, "no longer registered");
-    expect(&cluster, "remove 1", 0, "has lost its unnamed cursor, and stays registered for these: 11, 12");
+    expect(
+        &cluster,
+        "remove 1",
+        0,
+        "the unnamed cursor of participant 1, which stays registered with these cursors: 11, 12",
+    );
 }
 
 #[ignore = "long"]
@@ -126,10 +131,15 @@ fn a_full_backlog_of_the_whole_order_fails_the_check_but_not_readiness() {
     let mut client = connect(&cluster, "local");
     let refusal = (1..=16).find_map(|number| send(&mut client, number, 1, 1_024).err());
     assert!(matches!(refusal, Some(SendError::OrderBacklogged)), "{refusal:?}");
-    wait_check(&cluster, false, 1, &["orders, but any transaction may be refused", "add all --cursor audit"]);
+    wait_check(
+        &cluster,
+        false,
+        1,
+        &["orders transactions, but any transaction may be refused", "add all --cursor audit"],
+    );
     wait_for("readiness", || get(metrics_port(&cluster, 1), "/ready").filter(|page| page.0 == 200));
     expect(&cluster, "remove all --cursor audit", 0, "no longer");
-    wait_check(&cluster, false, 0, &["orders;"]);
+    wait_check(&cluster, false, 0, &["orders transactions normally:"]);
 }
 
 #[ignore = "long"]

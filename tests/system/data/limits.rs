@@ -24,8 +24,8 @@ fn a_limit_rises_with_the_last_host_and_falls_no_lower_than_the_quotas() {
     }
     wait_all_durable(&cluster);
     assert_eq!(registry_at(&cluster, Some(1)).add(ID, None).unwrap().quota, MIB / 16);
-    let shown =
-        "ledger.backlog: 1 MiB is in force; server 1 offers 16 MiB, server 2 offers 16 MiB, server 3 offers 1 MiB";
+    let shown = "ledger.backlog: 1 MiB is in effect; server 1 is configured with 16 MiB, server 2 is configured \
+         with 16 MiB, server 3 is configured with 1 MiB";
     for is_remote in [false, true] {
         wait_until(shown, || text(&status(&cluster, &[], is_remote).stdout).contains(shown));
     }
@@ -100,7 +100,7 @@ fn a_server_without_memory_for_an_entry_says_so_and_goes_on_once_it_has_it_with_
         limit_address_space(&cluster, 3, &((kib << 10) + 32 * MIB).to_string());
         registry_at(&cluster, Some(1)).add(ID, Some(64 * MIB)).unwrap();
         cluster.wait_log(3, "need 64 MiB more memory");
-        let says = || text(&status(&cluster, &[], false).stdout).contains("server 3 serves no client");
+        let says = || text(&status(&cluster, &[], false).stdout).contains("server 3 is not serving clients");
         wait_until("the status to say it", says);
         send(&mut connect(&cluster, "billing"), 1, 1, 100).unwrap();
         limit_address_space(&cluster, 3, "unlimited");

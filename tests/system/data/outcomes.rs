@@ -88,7 +88,10 @@ fn status_names_replicas_that_differ() {
     let _odd = responder(&cluster, "local", b"b");
     ask_until("differing_order", 1);
     let shown = text(&status(&["--config", cluster.config().to_str().unwrap()]).stdout);
-    assert!(shown.contains("replicas of participant 1 gave different outcomes, last for order number 1"), "{shown}");
+    assert!(
+        shown.contains("replicas of participant 1 gave different outcomes, most recently for order number 1"),
+        "{shown}"
+    );
 }
 
 #[ignore = "long"]

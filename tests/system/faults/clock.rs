@@ -261,8 +261,8 @@ fn clocks_that_are_set_soon_after_a_power_cut_move_no_timestamp() {
 fn a_wait_for_the_clocks_is_named_and_one_synchronised_host_that_agrees_ends_it() {
     let mut cluster = Cluster::prepare(3, &["journal.on=true", "clock.sync_wait=1h"]);
     spawn_all_with(&mut cluster, &UNSYNCHRONISED);
-    let waits = "waits for the hosts' clocks to be synchronised after a boot";
-    wait_for_status(&cluster, &format!("does not order: it {waits}"));
+    let waits = "is waiting for the hosts' clocks to be synchronized after a boot";
+    wait_for_status(&cluster, &format!("does not order transactions: the cluster {waits}"));
     cluster.wait_log(1, waits);
     cluster.kill(3);
     cluster.spawn(3, &["clock.test.enabled=true", "clock.test.wall_set_at=0s"]);
@@ -327,7 +327,8 @@ fn a_restart_of_all_is_the_way_back_from_a_time_that_is_ahead() {
     cluster.run("stop --all").printed();
     cluster.assert_all_end();
     spawn_all_with(&mut cluster, &[]);
-    let warning = "timestamps are 2.0 hours ahead of cluster time, and run at half speed for another 4.0 hours";
+    let warning =
+        "timestamps are 2.0 hours ahead of cluster time, and will advance at half speed for another 4.0 hours";
     let line = wait_for_warning(&cluster, warning);
     assert!(!line.contains("wall clock"), "{line}");
     cluster.wait_log(1, warning);

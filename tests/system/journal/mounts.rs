@@ -49,7 +49,7 @@ fn journals_that_are_mounted_late_survive_the_restart() {
             exchange(&journal_dir(&cluster, id));
         }
         cluster.spawn_all();
-        wait_verdict(&cluster, "does not order: servers 1, 2 found the journal missing");
+        wait_verdict(&cluster, "does not order transactions: servers 1, 2 found the journal missing");
         cluster.wait_log(3, "is lost");
         for id in 1..=2 {
             exchange(&journal_dir(&cluster, id));
@@ -74,7 +74,7 @@ fn a_stop_saves_over_an_older_journal_that_was_mounted_meanwhile_and_keeps_it() 
         cluster.spawn(id, &[]);
         wait_all_durable(&cluster);
     }
-    wait_verdict(&cluster, "servers 1, 2, 3 found the journal missing at the start, and rejoined");
+    wait_verdict(&cluster, "servers 1, 2, 3 found the journal missing at startup, and rejoined");
     assert_orders(&cluster, 2);
     for id in cluster.ids() {
         exchange(&journal_dir(&cluster, id));
@@ -96,7 +96,7 @@ fn empty_state_directories_begin_nothing_but_deleted_ones_do() {
         exchange(&state_dir(&cluster, id));
     }
     cluster.spawn_all();
-    wait_verdict(&cluster, "does not order: servers 1, 2, 3 found an empty state directory");
+    wait_verdict(&cluster, "does not order transactions: servers 1, 2, 3 found an empty state directory");
     // They answer status a moment before they have named that file.
     for id in cluster.ids() {
         cluster.wait_log(id, "stats file at");
@@ -122,7 +122,7 @@ fn a_manual_bootstrap_needs_the_operator_each_time() {
     let mut cluster = prepare_durable(1, &["bootstrap=manual"]);
     for _ in 0..2 {
         cluster.spawn_all();
-        wait_verdict(&cluster, "no permission to begin");
+        wait_verdict(&cluster, "no permission to start");
         stop_all(&mut cluster);
         assert!(cluster.run("new-instance --id 1").said().contains("server 1 is ready to form a new cluster"));
         cluster.spawn_all();
@@ -183,7 +183,7 @@ fn a_permission_that_was_left_under_a_mount_point_is_void() {
         exchange(&state_dir(&cluster, 1));
     }
     cluster.spawn_all();
-    wait_verdict(&cluster, "in place of the one used before");
+    wait_verdict(&cluster, "instead of the one used before");
 }
 
 #[test]

@@ -104,7 +104,8 @@ fn a_frozen_disk_is_named_and_holds_up_no_metric_and_no_watchdog() {
     wait_check(&cluster, false, 0, &["any one server may be stopped"]);
 
     disk.fsfreeze("-f");
-    let named = "orders, but the disk takes no writes at servers 1, 2, 3: the order does not need it";
+    let named = "orders transactions, but the disk is not accepting writes at servers 1, 2, 3. Ordering does not need \
+         this disk";
     for is_remote in [false, true] {
         manager.hears("WATCHDOG=1");
         wait_check(&cluster, is_remote, 1, &[named]);
@@ -122,7 +123,7 @@ fn a_frozen_disk_is_named_and_holds_up_no_metric_and_no_watchdog() {
     // Without the key there are only the files, and they prove nothing.
     let mut keyless = ordain();
     let (code, said) = run(keyless.args(["status", "--check", "--set", "key=none", "--config"]).arg(cluster.config()));
-    assert!(code == 69 && said.starts_with("not known whether it orders"), "{said}");
+    assert!(code == 69 && said.starts_with("not known whether the cluster orders transactions"), "{said}");
     assert_harmless(&said);
     // What does happen meanwhile is still seen.
     for id in [1, 3] {
@@ -227,7 +228,7 @@ fn a_missing_permission_ends_with_77_unless_something_else_tells() {
     for id in cluster.ids() {
         chmod(&near(&format!("state-{id}")), 0o700);
     }
-    denied("--config ordain.toml", "not known whether it orders: permission denied");
+    denied("--config ordain.toml", "not known whether the cluster orders transactions: permission denied");
     denied("--check --json --config ordain.toml", "\"orders\":null");
     denied("--check --config ordain.toml --set key=none", "state-1/server-1.stats");
     std::os::unix::fs::chown(near("cluster.key"), Some(65_534), None).unwrap();
@@ -272,7 +273,10 @@ fn limits_are_warned_of_before_anything_is_refused() {
         Cluster::start_with(1, &[&limits[..], &[LAPTOP, "ledger.session_ttl=8s", &metrics_setting(1)]].concat());
     let to = cluster.client_address(1);
     let port = metrics_port(&cluster, 1);
-    assert_eq!(check(&cluster, false).1, "orders; server 1 is the only one: keep it running\n");
+    assert_eq!(
+        check(&cluster, false).1,
+        "orders transactions normally: server 1 is the only server, so keep it running\n"
+    );
     for (session, principal) in (0_u32..).zip(["a", "a", "a", "a", "b"]) {
         let mut client = RawClient::connect(&cluster, principal, to);
         let ids: Vec<u32> = (10 * session..10 * session + 10).collect();
@@ -301,7 +305,7 @@ fn a_very_weak_server_is_named_and_not_the_network() {
     wait_check(&cluster, false, 0, &["any one server may be stopped"]);
     let trace = cluster.file("trace.jsonl");
     let _load = Load::endless(&cluster, 1_000, &trace, &["--timeout", "30s"]);
-    wait_check(&cluster, false, 1, &["orders, but server 3 cannot keep up", "fix its host"]);
+    wait_check(&cluster, false, 1, &["orders transactions, but server 3 cannot keep up", "fix its host"]);
 }
 
 #[test]

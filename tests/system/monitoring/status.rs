@@ -126,7 +126,7 @@ fn status_shows_running_servers_with_every_field() {
             .all(|it| page.contains(it))
             .then_some(page)
     });
-    for words in ["ordered 10", "malformed 1"] {
+    for words in ["last order number 10", "malformed 1"] {
         assert!(page.contains(words), "no `{words}` in:\n{page}");
     }
 }
@@ -156,7 +156,7 @@ fn status_shows_no_flow_control_where_it_is_off() {
     let cluster = Cluster::start_with(1, &["ledger.profile=laptop", "flow.enabled=false"]);
     assert_eq!(wait_for("a server", || Some(of(&cluster, 1)))["flow"], Value::Null);
     let page = text(&status(&["--details", "--config", cluster.config().to_str().unwrap()]).stdout);
-    assert!(page.contains("server 1 of 1: running") && !page.contains("may be in flight"), "{page}");
+    assert!(page.contains("server 1 of 1: running") && !page.contains("delivery lag"), "{page}");
 }
 
 /// A server's end shows: killed, or stopped cleanly; and its metrics stay.

@@ -23,7 +23,9 @@ fn remote_status_shows_every_server_and_a_lost_majority_is_reported_once() {
     assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
     wait_until("a healthy cluster", || {
         let looks = [false, true].map(|is_remote| check(&cluster, is_remote));
-        looks.iter().all(|(code, line)| *code == 0 && line.starts_with("orders; any one server"))
+        looks.iter().all(|(code, line)| {
+            *code == 0 && line.starts_with("orders transactions normally: 3 of 3 servers are up, and any one server")
+        })
     });
     let lines = wait_for("all to have delivered", || {
         let output = status(&cluster, &["--json"], true);
@@ -44,7 +46,8 @@ fn remote_status_shows_every_server_and_a_lost_majority_is_reported_once() {
         assert_eq!(line["peers"].as_array().unwrap().len(), 2);
     }
     let page = wait_for("the page of a healthy cluster", || {
-        Some(text(&status(&cluster, &[], true).stdout)).filter(|page| page.starts_with("orders; any one server"))
+        Some(text(&status(&cluster, &[], true).stdout))
+            .filter(|page| page.starts_with("orders transactions normally: 3 of 3 servers are up, and any one server"))
     });
     assert_eq!(page.lines().count(), 7, "{page}");
     assert!(page.lines().all(|line| line.len() <= 80), "{page}");
@@ -96,7 +99,7 @@ fn a_lost_instance_is_reported_once_and_nothing_is_promised_after_it() {
         cluster.wait_log(id, " is lost: ");
     }
     let page = || text(&status(&cluster, &[], false).stdout);
-    wait_until("status to say it", || page().starts_with("does not order: the memory of instance"));
+    wait_until("status to say it", || page().starts_with("does not order transactions: the state of instance"));
     for id in 1..=3 {
         assert_eq!(cluster.terminate(id).code(), Some(0));
         let log = cluster.log(id);
@@ -117,13 +120,10 @@ fn a_wrong_key_is_suggested_when_no_server_answers() {
     let key = format!("key={}", other.display());
     let output = status(&cluster, &["--set", &key], true);
     let reported = text(&output.stderr);
-    assert!(
-        output.status.code() == Some(1) && reported.contains("whether the cluster key here is theirs"),
-        "{reported}"
-    );
+    assert!(output.status.code() == Some(1) && reported.contains("has the same cluster key"), "{reported}");
     let output = status(&cluster, &["--check", "--set", &key], true);
     let line = text(&output.stdout);
-    assert!(output.status.code() == Some(69) && line.contains("whether the cluster key here is theirs"), "{line}");
+    assert!(output.status.code() == Some(69) && line.contains("has the same cluster key"), "{line}");
 }
 
 /// A live view exits when its terminal closes, even if SIGHUP is ignored, because nobody could quit it any more.
@@ -173,9 +173,9 @@ fn a_majority_that_comes_back_is_reported_too() {
         cluster.stop(id);
     }
     cluster.wait_log(1, "orders nothing");
-    wait_check(&cluster, false, 69, &["server 2 stands still"]);
+    wait_check(&cluster, false, 69, &["server 2 is frozen"]);
     let page = text(&status(&cluster, &["--details"], false).stdout);
-    assert!(page.contains("server 2 of 3: stands still") && page.contains("server 1 of 3: running"), "{page}");
+    assert!(page.contains("server 2 of 3: is frozen") && page.contains("server 1 of 3: running"), "{page}");
     for id in [2, 3] {
         cluster.signal(id, "-CONT");
     }

@@ -74,10 +74,14 @@ impl Drop for Terminal {
 fn top_shows_the_verdict_first_at_every_size() {
     let mut cluster = Cluster::start(3);
     let terminal = Terminal::open(&cluster);
-    terminal.shows(80, 24, &["orders; any one server", "answers/s", "errors", "q: end"]);
+    terminal.shows(80, 24, &["orders transactions normally", "answers/s", "errors", "q: quit"]);
     for ((columns, rows), words) in [
-        ((40, 12), &["orders; any one server may be stopped", "orders/s p99 us", "3      member", "max", "q: end"][..]),
-        ((20, 1), &["orders; any one ser…"]),
+        (
+            (40, 12),
+            &["orders transactions normally", "any one server may", "orders/s p99", "3      member", "max", "q: quit"]
+                [..],
+        ),
+        ((20, 1), &["orders transactions…"]),
         ((4, 2), &["ok"]),
         ((1, 1), &["+"]),
     ] {
@@ -85,13 +89,13 @@ fn top_shows_the_verdict_first_at_every_size() {
         terminal.shows(columns, rows, words);
     }
     terminal.resize(40, 12);
-    terminal.shows(40, 12, &["orders", "q: end"]);
+    terminal.shows(40, 12, &["orders", "q: quit"]);
     terminal.script.stdin.as_ref().unwrap().write_all(b"l").unwrap();
     terminal.shows(40, 12, &["orders", "delay us, p50"]);
-    assert!(!terminal.screen().concat().contains("lost"), "columns that do not fit are left out");
+    assert!(!terminal.screen().concat().contains("loss"), "columns that do not fit are left out");
     terminal.resize(1, 1);
     cluster.kill(3);
     terminal.shows(1, 1, &["!"]);
     terminal.resize(80, 24);
-    terminal.shows(80, 24, &["orders, but", "answers/s", "q: end"]);
+    terminal.shows(80, 24, &["orders transactions, but", "answers/s", "q: quit"]);
 }

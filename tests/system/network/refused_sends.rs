@@ -148,7 +148,7 @@ fn stop_names_the_firewall_of_its_own_host() {
             router(&firewall(matching));
             let address = lan.cluster.client_address(id);
             let refusal =
-                format!("server {id} is not reached, because this host refuses to send datagrams to {address}");
+                format!("server {id} cannot be reached, because this host refuses to send datagrams to {address}");
             // If a server is late with its status, that is named first.
             wait_until(&refusal, || {
                 let printed = printed_elsewhere(&lan, "stop --all");

@@ -21,7 +21,12 @@ fn one_command_stops_all_servers_and_says_that_the_order_is_kept() {
     cluster.assert_all_end();
     assert!((1..=3).any(|id| cluster.log(id).contains("ordering pauses")), "{}", cluster.log(1));
     // The command that it printed at last makes a new start possible.
-    let command = reported.split_once("on its host: ordain ").expect("a command").1.trim().replace("--id N", "--id 1");
+    let command = reported
+        .split_once("on the host of each server N: ordain ")
+        .expect("a command")
+        .1
+        .trim()
+        .replace("--id N", "--id 1");
     printed(ordain().args(command.split(' ')));
     let reported = cluster.run("stop --all").expect_err(69, "");
     assert!(
@@ -106,7 +111,7 @@ fn new_instance_moves_the_state_of_a_stop_aside() {
         };
         let saved = files(&dir.join("journal/segments"));
         assert!(cluster.has_ended(1) && !saved.is_empty());
-        assert!(run("status").1.contains("start them: after a clean stop"));
+        assert!(run("status").1.contains("start the servers. After a clean stop"));
         for is_file_gone in [false, true] {
             if is_file_gone {
                 fs::remove_file(dir.join("instance")).unwrap();

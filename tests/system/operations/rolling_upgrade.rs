@@ -83,7 +83,7 @@ fn runs_wait_for_the_last_upgrade_survive_a_power_cut_and_keep_older_releases_ou
         assert!(cluster.terminate(3).success());
         cluster.spawn_by(old(), 3, &[]);
         wait_until("a server to say why", || (1..=2).any(|id| cluster.log(id).contains("3 is not allowed to join")));
-        wait_check(&cluster, false, 1, &["server 3 has another build", "upgrade it"]);
+        wait_check(&cluster, false, 1, &["server 3 runs a different build", "upgrade it"]);
     });
 }
 

@@ -30,7 +30,7 @@ fn assert_old_site_orders_nothing(site: &mut Site) {
     for id in 1..=3 {
         site.cluster.spawn(id, &[]);
     }
-    site.repeat("ordain status --check | grep 'does not order: the memory of instance'");
+    site.repeat("ordain status --check | grep 'does not order transactions: the state of instance'");
     site.expect("! ordain order --participants 1 --timeout 1s", 0, "");
 }
 

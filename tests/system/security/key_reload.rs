@@ -118,7 +118,7 @@ fn a_bad_key_file_changes_nothing_and_is_named_once() {
         cluster.signal(1, "-HUP");
         cluster.wait_log(1, said);
         keep_checking(Span::millis(200), || cluster.signal(1, "-HUP"));
-        expect(&cluster, "status --check", 1, "orders, but");
+        expect(&cluster, "status --check", 1, "orders transactions, but");
         assert_served(&cluster, key.to_str().unwrap());
         assert_eq!(cluster.log(1).matches(said).count(), 1, "{}", cluster.log(1));
         reload(&cluster, 1, " --set key=good.key", 0, "keys are unchanged");
@@ -197,7 +197,7 @@ fn status_tells_a_rollout_from_key_files_that_have_diverged() {
     expect(&cluster, "key add --set key=two.key", 0, "");
     reload(&cluster, 3, " --set key=two.key", 0, "");
     expect(&cluster, "key add", 0, "");
-    check(1, "the keys of server 3 and of the key file here have diverged");
+    check(1, "the keys of server 3 and of this host's key file have diverged");
 }
 
 #[ignore = "long"]

@@ -139,7 +139,7 @@ fn commands_name_the_foreign_server_and_leave_it_alone() {
     assert_said(&two.run("stop --all --set state_dir=elsewhere"), 69, "nothing was stopped: no majority");
     let stopped = two.run("stop --all");
     assert_said(&stopped, 69, "server 1 has stopped");
-    assert_said(&stopped, 69, &format!("is of instance {other}, and was left running"));
+    assert_said(&stopped, 69, &format!("belongs to instance {other}, and was left running"));
     assert_said(&two.run("stop --all"), 69, "nothing was stopped");
     two.assert_other_is_untouched();
 }

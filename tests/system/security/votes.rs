@@ -105,5 +105,5 @@ fn a_full_vote_sequence_fails_the_check() {
     expect(&cluster, "participant add 4250000007 --cursor votes.a --quota 16KiB", 0, "of 16 KiB");
     let vote = [&MAGIC[..], &[0; 1_016]].concat();
     assert_eq!(forbidden(&mut connect(&cluster, "seven"), &[&[SEQUENCE][..]; 14], &vote), 0);
-    wait_check(&cluster, false, 1, &["service 7 may stand still", "--cursor votes.a --quota"]);
+    wait_check(&cluster, false, 1, &["service 7 may stall", "--cursor votes.a --quota"]);
 }

@@ -44,11 +44,17 @@ fn a_dead_shard_fails_the_check_and_is_named_but_holds_up_no_restart() {
         "service 1 waits at its call 2 ",
         "the vote of service 2: no replica of service 2 is listening",
     );
-    let words = ["but service 2 has stood still", "(no replica of it listens), and service 1 ", "participant list"];
+    let words =
+        ["but service 2 has been stalled", "(none of its replicas is listening), and service 1 ", "participant list"];
     for is_remote in [false, true] {
         wait_check(&cluster, is_remote, 1, &words);
     }
-    expect(&cluster, "status --check --ignore-services", 0, "any one server may be stopped; service 2 has stood");
+    expect(
+        &cluster,
+        "status --check --ignore-services",
+        0,
+        "any one server may be stopped; service 2 has been stalled",
+    );
     let port = metrics_port(&cluster, 1);
     let series = "ordain_standstill_seconds{server=\"1\",participant=\"2\"}";
     wait_for("the series", || get(port, "/metrics").filter(|(_, page)| page.contains(series)));

@@ -55,7 +55,7 @@ fn assert_marker_reveals_another_disk(sample: &mut Sample, marker: &str) {
     let written_in = marker.lines().find_map(|line| line.strip_prefix("state_dir ")).unwrap();
     fs::write(sample.file(".ordain-1.marker"), marker.replace(written_in, state_dir.to_str().unwrap())).unwrap();
     sample.cluster.spawn(1, &[]);
-    sample.cluster.wait_log(1, "an empty state directory in place of the one used before");
+    sample.cluster.wait_log(1, "an empty state directory instead of the one used before");
 }
 
 #[test]

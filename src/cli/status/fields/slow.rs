@@ -62,17 +62,17 @@ impl SlowServer {
     /// Names the server, the cause, and what follows.
     pub(crate) fn words(&self) -> String {
         let id = self.id;
-        let state = if self.set_aside { "is set aside" } else { "is slow" };
+        let state = if self.set_aside { "is excluded as slow" } else { "is slow" };
         let response = self.response_us.map_or_else(String::new, |us| format!(" (it responds in {:.1} ms)", us / 1e3));
         let follows = match self.cost {
-            None => "it keeps up as a voter",
-            Some(GivenUp::Speed) => "it cannot keep up, so speed is given up to keep its vote (see slow.keep)",
+            None => "it still keeps up with voting",
+            Some(GivenUp::Speed) => "it cannot keep up, so the cluster slows down to keep its vote (see slow.keep)",
             Some(GivenUp::SpareVote) => {
-                "it cannot keep up, so the spare vote is given up: stop no other server (see slow.keep)"
+                "it cannot keep up, so the cluster has no spare vote: do not stop another server (see slow.keep)"
             }
         };
         // The network is blamed for lack of evidence against the host, which is no proof.
-        let doubt = if self.is_host() { "" } else { "; if its network is sound, check its host" };
+        let doubt = if self.is_host() { "" } else { "; if its network is healthy, check its host" };
         format!("server {id} {state}: {}{response}, and {follows}{doubt}", self.slow.words())
     }
 }

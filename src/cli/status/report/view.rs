@@ -93,7 +93,11 @@ impl View<'_> {
     pub(super) fn engine(&self) -> Option<String> {
         let refused = self.read.sum("io", "batches_refused").is_some_and(|batches| batches > 0);
         let began = self.of_workers("engine")?;
-        Some(if refused { format!("{began}; gso refused since: datagrams leave singly there") } else { began })
+        Some(if refused {
+            format!("{began}; gso has been refused since startup, so some datagrams are sent one at a time")
+        } else {
+            began
+        })
     }
 
     /// The workers' values of one label: once if they agree, otherwise as a list.

@@ -77,16 +77,16 @@ impl Absence {
     /// In a few words, after the server's name.
     pub(crate) const fn words(self) -> &'static str {
         match self {
-            Self::Frozen => "stands still, because its process is paused",
-            Self::Stale => "has a stats file that is out of date, which may be the fault of its disk alone",
+            Self::Frozen => "is frozen, because its process is paused",
+            Self::Stale => "has a stats file that is out of date (possibly just a disk problem)",
             Self::Stopped => "was stopped",
             Self::Left => "was stopped, and has not rejoined",
-            Self::Defect => "ended by a defect",
+            Self::Defect => "crashed with an internal error",
             Self::Killed => "was killed",
-            Self::Down => "is down: its client port is closed, or a firewall rejects it",
-            Self::Starting => "is starting, and still reads or allocates its journal",
+            Self::Down => "is down (its client port is closed, or a firewall rejects the request)",
+            Self::Starting => "is starting, and is still reading or allocating its journal",
             Self::Older => "runs an older version, which does not report its status",
-            Self::NotAsked => "was not asked, because the cluster key is missing or unusable",
+            Self::NotAsked => "was not queried, because the cluster key is missing or unusable",
             Self::Foreign => "answers for another instance",
             Self::Silent => "does not answer",
         }
@@ -132,20 +132,22 @@ pub(crate) fn foreign(server: &Report) -> Option<String> {
     let named = server.stranger.as_ref()?;
     if let (Some(parent), Some(cut)) = (of_order(server, "parent"), of_order(server, "parent_cut")) {
         return Some(format!(
-            "server {id} holds instance {named}, a restore of {parent:016x} after number {cut}, and the others do not: \
-             servers of different restores do not work together. Choose one, and give it to the servers that lack it, with \
-             `ordain install-successor`; if that address is another cluster's, correct it instead"
+            "server {id} holds instance {named}, a restore of {parent:016x} after number {cut}, but the other servers \
+             do not. Servers from different restores cannot work together. Choose one restore, and install it on \
+             the remaining servers with `ordain install-successor`. If that address belongs to another cluster, \
+             correct the address instead"
         ));
     }
     let words = instance::foreign(id, named);
-    let or = "; but if it is this cluster's, and belongs to another instance from before `ordain new-instance`, its log says what to do";
+    let or = ". If the server is part of this cluster but still has an instance from before `ordain new-instance`, its \
+         log says what to do";
     Some(words + if server.state == Some("lost") { or } else { "" })
 }
 
 /// What to check on this host when a server does not answer here, and others hear it.
-pub(crate) const CHECK_THIS_HOST: &str = "check whether its address in the configuration here is an old one, then the network \
-                                            from this host, the firewall of its client port, and whether the cluster key \
-                                            here is that server's; a server that is overloaded also answers late";
+pub(crate) const CHECK_THIS_HOST: &str = "check that this host has the server's current address and the same cluster \
+     key, and that the network and firewall let it reach the server's client port. The server may also be too \
+     overloaded to answer in time";
 
 /// The id of a server that hears this one, although this one does not answer here.
 pub(crate) fn heard_by(server: &Report, all: &[Report]) -> Option<u64> {
@@ -170,6 +172,6 @@ pub(super) fn denial<'a>(servers: impl Iterator<Item = &'a Report>) -> Option<St
     let files: BTreeSet<&str> = servers.filter_map(|server| server.denied.as_deref()).collect();
     let files = files.into_iter().collect::<Vec<_>>().join(", ");
     (!files.is_empty()).then(|| {
-        format!("permission denied: this user may not read {files}; use sudo, and leave the servers as they are")
+        format!("permission denied: this user may not read {files}; use sudo (there is no need to restart any server)")
     })
 }

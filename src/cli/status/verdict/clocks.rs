@@ -32,5 +32,5 @@ pub(super) fn warnings(servers: &[Report]) -> Vec<String> {
 pub(super) fn awaited(servers: &[Report]) -> Option<String> {
     let waits =
         |server: &Report| is_live(server) && of_order(server, "clock_sync_wait") == Some(SyncWait::Waiting as u64);
-    servers.iter().any(waits).then(|| format!("it {AWAITS_SYNC}, and then goes on by itself"))
+    servers.iter().any(waits).then(|| format!("the cluster {AWAITS_SYNC}, and will then continue automatically"))
 }

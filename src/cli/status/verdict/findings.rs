@@ -33,6 +33,6 @@ fn unresolved_among(servers: &[Report], counts: fn(&Report) -> bool) -> impl Ite
 /// The findings of the servers that have got the order from the others, if something is left to do.
 pub(super) fn resolved(servers: &[Report]) -> impl Iterator<Item = String> {
     all(servers, is_member).filter_map(|(finding, whose)| {
-        Some(format!("{whose} found {} at the start, and rejoined: {}", finding.what(), finding.afterwards()?))
+        Some(format!("{whose} found {} at startup, and rejoined: {}", finding.what(), finding.afterwards()?))
     })
 }

@@ -24,7 +24,10 @@ fn check_divergence(rings: &[(String, RingDigest)]) -> Result<(), String> {
         let diverged = rings[index + 1..].iter().find(|(_, other)| !ring.leads_to(other) && !other.leads_to(ring));
         let Some((other_name, other)) = diverged else { continue };
         let (what, fix) = if ring.keys_lead_to(other) || other.keys_lead_to(ring) {
-            ("revocations", "put the `revoked` lines of both into one key file, copy that to every host, and reload")
+            (
+                "revocations",
+                "put the `revoked` lines of both into one key file, copy that file to every host, and reload",
+            )
         } else {
             ("keys", "copy the right key file to every host, and reload after each step of a key change")
         };
@@ -44,8 +47,8 @@ fn check_stalled(held: &[(u64, &Keys)]) -> Result<(), String> {
     for (ahead, keys) in compared().filter(|(_, keys)| keys.age_ms >= Some(ROLLOUT_MAX_MS)) {
         if let Some((id, _)) = compared().find(|(_, other)| is_behind(&other.ring, &keys.ring)) {
             return Err(format!(
-                "server {id} lacks keys or revocations that server {ahead} has had for over an hour: copy that key \
-                 file to its host, and reload it"
+                "server {id} is missing keys or revocations that server {ahead} has had for over an hour: copy the key \
+                 file of server {ahead} to server {id}, and reload"
             ));
         }
     }
@@ -57,10 +60,12 @@ fn compare(held: &[(u64, &Keys)]) -> Result<Option<String>, String> {
     let compared = || held.iter().filter(|(_, keys)| keys.digest.is_some());
     let mut all: Vec<(String, RingDigest)> = compared().map(|(id, keys)| (format!("server {id}"), keys.ring)).collect();
     let file = compared().find_map(|(_, keys)| keys.file);
-    all.extend(file.map(|ring| ("the key file here".to_owned(), ring)));
+    all.extend(file.map(|ring| ("this host's key file".to_owned(), ring)));
     check_divergence(&all)?;
     if let Some((id, _)) = held.iter().find(|(_, keys)| keys.file_refused == Some(true)) {
-        return Err(format!("server {id} has refused its key file: its log says why; fix the file, and reload"));
+        return Err(format!(
+            "server {id} has refused its key file: see its log for the reason, fix the file, and reload"
+        ));
     }
     check_stalled(held)?;
 
@@ -93,7 +98,7 @@ mod tests {
             with(ROLLOUT_MAX_MS - 1).unwrap().unwrap(),
             "a key rollout is in progress, and has yet to reach server 2"
         );
-        assert!(with(ROLLOUT_MAX_MS).unwrap_err().starts_with("server 2 lacks keys or revocations that server 1"));
+        assert!(with(ROLLOUT_MAX_MS).unwrap_err().starts_with("server 2 is missing keys or revocations that server 1"));
     }
 
     #[test]

@@ -34,7 +34,7 @@ mod tests;
 mod trouble;
 
 /// How the line begins if too little is known of the servers.
-const NOT_KNOWN: &str = "not known whether it orders";
+const NOT_KNOWN: &str = "not known whether the cluster orders transactions";
 
 /// The health of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,7 +64,9 @@ impl ClusterHealth {
     fn with(self, found: Result<Option<String>, String>) -> Self {
         match (found, self.status) {
             (Ok(None), _) => self,
-            (Err(fault), Status::Done) => Self { status: Status::No, line: format!("orders, but {fault}") },
+            (Err(fault), Status::Done) => {
+                Self { status: Status::No, line: format!("orders transactions, but {fault}") }
+            }
             (Ok(Some(words)) | Err(words), status) => Self { status, line: format!("{}; {words}", self.line) },
         }
     }
@@ -106,7 +108,10 @@ impl ClusterHealth {
         // A silent server may work, out of this host's reach. A majority of such servers could order unseen.
         let unknown = servers.iter().filter(|server| !is_live(server) && !Absence::of(server).is_certain()).count();
         if unknown < majority_of(servers.len()) {
-            return Self { status: Status::Unreachable, line: format!("does not order: {}", outage::why_not(servers)) };
+            return Self {
+                status: Status::Unreachable,
+                line: format!("does not order transactions: {}", outage::why_not(servers)),
+            };
         }
         match absence::denial(servers.iter()) {
             Some(denial) => Self { status: Status::Permission, line: format!("{NOT_KNOWN}: {denial}") },
@@ -124,21 +129,21 @@ impl ClusterHealth {
         troubles.extend(archive::trouble(servers));
         troubles.extend(denial);
         if !troubles.is_empty() {
-            return Self { status, line: format!("orders, but {}", troubles.join("; ")) };
+            return Self { status, line: format!("orders transactions, but {}", troubles.join("; ")) };
         }
         if let [only] = servers {
             let id = only.id.unwrap_or(1);
             return Self {
                 status: Status::Done,
-                line: format!("orders; server {id} is the only one: keep it running"),
+                line: format!("orders transactions normally: server {id} is the only server, so keep it running"),
             };
         }
         let unprotected = servers.iter().filter(|server| server.insurance == Some("off"));
         let unprotected: Vec<u64> = unprotected.filter_map(|server| server.id).collect();
         if !unprotected.is_empty() {
             let line = format!(
-                "orders, but no server may be stopped: insurance.mode is off at {}, where the order waits for a silent \
-                 server for ever",
+                "orders transactions, but no server may be stopped: insurance.mode is off at {}, so ordering would \
+                 wait forever for a silent server",
                 journal::named(unprotected)
             );
             return Self { status: Status::No, line };
@@ -146,16 +151,21 @@ impl ClusterHealth {
         let slow = |server: &Report| slowness(server.id?, servers);
         if let Some(careful) = trouble::careful(servers) {
             let line = format!(
-                "orders, but no server may be stopped now: server {careful} does not find all others up to date; \
-                 another server is behind, or was lately silent. Wait a moment. If this lasts or recurs, the log of \
-                 server {careful} names a silent one, and `ordain top` shows one that is behind"
+                "orders transactions, but no server may be stopped now: server {careful} reports that another server \
+                 is behind or was recently silent. Wait a moment. If this persists or recurs, look for a silent \
+                 server in the log of server {careful}, and for a lagging server in `ordain top`"
             );
             return Self { status: Status::No, line };
         }
         let narrow = narrow_path(servers).unwrap_or_default();
-        let upgrade = if servers.iter().any(is_older) { "; upgrade those of an older version" } else { "" };
+        let upgrade = if servers.iter().any(is_older) { "; upgrade the servers that run an older version" } else { "" };
         let slow: String = servers.iter().filter_map(slow).map(|slow| format!("; {}", slow.words())).collect();
-        Self { status: Status::Done, line: format!("orders; any one server may be stopped{upgrade}{narrow}{slow}") }
+        let count = servers.len();
+        let line = format!(
+            "orders transactions normally: {count} of {count} servers are up, and any one server may be \
+             stopped{upgrade}{narrow}{slow}"
+        );
+        Self { status: Status::Done, line }
     }
 }
 
@@ -166,7 +176,8 @@ fn narrow_path(servers: &[Report]) -> Option<String> {
     let id = to.id;
     let bytes = to.path_bytes?;
     Some(format!(
-        "; the path from server {from} to server {id} carries {bytes} bytes, less than wire.payload: see its log"
+        "; the path from server {from} to server {id} carries only {bytes} bytes per datagram, which is less than \
+         wire.payload: see the log of server {from}"
     ))
 }
 

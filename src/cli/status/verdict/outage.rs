@@ -12,25 +12,27 @@ use crate::status::journal::{bad_disks, heirs};
 use crate::status::report::Report;
 
 /// It mentions the key because servers ignore a client with the wrong one.
-const CHECK_REACHABILITY: &str =
-    "check whether this host reaches their client ports (UDP), and whether the cluster key here is theirs";
+const CHECK_REACHABILITY: &str = "check that this host can reach their client ports (UDP) and has the same cluster key";
 
-const GONE_FOR_GOOD: &str = "if those disks are gone for good, see `ordain restore --help`, or to begin again at number 1, \
-                             `ordain new-instance --help`";
+const GONE_FOR_GOOD: &str = "if those disks are gone for good, see `ordain restore --help` to recover, or `ordain \
+     new-instance --help` to start over at order number 1";
 
 /// Why too little is known of most servers.
 pub(super) fn why_unknown(servers: &[Report]) -> String {
     if servers.iter().all(|server| Absence::of(server) == Absence::Silent) {
-        return format!("no server answers; if they run, {CHECK_REACHABILITY}; a revoked key gets no answer either");
+        return format!(
+            "no server answers. If the servers are running, {CHECK_REACHABILITY}. They also ignore a revoked key"
+        );
     }
     if servers.iter().filter(|server| is_older(server)).count() >= majority_of(servers.len()) {
-        return "most servers run an older version, which does not report its status; run `ordain status` on their own hosts"
+        return "most servers run an older version, which does not report its status; run `ordain status` on \
+             their own hosts"
             .to_owned();
     }
     let has_no_key = servers.iter().any(|server| server.not_told == Some("no_key"));
-    let fix = if has_no_key { "bring the cluster key here" } else { CHECK_REACHABILITY };
+    let fix = if has_no_key { "copy the cluster key to this host" } else { CHECK_REACHABILITY };
     let heirs = heirs(servers).map_or_else(String::new, |heirs| format!("{heirs}; "));
-    format!("{heirs}{}; stop no server, but run `ordain status` on their own hosts, or {fix}", absent(servers))
+    format!("{heirs}{}. Do not stop any server. Run `ordain status` on their own hosts, or {fix}", absent(servers))
 }
 
 /// Lists the servers that are not live.
@@ -52,20 +54,23 @@ fn of_lost(servers: &[Report]) -> Option<String> {
     let instance = lost.instance.as_deref().unwrap_or("unknown");
     let has_parent = |server: &Report| is_live(server) && of_order(server, "parent").is_some_and(|parent| parent != 0);
     let install = if servers.iter().any(has_parent) {
-        "if you have just restored, stop the servers that lack the successor, and give it to them with `ordain \
-         install-successor`; otherwise "
+        "If you have just restored, stop the servers that do not have the successor, and install it there with `ordain \
+         install-successor`. "
     } else {
         ""
     };
     Some(if servers.iter().filter(|server| is_lost(server) || is_gone(server)).count() >= majority_of(servers.len()) {
         format!(
-            "the memory of instance {instance} is lost; {install}first check journal.dir on every server, and that its disk is mounted: \
-             the logs say where they looked. If that is right, before you stop a server, save what it holds: see `ordain \
-             restore --help`, or to begin again at number 1, `ordain \
-             new-instance --help`"
+            "the state of instance {instance} is lost. {install}Check on every server that journal.dir is correct and \
+             that its disk is mounted (the logs show the path). If so, save each server's data before you stop it: \
+             see `ordain restore --help` to recover, or `ordain new-instance --help` to start over at order number \
+             1"
         )
     } else {
-        format!("server {id} has lost its instance, but most others do not say so: stop no server, and read their logs")
+        format!(
+            "server {id} has lost its instance, but most other servers do not report that: do not stop any server, and \
+             read their logs"
+        )
     })
 }
 
@@ -85,19 +90,19 @@ fn too_few_fix(servers: &[Report]) -> &'static str {
     let are_gone = servers.iter().all(is_gone);
     // A stats file may be older than the journal beside it, so only a start shows what the disks hold.
     if are_gone && servers.iter().filter(|server| server.journal.is_some()).count() >= majority_of(servers.len()) {
-        "start them: after a clean stop, or with the journal on, they continue the order; if too few remember it, their logs \
-         will say how to begin a new one"
+        "start the servers. After a clean stop, or with the journal on, they continue the order. If too few still have \
+         their state, their logs will explain how to start a new order"
     } else if are_gone {
-        "if they have ordered before, the order ended with them: first restore a backup, or to begin again at number 1, run \
-         `ordain new-instance` for each (its --help says how); then start them"
+        "if this cluster has run before, its state was lost when the servers stopped. Restore a backup, or run `ordain \
+         new-instance` for each server to start over at order number 1. Then start the servers"
     } else if servers.iter().any(|server| Absence::of(server) == Absence::Starting) {
-        "wait for those that are starting, and start those that do not run"
+        "wait for the servers that are starting, and start any that are down"
     } else if ended >= majority_of(servers.len()) {
-        "start those that do not run, and stop none that does; if too few remember the order, their logs will say how to begin a \
-         new one"
+        "start the servers that are down, and do not stop any running server. If too few still have their state, their \
+         logs will explain how to start a new order"
     } else {
-        "check their hosts and the network, continue those that are paused, and start those that have died; a server \
-         that runs says in its log if it cannot verify the others' datagrams"
+        "check their hosts and the network, resume any paused servers, and start any that have died. Also check the \
+         logs of the running servers for datagrams that they cannot verify"
     }
 }
 
@@ -112,9 +117,9 @@ fn of_disks(servers: &[Report], absent: &str) -> Option<String> {
         return None;
     }
     if !absent.is_empty() {
-        parts.push(format!("{absent}: start those that do not run"));
+        parts.push(format!("{absent}: start the servers that are down"));
     } else if votes.is_none() {
-        parts.push("if this lasts, check whether UDP gets through between them".to_owned());
+        parts.push("if this persists, check whether UDP gets through between the servers".to_owned());
     }
     Some(parts.join("; "))
 }
@@ -141,7 +146,7 @@ pub(super) fn why_not(servers: &[Report]) -> String {
     let mut found: Vec<String> = super::findings::unresolved(servers).collect();
     if !found.is_empty() {
         if !absent.is_empty() {
-            found.push(format!("{absent}: the order may go on once they run"));
+            found.push(format!("{absent}: ordering may resume once those servers are running"));
         }
         if of_lost(servers).is_some() {
             found.push(GONE_FOR_GOOD.to_owned());
@@ -156,16 +161,21 @@ pub(super) fn why_not(servers: &[Report]) -> String {
     }
     if let Some(missing) = missing_at_the_start(servers) {
         let may_run = servers.iter().any(|server| !is_live(server) && !Absence::of(server).has_ended());
-        let otherwise =
-            if may_run { "; if all run, check the network between them, and their cluster keys" } else { "" };
-        return format!("no cluster has formed yet: it takes all its servers; start {missing}, too{otherwise}");
+        let otherwise = if may_run {
+            ". If all servers are running, check the network between them, and their cluster keys"
+        } else {
+            ""
+        };
+        return format!(
+            "no cluster has formed yet, because the first start needs all servers: start {missing}{otherwise}"
+        );
     }
     let live = servers.iter().filter(|server| is_live(server)).count();
     let needed = majority_of(servers.len());
     if live < needed {
-        let run = if live == 1 { "runs" } else { "run" };
+        let run = if live == 1 { "is" } else { "are" };
         return format!(
-            "{absent}; {needed} of {} are needed, and {live} {run}: {}",
+            "{absent}; {needed} of {} servers are needed, but {live} {run} running: {}",
             servers.len(),
             too_few_fix(servers)
         );
@@ -176,19 +186,23 @@ pub(super) fn why_not(servers: &[Report]) -> String {
     if let Some(id) = servers.iter().find(|server| is_copying(server)).and_then(|server| server.id) {
         let others = if absent.is_empty() { String::new() } else { format!("{absent}; ") };
         return format!(
-            "{others}server {id} still copies the order: stop no server, and check the network between them if this lasts"
+            "{others}server {id} is still receiving a state transfer: do not stop any server, and check the network \
+             between the servers if this persists"
         );
     }
     if servers.iter().any(|server| outage_of(server) == Some(Outage::Unready)) {
-        let unready = "no server has saved its instance and learnt the time yet: read their logs if this lasts";
+        let unready =
+            "no server has saved its instance and obtained the cluster time yet: read their logs if this persists";
         return super::clocks::awaited(servers).unwrap_or_else(|| unready.to_owned());
     }
     if absent.is_empty() {
         return format!(
-            "{live} servers run, and too few are in touch with each other: if this lasts, check whether UDP gets through between them"
+            "{live} servers are running, but too few can reach each other: if this persists, check whether UDP gets \
+             through between the servers"
         );
     }
     format!(
-        "{absent}; the {live} that run do not order alone: start the others, too; if all run, check whether UDP gets through"
+        "{absent}; the {live} running servers cannot order transactions on their own: start the others. If all servers \
+         are running, check whether UDP gets through between them"
     )
 }

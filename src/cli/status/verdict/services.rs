@@ -36,7 +36,7 @@ pub(super) fn judge(servers: &[Report], trouble: ServiceTrouble) -> Result<Optio
 fn full_votes(servers: &[Report]) -> Option<String> {
     let lag = fullest(servers).find(stops_service)?;
     let service = votes::service_of_companion(lag.cursor)?;
-    Some(format!("service {service} may stand still for lack of room for its votes: {}", Lag::warning(&[lag])?))
+    Some(format!("service {service} may stall, because there is no space for its votes: {}", Lag::warning(&[lag])?))
 }
 
 /// The trouble, if replicas of services have stopped.
@@ -51,9 +51,9 @@ fn stopped_replicas(servers: &[Report]) -> Option<String> {
         return None;
     }
     Some(format!(
-        "{}: its log says why. If a peer's decline has overruled it, compare the programs of the two. If it has \
-         stopped, fix the cause and start it again, from a copy of a healthy replica's database if its data differs, \
-         or retire it with `ordain participant remove ID --cursor NAME`",
+        "{}: its log says why. If it was overruled because another replica declined a call, compare the code of the \
+         two replicas. If it has stopped, fix the cause and restart it (from a copy of a healthy replica's \
+         database, if its data differs). To retire it instead, run `ordain participant remove ID --cursor NAME`",
         stopped.join(", and ")
     ))
 }
@@ -69,9 +69,9 @@ fn standstills(servers: &[Report]) -> Option<String> {
     }
     let unnamed = of_order(witness, "standstills").unwrap_or(0).saturating_sub(each.len() as u64);
     if unnamed > 0 {
-        each.push(format!("so have {unnamed} more"));
+        each.push(format!("{unnamed} more services are stalled"));
     }
-    Some(format!("{}: `ordain participant list` shows what is awaited", each.join(", and ")))
+    Some(format!("{}: `ordain participant list` shows what each service is waiting for", each.join(", and ")))
 }
 
 fn named(server: &Report) -> &[Standstill] {
@@ -79,6 +79,6 @@ fn named(server: &Report) -> &[Standstill] {
 }
 
 fn words(standstill: &Standstill) -> String {
-    let absence = if standstill.listens { "" } else { " (no replica of it listens)" };
-    format!("service {} has stood still for {} s{absence}", standstill.participant, standstill.waited_s)
+    let absence = if standstill.listens { "" } else { " (none of its replicas is listening)" };
+    format!("service {} has been stalled for {} s{absence}", standstill.participant, standstill.waited_s)
 }

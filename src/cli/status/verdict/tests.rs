@@ -53,7 +53,13 @@ fn said(servers: &[Report]) -> (Status, String) {
 #[test]
 fn a_healthy_cluster_may_lose_any_one() {
     let all: Vec<Report> = (1..=3).map(|id| up(id, "member")).collect();
-    assert_eq!(said(&all), (Status::Done, "orders; any one server may be stopped".to_owned()));
+    assert_eq!(
+        said(&all),
+        (
+            Status::Done,
+            "orders transactions normally: 3 of 3 servers are up, and any one server may be stopped".to_owned()
+        )
+    );
     assert_eq!(said(&all[..1]).0, Status::Done);
 }
 
@@ -65,7 +71,10 @@ fn members_that_all_refuse_requests_do_not_order() {
         report
     };
     let (status, line) = said(&[1, 2, 3].map(unready));
-    assert!(status == Status::Unreachable && line.starts_with("does not order: no server has saved"), "{line}");
+    assert!(
+        status == Status::Unreachable && line.starts_with("does not order transactions: no server has saved"),
+        "{line}"
+    );
 }
 
 #[test]
@@ -103,12 +112,13 @@ fn a_slow_server_is_named_and_fails_the_check_only_if_its_vote_is_given_up() {
         ])
     };
     let (status, line) = with(None);
-    let start = "orders; any one server may be stopped; server 3 is set aside: its network is slow";
+    let start = "orders transactions normally: 3 of 3 servers are up, and any one server may be stopped; server 3 is \
+         excluded as slow: its network is slow";
     assert!(status == Status::Done && line.starts_with(start) && line.contains("40.2 ms"), "{line}");
     let (status, line) = with(Some(GivenUp::Speed));
-    assert!(status == Status::Done && line.contains("speed is given up"), "{line}");
+    assert!(status == Status::Done && line.contains("the cluster slows down"), "{line}");
     let (status, line) = with(Some(GivenUp::SpareVote));
-    assert!(status == Status::No && line.contains("the spare vote is given up: stop no other"), "{line}");
+    assert!(status == Status::No && line.contains("the cluster has no spare vote: do not stop another"), "{line}");
 }
 
 #[test]
@@ -128,10 +138,10 @@ fn nothing_is_ordered_while_the_majority_needs_a_server_that_copies() {
     let order = serde_json::json!({ "catching_up": 1 });
     let behind = || Report { metrics: [("order".to_owned(), order.clone())].into_iter().collect(), ..up(3, "member") };
     let (status, line) = said(&[up(1, "member"), up(2, "member"), behind()]);
-    assert!(status == Status::No && line.starts_with("orders, but server 3 is far behind"), "{line}");
+    assert!(status == Status::No && line.starts_with("orders transactions, but server 3 is far behind"), "{line}");
     let killed = Report { running: Some(false), frozen: None, ..up(1, "member") };
     let (status, line) = said(&[killed, up(2, "fenced"), behind()]);
-    assert!(status == Status::Unreachable && line.contains("was killed; server 3 still copies"), "{line}");
+    assert!(status == Status::Unreachable && line.contains("was killed; server 3 is still receiving"), "{line}");
 }
 
 #[test]
@@ -142,11 +152,11 @@ fn a_first_start_names_the_servers_that_do_not_run_yet() {
     };
     let down = |id| Report::unavailable(id, 3, "port_closed");
     let (status, line) = said(&[starting(1, 0b110, 0), down(2), down(3)]);
-    assert!(status == Status::Unreachable && line.contains("start server 2 and server 3, too"), "{line}");
+    assert!(status == Status::Unreachable && line.contains("needs all servers: start server 2 and server 3"), "{line}");
     let (_, line) = said(&[starting(1, 0b100, 0), starting(2, 0b100, 0), down(3)]);
-    assert!(line.contains("start server 3, too"), "{line}");
+    assert!(line.contains("needs all servers: start server 3"), "{line}");
     let (_, line) = said(&[starting(1, 0b110, 7), down(2), down(3)]);
-    assert!(line.contains("2 of 3 are needed"), "{line}");
+    assert!(line.contains("2 of 3 servers are needed"), "{line}");
 }
 
 /// A user with the wrong key sees this, because servers do not reply.
@@ -162,8 +172,8 @@ fn nobody_is_called_dead_where_all_are_silent() {
 fn a_server_that_others_hear_is_not_called_dead() {
     let silent = Report::unavailable(3, 3, "no_answer");
     let (status, line) = said(&[up(1, "member"), up(2, "member"), silent]);
-    assert!(status == Status::No && line.contains("does not answer here, though server 1 hears it"), "{line}");
-    let moved = line.find("is an old one");
+    assert!(status == Status::No && line.contains("does not answer this host, though server 1 hears it"), "{line}");
+    let moved = line.find("current address");
     let firewall = line.find("firewall");
     assert!(moved.is_some() && moved < firewall, "{line}");
 }
@@ -173,11 +183,14 @@ fn a_server_that_others_hear_is_not_called_dead() {
 fn an_older_cluster_that_is_down_as_a_whole_needs_a_new_instance_first() {
     let (_, line) = said(&[1, 2, 3].map(|id| ended(id, "port_closed")));
     let begun = line.find("`ordain new-instance`");
-    let started = line.find("then start them");
+    let started = line.find("Then start the servers");
     assert!(begun.is_some() && begun < started, "{line}");
     let (_, line) =
         said(&[up(1, "no_quorum"), Report::unavailable(2, 3, "port_closed"), Report::unavailable(3, 3, "port_closed")]);
-    assert!(line.contains("start those that do not run") && line.contains("too few remember"), "{line}");
+    assert!(
+        line.contains("start the servers that are down") && line.contains("too few still have their state"),
+        "{line}"
+    );
 }
 
 #[test]
@@ -207,7 +220,7 @@ fn a_half_done_restore_and_a_rollback_are_not_blamed_on_disks_or_the_network() {
     assert!(line.contains("install-successor"), "{line}");
     let built = |id, state, commit: &str| Report { commit: Some(commit.into()), ..up(id, state) };
     let (_, line) = said(&[built(1, "member", "new"), built(2, "no_quorum", "old"), built(3, "member", "new")]);
-    assert!(line.contains("server 2 has another build"), "{line}");
+    assert!(line.contains("server 2 runs a different build"), "{line}");
 }
 
 /// Every mix of servers about which nothing is certain, with at most one that has ended or is lost.
@@ -267,8 +280,8 @@ fn a_weak_server_is_named_whatever_it_believes_of_the_network() {
         let mut first = with(up(1, "member"), 9_000, 40);
         first.peers[1].one_way_fault = Some(true);
         let (status, line) = said(&[first, with(up(2, "member"), 9_000, 40), with(up(3, state), 300, 990)]);
-        assert!(status == Status::No && line.starts_with("orders, but server 3 cannot keep up"), "{line}");
-        assert!(line.contains("8700 numbers behind") && !line.contains("network"), "{line}");
+        assert!(status == Status::No && line.starts_with("orders transactions, but server 3 cannot keep up"), "{line}");
+        assert!(line.contains("8,700 transactions behind") && !line.contains("network"), "{line}");
     }
     // It waits for a processor, so it is not even busy.
     let mut starved = with(up(3, "no_quorum"), 300, 5);
@@ -279,7 +292,11 @@ fn a_weak_server_is_named_whatever_it_believes_of_the_network() {
         server.rates.insert("ordered_per_s".to_owned(), 1_000);
     }
     let (_, line) = said(&[loaded, first, starved]);
-    assert!(line.starts_with("orders, but server 3 cannot keep up: it gets") && !line.contains("network"), "{line}");
+    assert!(
+        line.starts_with("orders transactions, but server 3 cannot keep up: its datagrams arrive")
+            && !line.contains("network"),
+        "{line}"
+    );
     let cut_off = with(up(3, "no_quorum"), 300, 5);
     let (_, line) = said(&[with(up(1, "member"), 9_000, 40), with(up(2, "member"), 9_000, 40), cut_off]);
     assert!(line.contains("check the network"), "{line}");
@@ -315,15 +332,19 @@ fn heir(id: u8, one_more_wait_ms: Option<f64>, patience_ms: Option<f64>) -> Repo
 
 #[test]
 fn too_few_journals_are_named_and_pass_the_check() {
-    let healthy = (Status::Done, "orders; any one server may be stopped".to_owned());
+    let healthy = (
+        Status::Done,
+        "orders transactions normally: 3 of 3 servers are up, and any one server may be stopped".to_owned(),
+    );
     assert_eq!(said(&[1, 2, 3].map(|id| with_journal(id, "off", &[]))), healthy);
     let on = [1, 2, 3].map(|id| with_journal(id, "synced", &[1, 2, 3]));
     assert_eq!(said(&on), healthy);
     let lines = journal::lines(&on);
-    assert!(lines.ends_with("\na power cut of all servers would be survived\n"), "{lines}");
+    assert!(lines.ends_with("\nthe order would survive a power cut of all servers\n"), "{lines}");
     assert!(lines.lines().count() == 5 && lines.lines().all(|line| line.len() <= 80), "{lines}");
     let (status, line) = said(&[with_journal(1, "synced", &[1]), with_journal(2, "off", &[1]), up(3, "member")]);
-    let why = "would not be survived: it takes 2 of 3 journals, and there is no current one at servers 2, 3";
+    let why = "would not survive a power cut of all servers: that needs 2 of 3 journals, and there is no up-to-date \
+         journal at servers 2, 3";
     assert!(status == Status::Done && line.ends_with(why), "{line}");
 }
 
@@ -336,8 +357,13 @@ fn journals_in_memory_do_not_count() {
         }
         journal::discount_memory(&mut servers);
         assert!(servers.iter().all(|server| server.journal.as_ref().unwrap().survives_power_cut == Some(count < 2)));
-        assert_eq!(journal::lines(&servers).contains("would be survived"), count < 2);
-        assert_eq!(said(&servers).1.contains("not be survived: journal.dir is in memory at servers 1, 2"), count >= 2);
+        assert_eq!(journal::lines(&servers).contains("would survive"), count < 2);
+        assert_eq!(
+            said(&servers)
+                .1
+                .contains("not survive a power cut of all servers: journal.dir is in memory at servers 1, 2"),
+            count >= 2
+        );
     }
 }
 
@@ -346,11 +372,17 @@ fn a_disk_that_costs_a_vote_fails_the_check_and_two_stop_the_order() {
     let with =
         |states: [&'static str; 3]| said(&[1, 2, 3].map(|id| with_journal(id, states[usize::from(id) - 1], &[1, 2])));
     let (status, line) = with(["synced", "synced", "failed"]);
-    assert!(status == Status::No && line.starts_with("orders, but server 3 has lost its vote to its disk"), "{line}");
+    assert!(
+        status == Status::No && line.starts_with("orders transactions, but server 3 cannot vote because of its disk"),
+        "{line}"
+    );
     assert!(line.contains(FIX_JOURNAL), "{line}");
     assert_eq!(with(["synced", "synced", "rewriting"]).0, Status::No);
     let (status, line) = with(["synced", "stalled", "failed"]);
-    assert!(status == Status::Unreachable && line.starts_with("does not order: server 2 has lost its vote"), "{line}");
+    assert!(
+        status == Status::Unreachable && line.starts_with("does not order transactions: server 2 cannot vote"),
+        "{line}"
+    );
     assert_eq!([FIX_DISK, FIX_JOURNAL].map(|fix| line.matches(fix).count()), [1, 1], "{line}");
     assert!(!with(["synced", "stalled", "stalled"]).1.contains("restart"));
 }
@@ -362,7 +394,7 @@ fn steadily_slow_disks_order_and_fail_the_check() {
         server.journal.as_mut().unwrap().unsynced_ms = 2_500.0;
     }
     let (status, line) = said(&servers);
-    assert!(status == Status::No && line.starts_with("orders, but server 1 votes late"), "{line}");
+    assert!(status == Status::No && line.starts_with("orders transactions, but server 1 votes late"), "{line}");
     assert!(line.ends_with(FIX_DISK), "{line}");
 }
 
@@ -388,7 +420,7 @@ fn a_journal_that_is_not_begun_yet_is_no_fault_of_the_disk() {
     let (_, line) = said(&[1, 2, 3].map(|id| starting(id, "no_quorum", None)));
     assert!(!line.contains("disk"), "{line}");
     let (_, line) = said(&[up(1, "member"), up(2, "member"), starting(3, "learner", Some(4))]);
-    assert!(line.contains("server 3 catches up"), "{line}");
+    assert!(line.contains("server 3 is catching up"), "{line}");
 }
 
 #[test]
@@ -398,17 +430,20 @@ fn heirs_say_whom_they_wait_for_and_how_long() {
     for (servers, words) in [
         (
             vec![heir(1, None, limit), down(2), down(3)],
-            "waits for servers 2, 3; it takes 2 of 3 servers with their state",
+            "waiting for servers 2, 3; it cannot continue until 2 of 3 servers have their state",
         ),
         (
             vec![heir(1, None, limit), heir(2, Some(12e3), limit), down(3)],
-            "server 3; the majority goes on alone in 18.0 s",
+            "server 3; the majority will continue on its own in 18.0 s",
         ),
         (
             vec![heir(1, Some(1.0), None), heir(2, Some(1.0), None), down(3)],
-            "server 3; the majority never goes on alone",
+            "server 3; the majority will never continue on its own",
         ),
-        ((1..=3).map(|id| heir(id, None, limit)).collect(), "by servers 1, 2, 3, and waits for the others"),
+        (
+            (1..=3).map(|id| heir(id, None, limit)).collect(),
+            "by servers 1, 2, 3, and the cluster is waiting for the others",
+        ),
         (
             vec![heir(1, None, limit), Report::unavailable(2, 3, "no_answer"), Report::unavailable(3, 3, "no_answer")],
             "servers 2, 3;",
@@ -421,14 +456,14 @@ fn heirs_say_whom_they_wait_for_and_how_long() {
         assert!(!line.contains("lost") && !line.contains("new-instance"), "{line}");
     }
     let (status, line) = said(&[up(1, "member"), up(2, "member"), heir(3, None, limit)]);
-    assert!(status == Status::No && line.starts_with("orders, but server 3 has read the order from"), "{line}");
+    assert!(status == Status::No && line.starts_with("orders transactions, but server 3 has restarted from"), "{line}");
 }
 
 #[test]
 fn a_cluster_that_may_have_its_state_on_disk_is_started_first() {
     let stopped = |id| Report { journal: with_journal(id, "off", &[]).journal, ..ended(id, "port_closed") };
     let (_, line) = said(&[1, 2, 3].map(stopped));
-    assert!(line.contains("start them: after a clean stop") && !line.contains("new-instance"), "{line}");
+    assert!(line.contains("start the servers. After a clean stop") && !line.contains("new-instance"), "{line}");
 }
 
 #[test]
@@ -447,7 +482,7 @@ fn a_silent_server_gets_only_a_cause_that_its_peers_have_seen() {
         (line(5e3, "house", "peer_left"), "server 3 was stopped, and has not rejoined: start it again", false),
         (line(5e3, "house", "other"), "server 3 does not answer: no other server hears it either", false),
         (line(5e3, "order", "peer_unverified"), "server 1 could not verify", true),
-        (line(3.0, "house", "peer_left"), "server 3 does not answer: it runs, since another server hears it", false),
+        (line(3.0, "house", "peer_left"), "server 3 does not answer: another server hears it, so it is running", false),
     ] {
         assert!(line.contains(words) && line.contains("cluster key") == names_key, "{line}");
     }

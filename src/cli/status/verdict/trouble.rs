@@ -42,8 +42,8 @@ fn second_processes(servers: &[Report]) -> BTreeSet<String> {
     second_processes
         .map(|second| {
             format!(
-                "two processes claim to be server {}: the one at {} is kept out; give it an id of its own, or a key of its own if \
-                 it is of another cluster, and leave the other running",
+                "two processes claim to be server {}: the one at {} is kept out. Give that process its own id, or its \
+                 own key if it belongs to another cluster. Leave the other process running",
                 second.id, second.address
             )
         })
@@ -57,10 +57,15 @@ fn disks(servers: &[Report]) -> Option<String> {
     // A server that has already lost its vote is left out, since `journal::bad_disks` reports it separately.
     let stalled: Vec<&Report> = stalled.filter(|server| lost_vote(server).is_none()).collect();
     let has_journal = stalled.iter().any(|server| is_on(server));
-    let need = if has_journal { "a journal on it will cost its server the vote" } else { "the order does not need it" };
+    let need = if has_journal {
+        "A server cannot vote while its journal's disk is stalled"
+    } else {
+        "Ordering does not need this disk"
+    };
     let ids = named(stalled.iter().filter_map(|server| server.id));
-    (!stalled.is_empty())
-        .then(|| format!("the disk takes no writes at {ids}: {need}, so restart nothing, and check the disk"))
+    (!stalled.is_empty()).then(|| {
+        format!("the disk is not accepting writes at {ids}. {need}. Do not restart any server, and check the disk")
+    })
 }
 
 /// The first thing that is wrong with this server, and what to do; `None` if there is nothing to say here.
@@ -78,7 +83,8 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
     }
     if is_heir(server) {
         return Some(format!(
-            "server {id} has read the order from its disk, and catches up: it counts again in a moment; if not, read its log"
+            "server {id} has restarted from its journal and is catching up: it should rejoin shortly; if not, read its \
+             log"
         ));
     }
     let weakness = of_weak(id, server, all);
@@ -92,12 +98,13 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
         }
     }
     match server.state {
-        Some("learner") => Some(format!("server {id} catches up: it counts again in a moment; if not, read its log")),
+        Some("learner") => Some(format!("server {id} is catching up: it should rejoin shortly; if not, read its log")),
         Some("draining") => Some(format!("server {id} is being stopped")),
         Some("lost") => Some(format!("server {id} has lost its instance: its log says what to do")),
-        _ if is_copying(server) => {
-            Some(format!("server {id} is far behind, and copies the order: stop no other until it is done"))
-        }
+        _ if is_copying(server) => Some(format!(
+            "server {id} is far behind and is receiving a state transfer: do not stop another server until it has \
+                 finished"
+        )),
         _ if weakness.is_some() => weakness,
         Some("no_quorum") => Some(of_no_quorum(id, server, all)),
         _ => of_unheard(id, server, all),
@@ -112,7 +119,8 @@ fn of_older(id: u64, all: &[Report]) -> Option<String> {
         return None;
     }
     Some(format!(
-        "server {id} runs an older version and may not be a member: stop no other, and read the logs if this lasts"
+        "server {id} runs an older version and may not be a member: do not stop another server, and read the logs if \
+         this persists"
     ))
 }
 
@@ -122,11 +130,11 @@ fn of_no_quorum(id: u64, server: &Report, all: &[Report]) -> String {
     let advice = network_or_host(id);
     if has_other_build {
         return format!(
-            "server {id} has another build, and is in touch with too few others: upgrade it if their logs say that it is \
-             kept out; otherwise {advice}"
+            "server {id} runs a different build and cannot reach a majority: upgrade it if the other servers' logs say \
+             that it is not allowed to join; otherwise {advice}"
         );
     }
-    format!("server {id} is in touch with too few others: {advice}")
+    format!("server {id} cannot reach a majority: {advice}")
 }
 
 /// Names a peer that this server hears, but that does not hear it.
@@ -134,11 +142,14 @@ fn of_unheard(id: u64, server: &Report, all: &[Report]) -> Option<String> {
     // A weak server reads late, so that its peers may think that it does not hear them.
     let is_weak = |id| all.iter().any(|other| other.id == Some(id) && of_weak(id, other, all).is_some());
     let deaf = server.peers.iter().find(|peer| peer.one_way_fault == Some(true) && !is_weak(peer.id))?.id;
-    Some(format!("server {deaf} does not hear server {id}, which hears it: {}", network_or_host(deaf)))
+    Some(format!(
+        "server {deaf} does not hear server {id}, although the other direction works: {}",
+        network_or_host(deaf)
+    ))
 }
 
 fn network_or_host(id: u64) -> String {
-    format!("check the network between them, and whether server {id} gets enough processor time")
+    format!("check the network between them, and whether server {id} gets enough CPU time")
 }
 
 fn of_absent(id: u64, server: &Report, all: &[Report]) -> String {
@@ -146,17 +157,17 @@ fn of_absent(id: u64, server: &Report, all: &[Report]) -> String {
     let heard_by = heard_by(server, all);
     if server.not_told == Some("no_key") && !absence.is_certain() {
         let heard = heard_by.map_or_else(String::new, |by| format!(", though server {by} hears it"));
-        let fix = if server.denied.is_some() { "" } else { ": check it on its own host, or bring the key here" };
+        let fix = if server.denied.is_some() { "" } else { ": check it on its own host, or copy the key to this host" };
         return format!("server {id} {}{heard}{fix}", Absence::NotAsked.words());
     }
     if let Some(by) = heard_by {
-        return format!("server {id} does not answer here, though server {by} hears it: {CHECK_THIS_HOST}");
+        return format!("server {id} does not answer this host, though server {by} hears it: {CHECK_THIS_HOST}");
     }
     if matches!(absence, Absence::Silent | Absence::Left) {
         return of_silent(id, absence, all);
     }
     let fix = match absence {
-        Absence::Frozen => "continue it (SIGCONT)",
+        Absence::Frozen => "resume it with SIGCONT",
         Absence::Stale => "it does not answer either, so check whether its host is overloaded or its container paused",
         _ if absence.has_ended() => "start it again",
         _ => "check its host and the network, and start it again if it has died",
@@ -167,16 +178,16 @@ fn of_absent(id: u64, server: &Report, all: &[Report]) -> String {
 /// Describes a server from which nothing has come. Silence has many causes, so only those with evidence are named.
 fn of_silent(id: u64, absence: Absence, all: &[Report]) -> String {
     let advice = if is_heard(id, all) {
-        "it runs, since another server hears it, so check the network towards it".to_owned()
+        "another server hears it, so it is running. Check the network path to it".to_owned()
     } else if absence == Absence::Left {
-        "start it again; if it runs already, read its log".to_owned()
+        "start it again; if it is already running, read its log".to_owned()
     } else if let Some(doubter) = doubter(id, all) {
         format!(
-            "check whether it runs, and whether it has another cluster key, since server {doubter} could not verify \
-             some of its datagrams"
+            "check whether it is running, and whether it has another cluster key, because server {doubter} could not \
+             verify some of its datagrams"
         )
     } else {
-        "no other server hears it either, so start it again if it has died, and otherwise check its host and its network"
+        "no other server hears it either, so start it again if it has died. Otherwise, check its host and its network"
             .to_owned()
     };
     format!("server {id} {}: {advice}", absence.words())
@@ -195,9 +206,9 @@ fn of_weak(id: u64, server: &Report, all: &[Report]) -> Option<String> {
     let busy = rate(server, "busy_ms_per_s");
     // A high load keeps all servers busy, so this one must be at least twice as busy as some other.
     let cause = if busy >= BUSY_MS && others().any(|other| busy >= 2 * rate(other, "busy_ms_per_s")) {
-        "it lacks processor time"
+        "it is short of CPU time"
     } else if others().any(|other| is_echo_late(server, other) || is_echo_late(other, server)) {
-        "it gets its datagrams, but over a second late"
+        "its datagrams arrive more than 1 s late"
     } else {
         return None;
     };
@@ -206,9 +217,10 @@ fn of_weak(id: u64, server: &Report, all: &[Report]) -> Option<String> {
     if !needs_all_others {
         return None;
     }
+    let behind = crate::status::units::thousands(behind);
     Some(format!(
-        "server {id} cannot keep up: {cause}, and is {behind} numbers behind, so the spare vote is given up: stop no other \
-         server, and lower the load or fix its host"
+        "server {id} cannot keep up: {cause}, and it is {behind} transactions behind. The cluster has no spare vote, \
+         so do not stop another server. Lower the load, or fix its host"
     ))
 }
 
