@@ -24,7 +24,7 @@ pub(crate) fn or_dash<T: std::fmt::Display>(value: Option<T>) -> String {
 
 /// A count with thousands separators: `1,025`.
 pub(crate) fn thousands(count: u64) -> String {
-    if count < 1_000 { count.to_string() } else { format!("{},{:03}", thousands(count / 1_000), count % 1_000) }
+    ordain_hist::percentiles::grouped(count)
 }
 
 /// A count with thousands separators, or a dash if it is unknown.
