@@ -298,7 +298,9 @@ pub(crate) fn explained(error: SendError, args: &Request, tx: TxId, token: Optio
         SendError::Order(error) => error,
         SendError::Submit(error) => OrderError::Submit(error),
         SendError::Forbidden => return Error::permission(error),
-        undecided @ SendError::StillUndecided(_) => return Error::new(Status::Unreachable, undecided),
+        undecided @ (SendError::StillUndecided(_) | SendError::TooLongButUndecided { .. }) => {
+            return Error::new(Status::Unreachable, undecided);
+        }
         refused => return Error::no(refused),
     };
     match (&error, token) {

@@ -292,7 +292,7 @@ impl From<SendError> for Error {
             SendError::Backlogged(id) => (Code::Backlogged, Some(id.get())),
             SendError::OrderBacklogged => (Code::Backlogged, None),
             SendError::Forbidden => (Code::Forbidden, None),
-            SendError::DataTooLong { .. } => (Code::DataTooLong, None),
+            SendError::DataTooLong { .. } | SendError::TooLongButUndecided { .. } => (Code::DataTooLong, None),
             SendError::QuotaTooSmall { participant, .. } => (Code::DataTooLong, participant.map(NodeId::get)),
             SendError::OutOfTurn => (Code::OutOfTurn, None),
             SendError::DataUnsupported | SendError::InOrderUnsupported => (Code::Unsupported, None),

@@ -192,8 +192,10 @@ impl Sent {
             End::Ordered(view) => Ok(Place::of(done.tx, &view)),
             End::Unanswered if let Some(loss) = done.loss => Err(SendError::of_loss(loss, done.instance)),
             End::Unanswered if done.said == Some(Refusal::WindowExceeded) => Err(OrderError::WindowExceeded.into()),
-            // An attempt may have reached a server before it restarted with this limit.
-            End::Unanswered if done.data_max > 0 => Err(SendError::StillUndecided(Box::new(SendError::too_long(done)))),
+            // An attempt may have reached a server that has failed since, and that had a higher limit.
+            End::Unanswered if done.data_max > 0 => {
+                Err(SendError::TooLongButUndecided { len: done.data_len.into(), max: done.data_max.into() })
+            }
             End::Unanswered => Err(OrderError::Deadline(done.said).into()),
             End::Refused(verdict) => Err(SendError::of(verdict, done)),
             End::InstanceChanged(to) => Err(OrderError::InstanceChanged(to).into()),

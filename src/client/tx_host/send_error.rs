@@ -32,6 +32,16 @@ pub enum SendError {
         /// The limit that it exceeds, in bytes.
         max: usize,
     },
+    /// The servers refuse the data as too long, but this call **may have been ordered** all the same. It was also sent
+    /// to a server that has crashed or restarted since, and that may have had a higher limit. Ask the transaction's
+    /// participants, or retry with the same id once all servers are up.
+    #[non_exhaustive]
+    TooLongButUndecided {
+        /// The length of the data, in bytes.
+        len: usize,
+        /// The limit that it exceeds, in bytes.
+        max: usize,
+    },
     /// The transaction would fill more than half of a quota, so it can never be ordered. Nothing was ordered. Send less
     /// data, or have the quota raised: 136 KiB take any transaction.
     #[non_exhaustive]
@@ -92,7 +102,7 @@ impl SendError {
             Self::Backlogged(_) => Some(Cause::Backlogged(0)),
             Self::OrderBacklogged => Some(Cause::OrderBacklogged),
             Self::Forbidden => Some(Cause::Forbidden),
-            Self::DataTooLong { .. } => Some(Cause::DataTooLong),
+            Self::DataTooLong { .. } | Self::TooLongButUndecided { .. } => Some(Cause::DataTooLong),
             Self::QuotaTooSmall { participant: Some(_), .. } => Some(Cause::QuotaTooSmall(0)),
             Self::QuotaTooSmall { participant: None, .. } => Some(Cause::OrderQuotaTooSmall),
             Self::DataUnsupported => Some(Cause::DataUnsupported),
@@ -135,7 +145,7 @@ impl SendError {
     }
 
     /// The error for a request that the servers have refused as `data_too_long`.
-    pub(super) fn too_long(request: &Completion<'_>) -> Self {
+    fn too_long(request: &Completion<'_>) -> Self {
         // A server without long data names no limit.
         let max = usize::from(request.data_max).max(DATA_MAX);
         Self::DataTooLong { len: request.data_len.into(), max }
@@ -156,6 +166,7 @@ impl SendError {
             Self::DataTooLong { .. } | Self::QuotaTooSmall { .. } => OrderError::Malformed(Some(Fault::DataTooLong)),
             Self::Forbidden | Self::DataUnsupported | Self::InOrderUnsupported => OrderError::Malformed(None),
             Self::OutOfTurn => OrderError::RequestDiffers,
+            Self::TooLongButUndecided { .. } => OrderError::Deadline(None),
             Self::Submit(error) => OrderError::Submit(error),
             Self::Order(error) => error,
             // `Deadline` is the error that says both: the transaction may have a place, and a retry can tell.
@@ -170,6 +181,7 @@ impl SendError {
     pub const fn is_undecided(&self) -> bool {
         matches!(self, Self::Order(error) if error.is_undecided())
             || matches!(self, Self::BeyondCut { .. } | Self::RolledBack { .. } | Self::StillUndecided(_))
+            || matches!(self, Self::TooLongButUndecided { .. })
     }
 
     /// Whether the error is retryable: the same request may succeed later. If not, the program, the configuration or the
@@ -180,7 +192,7 @@ impl SendError {
             Self::Backlogged(_) | Self::OrderBacklogged => true,
             Self::Forbidden | Self::DataTooLong { .. } | Self::QuotaTooSmall { .. } | Self::DataUnsupported => false,
             // A loop that only repeats the call would never end.
-            Self::OutOfTurn | Self::InOrderUnsupported => false,
+            Self::OutOfTurn | Self::InOrderUnsupported | Self::TooLongButUndecided { .. } => false,
             Self::BeyondCut { .. } | Self::RolledBack { .. } => false,
             Self::Submit(error) => OrderError::Submit(*error).may_mend(),
             Self::Order(error) => error.may_mend(),
@@ -230,6 +242,12 @@ impl fmt::Display for SendError {
                 f,
                 "the payload has {len} bytes, but in this cluster a transaction carries at most {max}. To send more, \
                  raise write.data_max on all servers, up to {LONG_DATA_MAX}; they must all run release 0.1.5 or later"
+            ),
+            Self::TooLongButUndecided { len, max } => write!(
+                f,
+                "the payload of {len} bytes is above this cluster's write.data_max of {max} bytes. But a server that \
+                 has failed since may have accepted it, so neither commit nor abort the transaction. Retry it with the \
+                 same id once all servers are up"
             ),
             Self::QuotaTooSmall { participant, len } => explain_small_quota(f, *participant, *len),
             Self::DataUnsupported => write!(

@@ -8,7 +8,8 @@
 
 use ordain_types::prefetch::prefetch_bytes;
 use ordain_types::{
-    DATA_MAX, Instance, LocalTime, NodeId, OrderNo, RequestNo, SERVERS_MAX, ServerId, ServerSet, TxId, mutate, prefetch,
+    DATA_MAX, Instance, LocalTime, NodeId, OrderNo, RequestNo, SERVERS_MAX, ServerId, ServerSet, TxId, majority_of,
+    mutate, prefetch,
 };
 
 use super::credits::answer_bytes;
@@ -310,10 +311,12 @@ impl InFlight {
         self.tried - (self.refused - self.retried)
     }
 
-    /// Whether every server that was asked has refused. That proves less than [`Self::is_nowhere`]: a server that was
-    /// asked twice may have refused only one of the attempts.
-    pub(super) fn have_all_refused(&self) -> bool {
-        (self.tried - self.refused).is_empty()
+    /// Whether every server that was asked has refused, or a majority of all `servers`, since the others may stay down.
+    /// That proves less than [`Self::is_nowhere`]: a silent server may have admitted the request, and one that was asked
+    /// twice may have refused only one of the attempts.
+    pub(super) fn have_enough_refused(&self, servers: usize) -> bool {
+        let has_majority_refused = self.refused.len() >= majority_of(servers);
+        has_majority_refused || (self.tried - self.refused).is_empty()
     }
 
     /// Whether no attempt has a place, or can get one.

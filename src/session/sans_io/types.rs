@@ -258,8 +258,8 @@ pub struct Completion<'a> {
     pub participants: Participants<'a>,
     /// The length of its data.
     pub data_len: u16,
-    /// If all servers that were asked have refused, and the last as `data_too_long`: the limit that it has named.
-    /// Otherwise 0, as from a release without long data.
+    /// If a majority or all servers that were asked have refused, and the last as `data_too_long`: the limit that it
+    /// has named. Otherwise 0, as from a release without long data.
     #[doc(hidden)]
     pub data_max: u16,
     /// The server first asked.

@@ -736,8 +736,8 @@ impl Machine {
             depth: flight.depth,
             participants: Participants::new(self.pool.participants(slot)),
             data_len: flight.data_len,
-            // While a server is silent, the limit of another says nothing about the outcome.
-            data_max: if flight.have_all_refused() { flight.data_max } else { 0 },
+            // While most servers are silent, the limit of another says nothing about the outcome.
+            data_max: if flight.have_enough_refused(self.config.servers) { flight.data_max } else { 0 },
             server: flight.first,
             instance: self.instance,
             submitted: flight.submitted,

@@ -298,7 +298,7 @@ impl Machine {
             // The clock may say when to stop waiting, but only refusals prove that there is no place.
             return if flight.is_nowhere() { Fate::Refused } else { Fate::Undecided };
         }
-        if flight.have_all_refused() && self.cluster_lacks_feature(server, refused) {
+        if flight.have_enough_refused(self.config.servers) && self.cluster_lacks_feature(server, refused) {
             // An upgrade may end while another attempt is on its way, so the outcome is open. Waiting will not settle
             // it.
             return Fate::Undecided;

@@ -501,7 +501,7 @@ fn a_lower_limit_after_a_restart_says_nothing_of_earlier_attempts() {
         refuse_as_too_long(cluster, &retry, Some(3_000));
         let error = cluster.join(&upload).remove(0).unwrap_err();
         hold!(error.is_undecided(), "R-TOO-LONG", "it has a place, but its sender was told: {error}");
-        assert!(matches!(error.into_latest(), SendError::DataTooLong { len: 3_001, max: 3_000, .. }));
+        assert!(matches!(error.into_latest(), SendError::TooLongButUndecided { len: 3_001, max: 3_000, .. }));
         Ok(())
     });
 }
