@@ -20,6 +20,8 @@ pub enum Fix {
     CheckSilentAmongAvoided,
     /// A refused request is retried at an avoided server that may have admitted it.
     AskAwaitedServers,
+    /// A request that a majority refuses for a limit or a missing feature does not wait for a silent server.
+    EndAtMajorityRefusal,
     /// A client passes over an avoided server even if its program prefers that one.
     PassOverPreferredServer,
     /// A client goes on avoiding a server that replies, but has not followed the order.
@@ -248,6 +250,8 @@ pub enum Fix {
     DistrustEmptyOlder,
     /// An older release's archive is not whole if another reaches further back into what is needed.
     CompareOlderWithLongest,
+    /// An older release's archive that has stopped storing is not whole just because this server's own is.
+    DistrustFullOlder,
     /// The archives are judged only by the reports of the present members.
     JudgePresentMembers,
     /// An archive syncs what cursors need before it calls itself whole.

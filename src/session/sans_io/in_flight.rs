@@ -316,6 +316,7 @@ impl InFlight {
     /// twice may have refused only one of the attempts.
     pub(super) fn have_enough_refused(&self, servers: usize) -> bool {
         let has_majority_refused = self.refused.len() >= majority_of(servers);
+        mutate!(EndAtMajorityRefusal => let has_majority_refused = false);
         has_majority_refused || (self.tried - self.refused).is_empty()
     }
 

@@ -23,7 +23,7 @@ use crate::cluster::{Cluster, MS, Transit, identity};
 use crate::scenarios::archives::{needs_fix, needs_rule};
 use crate::scenarios::testbed::users::{End, PARTICIPANT, Task, read_to_end, subscribe};
 use crate::scenarios::testbed::{OFF, SECOND, Setup, Testbed, id};
-use crate::script::{A, B};
+use crate::script::{A, B, C};
 use crate::world::datagrams::Endpoint;
 
 const ONE_SERVER: Setup = setup(&[OFF]);
@@ -534,9 +534,8 @@ fn a_repeat_gets_its_place_after_the_limit_was_lowered() {
     needs_rule(RemovedRule::LimitRepeats, "was told", archived, |cluster| repeat_under_a_lower_limit(cluster, 400));
 }
 
-/// A request is lost on its way to A, and is too long for the other servers. A then responds to clients again, but stays
-/// cut off from its peers, so the client goes on avoiding it.
-fn lose_attempt_at_cut_off_server(cluster: &mut Testbed) -> Result<(), Broken> {
+/// Sends a request that only A would accept, and loses it on its way there.
+fn lose_attempt_at_only_willing_server(cluster: &mut Testbed) -> Task<Results> {
     for server in 0..cluster.settings.servers {
         cluster.roles(server).allow_data(if server == A { LONG_DATA_MAX } else { 3_000 });
     }
@@ -552,11 +551,37 @@ fn lose_attempt_at_cut_off_server(cluster: &mut Testbed) -> Result<(), Broken> {
     });
     cluster.lose(|datagram| datagram.is_of_server(A) && datagram.has_piece(|_| true));
     cluster.run_until("the first attempt", |it| !it.lost.is_empty());
-    cluster.lose(|datagram| datagram.is_of_server(A));
+    upload
+}
+
+#[test]
+fn a_request_that_a_majority_finds_too_long_does_not_wait_for_a_dead_server() {
+    needs_fix(Fix::EndAtMajorityRefusal, "waited for its timeout", THREE_SERVERS, |cluster| {
+        let upload = lose_attempt_at_only_willing_server(cluster);
+        cluster.lose(|datagram| datagram.is_of_server(A));
+        cluster.run(SECOND);
+        let has_ended = upload.is_done();
+        let error = cluster.join(&upload).remove(0).unwrap_err();
+        hold!(has_ended, "R-TOO-LONG", "B and C have refused it, but the request waited for its timeout: {error}");
+        // A may have admitted the request, which no part of the error may deny.
+        let latest = error.into_latest();
+        assert!(matches!(latest, SendError::TooLongButUndecided { len: 3_001, max: 3_000, .. }), "{latest:?}");
+        assert!(latest.is_undecided() && !latest.may_mend());
+        Ok(())
+    });
+}
+
+/// A request is lost on its way to A, and is too long for B. Its client cannot reach C. A then responds to clients
+/// again, but stays cut off from its peers, so the client goes on avoiding it.
+fn lose_attempt_at_cut_off_server(cluster: &mut Testbed) -> Result<(), Broken> {
+    let upload = lose_attempt_at_only_willing_server(cluster);
+    let is_between_servers = |datagram: &Transit| matches!(datagram.to, Endpoint::ForPeers(..));
+    let is_of_client_and_c = move |datagram: &Transit| datagram.is_of_server(C) && !is_between_servers(datagram);
+    cluster.lose(move |datagram| datagram.is_of_server(A) || is_of_client_and_c(datagram));
     cluster.run(2 * SECOND);
     assert!(!upload.is_done(), "A may have admitted the request");
 
-    cluster.lose(|datagram| datagram.is_of_server(A) && matches!(datagram.to, Endpoint::ForPeers(..)));
+    cluster.lose(move |it| (it.is_of_server(A) && is_between_servers(it)) || is_of_client_and_c(it));
     cluster.run(2 * SECOND);
     let has_ended = upload.is_done();
     let error = cluster.join(&upload).remove(0).unwrap_err();
