@@ -52,9 +52,11 @@ pub(crate) fn check(mut archives: Archives, json: bool) -> Result<Status, Error>
         "intact"
     } else if flaws.iter().any(|flaw| matches!(flaw, Flaw::Forked { .. } | Flaw::Spliced { .. })) {
         "INCONSISTENT: the files come from two different histories. Move the files of one history elsewhere"
+    } else if flaws.iter().any(|flaw| matches!(flaw, Flaw::Damaged(_))) {
+        "DAMAGED: another server's archive may have the transactions of the damaged files. If this is a copy, move \
+         those files away and copy again"
     } else {
-        "INCOMPLETE: a file is damaged, or order numbers are missing. Another server's archive may have them. If this \
-         is a copy, move the damaged file away and copy again"
+        "INCOMPLETE: order numbers are missing. Another server's archive may have them"
     };
     out::line(format_args!("result    {verdict}"))?;
     Ok(status_of(&flaws))

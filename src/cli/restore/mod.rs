@@ -62,8 +62,8 @@ rehearse that instead, add --drill.
 If the only source is a successor's file, the command acts like `ordain install-successor`, unless --yes names that \
 successor.
 
-Exit status: 0 done; 1 a server is still running, or the sources do not suffice; 2 usage error, or not confirmed; 77 \
-permission denied.";
+Exit status: 0 success; 1 a server is still running, or the sources do not suffice; 2 usage error, or not confirmed; \
+77 permission denied.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]

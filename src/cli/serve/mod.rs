@@ -142,7 +142,7 @@ const HOLD: &str = "ORDAIN_HOLD";
 fn is_held() -> Result<bool, Error> {
     let Some(text) = std::env::var_os(HOLD).filter(|text| !text.is_empty()) else { return Ok(false) };
     let flag = Kind::Flag.parse(&text.to_string_lossy()).as_ref().and_then(bool::from_value);
-    flag.ok_or_else(|| Error::usage(format!("{HOLD}={}: the value must be true or false", text.display())))
+    flag.ok_or_else(|| Error::usage(format!("{HOLD}={}: expected true or false", text.display())))
 }
 
 /// Gives status 69 to a configuration that a failing disk or a shortage kept from being read.

@@ -2,6 +2,7 @@
 //!
 //! **Not here**: what is worth a warning ([`ordain_stats::archive`]).
 
+use ordain_hist::percentiles::grouped;
 use ordain_stats::archive::{Archive, Stall};
 use ordain_stats::backlogs::size;
 use ordain_types::majority_of;
@@ -10,7 +11,7 @@ use ordain_wire::archive::{ArchiveRedundancy, Health, Keeping};
 use super::condition::{is_live, is_member};
 use super::journal::named;
 use super::report::Report;
-use super::units::{long, thousands};
+use super::units::long;
 
 fn archives(servers: &[Report]) -> impl Iterator<Item = (u64, Archive)> + Clone {
     servers.iter().filter(|server| is_live(server)).filter_map(|server| server.id.zip(server.archive))
@@ -126,7 +127,7 @@ pub(super) fn words(archive: &Archive) -> String {
     let reach = format!("starts at order number {oldest} ({} old)", long(archive.reach_s * 1e3));
     let mut parts = vec![archive.state.to_owned(), reach, used];
     if archive.missing > 0 {
-        parts.push(format!("{} transactions are missing", thousands(archive.missing)));
+        parts.push(format!("{} transactions are missing", grouped(archive.missing)));
     }
     if archive.damaged > 0 {
         parts.push(format!("found {} damaged files since startup: check the disk", archive.damaged));

@@ -3,6 +3,7 @@
 //! **Not here**: what is near a quota ([`ordain_stats::backlogs`]).
 use std::collections::BTreeSet;
 
+use ordain_hist::percentiles::grouped;
 use ordain_stats::backlogs::{Lag, lacks_memory, size};
 use ordain_wire::data::cursor::CursorId;
 use ordain_wire::data::votes;
@@ -10,7 +11,7 @@ use ordain_wire::data::votes;
 use super::condition::is_member;
 use super::fields::backlogs::Offer;
 use super::report::Report;
-use super::units::{long, or_dash, thousands};
+use super::units::{long, or_dash};
 
 /// The member that has delivered the most.
 fn latest(servers: &[Report]) -> Option<&Report> {
@@ -140,7 +141,7 @@ fn table_row(lag: &Lag, label: String) -> String {
         (size(lag.quota_bytes), format!("{:.0} %", (lag.share * 100.0).floor()))
     };
     let acked = lag.acked.to_string();
-    let behind = thousands(lag.transactions);
+    let behind = grouped(lag.transactions);
     let age = or_dash(lag.age_s.map(|seconds| long(seconds * 1e3)));
     table_line([lag.sequence(), acked, behind, size(lag.bytes), quota, used, age, label])
 }

@@ -1,6 +1,7 @@
 //! The servers' journals, in words.
 //!
 //! **Invariants**: only a member judges whether a power cut would be survived. A journal in memory does not count.
+use ordain_hist::percentiles::grouped;
 use ordain_stats::metrics::State;
 use ordain_stats::outage::{FIX_DISK, FIX_JOURNAL, SLOW_SYNC};
 use ordain_types::majority_of;
@@ -8,7 +9,7 @@ use ordain_types::majority_of;
 use super::condition::{is_heir, is_live, is_member, of_order};
 use super::fields::journal::Journal;
 use super::report::Report;
-use super::units::{long, ms, or_dash, thousands};
+use super::units::{long, ms, or_dash};
 
 const OFF: &str = "off: the order survives a clean stop, but not a power cut";
 
@@ -212,7 +213,7 @@ pub(super) fn lines(servers: &[Report]) -> String {
         text += &line([
             or_dash(server.id),
             or_dash(of_live(server).map(|journal| journal.state)),
-            cell(|journal| thousands(journal.unsynced_bytes)),
+            cell(|journal| grouped(journal.unsynced_bytes)),
             cell(|journal| format!("{:.1}", journal.unsynced_ms)),
             cell(|journal| journal.sync("p50")),
             cell(|journal| journal.sync("p99")),
@@ -237,7 +238,7 @@ pub(crate) fn details(server: &Report) -> Vec<String> {
         }
         "off" => vec!["off".to_owned()],
         state => vec![
-            format!("{state}; {} bytes and {:.1} ms behind", thousands(journal.unsynced_bytes), journal.unsynced_ms),
+            format!("{state}; {} bytes and {:.1} ms behind", grouped(journal.unsynced_bytes), journal.unsynced_ms),
             format!("sync latency {} us (p50), {} us (p99)", journal.sync("p50"), journal.sync("p99")),
         ],
     };

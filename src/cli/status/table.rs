@@ -3,6 +3,7 @@
 //! **Not here**: what the fields mean ([`super::report`]).
 use std::fmt::Write as _;
 
+use ordain_hist::percentiles::grouped;
 use ordain_server::config::as_written;
 use ordain_server::supervisor::event_log::is_restart;
 use ordain_stats::warnings::timestamps_ahead;
@@ -11,7 +12,7 @@ use ordain_types::duration::readable;
 use super::condition::majority_offset_ns;
 use super::report::Report;
 use super::report::parts::{Latency, STAGES, stage_name};
-use super::units::{count_or_dash, long, micros, or_dash, readable_us, thousands};
+use super::units::{count_or_dash, long, micros, or_dash, readable_us};
 use super::verdict::absence::Absence;
 use super::{archive, backlogs, journal, limits};
 
@@ -171,7 +172,7 @@ fn stages(report: &Report, page: &mut Page) {
     let mut row = |name: &str, times: Option<&Latency>| {
         let Some(Latency { count, p50, p99, p999, p9999, max }) = times else { return };
         let cells = [p50, p99, p999, p9999, max].map(|us| format!("{:>10}", readable_us(*us)));
-        page.line(format_args!("    {name:<14} {:>10} {}", thousands(*count), cells.join(" ")));
+        page.line(format_args!("    {name:<14} {:>10} {}", grouped(*count), cells.join(" ")));
     };
     for stage in STAGES {
         row(stage_name(stage), report.stages_us.get(stage).and_then(Option::as_ref));
@@ -183,12 +184,12 @@ fn stages(report: &Report, page: &mut Page) {
         page.line(format_args!(
             "  loop       worker {}: {} turns, {} idle, {} busy ({}), {} overloaded; {} sleeps",
             worker.core,
-            thousands(worker.turns),
-            thousands(worker.idle),
-            thousands(worker.busy),
+            grouped(worker.turns),
+            grouped(worker.idle),
+            grouped(worker.busy),
             long(worker.busy_ms),
-            thousands(worker.pressed),
-            thousands(worker.sleeps)
+            grouped(worker.pressed),
+            grouped(worker.sleeps)
         ));
     }
 }
@@ -231,7 +232,7 @@ fn queues(report: &Report, page: &mut Page) {
 
 fn counts(report: &Report, page: &mut Page) {
     let list = |counts: &std::collections::BTreeMap<String, u64>| {
-        let words: Vec<String> = counts.iter().map(|(name, count)| format!("{name} {}", thousands(*count))).collect();
+        let words: Vec<String> = counts.iter().map(|(name, count)| format!("{name} {}", grouped(*count))).collect();
         if words.is_empty() { "none".to_owned() } else { words.join(", ") }
     };
     page.line(format_args!("  refused    {}", list(&report.refused)));
@@ -241,7 +242,7 @@ fn counts(report: &Report, page: &mut Page) {
         page.line(format_args!(
             "  flow       window {} requests; delivery lag {lag} here, {governing} at server {} (the slowest), target \
              {target}",
-            thousands(flow.window),
+            grouped(flow.window),
             or_dash(flow.slowest)
         ));
         if !flow.shares.is_empty() {
@@ -262,11 +263,7 @@ fn counts(report: &Report, page: &mut Page) {
         } else {
             format!(" ({}); the worst was {} late", list(&case2.by_cause), readable_us(case2.late_max_us))
         };
-        page.line(format_args!(
-            "  deadlines  {} of {} missed{detail}",
-            thousands(case2.found),
-            thousands(case2.judged)
-        ));
+        page.line(format_args!("  deadlines  {} of {} missed{detail}", grouped(case2.found), grouped(case2.judged)));
     }
     page.line(format_args!(
         "  dropped    datagrams: {} by the kernel; by the server: {}",

@@ -1,5 +1,6 @@
 //! Numbers in the units that status shows.
 
+use ordain_hist::percentiles::grouped;
 use ordain_types::duration;
 
 pub(crate) fn ms(ns: u64) -> f64 {
@@ -22,14 +23,9 @@ pub(crate) fn or_dash<T: std::fmt::Display>(value: Option<T>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// A count with thousands separators: `1,025`.
-pub(crate) fn thousands(count: u64) -> String {
-    ordain_hist::percentiles::grouped(count)
-}
-
 /// A count with thousands separators, or a dash if it is unknown.
 pub(crate) fn count_or_dash(count: Option<u64>) -> String {
-    or_dash(count.map(thousands))
+    or_dash(count.map(grouped))
 }
 
 pub(crate) fn micros(ns: u64) -> String {

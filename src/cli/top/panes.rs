@@ -4,6 +4,7 @@
 //! **Not here**: where they are drawn ([`super::screen`]), what the fields mean (`ordain status --help`).
 use std::collections::BTreeMap;
 
+use ordain_hist::percentiles::grouped;
 use ordain_os::clock::realtime;
 use ordain_stats::read::Share;
 
@@ -11,7 +12,7 @@ use crate::out::wrap;
 use crate::status::journal;
 use crate::status::report::Report;
 use crate::status::report::parts::{Latency, STAGES, stage_name};
-use crate::status::units::{count_or_dash, long, micros, or_dash, readable_us, thousands};
+use crate::status::units::{count_or_dash, long, micros, or_dash, readable_us};
 
 /// A pane's lines.
 type Pane = fn(&Report) -> Vec<String>;
@@ -149,8 +150,7 @@ fn flow(server: &Report) -> Vec<String> {
 fn counts(title: &str, counts: &BTreeMap<String, u64>) -> Vec<String> {
     let mut sorted: Vec<(&String, &u64)> = counts.iter().collect();
     sorted.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
-    let cells: Vec<String> =
-        sorted.iter().map(|(name, count)| format!("{name:<24}{:>13}", thousands(**count))).collect();
+    let cells: Vec<String> = sorted.iter().map(|(name, count)| format!("{name:<24}{:>13}", grouped(**count))).collect();
     let none = if cells.is_empty() { "none" } else { "" };
     let title = format!("{title:<24}{none:>13}").trim_end().to_owned();
     std::iter::once(title).chain(cells.chunks(2).map(|pair| format!("  {}", pair.join("   ")))).collect()
@@ -227,9 +227,9 @@ fn queues(server: &Report) -> Vec<String> {
         lines.push(format!(
             "worker {}: {} turns, {} busy, {} overloaded; longest {:.0} us",
             worker.core,
-            thousands(worker.turns),
-            thousands(worker.busy),
-            thousands(worker.pressed),
+            grouped(worker.turns),
+            grouped(worker.busy),
+            grouped(worker.pressed),
             worker.longest_turn_us
         ));
     }

@@ -147,7 +147,8 @@ fn status(metrics: &RoleMetrics, servers: usize, outage: Option<Outage>) -> Stri
     let state = State::ALL.into_iter().find(|known| known.number() == state).unwrap_or_default();
     if let (State::Member | State::Fenced, Some(outage)) = (state, outage) {
         let awaits_sync = outage == Outage::Unready && order.clock_sync_wait.get() == SyncWait::Waiting as u64;
-        return format!("orders nothing: {}", if awaits_sync { AWAITS_SYNC.to_owned() } else { outage.words() });
+        let cause = if awaits_sync { format!("this server {AWAITS_SYNC}") } else { outage.words() };
+        return format!("orders nothing: {cause}");
     }
     match state {
         State::Member if safe == 1 => format!("ordering: member of instance {instance}, epoch {epoch}"),

@@ -51,13 +51,15 @@ impl Terminal {
         cells.iter().map(|line| String::from_iter(line).trim_end().to_owned()).collect()
     }
 
-    /// Waits until the screen has all `words`, the first in its first line, and nothing beyond the size.
-    fn shows(&self, columns: usize, rows: usize, words: &[&str]) {
-        wait_until(&format!("{words:?} in {columns} by {rows}"), || {
+    /// Waits until the screen has the `verdict`, which begins in the first line and may be wrapped, each of `words`
+    /// within one line, and nothing beyond the size.
+    fn shows(&self, columns: usize, rows: usize, verdict: &str, words: &[&str]) {
+        wait_until(&format!("{verdict:?} and {words:?} in {columns} by {rows}"), || {
             let screen = self.screen();
             let fits = screen.iter().all(|line| line.chars().count() <= columns) && screen[rows..].concat().is_empty();
             let has = |word: &&str| screen.iter().any(|line| line.contains(word));
-            fits && screen[0].contains(words[0]) && words.iter().all(has)
+            let is_first = screen.join(" ").find(verdict).is_some_and(|start| start < screen[0].len());
+            fits && is_first && words.iter().all(has)
         });
     }
 }
@@ -74,28 +76,25 @@ impl Drop for Terminal {
 fn top_shows_the_verdict_first_at_every_size() {
     let mut cluster = Cluster::start(3);
     let terminal = Terminal::open(&cluster);
-    terminal.shows(80, 24, &["orders transactions normally", "answers/s", "errors", "q: quit"]);
-    for ((columns, rows), words) in [
-        (
-            (40, 12),
-            &["orders transactions normally", "any one server may", "orders/s p99", "3      member", "max", "q: quit"]
-                [..],
-        ),
-        ((20, 1), &["orders transactions…"]),
-        ((4, 2), &["ok"]),
-        ((1, 1), &["+"]),
+    let healthy = "orders transactions normally: 3 of 3 servers are up, and any one server may be stopped";
+    terminal.shows(80, 24, healthy, &["answers/s", "errors", "q: quit"]);
+    for ((columns, rows), verdict, words) in [
+        ((40, 12), healthy, &["orders/s p99", "3      member", "max", "q: quit"][..]),
+        ((20, 1), "orders transactions…", &[]),
+        ((4, 2), "ok", &[]),
+        ((1, 1), "+", &[]),
     ] {
         terminal.resize(columns, rows);
-        terminal.shows(columns, rows, words);
+        terminal.shows(columns, rows, verdict, words);
     }
     terminal.resize(40, 12);
-    terminal.shows(40, 12, &["orders", "q: quit"]);
+    terminal.shows(40, 12, healthy, &["q: quit"]);
     terminal.script.stdin.as_ref().unwrap().write_all(b"l").unwrap();
-    terminal.shows(40, 12, &["orders", "delay us, p50"]);
+    terminal.shows(40, 12, healthy, &["delay us, p50"]);
     assert!(!terminal.screen().concat().contains("loss"), "columns that do not fit are left out");
     terminal.resize(1, 1);
     cluster.kill(3);
-    terminal.shows(1, 1, &["!"]);
+    terminal.shows(1, 1, "!", &[]);
     terminal.resize(80, 24);
-    terminal.shows(80, 24, &["orders transactions, but", "answers/s", "q: quit"]);
+    terminal.shows(80, 24, "orders transactions, but", &["answers/s", "q: quit"]);
 }

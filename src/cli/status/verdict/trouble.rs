@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ordain_hist::percentiles::grouped;
 use ordain_stats::warnings::{DISK_STALL, rollback};
 
 use super::absence::{Absence, CHECK_THIS_HOST, doubter, foreign, heard_by, is_heard};
@@ -217,7 +218,7 @@ fn of_weak(id: u64, server: &Report, all: &[Report]) -> Option<String> {
     if !needs_all_others {
         return None;
     }
-    let behind = crate::status::units::thousands(behind);
+    let behind = grouped(behind);
     Some(format!(
         "server {id} cannot keep up: {cause}, and it is {behind} transactions behind. The cluster has no spare vote, \
          so do not stop another server. Lower the load, or fix its host"
