@@ -335,7 +335,7 @@ mod tests {
             ("a=7 8", "join ids with +"),
             ("a=1; b=2", "put a comma between principals"),
             ("a", "entry 1, `a`: write NAME=IDS"),
-            ("a=1,,", "entry 2, ``: it is empty"),
+            ("a=1,,", "entry 2, ``: the entry is empty"),
             ("a/b=1", "position 1 of a principal's name"),
         ] {
             let error = Allowed::read(text).unwrap_err();

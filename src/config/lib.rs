@@ -489,7 +489,7 @@ mod tests {
         assert_eq!(parse(&list(&[(3, 10), (1, 20), (2, 30)]), &[]).unwrap().servers()[2].peer_port, 10);
         let report = |text: String| faults(&text, &[]).join("\n");
         assert!(report(String::new()).contains("must have 1, 3, 5 or 7 servers, not 0"));
-        assert!(report(list(&[(1, 10), (2, 20)])).contains("2 servers"));
+        assert!(report(list(&[(1, 10), (2, 20)])).contains("servers, not 2"));
         assert!(report(list(&[(1, 10), (2, 20), (2, 30)])).contains("server id 2 is used twice"));
         assert!(
             report(list(&[(1, 10), (2, 20), (4, 30)])).contains("server id 4 is higher than the number of servers")

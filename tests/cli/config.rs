@@ -139,7 +139,7 @@ fn init_refuses_what_cannot_be() {
     assert_eq!(fs::read(dir.path().join("d/cluster.key")).unwrap(), key);
     assert!(!dir.path().join("d/ordain.toml").exists());
     refused(dir.path(), &["init", "e", "--servers", "2"], 2, &["must have 1, 3, 5 or 7 servers, not 2"]);
-    refused(dir.path(), &["init", "e", "--hosts", "a,b"], 2, &["2 servers"]);
+    refused(dir.path(), &["init", "e", "--hosts", "a,b"], 2, &["servers, not 2"]);
     refused(dir.path(), &["init", "e", "--hosts", "a,,b"], 2, &["--hosts: ''"]);
     refused(
         dir.path(),
@@ -340,7 +340,7 @@ fn check_refuses_files_that_are_no_configuration() {
         2,
         &["pipe: this is a pipe, but a regular file is needed; specify the"],
     );
-    refused(dir.path(), &["config", "check", "/dev/zero"], 2, &["/dev/zero: a device, where"]);
+    refused(dir.path(), &["config", "check", "/dev/zero"], 2, &["/dev/zero: this is a device, but"]);
     refused(dir.path(), &["config", "check", "d/cluster.key"], 2, &["d/cluster.key:1: not valid TOML"]);
     fs::write(dir.path().join("bytes"), [0xff, 0xfe, 0]).unwrap();
     refused(dir.path(), &["config", "check", "bytes"], 2, &["bytes: cannot be read: it is not text"]);
@@ -585,7 +585,7 @@ fn values_that_are_not_allowed_are_answered_with_what_is() {
     let dir = cluster();
     let order = ["order", "--config", "d/ordain.toml", "--participants"];
     let ordering = |ids: &str, parts: &[&str]| refused(dir.path(), &[&order[..], &[ids]].concat(), 2, parts);
-    ordering("", &["a whole number from 0 to 4294967295", "`ordain order --help`"]);
+    ordering("", &["whole numbers from 0 to 4294967295", "`ordain order --help`"]);
     ordering("1,1", &["--participants: 1 is named twice"]);
     let many: Vec<String> = (0..65).map(|id: u32| id.to_string()).collect();
     ordering(&many.join(","), &["--participants: 65 ids", "64 at most"]);

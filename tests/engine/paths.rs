@@ -460,7 +460,7 @@ fn another_program_is_named_and_left_alone() {
     on_host(1, |_, host| {
         let mut first = open(host, Path::AfXdp, &[V4]);
         let refused = try_open(host, Path::AfXdp, Coalesce::Off, &[&["10.8.1.2:701"]]).err().unwrap().to_string();
-        assert!(refused.contains("eth0 has the XDP program `ordain` with id"), "{refused}");
+        assert!(refused.contains("eth0 already has the XDP program `ordain` with id"), "{refused}");
         first.settle(&peer(V4));
         assert!(has_program(host));
         drop(first);

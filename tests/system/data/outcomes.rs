@@ -52,7 +52,7 @@ fn a_file_without_act_allowed_lets_only_the_cluster_key_give_outcomes() {
     let ticket = first(&cluster);
     reader.poll(LONG).unwrap();
     assert!(matches!(reader.give(&ticket, 0, b"forged"), Err(OutcomeError::MayNotAct(ONE))));
-    cluster.wait_log(1, "act.allowed does not give it participant 1");
+    cluster.wait_log(1, "act.allowed does not give it access to participant 1");
     wait_until("the word that nobody listens", || {
         matches!(reader.wait(&ticket, ONE, 0, Span::millis(100)).unwrap_err(), OutcomeError::Unattended(ONE))
     });

@@ -35,7 +35,7 @@ fn gauge(port: u16, series: &str) -> Option<f64> {
 
 #[track_caller]
 fn assert_harmless(text: &str) {
-    for words in ["does not order", "killed", "start it", "start one", "start them", "end it", "new-instance"] {
+    for words in ["does not order", "killed", "start it", "start one", "start the", "end it", "new-instance"] {
         assert!(!text.contains(words), "`{words}` in: {text}");
     }
 }

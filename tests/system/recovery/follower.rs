@@ -230,7 +230,7 @@ fn mistakes_get_an_error_and_change_nothing() {
     assert_eq!(drill(&site, "standby"), 5);
     site.expect("ordain restore standby --drill --yes $ID", 2, "--drill needs another cluster key");
     site.expect(&format!("{FOLLOW} --quota 64KiB"), 2, "136 KiB or more");
-    site.expect("ordain backup standby --follow site-c", 2, "give --follow site-b");
+    site.expect("ordain backup standby --follow site-c", 2, "use --follow site-b");
     site.expect(&format!("{FOLLOW} --size 100KiB"), 2, "1 MiB or more");
     let wrong_key = "--follow site-b --timeout 200ms --set key=drill.key";
     site.expect(&format!("ordain backup standby {wrong_key}"), 2, "another cluster key");

@@ -191,7 +191,7 @@ fn no_command_succeeds_with_a_file_that_is_damaged_or_none_at_all() {
     }
     site.expect("journal check sparse", 1, "DAMAGED");
     make_pipe(&site.path("pipe"), &[]);
-    site.expect("journal check pipe", 2, "it is empty");
+    site.expect("journal check pipe", 2, "the input is empty");
     let open = format!("{:019}-{:019}-{:019}-{:016}-{:08}.open", 1, 0, 0, 1, 1);
     fs::write(site.path(&open), "junk").unwrap();
     site.expect(&format!("journal check {open}"), 1, "DAMAGED");

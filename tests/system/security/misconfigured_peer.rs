@@ -82,7 +82,7 @@ fn a_second_process_with_the_id_of_a_living_server_is_kept_out_and_both_sides_sa
     wait_until("it to say who keeps it out", || [1, 2].iter().all(|id| said().contains(&words(id))));
     assert!(!said().contains("server 3 ready"), "{}", said());
     wait_until("all three to be members", || (1..=3).all(|id| of(&cluster, id)["safe_to_stop"] == true));
-    assert!(!cluster.log(3).contains("begins anew"), "{}", cluster.log(3));
+    assert!(!cluster.log(3).contains("remembers nothing of instance"), "{}", cluster.log(3));
     let said = client.order(cluster.client_address(3), 2, 2, &[9], 0);
     assert!(matches!(&said, Reply::Ordered { order, .. } if order.get() == 2), "{said:?}");
 }

@@ -61,7 +61,7 @@ fn reading_acting_and_administering_are_separate() {
     assert_eq!(registry_at(&cluster, None).list().unwrap()[0].acked.get(), 0);
     cluster.wait_log(1, "refused principal audit at 127.0.0.1:");
     for right in ["read", "act", "admin"] {
-        cluster.wait_log(1, &format!("{right}.allowed does not give it participant 1"));
+        cluster.wait_log(1, &format!("{right}.allowed does not give it access to participant 1"));
     }
     shard.ack(ONE, first).unwrap();
     deploy.remove(ONE).unwrap();

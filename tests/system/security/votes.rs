@@ -94,7 +94,7 @@ fn the_operator_fails_only_a_call_that_replicas_can_vote_on() {
     registry(&cluster, "seven").join_votes(replica).unwrap();
     expect(&cluster, "participant fail 7 2", 1, "no call with that number");
     for _ in 0..2 {
-        expect(&cluster, "participant fail 7 1 --reason poison", 0, "call 1 of participant 7 has failed");
+        expect(&cluster, "participant fail 7 1 --reason poison", 0, "call 1 of participant 7 is now marked as failed");
     }
 }
 
