@@ -150,7 +150,7 @@ pub fn requests_needed(name: &str) -> u64 {
 /// A number with thousands separators, such as `1,234,567` or `1,234.5`.
 #[doc(hidden)]
 #[must_use]
-pub fn grouped(number: impl std::fmt::Display) -> String {
+pub fn grouped(number: impl fmt::Display) -> String {
     let mut text = format!("{number}");
     let mut digits = text.bytes().take_while(u8::is_ascii_digit).count();
     while digits > 3 {

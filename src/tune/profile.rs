@@ -194,7 +194,7 @@ mod tests {
         assert_eq!(of("auto", 2), Ok(String::new()));
         assert_eq!(of("auto", 4), Ok("2-3".to_owned()));
         assert_eq!(of("1,3", 4), Ok("1,3".to_owned()));
-        assert!(of("9", 4).unwrap_err().contains("this host has 0-3"));
+        assert!(of("9", 4).unwrap_err().contains("this host has processors 0-3"));
         assert!(of("0-3", 4).is_err() && of("three", 4).is_err());
     }
 }

@@ -124,7 +124,7 @@ pub(super) fn words(archive: &Archive) -> String {
     if archive.needed_bytes > 0 {
         used = format!("{used}, {} needed by cursors", size(archive.needed_bytes));
     }
-    let reach = format!("starts at order number {oldest} ({} old)", long(archive.reach_s * 1e3));
+    let reach = format!("from number {oldest} ({} old)", long(archive.reach_s * 1e3));
     let mut parts = vec![archive.state.to_owned(), reach, used];
     if archive.missing > 0 {
         parts.push(format!("{} transactions are missing", grouped(archive.missing)));

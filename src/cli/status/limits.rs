@@ -1,6 +1,7 @@
 //! How near a server is to the limits beyond which requests are refused, in words.
 //!
 //! **Not here**: which limits these are, and what is near ([`ordain_stats::warnings`]).
+use ordain_hist::percentiles::grouped;
 use ordain_stats::warnings::{LIMITS, Limit};
 
 use super::condition::is_live;
@@ -9,7 +10,8 @@ use super::report::Report;
 /// A server's lines in its page.
 pub(super) fn lines(server: &Report) -> impl Iterator<Item = String> {
     LIMITS.iter().filter_map(|limit| {
-        server.limits.get(limit.name).map(|usage| format!("{} of {} {}", usage.used, usage.limit, limit.what))
+        let usage = server.limits.get(limit.name)?;
+        Some(format!("{} of {} {}", grouped(usage.used), grouped(usage.limit), limit.what))
     })
 }
 

@@ -292,7 +292,7 @@ fn among_shards_a_wrong_decline_counts_everywhere_or_stops_its_replica() {
         assert!(is_declined(&call(world, Kind::Sound, &[SHARD, OTHER])?));
         world.run_until("the call to end", World::have_calls_ended)?;
         assert!(world.replicas.iter().all(|replica| is_declined(&replica.disk.borrow().rows[0].outcome)));
-        assert!(has_warned(world, 0, "replica b has declined it first (by mistake)"));
+        assert!(has_warned(world, 0, "replica b declined it first (by mistake)"));
         assert!(!has_warned(world, 2, "declined"), "the other shard's replicas agree");
 
         world.replicas[0].process.block_newest_socket(world.cluster.now);

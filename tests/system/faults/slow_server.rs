@@ -15,7 +15,7 @@ use crate::wan::CLIENTS;
 fn assert_set_aside(cluster: &Cluster, cause: &str) {
     wait_status(cluster, 1, |server| server["slow"][0]["set_aside"] == true && server["slow"][0]["cause"] == cause);
     let line = wait_for("a passed check", || Some(cluster.run("status --check")).filter(Run::is_success)).out;
-    let healthy = "orders transactions normally: 3 of 3 servers are up, and any one server may be stopped";
+    let healthy = "orders transactions normally: 3 of 3 servers up; any one server may be stopped";
     assert!(line.starts_with(&format!("{healthy}; server 3 is excluded as slow: its ")), "{line}");
     let trace = cluster.file("aside.trace");
     Load::endless(cluster, 1_000, &trace, &["--timeout", "30s"]).assert_nothing_lost();

@@ -24,7 +24,7 @@ fn remote_status_shows_every_server_and_a_lost_majority_is_reported_once() {
     wait_until("a healthy cluster", || {
         let looks = [false, true].map(|is_remote| check(&cluster, is_remote));
         looks.iter().all(|(code, line)| {
-            *code == 0 && line.starts_with("orders transactions normally: 3 of 3 servers are up, and any one server")
+            *code == 0 && line.starts_with("orders transactions normally: 3 of 3 servers up; any one server")
         })
     });
     let lines = wait_for("all to have delivered", || {
@@ -47,7 +47,7 @@ fn remote_status_shows_every_server_and_a_lost_majority_is_reported_once() {
     }
     let page = wait_for("the page of a healthy cluster", || {
         Some(text(&status(&cluster, &[], true).stdout))
-            .filter(|page| page.starts_with("orders transactions normally: 3 of 3 servers are up, and any one server"))
+            .filter(|page| page.starts_with("orders transactions normally: 3 of 3 servers up; any one server"))
     });
     assert_eq!(page.lines().count(), 7, "{page}");
     assert!(page.lines().all(|line| line.len() <= 80), "{page}");

@@ -76,7 +76,7 @@ impl Drop for Terminal {
 fn top_shows_the_verdict_first_at_every_size() {
     let mut cluster = Cluster::start(3);
     let terminal = Terminal::open(&cluster);
-    let healthy = "orders transactions normally: 3 of 3 servers are up, and any one server may be stopped";
+    let healthy = "orders transactions normally: 3 of 3 servers up; any one server may be stopped";
     terminal.shows(80, 24, healthy, &["answers/s", "errors", "q: quit"]);
     for ((columns, rows), verdict, words) in [
         ((40, 12), healthy, &["orders/s p99", "3      member", "max", "q: quit"][..]),

@@ -162,8 +162,8 @@ impl ClusterHealth {
         let slow: String = servers.iter().filter_map(slow).map(|slow| format!("; {}", slow.words())).collect();
         let count = servers.len();
         let line = format!(
-            "orders transactions normally: {count} of {count} servers are up, and any one server may be \
-             stopped{upgrade}{narrow}{slow}"
+            "orders transactions normally: {count} of {count} servers up; any one server may be stopped\
+             {upgrade}{narrow}{slow}"
         );
         Self { status: Status::Done, line }
     }

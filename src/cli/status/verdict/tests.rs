@@ -55,10 +55,7 @@ fn a_healthy_cluster_may_lose_any_one() {
     let all: Vec<Report> = (1..=3).map(|id| up(id, "member")).collect();
     assert_eq!(
         said(&all),
-        (
-            Status::Done,
-            "orders transactions normally: 3 of 3 servers are up, and any one server may be stopped".to_owned()
-        )
+        (Status::Done, "orders transactions normally: 3 of 3 servers up; any one server may be stopped".to_owned())
     );
     assert_eq!(said(&all[..1]).0, Status::Done);
 }
@@ -112,7 +109,7 @@ fn a_slow_server_is_named_and_fails_the_check_only_if_its_vote_is_given_up() {
         ])
     };
     let (status, line) = with(None);
-    let start = "orders transactions normally: 3 of 3 servers are up, and any one server may be stopped; server 3 is \
+    let start = "orders transactions normally: 3 of 3 servers up; any one server may be stopped; server 3 is \
          excluded as slow: its network is slow";
     assert!(status == Status::Done && line.starts_with(start) && line.contains("40.2 ms"), "{line}");
     let (status, line) = with(Some(GivenUp::Speed));
@@ -332,10 +329,8 @@ fn heir(id: u8, one_more_wait_ms: Option<f64>, patience_ms: Option<f64>) -> Repo
 
 #[test]
 fn too_few_journals_are_named_and_pass_the_check() {
-    let healthy = (
-        Status::Done,
-        "orders transactions normally: 3 of 3 servers are up, and any one server may be stopped".to_owned(),
-    );
+    let healthy =
+        (Status::Done, "orders transactions normally: 3 of 3 servers up; any one server may be stopped".to_owned());
     assert_eq!(said(&[1, 2, 3].map(|id| with_journal(id, "off", &[]))), healthy);
     let on = [1, 2, 3].map(|id| with_journal(id, "synced", &[1, 2, 3]));
     assert_eq!(said(&on), healthy);
