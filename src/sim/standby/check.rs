@@ -16,6 +16,16 @@ use crate::cluster::{MS, Ordered};
 /// A restore takes longer than many steps, so a directory that changes is checked only so often, and at each crash.
 const CHECK_EVERY_NS: u64 = 12 * MS;
 
+/// Whether the directory has transactions that the first site has lost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Stranded {
+    #[default]
+    No,
+    /// They may not be synced. The follower must not destroy them, but a power cut may.
+    Written,
+    Synced,
+}
+
 /// What the directory must hold.
 #[derive(Default)]
 pub(super) struct Promises {
@@ -26,8 +36,7 @@ pub(super) struct Promises {
     errand_starts: [usize; 2],
     /// The order before the first site went back.
     former_order: Option<Vec<Ordered>>,
-    /// The directory has transactions that the first site has lost.
-    pub(super) is_stranded: bool,
+    stranded: Stranded,
     /// The cut of the failover, once the directory has ended.
     pub(super) ended_at: Option<u64>,
     /// A script has spoilt the directory, or the cursor.
@@ -52,6 +61,12 @@ impl Promises {
             hold!(reach + lag >= ordered, "I60", "a lag of {lag} is reported at number {reach} of {ordered}");
         }
         Ok(())
+    }
+
+    pub(super) fn on_power_cut(&mut self) {
+        if self.stranded == Stranded::Written {
+            self.stranded = Stranded::No;
+        }
     }
 
     pub(super) fn on_first_site_going_back(&mut self, order: Vec<Ordered>) {
@@ -159,7 +174,7 @@ impl World {
         let cut = ledger.last_order().get();
         hold!(Some(cut) >= promised, "I60", "a restore ends at {cut}, but the standby has promised {promised:?}");
         hold!(ledger.backlog(follower::cursor()).is_none(), "I64", "the successor has the follower's cursor");
-        self.check_history(ledger)?;
+        self.check_history(ledger, disk)?;
 
         let former = self.promises.former_order.as_deref().filter(|former| is_prefix_of(ledger, former));
         let unmet = unmet_needs(&plan, former.unwrap_or(&self.cluster.order));
@@ -175,11 +190,13 @@ impl World {
     }
 
     /// A restore is a prefix of the first site's order, or of the order from before the first site went back.
-    fn check_history(&mut self, ledger: &Ledger) -> Result<(), Broken> {
+    fn check_history(&mut self, ledger: &Ledger, disk: &Disk) -> Result<(), Broken> {
         let order = &self.cluster.order;
+        let shown_by_disk = if disk.has_only_synced { Stranded::Synced } else { Stranded::Written };
         let cut = ledger.last_order();
         if is_prefix_of(ledger, order) {
-            hold!(!self.promises.is_stranded, "I62", "the copy of what the first site has lost is gone");
+            let must_have_copy = self.promises.stranded >= shown_by_disk;
+            hold!(!must_have_copy, "I62", "the copy of what the first site has lost is gone");
             return Ok(());
         }
         let former = self.promises.former_order.as_ref().filter(|former| is_prefix_of(ledger, former));
@@ -189,7 +206,7 @@ impl World {
         let shared = former.iter().zip(order).take_while(|(old, new)| old.landmark() == new.landmark()).count();
         // Until the first site has numbered something else, its journals may still bring the rest back.
         if shared < order.len() {
-            self.promises.is_stranded = true;
+            self.promises.stranded = self.promises.stranded.max(shown_by_disk);
             let acked = self.cursor().map_or(0, |cursor| cursor.acked.get());
             hold!(acked <= shared as u64, "I62", "the cursor is at {acked}, but the histories part after {shared}");
         }

@@ -14,6 +14,8 @@ pub(super) struct Disk {
     pub(super) files: Memory,
     /// The backups and the marker.
     pub(super) folder: MemoryFolder,
+    /// It is a copy of [what is sure to survive](Self::synced) a power cut.
+    pub(super) has_only_synced: bool,
 }
 
 impl Disk {
@@ -44,7 +46,7 @@ impl Disk {
             let File { bytes, synced } = &state.files[inode];
             copy.files.insert(*inode, File { bytes: bytes[..*synced].to_vec(), synced: *synced });
         }
-        Self { files: self.files.synced(), folder: MemoryFolder(Arc::new(Mutex::new(copy))) }
+        Self { files: self.files.synced(), folder: MemoryFolder(Arc::new(Mutex::new(copy))), has_only_synced: true }
     }
 
     /// It changes whenever the directory is written to, or nearly so.

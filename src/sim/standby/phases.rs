@@ -156,7 +156,8 @@ impl World {
         self.note("its host loses power");
         self.kill_follower();
         self.disk.cut_power(&mut self.rng);
-        self.check_directory(&self.disk.clone()).map(drop)
+        self.promises.on_power_cut();
+        self.check_directory(&self.disk.synced()).map(drop)
     }
 
     pub(super) fn stop_follower(&mut self) -> Result<(), Broken> {
