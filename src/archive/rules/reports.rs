@@ -389,7 +389,10 @@ impl Reports {
         // An empty archive reports that it begins at 0 and has no hole, which would pass every comparison.
         let is_empty = report.health.is_readable() && report.synced.get() == 0;
         mutate!(DistrustEmptyOlder => let is_empty = false);
-        if is_empty && judged_by_own != Keeping::Lost {
+        // A full one neither stores what cursors come to need nor fills its holes, and its report shows only the newest.
+        let is_full = report.health == Health::Full;
+        mutate!(DistrustFullOlder => let is_full = false);
+        if (is_empty || is_full) && judged_by_own != Keeping::Lost {
             return Keeping::Partial;
         }
         let spans_need = self.own().is_some_and(|(own, _)| held::spans_need(own, self.needed_from));
@@ -533,6 +536,29 @@ mod tests {
             let partial = whole.holding.map(|holding| Holding { keeping: Keeping::Partial, ..holding });
             peers.note_own(whole, &Status { needed_from: OrderNo::new(5), ..Status::default() });
             peers.note(server(1), Heard { holding: None, ..empty });
+            peers.note(server(2), Heard { holding: partial, ..whole });
+            assert_eq!(peers.redundancy(), redundancy);
+        }
+    }
+
+    /// The second archive reports the same newest hole as this one, but was also full earlier. The third host is new.
+    #[test]
+    fn a_full_archive_of_an_older_release_is_not_whole() {
+        for (undone, redundancy) in [
+            (Mutated::NONE, ArchiveRedundancy::Scarce),
+            (Mutated::new(Fix::DistrustFullOlder), ArchiveRedundancy::Safe),
+        ] {
+            Fix::undo(undone);
+            let mut peers = Reports::new(server(0), 3);
+            peers.note_settled(0);
+            let mut whole = report(Health::Working, 0, 0, peers.settlement());
+            whole.report.oldest = OrderNo::new(1);
+            whole.report.from = OrderNo::new(29);
+            whole.report.synced = OrderNo::new(55);
+            let full = Report { health: Health::Full, synced: OrderNo::new(39), ..whole.report };
+            let partial = whole.holding.map(|holding| Holding { keeping: Keeping::Partial, ..holding });
+            peers.note_own(whole, &Status { needed_from: OrderNo::new(5), ..Status::default() });
+            peers.note(server(1), Heard { report: full, holding: None, ..whole });
             peers.note(server(2), Heard { holding: partial, ..whole });
             assert_eq!(peers.redundancy(), redundancy);
         }
