@@ -180,6 +180,10 @@ fn every_length_comes_back_whole_over_ipv4_and_ipv6() {
                 let may_bypass = path == Path::AfXdp && len <= whole;
                 assert!(came == may_bypass && (may_bypass || !left), "{len} bytes to {own}: {came}, {left}");
                 bypassed += usize::from(left);
+                // On a host that takes half a second for this loop, long datagrams alone would count as bulk.
+                for _ in 0..3 {
+                    worker.echo(&peer, b"x");
+                }
             }
             assert!(path != Path::AfXdp || bypassed > whole / 2, "only {bypassed} bypassed the stack");
         }
@@ -402,6 +406,30 @@ fn workers_share_a_port_and_all_queues() {
             // These rounds are more than the pool has frames, so all are given back.
             round >= 100 && counters.all(|it| it.bypass_received > 0 && it.bypass_sent > 0)
         });
+    });
+}
+
+#[test]
+fn a_datagram_at_any_socket_and_queue_ends_a_sleep() {
+    on_host(4, |_, host| {
+        let own = [V4, "10.8.1.2:701", "10.8.1.2:702"];
+        let mut worker = open(host, Path::AfXdp, &own);
+        // The sender's port chooses the queue, so each of the twelve AF_XDP sockets gets many of these.
+        for to in own.iter().cycle().take(200) {
+            let peer = peer(to);
+            let begun = clock::monotonic();
+            std::thread::scope(|scope| {
+                scope.spawn(|| {
+                    // A datagram that comes before the sleep is found without a wake-up.
+                    std::thread::park_timeout(Duration::from_millis(2));
+                    peer.send(b"wake").unwrap();
+                });
+                assert_eq!(worker.next().data, b"wake");
+            });
+            assert!(clock::monotonic().since(begun) < Span::secs(60), "it slept through a datagram to {to}");
+        }
+        let counters = worker.backend.counters();
+        assert!(counters.bypass_received == 200 && counters.waits > 0, "{counters:?}");
     });
 }
 

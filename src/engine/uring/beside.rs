@@ -4,22 +4,36 @@ use std::os::fd::RawFd;
 
 use io_uring::{opcode, types};
 
-use super::{KIND_SHIFT, Uring, WATCH};
+use super::{KIND_SHIFT, Uring, WATCH, WATCHED_PER_SOCKET};
 use crate::backend::{Counters, SocketId};
 
+/// A further descriptor that ends a sleep when it is readable.
+pub(super) struct Watched {
+    fd: RawFd,
+    pub(super) is_armed: bool,
+}
+
 impl Uring {
-    /// Makes a sleep also end when `fd` is readable.
-    pub(crate) fn watching(self, fd: RawFd) -> Self {
-        Self { watched: Some(fd), watch_armed: false, ..self }
+    /// Makes a sleep also end when one of `fds` is readable.
+    ///
+    /// The ring polls each itself. An epoll over them would be called for every datagram, even while the worker is awake.
+    pub(crate) fn watching(self, fds: impl Iterator<Item = RawFd>) -> Self {
+        let watched: Box<[Watched]> = fds.map(|fd| Watched { fd, is_armed: false }).collect();
+        assert!(
+            watched.len() <= self.ports.len() * WATCHED_PER_SOCKET as usize,
+            "the completion ring has room for all"
+        );
+        Self { watched, ..self }
     }
 
-    /// Arms the poll for one event. A multishot poll would cost a spinning worker a system call for every datagram.
-    pub(super) fn arm_watch(&mut self) {
-        if let Some(fd) = self.watched
-            && !self.watch_armed
-        {
-            let entry = opcode::PollAdd::new(types::Fd(fd), libc::POLLIN.unsigned_abs().into()).build();
-            self.watch_armed = self.push(&entry.user_data(WATCH << KIND_SHIFT));
+    /// Arms each poll for one event. A multishot poll would cost a spinning worker a system call for every datagram.
+    pub(super) fn arm_watched(&mut self) {
+        for index in 0..self.watched.len() {
+            let Watched { fd, is_armed } = self.watched[index];
+            if !is_armed {
+                let entry = opcode::PollAdd::new(types::Fd(fd), libc::POLLIN.unsigned_abs().into()).build();
+                self.watched[index].is_armed = self.push(&entry.user_data((WATCH << KIND_SHIFT) | index as u64));
+            }
         }
     }
 

@@ -17,7 +17,7 @@
 //! **Invariants.** A send buffer is reused only after the kernel took its entry. A receive buffer is the kernel's from
 //! `put_back` + `publish` until its completion, and ours from then until `put_back`. The completion ring has room for
 //! everything that can be outstanding, so it never overflows. The submission ring has room for every send buffer and every
-//! arming.
+//! arming of its own sockets.
 //!
 //! **Registered**: the sockets, and their receive buffers as rings. Send buffers are not. That would only save pinning
 //! their pages for a zero-copy send, which for UDP still copies on loopback and veth, and produces two completions.
@@ -36,7 +36,6 @@ mod setup;
 
 use std::io;
 use std::mem::ManuallyDrop;
-use std::os::fd::RawFd;
 use std::time::Duration;
 
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue, types};
@@ -44,8 +43,10 @@ use ordain_os::clock;
 use ordain_os::net::{Drops, Socket};
 use ordain_types::LocalTime;
 
+use self::beside::Watched;
 use self::layout::Layout;
 use self::memory::BufferRing;
+pub(crate) use self::setup::WATCHED_PER_SOCKET;
 pub use self::setup::{
     BUFFERS_MAX, Features, MERGING_BUFFERS_MAX, PAYLOAD_MAX, SOCKETS_MAX, TaskWork, UringConfig, UringError,
 };
@@ -127,9 +128,7 @@ pub struct Uring {
     layout: Layout,
     sleeper: Sleeper,
     wake_armed: bool,
-    /// A further descriptor that ends a sleep, and whether its poll is armed.
-    watched: Option<RawFd>,
-    watch_armed: bool,
+    watched: Box<[Watched]>,
     /// Whether the kernel flagged deferred work but had none. The kernel sets its flag after queueing the work, so if
     /// this thread takes the work in between, the flag stays set until the next datagram. Trusting it would make the
     /// thread spin until then. A sleep always checks for work first, whatever the flag says.
@@ -157,8 +156,7 @@ impl Uring {
             layout,
             sleeper,
             wake_armed: false,
-            watched: None,
-            watch_armed: false,
+            watched: Box::default(),
             empty_flag: false,
             features,
         }
@@ -354,7 +352,7 @@ impl Backend for Uring {
         let mut count = 0;
         while count < max {
             let Some(done) = self.ring.completion().next() else { break };
-            // The user data of a receive has the socket's index in its lowest 16 bits.
+            // The lowest 16 bits of the user data are the index of the socket, or of the watched descriptor.
             let index = usize::from(u16::try_from(done.user_data() & u64::from(u16::MAX)).unwrap_or(u16::MAX));
             match done.user_data() >> KIND_SHIFT {
                 RECEIVE => count += self.complete_receive(index, &done, take),
@@ -364,7 +362,7 @@ impl Backend for Uring {
                         self.sockets.count_failure(sent, -done.result());
                     }
                 }
-                WATCH => self.watch_armed = false,
+                WATCH => self.watched[index].is_armed = false,
                 // The only other kind is `WAKE`. `rung` counts these wake-ups.
                 _ => {
                     self.sockets.counters.rung += 1;
@@ -400,13 +398,17 @@ impl Backend for Uring {
         if timeout == Some(0) {
             return self.flush();
         }
+        self.arm_watched();
+        if self.watched.iter().any(|watched| !watched.is_armed) {
+            // The submission ring was full, so a datagram might not end the sleep. The next turn arms the rest.
+            return self.flush();
+        }
         if !self.sleeper.fall_asleep() {
             // A wake-up has come since this turn began.
             self.sockets.counters.rung += 1;
             return self.flush();
         }
         self.sockets.counters.waits += 1;
-        self.arm_watch();
         let sleep = timeout.map_or(Sleep::UntilWoken, |ns| Sleep::AtMost(Duration::from_nanos(ns)));
         self.enter(sleep);
         self.sleeper.clear();

@@ -24,6 +24,9 @@ pub const SOCKETS_MAX: usize = 64;
 /// Maximum number of receive buffers per socket, and of send buffers: the limit of the kernel's rings.
 pub const BUFFERS_MAX: u16 = 1 << 15;
 
+/// Maximum number of further descriptors that a ring watches, for each of its sockets.
+pub(crate) const WATCHED_PER_SOCKET: u32 = 16;
+
 /// Maximum number of entries in the kernel's submission ring, and in its completion ring.
 const SUBMISSIONS_MAX: u32 = 1 << 15;
 const COMPLETIONS_MAX: u32 = 2 * SUBMISSIONS_MAX;
@@ -108,10 +111,11 @@ impl UringConfig {
         (u32::from(self.send_buffers) + armings).next_power_of_two()
     }
 
-    /// Room for a completion of every receive buffer, the end of every receive, every failed send, and wake-ups.
+    /// Room for a completion of every receive buffer, the end of every receive, every failed send, and all polls.
     fn completions(&self, sockets: usize) -> u32 {
         let sockets = u32::try_from(sockets.min(SOCKETS_MAX)).unwrap_or(0);
-        (sockets * (u32::from(self.receive_buffers) + 2) + 2 * u32::from(self.send_buffers) + 64).next_power_of_two()
+        let per_socket = u32::from(self.receive_buffers) + 2 + WATCHED_PER_SOCKET;
+        (sockets * per_socket + 2 * u32::from(self.send_buffers) + 64).next_power_of_two()
     }
 }
 

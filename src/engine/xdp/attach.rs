@@ -9,7 +9,6 @@ use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
 use ordain_os::clock;
 use ordain_os::net::Socket;
 use ordain_types::Span;
@@ -22,9 +21,11 @@ use super::socket::{self, FRAME, Receiver, Sender, Sizes};
 use super::switch::{Meter, Switch};
 use super::{Bypass, XdpError, neighbours};
 use crate::device;
+use crate::uring::WATCHED_PER_SOCKET;
 
 /// Each queue costs frames for every socket, and a look at its rings in every turn.
 pub(super) const QUEUES_MAX: u32 = 16;
+const _: () = assert!(QUEUES_MAX <= WATCHED_PER_SOCKET, "the io_uring watches a socket's receiver on each queue");
 /// How long to wait for the kernel to release the device from a process that has just ended.
 const RELEASE_TIMEOUT: Span = Span::secs(2);
 
@@ -200,15 +201,6 @@ impl WorkerSockets {
             self.senders[usize::from(served.index)] = Some((served.socket.local().port(), sender));
         }
     }
-
-    /// A descriptor that is readable while any receiver is.
-    fn watch(&self) -> io::Result<Epoll> {
-        let readable = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
-        for (_, receiver) in &self.receivers {
-            readable.add(receiver.fd(), EpollEvent::new(EpollFlags::EPOLLIN, 0))?;
-        }
-        Ok(readable)
-    }
 }
 
 /// Returns each worker's share of the device.
@@ -260,12 +252,10 @@ pub(crate) fn attach(workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Resu
     let neighbours = neighbours.map_err(device.failed("start the thread for the neighbours of"))?;
     let mut bypasses = Vec::with_capacity(workers.len());
     for (sockets, neighbours) in by_worker.into_iter().zip(neighbours) {
-        let readable = sockets.watch().map_err(device.failed("watch the sockets on"))?;
         bypasses.push(Bypass {
             receivers: sockets.receivers,
             senders: sockets.senders,
             neighbours,
-            readable,
             device: device.index,
             description: description.clone(),
             meter: Meter::new(&switch),

@@ -34,7 +34,6 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd as _;
 
-use nix::sys::epoll::Epoll;
 use ordain_os::clock;
 use ordain_os::net::Drops;
 use ordain_types::{LocalTime, Span, Timestamp};
@@ -61,8 +60,6 @@ pub(super) struct Bypass {
     /// By socket index, with the socket's port.
     senders: Vec<Option<(u16, Sender)>>,
     neighbours: Neighbours,
-    /// Readable while any receiver is.
-    readable: Epoll,
     /// The device's index: the zone of link-local addresses.
     device: u32,
     description: String,
@@ -88,7 +85,8 @@ pub(super) struct Xdp {
 
 impl Xdp {
     pub(super) fn new(uring: Uring, bypass: Bypass) -> Self {
-        Self { uring: uring.watching(bypass.readable.0.as_raw_fd()), bypass, first: 0, has_unsent: false }
+        let uring = uring.watching(bypass.receivers.iter().map(|(_, receiver)| receiver.fd().as_raw_fd()));
+        Self { uring, bypass, first: 0, has_unsent: false }
     }
 
     fn has_frames(&self) -> bool {
