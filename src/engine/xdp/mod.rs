@@ -3,7 +3,7 @@
 //! **Map.**
 //! - `attach` sets all this up on one network device; `error` says why it could not; `capabilities` are needed only then.
 //! - `program` is the XDP program, which picks our datagrams from the device's traffic and timestamps them.
-//! - `switch` takes the program off a veth device while that receives in bulk.
+//! - `switch` takes the program off a veth device while that receives in bulk. The stack then sends everything too.
 //! - `socket` has the rings and the frames that are shared with the kernel; `packet` reads and writes headers.
 //! - `neighbours` knows the next hop to each destination; it asks the kernel through `netlink`.
 //! - `policies` leaves to the kernel what IPsec policies and routing rules cover; `selectors` reads those.
@@ -128,7 +128,9 @@ impl Xdp {
 
     /// Sends what can bypass the stack, and leaves the rest in the io_uring's queue.
     fn send_frames(&mut self) {
-        if !self.uring.has_queued() && !self.has_unsent {
+        // During bulk on veth, even a short batch is cheaper through the stack, because it then also arrives in one piece.
+        let has_new = self.uring.has_queued() && !self.bypass.meter.is_bulk();
+        if !has_new && !self.has_unsent {
             return;
         }
         let Bypass { senders, neighbours, .. } = &mut self.bypass;

@@ -11,7 +11,7 @@
 //! **Limits**: the program is detached at most once in [`LOOKS_TO_ATTACH`] looks.
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
@@ -93,6 +93,8 @@ pub(super) struct Switch {
     device: u32,
     /// The program is attached while this is open. No worker takes the lock.
     link: Mutex<Option<OwnedFd>>,
+    /// Tells the workers that the program is detached.
+    is_bulk: AtomicBool,
     /// What the workers have reported since the last look.
     datagrams: AtomicU64,
     bytes: AtomicU64,
@@ -101,7 +103,8 @@ pub(super) struct Switch {
 impl Switch {
     pub(super) fn attach(program: OwnedFd, device: u32) -> io::Result<Arc<Self>> {
         let link = Mutex::new(Some(program::attach(&program, device)?));
-        Ok(Arc::new(Self { program, device, link, datagrams: AtomicU64::new(0), bytes: AtomicU64::new(0) }))
+        let is_bulk = AtomicBool::new(false);
+        Ok(Arc::new(Self { program, device, link, is_bulk, datagrams: AtomicU64::new(0), bytes: AtomicU64::new(0) }))
     }
 
     /// Starts the thread that detaches and attaches the program as the traffic changes. `name` is the device's.
@@ -123,6 +126,8 @@ impl Switch {
             Inbound::Stack => None,
         };
         *self.link.lock().unwrap_or_else(PoisonError::into_inner) = link;
+        // Relaxed: it guards no data, and a worker may send by either path at any time.
+        self.is_bulk.store(path == Inbound::Stack, Ordering::Relaxed);
         Ok(())
     }
 }
@@ -167,6 +172,13 @@ pub(super) struct Meter {
 impl Meter {
     pub(super) fn new(switch: &Arc<Switch>) -> Self {
         Self { switch: Arc::clone(switch), reported: Traffic::default() }
+    }
+
+    /// Whether the device receives in bulk, and so through the network stack.
+    #[inline]
+    pub(super) fn is_bulk(&self) -> bool {
+        // Relaxed: see `Switch::set`.
+        self.switch.is_bulk.load(Ordering::Relaxed)
     }
 
     #[inline]

@@ -78,6 +78,10 @@ fn bulk_takes_the_stack_and_small_datagrams_bypass_it_again_afterwards() {
         let mut cluster = Cluster::prepare(1, &SETTINGS).on_af_xdp();
         cluster.spawn_by(as_user(&cluster, "+ipc_lock,+bpf,+net_admin,+net_raw"), 1, &[]);
         cluster.wait_log(1, "ready: instance");
+        let total = |counter: &str| -> u64 {
+            let blocks = fresh(&cluster, 1)["metrics"].clone();
+            blocks.as_object().unwrap().values().filter_map(|worker| worker[counter].as_u64()).sum()
+        };
         let trace = cluster.file("trace");
         let small = [Load::endless(&cluster, 200, &trace, &[])];
         assert_served(&small);
@@ -87,14 +91,14 @@ fn bulk_takes_the_stack_and_small_datagrams_bypass_it_again_afterwards() {
         cluster.wait_log(1, "eth0 is receiving bulk traffic");
         assert!(!has_program(&cluster, 1));
         assert_served(&small);
+        let sent = total("bypass_sent");
+        assert_served(&small);
+        assert_eq!(total("bypass_sent"), sent, "during bulk, the stack also sends the small answers");
         drop(bulk);
         cluster.wait_log(1, "eth0 bypasses the network stack again");
-        let bypassed = || -> u64 {
-            let blocks = fresh(&cluster, 1)["metrics"].clone();
-            blocks.as_object().unwrap().values().filter_map(|worker| worker["bypass_received"].as_u64()).sum()
-        };
-        let before = bypassed();
-        wait_until("requests past the stack", || bypassed() > before + 100);
+        let received = total("bypass_received");
+        wait_until("requests past the stack", || total("bypass_received") > received + 100);
+        wait_until("answers past the stack", || total("bypass_sent") > sent + 100);
         let [small] = small;
         small.assert_nothing_lost();
     });
