@@ -27,7 +27,7 @@ const BENCHMARKS: [(&str, Measure, &str); 22] = [
     ("long_data", long_data::run, "8 KB against 1 KiB, and a light client beside a flood of 64,000 bytes (as root)"),
     ("networks", runs::networks::run, "distance, loss and a slow server on an emulated network (as root)"),
     ("overload", runs::overload::run, "load beyond capacity, with and without flow control"),
-    ("paths", runs::paths::run, "plain sockets and AF_XDP against io_uring (as root)"),
+    ("paths", runs::paths::run, "AF_XDP and plain sockets against io_uring, and spinning against parking (as root)"),
     ("production", runs::production::run, "the main one: encrypted and journaled, with subscribers and with calls"),
     ("recovery", runs::recovery::run, "how long a backup takes, what it costs clients, and the pause of a resize"),
     ("stages", stages::run, "an entry's instructions and time, stage by stage, without sockets"),

@@ -4,9 +4,10 @@
 //! its region of the page. One that fails keeps its region, which names its own commit, and does not stop the others.
 //! **Invariants**: a rate comes from an unbroken [`STRETCH`] after a warm-up. A number that was not measured is an error.
 //! With `--quick`, only a copy of the pages is written. So it is with `--ordain` or `--wheel`, unless `--publish` is given.
-//! **Not here**: what is measured (`sections`), what that needs (`needs`), regions and numbers as text (`text`).
+//! **Not here**: what is measured (`sections`, `paths`), what that needs (`needs`), regions and numbers as text (`text`).
 
 mod needs;
+mod paths;
 mod sections;
 mod text;
 

@@ -36,7 +36,7 @@ pub(crate) struct Args {
     /// A checkout of another commit, whose `ordain` and library are built and measured in turns with today's (production)
     #[arg(long, value_name = "DIR", conflicts_with = "before")]
     pub(crate) against: Option<PathBuf>,
-    /// Measure these cases or sections alone (bounds, long_data, production, figures) [default: all]
+    /// Measure these cases or sections alone (bounds, long_data, paths, production, figures) [default: all]
     #[arg(long, value_name = "CASE,..", value_delimiter = ',')]
     pub(crate) cases: Vec<String>,
     /// A directory on the disk that is measured (failover, figures, gateway, journal, production, standby, tail, together) [default: that of this program, under target/]

@@ -45,6 +45,30 @@ impl Spread {
     }
 }
 
+/// The geometric mean of several runs, and twice its standard error.
+///
+/// The mean is geometric, so that the mean of paired ratios is also the ratio of the two means.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub(crate) struct Estimate {
+    pub(crate) mean: f64,
+    pub(crate) error: f64,
+}
+
+impl Estimate {
+    /// `None` unless there are at least two values, and all are positive and finite.
+    pub(crate) fn of(values: impl IntoIterator<Item = f64>) -> Option<Self> {
+        let logarithms: Vec<f64> = values.into_iter().map(f64::ln).collect();
+        if logarithms.len() < 2 || !logarithms.iter().all(|it| it.is_finite()) {
+            return None;
+        }
+        let runs = count(logarithms.len() as u64);
+        let center = logarithms.iter().sum::<f64>() / runs;
+        let variance = logarithms.iter().map(|it| (it - center).powi(2)).sum::<f64>() / (runs - 1.0);
+        let mean = center.exp();
+        Some(Self { mean: round(mean), error: round(2.0 * mean * (variance / runs).sqrt()) })
+    }
+}
+
 /// Whether a target was reached; null if it was not measured.
 pub(crate) fn judged(found: Spread, reached: bool) -> Value {
     if found.runs == 0 { Value::Null } else { json!(reached) }
@@ -111,4 +135,18 @@ pub(crate) fn seconds(span: Span) -> f64 {
 #[expect(clippy::cast_precision_loss, reason = "counts of a run are far below 2^53")]
 pub(crate) fn count(value: u64) -> f64 {
     value as f64
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Estimate;
+
+    #[test]
+    fn an_estimate_needs_two_runs_that_measured_something() {
+        // The logarithms lie ln 2 on either side of their mean, which is therefore their standard error.
+        assert_eq!(Estimate::of([1.0, 4.0]), Some(Estimate { mean: 2.0, error: 2.773 }));
+        for values in [&[][..], &[1.0], &[1.0, 0.0], &[1.0, f64::NAN], &[1.0, f64::INFINITY]] {
+            assert_eq!(Estimate::of(values.iter().copied()), None, "{values:?}");
+        }
+    }
 }

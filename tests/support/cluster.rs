@@ -42,7 +42,7 @@ pub struct Cluster {
     program: Box<dyn Fn() -> Command + Send + Sync>,
     ports: Ports,
     /// The address of a server, by its id.
-    host: fn(u8) -> Ipv4Addr,
+    host: Box<dyn Fn(u8) -> Ipv4Addr + Send + Sync>,
     /// The servers' own hosts, if they have any.
     hosts: Vec<Host>,
     servers: Servers,
@@ -135,9 +135,9 @@ impl Cluster {
         }
     }
 
-    pub fn at(mut self, address: fn(u8) -> Ipv4Addr) -> Self {
+    pub fn at(mut self, address: impl Fn(u8) -> Ipv4Addr + Send + Sync + 'static) -> Self {
         self.name_hosts(|id| address(id).to_string());
-        self.host = address;
+        self.host = Box::new(address);
         self
     }
 
@@ -186,7 +186,7 @@ impl Cluster {
             dir,
             program: Box::new(ordain),
             ports: Ports::reserve().unwrap(),
-            host: |_| Ipv4Addr::LOCALHOST,
+            host: Box::new(|_| Ipv4Addr::LOCALHOST),
             hosts: Vec::new(),
             settings: settings.iter().map(ToString::to_string).collect(),
             file_settings: Vec::new(),

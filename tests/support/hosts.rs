@@ -12,7 +12,10 @@ use nix::sched::{CloneFlags, setns, unshare};
 use crate::network_namespace::{Links, in_own_thread, run};
 
 /// A host. It ends when this is dropped and its processes have ended.
-pub struct Host(File);
+pub struct Host {
+    namespace: File,
+    number: u8,
+}
 
 impl Host {
     /// Host `n`, whose device has so many queues. It replaces an earlier host `n`.
@@ -21,7 +24,8 @@ impl Host {
             unshare(CloneFlags::CLONE_NEWNET)?;
             File::open("/proc/thread-self/ns/net")
         };
-        let host = Self(in_own_thread(open).map_err(|cause| format!("no network namespace: {cause}"))?);
+        let namespace = in_own_thread(open).map_err(|cause| format!("no network namespace: {cause}"))?;
+        let host = Self { namespace, number: n };
         let path = host.path();
         let gateway = Self::router(n);
         let queues = format!("numrxqueues {queues} numtxqueues {queues}");
@@ -46,6 +50,10 @@ impl Host {
         Ipv4Addr::new(10, 8, n, 2)
     }
 
+    pub const fn own_address(&self) -> Ipv4Addr {
+        Self::address(self.number)
+    }
+
     /// The other end of the cable of host `n`.
     pub const fn router(n: u8) -> Ipv4Addr {
         Ipv4Addr::new(10, 8, n, 1)
@@ -53,13 +61,13 @@ impl Host {
 
     /// The file of its namespace, for other processes.
     pub fn path(&self) -> String {
-        format!("/proc/{}/fd/{}", std::process::id(), self.0.as_raw_fd())
+        format!("/proc/{}/fd/{}", std::process::id(), self.namespace.as_raw_fd())
     }
 
     /// Does `work` on the host. The sockets and processes that it makes stay there.
     pub fn within<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         in_own_thread(|| {
-            setns(&self.0, CloneFlags::CLONE_NEWNET).expect("whoever made a namespace may enter it");
+            setns(&self.namespace, CloneFlags::CLONE_NEWNET).expect("whoever made a namespace may enter it");
             work()
         })
     }

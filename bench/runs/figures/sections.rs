@@ -50,7 +50,7 @@ const PEERS: [Need; 6] = [
 ];
 
 /// Those that are compared follow each other, since a host drifts.
-pub(super) const SECTIONS: [Section; 18] = [
+pub(super) const SECTIONS: [Section; 19] = [
     section("production", Some(3), &REPLICAS, production),
     section("peak", Some(3), &[], peak),
     section("peers", Some(1), &PEERS, peers),
@@ -67,6 +67,7 @@ pub(super) const SECTIONS: [Section; 18] = [
     section("latency", Some(3), &[], latency),
     section("overload", Some(1), &[], overload),
     section("networks", Some(1), &[Need::Root], networks),
+    section("paths", None, &[Need::Root], super::paths::section),
     section("recovery", Some(3), &[], recovery),
     section("standby", Some(3), &[Need::Root], standby),
     section("postgres", None, &[Need::Postgres, Example("ordain", "postgres")], postgres),

@@ -6,11 +6,12 @@
 //! **Why sums.** Only some turns have a checkpoint, so a median would leave those out.
 //! **Limits**: one host has all processes, and the three journals share a disk.
 //! **Also here**, for `figures`: calls through a database (`replica`), and the plot of percentiles (`timeline`).
-//! The benchmarks `failover`, `long_data` and `standby` have the same servers.
+//! The benchmarks `failover`, `long_data`, `standby` and `paths` (through `on_hosts`) have the same servers.
 
 pub(crate) mod client;
 pub(super) mod jetstream;
 pub(crate) mod long_data;
+pub(super) mod on_hosts;
 pub(super) mod replica;
 mod side;
 pub(super) mod site;

@@ -101,7 +101,11 @@ pub(super) struct Side {
 impl Side {
     /// Starts all, with the journals under `journals`, and warms it up.
     pub(super) fn start(build: &Build, case: Case, journals: &Path) -> Result<Self, Failure> {
-        let site = Site::start(&build.ordain, build.is_today, case, journals)?;
+        Self::on(Site::start(&build.ordain, build.is_today, case, journals)?, build, case)
+    }
+
+    /// Starts the clients of servers that run already, and warms all up.
+    pub(super) fn on(site: Site, build: &Build, case: Case) -> Result<Self, Failure> {
         let mut side = Self { case, clients: None, offer: 0.0, site };
         match case.clients {
             Clients::Workload(mode) => side.start_clients(build, mode)?,

@@ -34,7 +34,7 @@ impl Site {
         Self::start_on(&[], settings, support::ordain(), is_today, Case { is_on_disk: true, ..SENDS }, disk)
     }
 
-    /// The same, with a server on each of these hosts, which are numbered from 1.
+    /// The same, with a server on each of these hosts.
     pub(super) fn production_on_hosts(hosts: &[Host], disk: &Path) -> Result<Self, Failure> {
         let is_today = true;
         Self::start_on(hosts, &[], support::ordain(), is_today, Case { is_on_disk: true, ..SENDS }, disk)
@@ -46,7 +46,7 @@ impl Site {
     }
 
     /// The same, with a server on each of `hosts`. Without any, the servers use the loopback.
-    fn start_on(
+    pub(super) fn start_on(
         hosts: &[Host],
         more: &[&str],
         ordain: &Path,
@@ -75,7 +75,8 @@ impl Site {
         let production = if case.is_production { "--production" } else { "" };
         site.ordain(&format!("init . --base-port {} {production}", site.cluster.first_port()))?;
         if !hosts.is_empty() {
-            site.cluster = site.cluster.at(Host::address);
+            let addresses: Vec<_> = hosts.iter().map(Host::own_address).collect();
+            site.cluster = site.cluster.at(move |id| addresses[usize::from(id) - 1]);
         }
         let rights = "--write all --read all --act all";
         site.ordain(&format!("keygen --config ordain.toml --client {PRINCIPAL} {rights} app.key"))?;
