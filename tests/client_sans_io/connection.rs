@@ -109,6 +109,9 @@ fn a_silent_server_that_has_left_a_request_undecided_does_not_get_its_retry() {
 /// Server 1 restarts between any two attempts, so it is always heard. Server 2 is dead, and server 3 is back.
 #[test]
 fn a_server_that_responds_but_never_answers_does_not_keep_a_request() {
+    /// The longest backoff.
+    const RETRY_MS_MAX: u32 = 500;
+
     let mut rig = Rig::open(|_| ());
     let user = rig.submit();
     let first = rig.seen().remove(0);
@@ -116,16 +119,29 @@ fn a_server_that_responds_but_never_answers_does_not_keep_a_request() {
         rig.refuse(&Seen { server, request: RequestNo::new(9), ..first.clone() }, Refusal::NotMember, false, 0);
     }
     rig.dead.push(server_id(2));
-    for _ in 0..4_000 {
+    rig.opens.clear();
+    let mut checked_after = None;
+    let mut asked_after = None;
+    for millisecond in 1..=4_000 {
         rig.say(server_id(1), SessionId::default(), |_| ());
         rig.pass(Span::millis(1));
         for seen in rig.seen() {
             assert!(seen.server != server_id(2), "the dead server gets a request");
             if seen.server == server_id(3) {
+                assert!(checked_after.is_some(), "an avoided server is asked before it has answered a health check");
+                asked_after.get_or_insert(millisecond);
                 rig.answer(seen.server, &seen, 1);
             }
         }
+        if rig.opens.contains(&server_id(3)) {
+            checked_after.get_or_insert(millisecond);
+        }
     }
+    // A check is due after a second, and leaves with the next retry. The retry after that goes to server 3.
+    let checked_after = checked_after.unwrap();
+    let asked_after = asked_after.unwrap();
+    assert!((1_000..=1_000 + RETRY_MS_MAX).contains(&checked_after), "checked after {checked_after} ms");
+    assert!(asked_after <= checked_after + RETRY_MS_MAX, "checked after {checked_after} ms, asked after {asked_after}");
     assert!(matches!(rig.notes.ended.get(&user), Some(Ended::Ordered(1, _))), "{:?}", rig.notes.ended);
 }
 
