@@ -53,6 +53,7 @@ impl Reader {
                 for server in servers.filter(|server| reports.of(*server).is_none()) {
                     // A server that cannot be sent to is silent, and the others may be enough.
                     drop(self.send_to(server, |body| Landmark::NONE.put_for(body, session).and(open.put(body))));
+                    self.patience.on_poll(server);
                 }
                 retry_at = now.plus(backoff);
                 backoff = sum(backoff, backoff).min(PAUSE_MAX);
@@ -63,6 +64,7 @@ impl Reader {
             // Time during which this process was stopped does not count as the servers' silence.
             waited = sum(waited, clock::monotonic().min(until).since(now));
             if let Some((Some(server), datagram)) = self.link.receive(&mut buffer)? {
+                self.patience.on_poll_reply(server);
                 self.on_instance_report(reports, server, datagram)?;
             }
         }

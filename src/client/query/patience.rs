@@ -3,7 +3,7 @@
 //! **Why.** A reader ignores a server once it has given up on it. If every reply takes longer than [`SERVER_TIMEOUT`],
 //! it would never take one, and so never learn the round trip.
 //! **Invariants**: only a late reply lengthens the wait. Silence does not, so dead servers are passed over as quickly as
-//! ever.
+//! ever. A server that has missed a poll gets only the timeout that follows from the round trip, until it is heard.
 //! **Not here**: the timeout that follows from a measured round trip (`reader`).
 
 use ordain_types::{ServerId, ServerSet, Span};
@@ -19,18 +19,30 @@ pub(super) struct Patience {
     given_up: ServerSet,
     /// One of those has been heard during the current attempt.
     has_late_reply: bool,
+    /// The servers that have been silent since they were polled for their instance.
+    absent: ServerSet,
 }
 
 impl Patience {
     pub(super) const fn new() -> Self {
-        Self { wait: SERVER_TIMEOUT, given_up: ServerSet::EMPTY, has_late_reply: false }
+        Self { wait: SERVER_TIMEOUT, given_up: ServerSet::EMPTY, has_late_reply: false, absent: ServerSet::EMPTY }
     }
 
-    pub(super) const fn wait(&self) -> Span {
-        self.wait
+    /// The least time for which to wait for this server, however short the round trip.
+    pub(super) const fn wait_for(&self, server: ServerId) -> Span {
+        if self.absent.contains(server) { Span::new(0) } else { self.wait }
     }
 
-    pub(super) const fn on_datagram(&mut self, from: ServerId) {
+    pub(super) fn on_poll(&mut self, server: ServerId) {
+        self.absent.insert(server);
+    }
+
+    pub(super) fn on_poll_reply(&mut self, from: ServerId) {
+        self.absent.remove(from);
+    }
+
+    pub(super) fn on_datagram(&mut self, from: ServerId) {
+        self.absent.remove(from);
         if self.given_up.contains(from) {
             self.has_late_reply = true;
         }
@@ -48,7 +60,7 @@ impl Patience {
     /// Takes note of an attempt that has succeeded. The wait stays long only while answers need that.
     pub(super) fn on_answer(&mut self, took: Span) {
         let needed = Span::new(2 * took.get()).max(SERVER_TIMEOUT);
-        *self = Self { wait: self.wait.min(needed), ..Self::new() };
+        *self = Self { wait: self.wait.min(needed), absent: self.absent, ..Self::new() };
     }
 }
 
@@ -61,12 +73,12 @@ mod tests {
         let mut now_ms = 0;
         let mut replies: Vec<(u64, ServerId)> = Vec::new();
         for server in ServerSet::all(servers).into_iter().collect::<Vec<_>>().repeat(20) {
-            if Span::millis(round_trip_ms) < patience.wait() {
+            if Span::millis(round_trip_ms) < patience.wait {
                 patience.on_answer(Span::millis(round_trip_ms));
                 return now_ms + round_trip_ms;
             }
             replies.push((now_ms + round_trip_ms, server));
-            now_ms += patience.wait().get() / 1_000_000;
+            now_ms += patience.wait.get() / 1_000_000;
             for (_, from) in replies.extract_if(.., |(at_ms, _)| *at_ms <= now_ms) {
                 patience.on_datagram(from);
             }
@@ -83,7 +95,7 @@ mod tests {
                 assert!(ask(&mut patience, servers, round_trip_ms) < 3_000);
                 assert_eq!(ask(&mut patience, servers, round_trip_ms), round_trip_ms);
                 ask(&mut patience, servers, 1);
-                assert_eq!(patience.wait(), SERVER_TIMEOUT);
+                assert_eq!(patience.wait, SERVER_TIMEOUT);
             }
         }
     }
@@ -99,6 +111,23 @@ mod tests {
         for server in ServerSet::all(3) {
             patience.on_timeout(server);
         }
-        assert_eq!(patience.wait(), SERVER_TIMEOUT);
+        assert_eq!(patience.wait, SERVER_TIMEOUT);
+    }
+
+    #[test]
+    fn a_server_that_has_missed_a_poll_is_left_sooner_until_it_is_heard() {
+        let [dead, slow, quick] = [0, 1, 2].map(|index| ServerId::from_index(index).unwrap());
+        let mut patience = Patience::new();
+        for server in [dead, slow, quick] {
+            patience.on_poll(server);
+        }
+        patience.on_poll_reply(quick);
+        assert_eq!(patience.wait_for(quick), SERVER_TIMEOUT);
+        assert_eq!(patience.wait_for(slow), Span::new(0));
+
+        patience.on_datagram(slow);
+        patience.on_answer(Span::millis(1));
+        assert_eq!(patience.wait_for(slow), SERVER_TIMEOUT);
+        assert_eq!(patience.wait_for(dead), Span::new(0));
     }
 }

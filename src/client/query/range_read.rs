@@ -13,7 +13,8 @@ use ordain_wire::transfer::{RttEstimator, Transfer};
 
 use super::pages::{Broken, Joiner, Record};
 
-/// One server is given at least this long to answer before another is asked, and at least [`TIMEOUTS`] RTOs.
+/// One server is given at least this long to answer before another is asked, and at least [`TIMEOUTS`] RTOs. A server
+/// that has missed a poll gets only the RTOs.
 pub(super) const SERVER_TIMEOUT: Span = Span::millis(250);
 pub(super) const TIMEOUTS: u64 = 4;
 

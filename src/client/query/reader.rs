@@ -85,7 +85,7 @@ pub struct Reader {
     server: usize,
     pub(super) is_fixed: bool,
     pub(super) timeout: Span,
-    patience: Patience,
+    pub(super) patience: Patience,
     pub(super) instance: Instance,
     pub(super) other: OtherInstance,
     /// The id of the latest query.
@@ -283,7 +283,8 @@ impl Reader {
     }
 
     pub(super) fn server_timeout(&self) -> Span {
-        self.patience.wait().max(Span::new(self.range_read.transfer.round_trip.timeout(0).get() * TIMEOUTS))
+        let for_retries = Span::new(self.range_read.transfer.round_trip.timeout(0).get() * TIMEOUTS);
+        self.patience.wait_for(self.server()).max(for_retries)
     }
 
     /// Asks one server; `None` if it does not answer within its timeout, or within `time_left`.
