@@ -12,7 +12,7 @@ pub(crate) struct Args {
     /// One line, for programs; otherwise indented, for people
     #[arg(long)]
     pub(crate) json: bool,
-    /// Fewer and shorter rounds: ends within 40 s (bounds, failover, long_data, networks, tail, together: two minutes; figures: five)
+    /// Fewer and shorter rounds: ends within 40 s (bounds, failover, long_data, networks, paths, tail, together: two minutes; figures: five)
     #[arg(long)]
     pub(crate) quick: bool,
     /// The `ordain` that is measured [default: target/dist/ordain]
