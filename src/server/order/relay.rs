@@ -4,13 +4,13 @@
 //! **Limits**: [`ASKERS_MAX`] and [`RESPONDERS_MAX`] addresses, half of each for one principal; more are not served, and
 //! counted. Of more than [`REPLICAS_MAX`] responders of one participant, each question goes to a random choice.
 //! **Not here**: whether an asker belongs to the transaction, which only the responder still knows past retention.
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
 
 use ordain_engine::ring::Full;
+use ordain_protocol::ledger::hash;
 use ordain_types::{LocalTime, NodeId, Participants, Principal, Span, mutate};
 use ordain_wire::PAYLOAD_MIN;
-use ordain_wire::data::relay::{Asker, Piece, Relay, Verb};
+use ordain_wire::data::relay::{Asker, Piece, Relay, Subject, Verb};
 use ordain_wire::history::{Fit, Landmark};
 
 use super::{Now, Out, Replica, Waiter};
@@ -152,11 +152,12 @@ impl Relays {
 
     /// Remembers an outcome's digest. Returns whether a different outcome has lately passed for the same subject.
     fn note_outcome(&mut self, outcome: &Relay<'_>) -> bool {
-        let hasher = BuildHasherDefault::<DefaultHasher>::new();
+        let Subject { participant, landmark, number } = outcome.subject;
         let piece = Piece::read(outcome.bytes).ok().filter(|_| outcome.verb == Verb::Piece);
         // Each piece carries the digest of the whole outcome.
-        let digest = piece.map_or_else(|| hasher.hash_one(outcome.bytes), |piece| piece.digest);
-        let new = Passed { subject: hasher.hash_one(outcome.subject), outcome: digest };
+        let digest = piece.map_or_else(|| hash::content(Participants::default(), outcome.bytes), |piece| piece.digest);
+        let words = [participant.get().into(), landmark.order.get(), landmark.stamp, number.into()];
+        let new = Passed { subject: words.into_iter().fold(0, hash::fold), outcome: digest };
         let index = usize::try_from(new.subject % COMPARED as u64).unwrap_or(0);
         let old = std::mem::replace(&mut self.passed[index], new);
         old.subject == new.subject && old.outcome != new.outcome
@@ -271,7 +272,7 @@ impl Out {
         let asker = Asker { principal: from.reply.principal, nonce: from.reply.session.nonce, id: message.asker.id };
         let all = self.relays.responders.of_participant(id);
         // If there are too many, the choice begins at a random one and wraps around.
-        let dice = BuildHasherDefault::<DefaultHasher>::new().hash_one((self.now.get(), asker.id));
+        let dice = hash::fold(self.now.get(), asker.id.into());
         let first = if all.len() > REPLICAS_MAX { usize::try_from(dice % all.len() as u64).unwrap_or(0) } else { 0 };
         let rotated = all.clone().skip(first).chain(all.take(first));
         for index in rotated.take(REPLICAS_MAX) {
