@@ -126,7 +126,11 @@ impl Outcomes {
         &mut self,
         all: impl IntoIterator<Item = (&'a Ticket, u8, &'a [u8])>,
     ) -> Result<(), OutcomeError> {
-        let given = all.into_iter().try_for_each(|(ticket, number, bytes)| self.queue(ticket, number, Ok(bytes)));
+        // Reading the clock takes about as long as queueing an outcome.
+        let now = clock::monotonic();
+        let given = all.into_iter().try_for_each(|(ticket, number, bytes)| {
+            self.queue_at(now, ticket, number, Reply { outcome: Ok(bytes), declined_by: None })
+        });
         self.flush();
         given.and(self.check())
     }
@@ -149,8 +153,12 @@ impl Outcomes {
     }
 
     pub(crate) fn queue_reply(&mut self, ticket: &Ticket, number: u8, reply: Reply<'_>) -> Result<(), OutcomeError> {
+        self.queue_at(clock::monotonic(), ticket, number, reply)
+    }
+
+    fn queue_at(&mut self, now: LocalTime, ticket: &Ticket, number: u8, reply: Reply<'_>) -> Result<(), OutcomeError> {
         let responder = self.sides.responder.as_mut().ok_or(OutcomeError::NoParticipant)?;
-        responder.give(clock::monotonic(), ticket, number, reply, &mut self.sides.outbox)
+        responder.give(now, ticket, number, reply, &mut self.sides.outbox)
     }
 
     /// Fails for as long as a majority of the servers refuses this responder.
