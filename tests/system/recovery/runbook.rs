@@ -76,7 +76,7 @@ fn all_is_lost_but_a_backup() {
     site.send(1..=20);
     site.follow("Take backups");
     site.send(21..=30);
-    let drill = site.follow("Rehearse");
+    let drill = site.follow("Rehearse a restore");
     assert!(drill.lines().any(|line| line.split_whitespace().eq(["number", "21"])), "{drill}");
 
     let mut ahead = subscribe(&site, Bookmark::START);
