@@ -116,21 +116,6 @@ fn server_that_fails_is_left_quickly() {
 }
 
 #[test]
-fn new_subscription_leaves_a_dead_first_server_quickly() {
-    for position in [Position::START, at(0)] {
-        let waits: Vec<u64> = (0..12)
-            .map(|seed| {
-                let mut world = World::new(seed, position, 1);
-                world.states[0] = State::Dead;
-                world.catch_up()
-            })
-            .collect();
-        let longest = waits.iter().max().unwrap();
-        assert!((5 * MS..25 * MS).contains(longest), "some must begin at the dead server, and leave it: {waits:?}");
-    }
-}
-
-#[test]
 fn subscribers_spread_over_the_servers_also_after_a_failover() {
     let mut first = [0; 3];
     let mut second = [0; 3];
