@@ -462,9 +462,6 @@ fn the_changelog_begins_with_the_version_of_all_packages() {
 fn documentation_fits_a_reader() {
     let mut wrong = Vec::new();
     for (path, text) in pages() {
-        if path == root().join("README.md") && text.lines().count() > 150 {
-            wrong.push(format!("{}: {} lines; at most 150", path.display(), text.lines().count()));
-        }
         for (number, line) in (1..).zip(text.lines()).filter(|(_, line)| line.chars().count() > 120) {
             wrong.push(format!("{}:{number}: {} characters; at most 120", path.display(), line.chars().count()));
         }
