@@ -125,9 +125,12 @@ new_hosts() {
 }
 
 # ---- the README's commands, as they stand there; only the build is left out, and the load is shorter ----
-mapfile -t readme < <(awk '/^## / { here = $0 == "## Install under systemd" }
-  /^```/ { if (here && inside) exit; inside = here; next } inside' README.md)
-[ ${#readme[@]} = 5 ] || fail "the README has ${#readme[@]} commands for systemd, and this test runs 5"
+readme_blocks() {
+  awk -v fence='```'"$1" '/^## / { here = $0 == "## Install and load-test" }
+    /^```/ { inside = here && $0 == fence; next } inside' README.md
+}
+mapfile -t readme < <(readme_blocks sh)
+[ ${#readme[@]} = 6 ] || fail "the README has ${#readme[@]} commands for systemd, and this test runs 6"
 typed() { on "$1" bash -c "cd && $2" >"$work/typed-$1" 2>&1 || fail "host $1: $2: $(cat "$work/typed-$1")"; }
 new_hosts
 # The hosts have no checkout. So the first line runs here: its `cargo` gives PROGRAM, and its `dpkg` is each host's.
@@ -155,11 +158,11 @@ for host in 1 2 3; do
   starts+=($!)
 done
 for start in "${starts[@]}"; do wait "$start"; done
-verdict=$(cut -s -d '"' -f 2 <<<"${readme[3]}")
+verdict=$(readme_blocks text)
 has_verdict() { on 1 bash -c "${readme[3]}" | grep -F "$verdict"; }
 until_true 60 "the status says '${verdict:?the README quotes none}'" has_verdict
 typed 1 "${readme[4]/--duration 30s/--duration 2s}"
-typed 1 "ordain hist plot load.hlog -o load.svg"
+typed 1 "${readme[5]}"
 say "the README's commands install a cluster that orders"
 for host in 1 2 3; do
   kill -KILL "${leader[$host]}"

@@ -42,10 +42,10 @@ case "${{0##*/}} $*" in
 esac
 """
 
+INSTALLATION = r"(dpkg -i|ordain (init|new-instance|status|load|hist plot)|orders transactions normally:)\s.*"
 # What is tested outside this file: a page, a pattern for its code, the file that tests it, and the words that do so.
 ELSEWHERE = [
-    (README, r"dpkg -i .*", "tests/systemd/run.sh", "## Install under systemd"),
-    (README, r"ordain hist plot", "tests/systemd/run.sh", "ordain hist plot"),
+    (README, INSTALLATION, "tests/systemd/run.sh", "## Install and load-test"),
     (BANK, r"(///?|let|CREATE) .*", "tests/tidy.rs", "fn the_code_of_the_postgres_tutorial_is_that_of_the_example"),
     # These take minutes, or need a browser, so CI runs them with other options.
     (README, r"cargo test", ".ci/steps.sh", "cargo test --workspace"),
@@ -127,8 +127,6 @@ class Shell:
             assert status == 0, f"{line}\n{output}"
             if "# prints:" in line:
                 assert output.strip() == line.partition("# prints:")[2].strip()
-            if "paste the export line" in line:
-                self.run(until(lambda: re.search(r"^export .*\n", self.output.read_text(), re.MULTILINE))[0])
             # A reader types the next command later than a killed process frees its ports.
             if line.startswith("kill -9 "):
                 self.enter(line.replace("kill -9", "wait"))
@@ -138,8 +136,9 @@ class Shell:
         """What the pages other than the quickstart take for granted."""
         self.run("cargo build --release && python3 -m venv venv && PATH=$PWD/target/release:$PWD/venv/bin:$PATH")
 
-    def paste_export_of(self, dev):
-        self.run(f"{dev} &  # paste the export line")
+    def paste_export(self):
+        """Enters the `export` line that the last job prints."""
+        self.run(until(lambda: re.search(r"^export .*\n", self.output.read_text(), re.MULTILINE))[0])
 
 
 @pytest.fixture
@@ -163,23 +162,29 @@ def shell(tmp_path):
             bash.kill()
 
 
-@claims(README, "cargo run", "requests ")
+@claims(README, "cargo run", "server 1 killed")
 def test_the_demo_verifies_its_order(shell, code):
-    demo = [line for line in code[0].splitlines() if not is_tested_elsewhere(README, line)]
-    output = shell.run("\n".join(demo))
-    assert output.endswith("order verified\n")
-    labels = {line.split()[0] for line in output.splitlines() if line.strip()}
-    assert {line.split()[0] for line in code[1].splitlines()} <= labels
+    def without_figures(text):
+        return re.sub(r"\d[\d,.]*", "N", text).splitlines()
+
+    demo, quoted = code
+    report = shell.run(f"{demo.strip()} 2>progress")
+    assert report.endswith("order verified\n")
+    printed = without_figures((shell.folder / "progress").read_text() + report)
+    assert [line for line in printed if line in without_figures(quoted)] == without_figures(quoted)
 
 
-@claims(README, "import os", "cargo build")
-def test_the_service_of_the_readme_runs_as_it_is_typed(shell, code):
-    service, commands = code
-    name = re.search(r"Save this in the checkout as `(.*?)`", (ROOT / README).read_text())[1]
-    (shell.folder / name).write_text(service)
-    assert commands.count("# prints:") == 2
-    shell.run(commands)
+@claims(README, "import os", "python3 -m venv", "venv/bin/python", "Paid ", "kill ")
+def test_the_bank_of_the_readme_runs_as_it_is_typed(shell, code):
+    program, start, pay, printed, end = code
+    name = re.search(r"Save\sit\sas\s`(.*?)`", (ROOT / README).read_text())[1]
+    (shell.folder / name).write_text(program)
+    shell.run(start)
+    shell.paste_export()
+    assert shell.run(pay) == printed
+    shell.run(end)
     until(lambda: not shell.run("jobs -r"))
+    assert not list(shell.folder.glob("*.db"))
 
 
 @claims(README, "mdbook serve")
@@ -231,7 +236,8 @@ def test_the_web_service_stores_each_order_once_and_no_read_is_stale(shell, code
         # gunicorn puts its control socket there.
         shell.run("export HOME=$PWD")
         shell.install()
-        shell.paste_export_of(dev)
+        shell.run(f"{dev} &")
+        shell.paste_export()
         shell.run("".join(start))
         assert customers.statuses(None, b"no key") == [400, 400]
         assert customers.statuses("first", b"6 apples") == [422, 422]

@@ -195,17 +195,19 @@ def test_many_calls_in_flight_and_a_cancelled_one_keeps_its_turn(cluster, connec
         assert {r.user: r.result() for r in replies if r.user} == {n: b"%d" % (10 + n) for n in range(1, 2000)}
 
 
-def test_the_service_of_the_readme_outlives_a_replica(cluster, tmp_path):
+def test_the_bank_of_the_readme_outlives_its_shards(cluster, tmp_path):
     code = re.search(r"```python\n(.*?)```", (PAGE.parents[2] / "README.md").read_text(), re.DOTALL)[1]
     env = os.environ | {"ORDAIN_SERVERS": ",".join(cluster.address[0]), "ORDAIN_KEY": cluster.address[1]}
-    with contextlib.ExitStack() as stack, ordain.Client(*cluster.address, timeout=60) as client:
-        replicas = [subprocess.Popen([sys.executable, "-c", code, name], cwd=tmp_path, env=env) for name in "ab"]
-        for it in replicas:
-            stack.enter_context(it)
-            stack.callback(it.kill)
-        for visit, it in enumerate(replicas, 1):
-            assert client.call(uuid.uuid4(), [7], b"home") == b"visit %d" % visit
-            it.kill()
+    with ordain.Client(*cluster.address, timeout=60) as client:
+        for balances in {1: b"70", 2: b"130"}, {1: b"40", 2: b"160"}:
+            with contextlib.ExitStack() as stack:
+                for shard in "12":
+                    process = subprocess.Popen([sys.executable, "-c", code, "shard", shard], cwd=tmp_path, env=env)
+                    stack.enter_context(process)
+                    stack.callback(process.kill)
+                assert client.call_all(uuid.uuid4(), [1, 2], b"30") == balances
+                with pytest.raises(ordain.DeclinedError, match="insufficient funds"):
+                    client.call_all(uuid.uuid4(), [1, 2], b"500")
 
 
 def test_the_timer_of_the_manual_expires_a_hold(cluster, tmp_path):
