@@ -117,8 +117,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
 fn settings_for(args: &Args, hosts: &[String], has_journal: bool) -> Result<Vec<(&'static str, &'static str)>, Error> {
     // Without `--hosts`, all servers share the memory and the disk of this host.
     let mut set = match args.hosts {
-        // The profile's `ledger.backlog` is too small for the longest data to 64 registered participants.
-        None => vec![("ledger.profile", "laptop"), ("ledger.backlog", "12MiB"), ("archive.size", "256MiB")],
+        None => vec![("ledger.profile", "laptop"), ("archive.size", "256MiB")],
         Some(_) => vec![("load.test_ids", "true"), ("archive.size", "100GiB")],
     };
     // A new cluster has no older servers or readers, for whose sake the default is lower.

@@ -444,6 +444,15 @@ mod tests {
     }
 
     #[test]
+    fn long_data_raises_only_the_laptop_profiles_backlog() {
+        let backlog_mib = |set: &[&str]| parse(ONE, set).unwrap().settings().ledger.backlog >> 20;
+        assert_eq!(backlog_mib(&["ledger.profile=laptop", "write.data_max=1024"]), 8);
+        assert_eq!(backlog_mib(&["ledger.profile=laptop", "write.data_max=1025"]), 12);
+        assert_eq!(backlog_mib(&["ledger.profile=laptop", "write.data_max=1025", "ledger.backlog=8MiB"]), 8);
+        assert_eq!(backlog_mib(&["ledger.profile=standard", "write.data_max=1025"]), 64);
+    }
+
+    #[test]
     fn profiles_are_the_ledgers_own_and_extremes_pass_its_check() {
         assert_eq!(parse(ONE, &[]).unwrap().ledger_limits(), Limits::default());
         assert_eq!(parse(ONE, &["ledger.profile=laptop"]).unwrap().ledger_limits(), Limits::laptop());

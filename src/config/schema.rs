@@ -483,7 +483,8 @@ settings! {
         /// servers have a lower value. With an archive, the standard profile's default is 16MiB.
         retain_data: usize = "64MiB" / "8MiB", Local, bytes(DataLimits::RETAIN_DATA);
         /// Memory for the transactions that registered participants have not acknowledged. Their quotas must fit into
-        /// it. The smallest value among the servers applies, but never less than the sum of the quotas.
+        /// it. The smallest value among the servers applies, but never less than the sum of the quotas. If
+        /// `write.data_max` is above 1024, the laptop profile's default is 12MiB.
         backlog: usize = "64MiB" / "8MiB", Local, bytes(DataLimits::BACKLOG);
         /// Memory for the frames that are kept for lagging servers.
         frames: usize = "64MiB" / "3MiB", Local, Kind::Bytes { min: MIB, max: 4_096 * MIB };

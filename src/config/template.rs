@@ -137,7 +137,7 @@ fn write_setting(out: &mut String, setting: &Setting, value: Option<&str>, defau
     let standard = Defaults { is_laptop: false, ..defaults }.of(setting);
     let other = match setting.laptop {
         Some(_) if defaults.is_laptop => format!("; {standard} in the standard profile"),
-        Some(laptop) => format!("; {laptop} in the laptop profile"),
+        Some(_) => format!("; {} in the laptop profile", Defaults { is_laptop: true, ..defaults }.of(setting)),
         None => String::new(),
     };
     line(out, format_args!("# ({}{other})", setting.kind.allowed()));

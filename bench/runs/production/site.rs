@@ -57,14 +57,7 @@ impl Site {
         let dir = if case.is_on_disk { scratch(journals)? } else { tempfile::tempdir()? };
         let journals = scratch(journals)?;
         let journal_dir = format!("journal.dir={}", journals.path().join("{id}").display());
-        // `init` sizes the ledger for one host. The first two settings restore the size that it has in production.
-        let settings = [
-            "ledger.profile=standard",
-            "ledger.backlog=64MiB",
-            "wire.payload=1472",
-            "engine.waiting=park",
-            &journal_dir,
-        ];
+        let settings = ["ledger.profile=standard", "wire.payload=1472", "engine.waiting=park", &journal_dir];
         let map = case.map(is_today).map(|map| format!("engine.map={map}"));
         let settings: Vec<&str> = settings.into_iter().chain(map.as_deref()).chain(more.iter().copied()).collect();
         let program = ordain.to_owned();

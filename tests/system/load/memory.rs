@@ -7,7 +7,7 @@ use crate::support::{Cluster, ordain};
 
 /// The manual's figures are for one worker, and it adds so much for the heap.
 const ONE_WORKER: &str = "engine.map=order+ingress";
-/// `ordain init` writes a `ledger.backlog` of its own, so these restore the default of each profile.
+/// The default of each profile without long data, which `ordain init` turns on.
 const STANDARD_BACKLOG: &str = "ledger.backlog=64MiB";
 const LAPTOP_BACKLOG: &str = "ledger.backlog=8MiB";
 const HEAP_MIB: u64 = 4;
