@@ -254,6 +254,8 @@
 //! | S346 | a snapshot or a successor begins between two pieces | R-JOIN | `protocol::ledger`, `mutations` |
 //! | S347 | long data meets a small quota, or a small `retain_data` | R-FIT | `protocol::ledger`, `mutations` |
 //! | S348 | the longest data goes over a link of 100 Mbit/s, after a quiet time | R-BURST | `timed` |
+//! | S349 | a member returns from a pause, and wants a stream while it lacks many frames | R-LEAD | `scenarios` |
+//! | S350 | the same, but it is heard before it has installed the current epoch | R-LEAD | `scenarios` |
 
 use std::fmt;
 

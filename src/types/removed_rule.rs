@@ -309,6 +309,12 @@ pub enum RemovedRule {
     /// The timer of a path stays due while its peer cannot be probed.
     #[doc(hidden)]
     KeepProbeDue,
+    /// R-LEAD: a member without a stream leads a requested change, although a majority writes (S349).
+    #[doc(hidden)]
+    LeadWithoutStream,
+    /// R-LEAD: a request for a stream is judged by a check from before the request (S350).
+    #[doc(hidden)]
+    ReopenOnOldLag,
 }
 
 /// Which rule, if any, is removed in a server.

@@ -8,7 +8,7 @@ use ordain_wire::path::PathMessage;
 use ordain_wire::peer::PeerMessage;
 use ordain_wire::{Features, StateFlags};
 
-use super::durable::{IMPATIENT, LONG, ON, all, ask, cluster, health, is_accept, order_all, try_order};
+use super::durable::{IMPATIENT, LONG, ON, all, ask, cluster, heal, health, is_accept, order_all, try_order};
 use crate::script::{A, B, C, D, Datagram, E, Sim};
 
 #[track_caller]
@@ -472,5 +472,51 @@ fn a_server_sleeps_although_a_peer_can_no_longer_be_probed() {
         sim.run(LONG, all);
         sim.turn(A);
         sim.wake_at[A] > sim.local
+    });
+}
+
+/// C pauses, loses its stream, and misses five entries. Then it runs again, but gets no frames yet.
+fn returning_member(removed: Option<RemovedRule>) -> Sim {
+    let mut sim = cluster(3, Options { is_on: false, ..IMPATIENT }, removed);
+    sim.down.push(C);
+    sim.run_until(all, |sim| sim.epoch(A) == 1 && sim.epoch(B) == 1);
+    order_all(&mut sim, A, 1..=5);
+    sim.run(LONG, all);
+    sim.down.clear();
+    sim
+}
+
+fn brings_c_no_frame(datagram: &Datagram) -> bool {
+    datagram.to != C || datagram.frames().is_empty()
+}
+
+/// Whether A answers each request within D / 2 while C lacks its frames. Once C gets them, it must write again.
+fn is_undisturbed_by_c(mut sim: Sim) -> bool {
+    for request in 6..46 {
+        if try_order(&mut sim, A, request, Span::millis(10), brings_c_no_frame).is_none() {
+            return false;
+        }
+        sim.run(Span::millis(5), brings_c_no_frame);
+    }
+    assert_eq!((sim.epoch(A), sim.epoch(C)), (1, 1));
+    heal(&mut sim);
+    true
+}
+
+/// A ballot of C would fence A and B, and C could not propose a value without its bases.
+#[test]
+fn s349_a_member_that_is_far_behind_leads_no_change_for_its_stream() {
+    holds_only_with(RemovedRule::LeadWithoutStream, |removed| is_undisturbed_by_c(returning_member(removed)));
+}
+
+/// A and B hear C while it is still in epoch 0, so they cannot see what it lacks until it asks for a stream.
+#[test]
+fn s350_a_member_that_is_far_behind_is_given_no_stream() {
+    holds_only_with(RemovedRule::ReopenOnOldLag, |removed| {
+        let mut sim = returning_member(removed);
+        let is_config = |datagram: &Datagram| datagram.has(|message| matches!(message, PeerMessage::Config(_)));
+        sim.run(Span::millis(50), |it| brings_c_no_frame(it) && !is_config(it));
+        assert_eq!(sim.epoch(C), 0);
+        is_undisturbed_by_c(sim)
     });
 }

@@ -64,7 +64,19 @@ impl<W: Copy> Replica<W> {
         if all_write && (self.state.peers.left | self.leavers() | self.aside()).is_empty() {
             return LocalTime::NEVER;
         }
+        if self.leaves_requests_to_writers() {
+            return LocalTime::NEVER;
+        }
         self.state.reopen.due(&self.roster(), &self.promotable(now), self.settings.mutation())
+    }
+
+    /// R-LEAD: a member without a stream may be far behind without knowing it. Its ballot would fence the writers until
+    /// it holds the bases (S349). If the writers are a majority, every majority has one that can lead instead.
+    fn leaves_requests_to_writers(&self) -> bool {
+        mutate!(LeadWithoutStream in self.mutation() => return false);
+        let writers = self.writers();
+        // Without failure handling, the writers grant no requests.
+        self.handles_failures() && !writers.contains(self.quorum.me()) && self.quorum.is_majority(writers)
     }
 
     /// Whether there is a failure timeout, after which the servers go on without a silent server.
