@@ -57,7 +57,7 @@ pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<Status, Error> {
     }
     if let count @ 1.. = recovered.undecided() {
         out::note(format_args!(
-            "ordain: {count} later transactions are left out, because no source records their order numbers"
+            "ordain: {count} later transactions were not exported, because no source records their order numbers"
         ));
     }
     for line in older.values() {

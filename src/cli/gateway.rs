@@ -82,8 +82,8 @@ pub(crate) fn run(args: &Args) -> Result<ExitCode, Error> {
     let log = serve::log().map_err(|cause| Error::io("cannot start the logging thread", &cause))?;
     if !address.ip().is_loopback() {
         tracing::warn!(
-            "{address} is not a loopback address, and the gateway has no TLS: the secret and all data cross the \
-             network unencrypted unless a proxy on this host or a private network protects them"
+            "{address} is not a loopback address, and the gateway has no TLS, so the secret and all data cross the \
+             network unencrypted. Use a TLS proxy on this host, or a private network"
         );
     }
     out::before_verdict(out::line(format_args!("listening on http://{address} as the principal {principal}")))?;

@@ -237,7 +237,7 @@ impl Report {
                 "INCOMPLETE: the journal has no complete checkpoint, so nothing can be recovered from it".to_owned()
             }
             (None, Some(_)) if self.outdated => {
-                "OUTDATED: the file `lineage` shows that this server has had a newer journal".to_owned()
+                "OUTDATED: the file `lineage` shows that this server has had a newer journal than this one".to_owned()
             }
             (None, Some(_)) if self.in_use => "intact, as far as it could be read".to_owned(),
             (None, Some(_)) => "intact".to_owned(),
@@ -267,7 +267,7 @@ impl Report {
             ),
             ("read", Some(format!("{bytes} bytes (records: {records}, blocks: {blocks})"))),
             ("allocated", Some(format!("{allocated_bytes} bytes (files: {files})"))),
-            ("torn tail", (*torn > 0).then(|| format!("{torn} bytes that were not synced, and are ignored"))),
+            ("torn tail", (*torn > 0).then(|| format!("{torn} bytes that were never synced to disk and are ignored"))),
             ("result", Some(verdict)),
         ];
         rows.into_iter().filter_map(|(name, value)| Some(format!("{name:<12}{}\n", value?))).collect()

@@ -105,8 +105,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let what = match args.participant {
         Some(participant) => {
             format!(
-                "created the key with which participant {participant} verifies what {name} forwards; copy it only to \
-                 that participant's host"
+                "created the key that participant {participant} uses to verify transactions forwarded by {name}; copy \
+                 the key only to that participant's host"
             )
         }
         None if name.starts_with(MONITOR) => {

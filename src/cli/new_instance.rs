@@ -56,16 +56,16 @@ pub struct Args {
 }
 
 /// The warning that precedes the confirmation if the journal could continue the instance.
-const ON_DISK: &str = "Its state is still on disk. If a majority of the servers still have their state, start them \
-    instead, and they will continue the existing order. ";
+const ON_DISK: &str = "This server's state is still on disk. If a majority of the servers still have their state, \
+     start those servers instead to continue the existing order. ";
 
 /// Why nothing was forgotten.
 #[derive(Debug, thiserror::Error)]
 enum Refused {
     #[error(
         "server {id} belongs to instance {held}; nothing was changed. {on_disk}If a majority of the servers have lost \
-         this instance, confirm with --yes {held}. Before you stop a server that still has transactions, save them \
-         with `ordain backup FILE --server N`"
+         this instance, confirm with --yes {held}. Before you stop a server that still has transactions, save its \
+         transactions with `ordain backup FILE --server N`"
     )]
     Unconfirmed { id: ServerId, held: String, on_disk: &'static str },
     #[error("server {id} belongs to instance {held}, not to {named}; nothing was changed. Check the id that you gave")]
@@ -128,7 +128,8 @@ fn confirm(server: &mut Stopped<'_>, yes: &[Instance]) -> Result<Vec<Instance>, 
     }
     if server.damage.is_some() {
         out::warning(format_args!(
-            "ordain: warning: server {id}: its instance file is damaged, so the instance is read from its other files"
+            "ordain: warning: server {id}: its instance file is damaged, so the instance id is read from the server's \
+             other files"
         ));
     }
     let on_disk = if all.iter().any(|held| server.holding.has_vote_in(*held)) { ON_DISK } else { "" };

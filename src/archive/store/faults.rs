@@ -203,9 +203,9 @@ impl<F: Files> Store<F> {
         }
         if let Some(fork) = forks.first() {
             self.log.notes.push(format!(
-                "{} files belong to another history, which was discarded by a rollback of the cluster: they have \
-                 {}, but the cluster has {}. They were renamed to end in .lost, and `ordain journal export` shows \
-                 their contents. Copy them elsewhere if you need them, because they are the first files to be deleted",
+                "{} files belong to another history, which was discarded by a rollback of the cluster. The files have \
+                 {}, but the cluster has {}. The files were renamed to end in .lost and will be the first to be \
+                 deleted, so copy them elsewhere if you need them. To see their contents, run `ordain journal export`",
                 forks.len(),
                 fork.theirs,
                 fork.ours

@@ -137,8 +137,9 @@ impl<F: Files> Store<F> {
         if !newly_marked.is_empty() {
             self.log.notes.push(format!(
                 "the copied files with order numbers {newly_marked} are not used yet, because a rollback may have \
-                 discarded those transactions. Copy the files that follow them too. Or, if you are sure that they \
-                 belong to the current history, delete the empty files that end in .unproven"
+                 discarded those transactions. Also copy the archive files with later order numbers, so that the \
+                 server can check. Or, if you are sure that the copied files belong to the current history, delete the \
+                 empty files that end in .unproven"
             ));
         }
         for (name, marker) in obsolete {

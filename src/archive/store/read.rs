@@ -268,9 +268,9 @@ impl<F: Files> Store<F> {
         }
         self.log.next_undecided_note_at = self.view.now.plus(NOTE_EVERY);
         self.log.notes.push(format!(
-            "participant {participant} may have expired during a gap in this archive after order number {}, so \
-             readers of its earlier transactions are sent to other servers. If all archives have that gap, read those \
-             transactions by their order numbers",
+            "this archive has a gap after order number {}, and participant {participant} may have expired during the \
+             gap. Clients that read the participant's earlier transactions are sent to other servers. If every archive \
+             has the same gap, read those transactions by order number instead",
             file.last
         ));
     }

@@ -136,8 +136,8 @@ impl Follow<'_> {
             by_key.push(Cluster { payload_max, ..Cluster::new(Vec::new(), &Identity::derive(key, LOCAL)?) });
         }
         let status = format!(
-            "{} was restored as instance {successor}, so this process no longer follows the first site, and only \
-             watches for its return",
+            "{} was restored as instance {successor}. This process no longer follows the first site, and only watches \
+             for that site to come back",
             self.dir.display()
         );
         tracing::info!("{status}");

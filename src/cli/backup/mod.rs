@@ -246,8 +246,8 @@ impl Transfer<'_> {
                 return Err(error.into());
             }
             out::warning(format_args!(
-                "ordain: warning: server {server} cannot reach a majority, so the backup may be missing answered \
-                 transactions"
+                "ordain: warning: server {server} cannot reach a majority, so the backup may be missing transactions \
+                 that were already acknowledged to clients"
             ));
         }
         for _ in 1..ATTEMPTS {

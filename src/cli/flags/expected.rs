@@ -33,7 +33,7 @@ fn restored(cluster: &Cluster, given: Instance, running: Instance) -> Option<Err
     let successor = seen.iter().find(|server| of_order(server, "parent") == Some(given.get()))?;
     let cut = of_order(successor, "parent_cut")?;
     Some(Error::no(format!(
-        "--instance {given}: the cluster was restored, and instance {running} continues that instance after order \
+        "--instance {given}: the cluster was restored, and instance {running} continues instance {given} after order \
          number {cut}"
     )))
 }

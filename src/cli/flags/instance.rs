@@ -35,8 +35,8 @@ pub(crate) fn parse(text: &str) -> Result<Instance, String> {
 /// The error for `--instance` if the cluster runs another.
 pub(crate) fn differs(given: Instance, running: Instance) -> Error {
     Error::no(format!(
-        "--instance {given}: a majority of the servers runs instance {running}. Check the id and the addresses; if \
-         both are right, the cluster has started a new order, or was restored"
+        "--instance {given}: a majority of the servers runs instance {running}. Check the id and the addresses. If \
+         both are right, the cluster has started a new order or was restored"
     ))
 }
 
@@ -45,8 +45,8 @@ pub(crate) fn foreign(server: impl std::fmt::Display, named: impl std::fmt::Disp
     format!(
         "the address of server {server} answers for instance {named}, which is not the instance of this cluster's \
          majority. If that server belongs to another cluster, leave it running, correct the address, and give the \
-         other cluster its own key. If it is running this cluster's instance from before `ordain restore`, stop that \
-         server, and run `ordain install-successor` on its host"
+         other cluster its own key. If that server is still running the instance that `ordain restore` replaced, stop \
+         the server and run `ordain install-successor` on its host"
     )
 }
 

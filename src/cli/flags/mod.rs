@@ -152,8 +152,8 @@ fn warn_if_others_are_exported(config: &Path, hosts: &[(String, u16)]) {
     let is_same = listed_hosts(SERVERS_VARIABLE, &[list]).is_ok_and(|exported| exported == hosts);
     if !is_same {
         out::note(format_args!(
-            "ordain: warning: {} takes precedence over {SERVERS_VARIABLE}, which lists different servers; to use \
-             those, pass --servers \"${SERVERS_VARIABLE}\"",
+            "ordain: warning: {} takes precedence over {SERVERS_VARIABLE}, which lists different servers; to use the \
+             servers in the variable, pass --servers \"${SERVERS_VARIABLE}\"",
             config.display()
         ));
     }
@@ -241,7 +241,7 @@ pub(super) fn server_id(text: &str) -> Result<ServerId, String> {
 pub(super) fn check_server(cluster: &Cluster, server: ServerId) -> Result<(), Error> {
     match cluster.servers.len() {
         servers if server.index() < servers => Ok(()),
-        servers => Err(Error::usage(format!("--server {server}: the cluster has servers 1..{servers}"))),
+        servers => Err(Error::usage(format!("--server {server}: the cluster has servers 1 to {servers}"))),
     }
 }
 

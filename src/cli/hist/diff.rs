@@ -146,10 +146,10 @@ impl Loads {
             ));
         }
         if self.has_search {
-            return Some("a search with --rate max chooses its own rates; compare runs at a fixed rate".to_owned());
+            return Some("a run with --rate max chooses its own rates; compare runs at a fixed rate".to_owned());
         }
         if self.has_new_interruption {
-            return Some("a later run was interrupted; repeat it".to_owned());
+            return Some("a later run was interrupted; repeat that run".to_owned());
         }
         if let Some(tag) = self.vanished_tags.first() {
             let which = tag.as_ref().map_or_else(|| "without a tag".to_owned(), |tag| format!("with the tag {tag}"));
@@ -158,8 +158,11 @@ impl Loads {
                  choose the other tags with --tag"
             ));
         }
-        self.has_new_flaw
-            .then(|| "a later run had a problem that invalidates its results (see the notes); repeat it".to_owned())
+        self.has_new_flaw.then(|| {
+            "a later run had a problem that invalidates its results (see the notes); repeat that \
+                 run"
+            .to_owned()
+        })
     }
 }
 
@@ -415,7 +418,8 @@ impl Comparison {
             );
         }
         if self.after.losses.is_unfinished {
-            return "failed: a later run is unfinished; run it again, or choose a part of it with --to".to_owned();
+            return "failed: a later run is unfinished; repeat that run, or use --to to compare only the part that was \
+                 recorded".to_owned();
         }
         if let Some(obstacle) = self.loads.obstacle() {
             return format!("failed: {obstacle}");

@@ -83,7 +83,7 @@ pub(super) fn check_distinct<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -
         let Ok(file) = path.metadata() else { continue };
         let is_new = seen.insert((file.dev(), file.ino()));
         if file.is_file() && !is_new {
-            return Err(Error::usage(format!("{}: given twice; each run counts once", path.display())));
+            return Err(Error::usage(format!("{}: given twice; the duplicate is ignored", path.display())));
         }
     }
     Ok(())
@@ -150,7 +150,7 @@ fn read(path: &Path, unit: Option<Unit>) -> Result<Source, Error> {
     }
     if source.assumed_base.is_some() {
         note(
-            "the first rows have no header, so their time of day is unknown; assuming that they come just before the \
+            "the first rows have no header, so their time of day is unknown. They are assumed to come just before the \
              other rows",
         );
     }

@@ -41,7 +41,11 @@ fn ids(text: &str) -> Result<String, String> {
         if typed::is(text, "none") || acl::range(&ids).is_ok() {
             return Ok(ids);
         }
-        Err(format!("`{item}`: write ids up to {} and ascending ranges, like 7,8,100-199, or all, or none", u32::MAX))
+        Err(format!(
+            "`{item}`: write ids up to {} and ascending ranges (such as 7,8,100-199), `all`, or \
+             `none`",
+            u32::MAX
+        ))
     };
     let items = typed::list(text).flat_map(|item| item.split('+'));
     let ranges = items.map(one).collect::<Result<Vec<_>, _>>()?;
@@ -65,8 +69,8 @@ pub(crate) fn doubts(config: &Config) -> Vec<String> {
     for Row { key, value, origin, .. } in &rows {
         if expects_all_lists && *origin == Origin::Default {
             doubts.push(format!(
-                "{key} is not set, so it defaults to `{value}`; set it explicitly, either to that value or to the \
-                 principals that need the right"
+                "{key} is not set, so it defaults to `{value}`. Set it explicitly, either to `{value}` or to the \
+                 principals that need this permission"
             ));
         }
         let unknown = acl::entries(value).filter_map(acl::name_in).filter(is_unknown);

@@ -222,8 +222,8 @@ fn resolve_name(
     if is_principal {
         if is_monitor {
             out::note(format_args!(
-                "ordain: warning: a monitor with the same name keeps its key; to revoke that key too, use its full \
-                 name, {monitor}"
+                "ordain: warning: a monitor with the same name keeps its key; to revoke the monitor's key too, use its \
+                 full name, {monitor}"
             ));
         }
         return Ok(name.to_owned());
@@ -239,8 +239,8 @@ fn unknown_name(name: &str, names: &[String], config: &Config) -> Error {
     let bare = names.iter().map(|known| known.strip_prefix(MONITOR).unwrap_or(known));
     let near = nearest(name, bare).map(|near| format!(" (did you mean {near}?)")).unwrap_or_default();
     Error::usage(format!(
-        "nothing was revoked: {} does not list {name}, and no server reports that name{near}; check the spelling, or \
-         use --force if its key was made on another host",
+        "nothing was revoked: {} does not list {name}, and no server reports that name{near}; check the spelling. If \
+         the key was created on another host, use --force",
         principals::path(config).display()
     ))
 }

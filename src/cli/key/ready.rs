@@ -48,8 +48,8 @@ pub(super) fn to_end(witness: &Witness<'_>, new: KeyId, quiet: Span) -> Result<(
              skip the check with --force"
         ))),
         Some((Some(ms), id)) if ms < quiet_ms => Err(Error::no(format!(
-            "server {id} was started or reloaded {} s ago, so it cannot tell whether an old key was used before then; \
-             try again in {} s, or skip the check with --force",
+            "server {id} was started or reloaded {} s ago, so it cannot tell whether an old key was used before then. \
+             Try again in {} s, or skip the check with --force",
             ms / 1_000,
             (quiet_ms - ms).div_ceil(1_000)
         ))),

@@ -192,7 +192,7 @@ impl Args {
     pub(super) fn workload(&self) -> Result<Option<Workload>, Error> {
         let Some(Ids(ids)) = &self.service else { return Ok(self.workload.clone()) };
         if let Some(other) = self.workload.as_ref().filter(|workload| **workload != Workload::Calls) {
-            return Err(Error::usage(format!("--service makes calls; leave out --workload {}", other.name())));
+            return Err(Error::usage(format!("--service sends its own calls; leave out --workload {}", other.name())));
         }
         if self.data_from.is_none() && self.data_bytes.is_none() {
             return Err(Error::usage(

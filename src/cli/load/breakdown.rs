@@ -75,8 +75,8 @@ fn hint(part: Part, report: &Report) -> Option<&'static str> {
     match part {
         Part::DiskSync => Some("`ordain status` shows each server's sync times"),
         Part::Participant if is_built_in => Some(
-            "the built-in participants do no work, so the time is spent in their thread or on the network to the \
-             servers",
+            "the built-in participants run no application code, so this is overhead in their thread or network delay \
+             to the servers",
         ),
         Part::Participant => Some("this includes the network between the servers and the service's replicas"),
         _ => None,
@@ -88,7 +88,10 @@ fn finding(column: &Column<'_>, report: &Report, samples: usize) -> String {
     let Column { title, needs, .. } = column;
     let Some(group) = column.group else {
         let [needs, samples] = [*needs, samples].map(grouped);
-        return format!("{title}: not shown, because it needs {needs} samples and this run has {samples}; run longer");
+        return format!(
+            "{title}: not shown, because it needs {needs} samples and this run has {samples}; use a longer \
+             --duration"
+        );
     };
     let share = |part: Part| format!("{} ({} %)", part.name(), percent(group, part));
     let mut text = format!("{title}: the largest part is {}", share(group.largest));

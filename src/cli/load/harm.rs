@@ -56,7 +56,8 @@ pub(super) fn notes(
         );
     } else if !NodeId::new(ids.first).is_test() {
         notes.push(format!(
-            "this load uses up sequence numbers of participants {ids}; give --test-ids to keep it away from real participants"
+            "this load test uses up sequence numbers of participants {ids}; use --test-ids to avoid affecting real \
+             participants"
         ));
     }
     let Rate::PerSecond(rate) = args.rate else {
@@ -79,8 +80,8 @@ pub(super) fn notes(
     // Without one, the load does harm if it fills the retention, and replaces a record before a client gives up.
     if !has_archive && requests > records && records / rate < seconds(timeout) {
         notes.push(format!(
-            "at this rate the servers retain a record for {:.1} s, but clients retry for {}, so a late retry is \
-             refused (see ledger.retain_entries, ledger.retain_parts, archive.size)",
+            "at this rate the servers retain a record for {:.1} s, but clients retry for {}. A late retry will be \
+             refused if its record is already gone. See ledger.retain_entries, ledger.retain_parts and archive.size",
             records / rate,
             human(timeout)
         ));
@@ -101,7 +102,7 @@ fn table(shape: Shape, requests: f64, config: &Config) -> Option<String> {
     (10.0 * ids > float(capacity as u64)).then(|| {
         format!(
             "up to {} of the {} participant ids that the servers can store (ledger.participants) will remain in use \
-             after this load test; lower --participant-space to use fewer",
+             after this load test. Lower --participant-space to use fewer",
             grouped(ids.round()),
             grouped(capacity)
         )

@@ -50,8 +50,8 @@ pub(super) fn warnings(report: &Report) -> Vec<String> {
     // Up to 1 % of foreign transactions get no warning: they may be the last of an earlier load.
     if 100 * summary.foreign > offered {
         warnings.push(format!(
-            "the participants also read {} transactions from another load test with this key, which slows them down; \
-             give each load test its own key",
+            "the participants also read {} transactions from another load test with this key. The extra reads slow the \
+             participants down, so give each load test its own key",
             grouped(summary.foreign)
         ));
     }
@@ -60,12 +60,12 @@ pub(super) fn warnings(report: &Report) -> Vec<String> {
 
 fn explain(reason: &str, summary: &Summary) -> String {
     match reason {
-        NOT_READ => "a subscriber did not get them in time, so they count as unanswered; lower --rate, or check the \
-                     network from the servers to this host"
+        NOT_READ => "a subscriber did not receive those requests in time, so they count as unanswered. Lower --rate, \
+             or check the network from the servers to this host"
             .to_owned(),
         NO_RESULT => {
-            "had no result in time, so they count as unanswered; check that the participant keeps up, and look for \
-             packet loss on its network and on this host's"
+            "had no result in time, so they count as unanswered. Check that the participant keeps up, and look for \
+             packet loss at the participant and at this host"
                 .to_owned()
         }
         // The load's own participants cannot be started.

@@ -128,7 +128,7 @@ pub(super) fn best(result: &LoadResult) -> (String, String) {
     let failed = result.steps.iter().filter(|step| step.confirmation && !step.passed).map(|step| step.rate);
     let above = failed.filter(|rate| *rate > best).reduce(f64::min);
     let above = above.map_or_else(
-        || "no higher rate was tried for as long".to_owned(),
+        || "no higher rate was tested for the full duration".to_owned(),
         |rate| format!("{}/s missed the targets", grouped(rate)),
     );
     (
@@ -343,8 +343,8 @@ fn silence(report: &Report) -> Option<String> {
     });
     let said: Vec<String> = said.collect();
     let said = if said.is_empty() {
-        "the servers gave no reason. Run `ordain status` to see which are up. If the cluster is healthy, check the \
-         network from this host, or raise --timeout"
+        "the servers gave no reason. Run `ordain status` to see which servers are up. If the cluster is healthy, check \
+         the network from this host, or raise --timeout"
             .to_owned()
     } else {
         format!("the servers replied {}", said.join("; "))
@@ -363,8 +363,8 @@ fn silence(report: &Report) -> Option<String> {
 fn remedy(refusal: &str) -> Option<&'static str> {
     if refusal == HELD_BACK {
         return Some(
-            "not sent because of backpressure from the servers, or because large answers filled the socket; lower \
-             --rate, unless an outage or a pause of this host was the cause",
+            "not sent because of backpressure from the servers, or because large answers filled the socket buffer. \
+             Lower --rate, unless the cluster had an outage or this host was paused",
         );
     }
     if let Some(cause) = Cause::from_name(refusal) {
@@ -391,7 +391,7 @@ fn remedy(refusal: &str) -> Option<&'static str> {
     let refusal = Refusal::ALL.into_iter().find(|known| known.name() == refusal)?;
     Some(match refusal {
         Refusal::Overloaded => "lower --rate",
-        Refusal::NoQuorum => "most servers are down or unreachable; `ordain status` shows which",
+        Refusal::NoQuorum => "most servers are down or unreachable; `ordain status` shows which ones",
         Refusal::NotMember => "these servers are not currently members of the cluster; their logs say why",
         Refusal::WindowExceeded => "lower --rate, or raise --clients",
         Refusal::SessionUnknown => "the sessions expired, for example after a long pause or outage; run the test again",
@@ -406,9 +406,8 @@ fn remedy(refusal: &str) -> Option<&'static str> {
 }
 
 /// What to do when the session table is full.
-const SESSIONS_FULL: &str = "keep --clients below ledger.sessions_per_key, or wait for the sessions of earlier runs \
-                             to expire after ledger.session_ttl, 60 s by default; other keys may also have filled \
-                             ledger.sessions";
+const SESSIONS_FULL: &str = "keep --clients below ledger.sessions_per_key, or wait for the sessions of earlier runs to \
+     expire (ledger.session_ttl, 60 s by default). Clients with other keys may also have used up ledger.sessions";
 
 #[cfg(test)]
 mod tests {

@@ -55,7 +55,7 @@ fn load_keeps_its_ids_and_says_so_unless_it_is_told_to_take_test_ids() {
         load.arg("--key").arg(cluster.key_file(&format!("tester-{test_ids}"))).arg("--trace").arg(&path);
         load.args(test_ids.then_some("--test-ids"));
         let (status, _, said) = run(load);
-        let reported = said.lines().filter(|line| line.contains("participants 1 to 1000; give --test-ids")).count();
+        let reported = said.lines().filter(|line| line.contains("participants 1 to 1000; use --test-ids")).count();
         assert_eq!((status, reported), (Some(0), usize::from(!test_ids)), "{said}");
         let ids: Vec<NodeId> =
             trace::read(&path).unwrap().iter().flat_map(|line| &line.parts).map(|part| part.id).collect();

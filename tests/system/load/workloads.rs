@@ -153,7 +153,10 @@ fn transactions_that_reach_no_subscriber_are_unanswered() {
         let Run { status, report, said } = run(load(&cluster), &format!("{flags} --arrival uniform --timeout 10s"));
         assert_eq!((status, count(&report["ordered"]), count(&report["unanswered"])), (Some(69), 0, 3), "{said}");
         assert_eq!(report["workload"]["incomplete"], json!({"not_read": 3}));
-        assert!(said.contains("a subscriber did not get them") && !said.contains("nothing was ordered"), "{said}");
+        assert!(
+            said.contains("a subscriber did not receive those requests") && !said.contains("nothing was ordered"),
+            "{said}"
+        );
     });
 }
 

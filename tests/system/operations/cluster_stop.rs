@@ -117,7 +117,10 @@ fn new_instance_moves_the_state_of_a_stop_aside() {
                 fs::remove_file(dir.join("instance")).unwrap();
             }
             let (code, said) = run("new-instance --id 1");
-            assert!(code == 2 && said.contains("Its state is still on disk") && said.contains(&instance), "{said}");
+            assert!(
+                code == 2 && said.contains("This server's state is still on disk") && said.contains(&instance),
+                "{said}"
+            );
         }
         let (code, said) = run(&format!("new-instance --id 1 --yes {instance}"));
         let aside = said.split_once("was moved to ").and_then(|(_, rest)| rest.split_once(';')).expect(&said).0;

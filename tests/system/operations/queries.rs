@@ -382,7 +382,7 @@ fn what_can_not_be_answered_is_reported_in_a_line() {
         (&["stream", "--from", "-3"], "-3"),
         (&["tx", "12"], "32 hexadecimal digits"),
         (&["participant", "4294967296"], "allowed: a whole number from 0 to 4294967295"),
-        (&["stream", "--server", "2"], "--server 2: the cluster has servers 1..1"),
+        (&["stream", "--server", "2"], "--server 2: the cluster has servers 1 to 1"),
         (&["stream", "--server", "0"], "a server id from 1"),
         (&["tx", &unknown, "--follow"], "--follow"),
     ] {

@@ -54,7 +54,7 @@ fn a_restore_refuses_what_could_give_a_number_twice() {
     site.expect(
         &format!("ordain participant ack 1 1 --instance {parent}"),
         1,
-        "continues that instance after order number 10",
+        &format!("continues instance {parent} after order number 10"),
     );
 
     site.lose(&[3]);

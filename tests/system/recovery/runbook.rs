@@ -62,7 +62,7 @@ fn one_server_survives_without_a_journal() {
         site.cluster.spawn(id, &[]);
     }
     wait_until("the loss to be noticed", || site.cluster.log(1).contains("is lost"));
-    assert!(site.follow("A server still runs").contains("may be missing answered transactions"));
+    assert!(site.follow("A server still runs").contains("may be missing transactions that were already acknowledged"));
     site.follow("Start the successor");
     assert_eq!(site.send(31..=31), [31]);
     receive(&mut subscribe(&site, Bookmark::START), 1..=31);

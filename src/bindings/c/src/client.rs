@@ -36,8 +36,8 @@ impl CRequest {
         }
         if len > DATA_MAX && !takes_long_data {
             let text = format_args!(
-                "the payload has {len} bytes, but a transaction carries at most {DATA_MAX} unless the client has the \
-                 flag ORDAIN_LONG_DATA"
+                "the payload has {len} bytes, but the limit is {DATA_MAX}; to send larger payloads, open the client \
+                 with ORDAIN_LONG_DATA"
             );
             return Err(Error::new(Code::DataTooLong, text));
         }

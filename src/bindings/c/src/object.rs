@@ -122,7 +122,7 @@ impl<T, R> Object<T, R> {
 
 fn forked() -> Error {
     let text =
-        "this object belongs to the parent process; open a new one after fork. Any object but a subscription can also \
-         be opened with ORDAIN_REOPEN_AFTER_FORK";
+        "this object belongs to the parent process; open a new one after fork. To reopen objects automatically, set \
+         ORDAIN_REOPEN_AFTER_FORK (not supported for subscriptions)";
     Error::new(Code::Forked, text)
 }

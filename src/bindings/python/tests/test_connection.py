@@ -231,7 +231,7 @@ def test_a_sequence_is_set_back_whatever_numbers_older_rows_have(batch, connect,
     for number in numbers:
         crash_after(connect(), DRAW)
         batch((f"{DRAW} & {FAIL}", FAILED), (DRAW, number))
-    assert "outside the function" not in caplog.text
+    assert "outside your function" not in caplog.text
 
 
 def test_a_sequence_is_set_back_in_a_copy(batch, connect, postgres):
@@ -259,7 +259,7 @@ def test_a_sequence_that_another_connection_moves_is_set_back_unless_it_has_numb
         assert call(DRAW) == "10"
         other.execute(DRAW)
         assert call(DRAW) == "12"
-        wait_for("the replica warns", lambda: "numbered rows outside the function" in caplog.text)
+        wait_for("the replica warns", lambda: "inserted outside your function" in caplog.text)
 
 
 @pytest.mark.parametrize("catches", [False, True])

@@ -149,7 +149,7 @@ def test_sequences_are_set_back_after_a_failure_and_a_crash(batch, connect, capl
     batch((DRAW, "70"))
     connect(autocommit=True).execute(DRAW)
     batch((DRAW, "72"))
-    assert "numbered rows outside the function" in caplog.text
+    assert "inserted outside your function" in caplog.text
 
 
 @on_postgres

@@ -170,7 +170,7 @@ pub(super) fn require_lock(is_locked: bool) -> Sql<()> {
 }
 
 pub(super) fn misuse(symptom: impl std::fmt::Display) -> Exception {
-    Exception::found(format_args!("{symptom}; the function must not commit, roll back, or leave a query open"))
+    Exception::found(format_args!("{symptom}; your function must not commit, roll back, or leave a query open"))
 }
 
 pub(super) fn rolled_back() -> Exception {
@@ -180,8 +180,8 @@ pub(super) fn rolled_back() -> Exception {
 /// The warning for a part of the schema that uses `source`.
 pub(super) fn not_deterministic(place: &str, source: &str) -> String {
     format!(
-        "{place} uses {source}, which is not deterministic, so replicas may differ; compute the value from the call, \
-         such as from its timestamp or id"
+        "{place} uses {source}, which is not deterministic, so replicas may differ. Derive the value from the call \
+         instead, for example from its timestamp or id"
     )
 }
 
@@ -192,8 +192,8 @@ impl Dialect for Unknown {
     fn hazards(&mut self, _host: &mut dyn Host) -> Sql<Vec<String>> {
         let text =
             "this database is neither SQLite nor PostgreSQL 12 or later, so the library cannot check that calls can \
-             safely share a database transaction; do not use sequences, deferred constraints or settings that last for \
-             a transaction";
+             safely share a database transaction. Avoid SQL sequences, deferred constraints and transaction-scoped \
+             settings";
         Ok(vec![text.into()])
     }
 }

@@ -155,8 +155,8 @@ impl SqlWait {
         // The snapshot may happen to be fresh. To accept it then would give a program that fails only under load.
         if self.is_in_transaction && matches!(isolation.as_str(), "repeatable read" | "serializable") {
             return Err(Error::argument(format_args!(
-                "this connection is in a {isolation} transaction, whose snapshot cannot catch up; wait before the \
-                 transaction begins, or with autocommit on"
+                "this connection is in a {isolation} transaction, so it cannot see newer commits. Wait for the replica \
+                 before you begin the transaction, or turn autocommit on"
             )));
         }
         if progress == "1" {
@@ -191,9 +191,9 @@ impl SqlWait {
     fn on_bookmark(&mut self, text: &str) -> Result<()> {
         if text.starts_with(OPEN) {
             let text =
-                "this connection sees a call that is half applied. Either it is the replica's own connection, or it \
-                 reads uncommitted rows, or the function has committed. Use a separate connection to the database of a \
-                 running replica";
+                "this connection sees a call that is half applied. This happens on the replica's own connection, on a \
+                 connection that reads uncommitted rows, or if your function commits during a call. Use a separate \
+                 connection to the database of a running replica";
             return Err(Error::new(Code::Store, text));
         }
         let bookmark = text.parse().map_err(|error| Error::new(Code::Store, error))?;

@@ -29,19 +29,20 @@ pub(super) enum Reason {
 impl Reason {
     fn text(&self) -> Option<String> {
         Some(match self {
-            Self::Unseen => "the library cannot see all their statements; use `execute` of psycopg 3, or PostgreSQL's \
-                             own JDBC driver"
+            Self::Unseen => "the library cannot see all the statements that the calls run; use `execute` of psycopg 3, \
+                             or PostgreSQL's own JDBC driver"
                 .to_owned(),
             Self::Statement(word) => format!("a statement with `{word}` may do more than change rows"),
-            Self::Code(place) => format!("they may run {place}, which may do more than change rows"),
-            Self::TemporaryTable => "the connection has a temporary table or sequence; use an ordinary one".to_owned(),
+            Self::Code(place) => format!("the calls may run {place}, which may do more than change rows"),
+            Self::TemporaryTable => "the connection has a temporary table or sequence; use a permanent one".to_owned(),
             Self::Constraint(name) => format!(
                 "the constraint `{name}` has the same name as a deferred constraint, or is in a schema that this \
-                 replica may not use; rename it, or grant USAGE on the schema"
+                 replica may not use. Rename the constraint, or grant USAGE on the schema"
             ),
             Self::NoRerun(why) => format!("the schema has deferred constraints, and {why}"),
             Self::DeferredKey => {
-                "SQLite checks a deferred foreign key only at a commit; use an immediate one".to_owned()
+                "SQLite checks a deferred foreign key only at commit time; use immediate foreign keys \
+                 instead".to_owned()
             }
             Self::EarlierCall => return None,
         })
@@ -63,7 +64,7 @@ impl OwnCommits {
         }
         let is_new = self.reported.insert(discriminant(reason));
         if is_new && let Some(text) = reason.text() {
-            warnings::push(&format!("some calls are slower than they could be, and cannot share a commit: {text}"));
+            warnings::push(&format!("some calls run more slowly because they cannot share a commit: {text}"));
         }
     }
 }

@@ -97,8 +97,8 @@ impl Sqlite {
             return Ok(());
         }
         Err(Exception::found(
-            "FOREIGN KEY constraint failed; to rebuild a table that a deferred key refers to, create it anew under its \
-             own name, and then insert its rows",
+            "FOREIGN KEY constraint failed. To rebuild a table that a deferred foreign key refers to, recreate the \
+             table under its original name, and then insert its rows",
         ))
     }
 
@@ -181,18 +181,18 @@ impl Dialect for Sqlite {
             }
             if rolls_back(&definition) {
                 hazards.push(format!(
-                    "{kind} `{name}` can roll back a transaction, and what a function writes after that may not be \
-                     undone; replace ROLLBACK with ABORT"
+                    "{kind} `{name}` can roll back a transaction, and your function's writes after such a rollback \
+                     might not be undone. Replace ROLLBACK with ABORT"
                 ));
             }
         }
         for [name] in host.rows("SELECT name FROM sqlite_temp_master WHERE type = 'table'")? {
-            hazards.push(format!("a restart loses the temporary table `{name}`; keep nothing in it between calls"));
+            hazards.push(format!("a restart loses the temporary table `{name}`; keep no data there between calls"));
         }
         for [name] in host.rows("SELECT name FROM pragma_database_list WHERE name NOT IN ('main', 'temp')")? {
             hazards.push(format!(
-                "a crash may commit the attached database `{name}` without the main database; use the attached one \
-                 only for reading"));
+                "a crash may commit the attached database `{name}` without the main database; use the attached \
+                 database only for reading"));
         }
         if self.lacks_journal {
             hazards.push("with journal_mode = OFF a failed call cannot be undone; use journal_mode = WAL".into());
@@ -288,8 +288,8 @@ impl Dialect for Sqlite {
         // `check` cannot tell whether a call has broken the key of such a row again.
         let Some(table) = self.broken_before.iter().flatten().next() else { return Ok(()) };
         Err(Exception::found(format_args!(
-            "table `{table}` has rows that violate a foreign key, so this shard cannot commit together with others; \
-             repair what `PRAGMA foreign_key_check` lists"
+            "table `{table}` has rows that violate a foreign key, so this shard cannot commit together with other \
+             shards. Repair the rows that `PRAGMA foreign_key_check` lists"
         )))
     }
 

@@ -13,15 +13,15 @@ const STATEFUL_WORDS: [&str; 9] =
 /// a query that is given as text.
 const STATEFUL_PREFIXES: [&str; 4] = ["pg_", "lo_", "txid_", "query_to_"];
 
-const SETS_UNKNOWN_SETTING: &str = "set_config with a computed name may last until this replica restarts; \
-     pass true as its last argument";
-const READS_UNSET_SETTING: &str = "current_setting(NAME, true) is not deterministic: it gives '' once a call \
-     has set NAME, but NULL after a restart; write nullif(current_setting(NAME, true), '')";
+const SETS_UNKNOWN_SETTING: &str = "set_config with a computed name may change a setting until this replica restarts; \
+     pass true as the last argument to make the change transaction-scoped";
+const READS_UNSET_SETTING: &str = "current_setting(NAME, true) is not deterministic: it returns '' once a call has set \
+     NAME, but NULL after a restart. Use nullif(current_setting(NAME, true), '')";
 const DRAWS_FOR_ROWS: &str = "random() in a statement that reads a table, as in ORDER BY random(), is not \
-     deterministic: rows get their numbers in the order in which they are stored, so replicas may differ; pass a value \
-     from the call, such as its id, and use ORDER BY md5(key || value)";
-const SAMPLES_ROWS: &str = "TABLESAMPLE is not deterministic: it picks rows by where they are stored, so replicas may \
-     differ; pass a value from the call, such as its id, and use ORDER BY md5(key || value) with a LIMIT";
+     deterministic. Rows get their random values in storage order, so replicas may differ. Instead, pass a value from \
+     the call, such as its id, and use ORDER BY md5(key || value)";
+const SAMPLES_ROWS: &str = "TABLESAMPLE is not deterministic. It picks rows by storage location, so replicas may \
+     differ. Instead, pass a value from the call, such as its id, and use ORDER BY md5(key || value) with a LIMIT";
 
 /// What a language has seen of one run of the function.
 #[non_exhaustive]

@@ -88,8 +88,9 @@ impl Tables {
         }
         // This prefix is stored only if the user's function has committed in the middle of a call.
         if tables.bookmark.starts_with(OPEN) {
-            let text = "the function has committed, so this database has effects that would be applied again; remove \
-                        that commit, and start the replica from an earlier copy or an empty database";
+            let text = "the function has committed in the middle of a call, so replaying the call would apply its \
+                 changes twice. Remove the commit from your code. Then start the replica from an earlier copy or an \
+                 empty database";
             return Err(Error::new(Code::Store, text));
         }
         // From here on the text is known to be safe in a statement.
@@ -288,7 +289,7 @@ fn refuse_autocommit(host: &mut dyn Host, participant: u32) -> Result<()> {
     host.rollback()?;
     let survivors = host.execute(&remove)?;
     if survivors > 0 {
-        return Err(Error::argument("the connection commits each statement by itself; turn its autocommit off"));
+        return Err(Error::argument("the connection is in autocommit mode; turn autocommit off"));
     }
     Ok(())
 }

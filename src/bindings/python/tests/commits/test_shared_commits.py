@@ -82,7 +82,7 @@ def test_state_ends_with_the_call_however_it_reaches_the_code(batch, connect, ca
     connect(autocommit=True).execute(f"""{BEGUN}; {ENTER}; CREATE TABLE inner_table AS SELECT 1 AS id;
         CREATE TRIGGER enter AFTER DELETE ON inner_table FOR EACH ROW EXECUTE FUNCTION enter(); {schema}""")
     batch(*PLAIN[:8], (f"{statement} & {TENANT[0]}", "x"), TENANT)
-    assert caplog.text.count(f"{SLOWER}: they may run") == 1
+    assert caplog.text.count(f"{SLOWER}: the calls may run") == 1
 
 
 def test_a_cursor_class_of_the_program_is_seen_through(batch, connect):
@@ -108,7 +108,7 @@ def test_a_driver_that_hides_its_statements_is_named_once(batch, connect, caplog
     db.execute(BEGUN)
     batch(*PLAIN, db=Hidden(db))
     assert commits(db) == len(PLAIN)
-    assert caplog.text.count("cannot see all their statements") == 1
+    assert caplog.text.count("cannot see all the statements") == 1
 
 
 def test_each_call_finds_the_constraints_in_their_initial_modes(batch, connect):

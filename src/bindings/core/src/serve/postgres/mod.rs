@@ -82,8 +82,8 @@ fn refuse_hidden_bookmark(host: &mut dyn Host, participant: u32) -> Sql<()> {
         return Ok(());
     }
     Err(Exception::found(format_args!(
-        "schema `{schema}` has this participant's bookmark, but is not first in the search_path; put it first, or \
-         remove it from the path if it belongs to another replica"
+        "schema `{schema}` has this participant's bookmark, but is not first in the search_path. Put the schema first. \
+         If the schema belongs to another replica, remove it from the search_path instead"
     )))
 }
 
@@ -253,8 +253,8 @@ impl Postgres {
     fn why_no_rerun(&self, host: &mut dyn Host) -> Sql<Option<String>> {
         if let Some(name) = self.shared_sequences.first() {
             return Ok(Some(format!(
-                "sequence `{name}` cannot be reset, because it has numbered rows outside the function; insert rows \
-                 only through calls"
+                "sequence `{name}` cannot be reset, because it was used for rows inserted outside your function; \
+                 insert rows only through calls"
             )));
         }
         if self.batch.has_plain_sequences {

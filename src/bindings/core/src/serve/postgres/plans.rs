@@ -250,8 +250,8 @@ impl Plans {
             let has_changed = |[earlier, old_type, _]: &[String; 3]| earlier == column && old_type != new_type;
             if self.types_cached_by_other_roles.iter().any(has_changed) {
                 return Err(Exception::found(format_args!(
-                    "function `{function}` keeps the old type of `{column}` on this connection; restart the replica. \
-                     To avoid such restarts, make the replica's role the owner of the function"
+                    "function `{function}` keeps the old type of `{column}` cached on this connection; restart the \
+                     replica. To avoid such restarts, make the replica's role the owner of the function"
                 )));
             }
         }

@@ -204,7 +204,8 @@ impl Sequences {
             // `setval` may also set this connection's `currval`, which the next call must not see.
             host.run(FORGET_NUMBERS)?;
             warnings::push(&format!(
-                "another connection has moved sequence `{}`, so the replica resets it; change it only through calls",
+                "another connection has moved sequence `{}`, so the replica is resetting it; change the sequence only \
+                 through calls",
                 sequence.name
             ));
         }
@@ -232,8 +233,8 @@ impl Sequence {
     fn add_to(&self, shared: &mut BTreeSet<String>) {
         shared.insert(self.name.clone());
         warnings::push(&format!(
-            "sequence `{}` has numbered rows outside the function, so it is not reset, and replicas may differ; insert \
-             rows only through calls",
+            "sequence `{}` was used for rows inserted outside your function, so the sequence is not reset and replicas \
+             may differ. Insert rows only through calls",
             self.name
         ));
     }
