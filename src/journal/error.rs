@@ -26,7 +26,7 @@ pub enum Damage {
     Record { file: u64, offset: u32 },
     #[error("file {} cannot be read, even after several attempts: {cause}", file_name(*.file))]
     Unreadable { file: u64, cause: Errno },
-    #[error("{0} is inconsistent with the records before it")]
+    #[error("its records are inconsistent: {0} is invalid or contradicts earlier records")]
     Inconsistent(&'static str),
 }
 

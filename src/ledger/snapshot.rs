@@ -104,7 +104,7 @@ impl Snapshot {
 
 /// The order has advanced so far that a record needed by the snapshot is gone. Start a new snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("the snapshot's records passed out of retention before it was complete")]
+#[error("records expired before the snapshot was complete")]
 pub struct Overtaken;
 
 /// Why received rows do not form a usable snapshot. The partial ledger is invalid, so start again.
@@ -114,7 +114,7 @@ pub enum SnapshotError {
     #[error("a row of the snapshot is out of order")]
     OutOfTurn,
     /// A row exceeds the limits here, is a duplicate, or has invalid contents.
-    #[error("a {0} of the snapshot does not fit")]
+    #[error("a {0} in the snapshot is invalid or exceeds this server's limits")]
     DoesNotFit(&'static str),
     /// The rows do not add up to what the head said.
     #[error("the snapshot is incomplete: {0} differ")]

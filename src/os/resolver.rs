@@ -206,7 +206,9 @@ pub fn resolve_all(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     }
     found.sort_by_key(rank);
     if found.is_empty() {
-        return Err(none("it has only a link-local address without a zone; write one like fe80::1%eth0".to_owned()));
+        return Err(none(
+            "it has only a link-local address without a zone; add the zone, as in fe80::1%eth0".to_owned(),
+        ));
     }
     Ok(found)
 }

@@ -161,9 +161,9 @@ impl<F: Files> Archives<F> {
             let left_out = self.read(|copies| copies.end_at_tears(index))?;
             if !left_out.is_empty() {
                 notices.warn(format_args!(
-                    "{}: numbers {left_out} follow a gap in the file that was being written, and are skipped. This is \
-                     expected after a power cut, and the follower had not acknowledged them. If there was no power \
-                     cut, the disk is damaged",
+                    "{}: numbers {left_out} are skipped, because they follow a gap in the last file being written. \
+                     This is expected after a power cut, and the follower had not acknowledged those transactions. If \
+                     there was no power cut, the disk is damaged",
                     dir.display()
                 ));
             }
@@ -254,7 +254,7 @@ pub(crate) fn list_of(names: impl IntoIterator<Item = Name>) -> String {
         return names.join(", ");
     }
     format!(
-        "{} and {} more, which `ordain journal check` lists",
+        "{} and {} more (`ordain journal check` lists them all)",
         names[..NAMED_MAX].join(", "),
         names.len() - NAMED_MAX
     )

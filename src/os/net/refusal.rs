@@ -53,7 +53,7 @@ impl fmt::Display for RefusedSend {
                 "allow outgoing UDP in its firewall (see `nft list ruleset`), or raise nf_conntrack_max if `dmesg` \
                  reports that the connection tracking table is full",
             ),
-            libc::EACCES => write!(f, "a route or a security policy forbids it; see `ip route get {host}`"),
+            libc::EACCES => write!(f, "a route or a security policy blocks that address; see `ip route get {host}`"),
             libc::EADDRNOTAVAIL => {
                 f.write_str("the source address is missing from the host; restore it (see `ip addr`)")
             }

@@ -65,7 +65,7 @@ pub enum RecoveryError {
         bytes: usize,
     },
     /// The record of this name contradicts earlier ones.
-    #[error("{0} is inconsistent with the records before it")]
+    #[error("its records are inconsistent: {0} is invalid or contradicts earlier records")]
     Invalid(&'static str),
 }
 
@@ -307,12 +307,14 @@ impl<W: Copy, O: Outbox<W>> Recovery<'_, W, O> {
         match record.kind {
             Kind::Start => {
                 self.note_member_end();
-                self.inherit(record.body.try_into().map_err(|_| Invalid("a start"))?);
+                self.inherit(record.body.try_into().map_err(|_| Invalid("a start record"))?);
             }
             Kind::Frame => self.replay_frame(record.body)?,
             Kind::Delivered => {
-                let Some((ts, [server])) = record.body.split_first_chunk() else { return Err(Invalid("a delivery")) };
-                let server = ServerId::from_index((*server).into()).ok_or(Invalid("a delivery"))?;
+                let Some((ts, [server])) = record.body.split_first_chunk() else {
+                    return Err(Invalid("a delivery record"));
+                };
+                let server = ServerId::from_index((*server).into()).ok_or(Invalid("a delivery record"))?;
                 self.replica.deliver_through(
                     self.now,
                     (Timestamp::new(u64::from_le_bytes(*ts)), server),

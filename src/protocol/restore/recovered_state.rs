@@ -80,7 +80,10 @@ pub enum Mismatch {
     #[error("they belong to different instances, {0} and {1}")]
     Instances(Instance, Instance),
     /// Their hashes of the order differ.
-    #[error("their orders differ at or before number {0}, so the instance was rolled back between them")]
+    #[error(
+        "their orders differ at or before number {0}, which means that the instance was rolled back after one of them \
+         was written"
+    )]
     Histories(OrderNo),
 }
 

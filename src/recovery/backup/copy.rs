@@ -51,7 +51,7 @@ pub fn run(
     // An empty mount point must not pass for an archive that has nothing new.
     if is_empty && matches!(Copy::open(to), Ok(Some(_))) {
         return Err(Error::no(format!(
-            "{} is empty, though {} has archive files; is its disk mounted?",
+            "{} is empty, though {} has archive files; is the source's disk mounted?",
             from.display(),
             to.display()
         )));
@@ -74,8 +74,8 @@ pub fn run(
     }
     if to.symlink_metadata().is_ok() {
         return Err(Error::usage(format!(
-            "{}: already exists, and was not changed. If you are repeating a copy, that copy is complete. If the \
-             server has run since then, give the name of a new directory",
+            "{}: already exists, and was not changed. If you are repeating a copy, the earlier copy is complete. If \
+             the server has run since the earlier copy, give the name of a new directory",
             to.display()
         )));
     }

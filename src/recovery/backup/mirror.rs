@@ -340,12 +340,12 @@ impl Mirror<'_> {
             match list_of(held.keys().copied().filter(is_of_other_branch)).as_str() {
                 "" => format!("{flaw}. Move the files of the history that you do not want {destination}"),
                 own => format!(
-                    "instance {instance} was rolled back: {fork}. The second history is the source's. If you want that \
-                     history, move {own} {destination}"
+                    "instance {instance} was rolled back: {fork}. The source has the second history. To keep the \
+                     source's history, move {own} {destination}"
                 ),
             }
         };
-        Err(refused(format!("{to} would hold two histories, since {why}; then take a new backup")))
+        Err(refused(format!("{to} would hold two histories, because {why}; then take a new backup")))
     }
 
     /// Checks files of the copy at random. A damaged one is set aside, so that it is copied again, or else missed.

@@ -148,7 +148,7 @@ impl<'a> Install<'a> {
         for (server, _) in servers.iter().filter(|(server, step)| *step == Step::Retire && listed.contains(server.id)) {
             let id = server.id;
             self.site.notices.note(format_args!(
-                "the successor has a different server {id}, at {}, so the server in {} is retired",
+                "the successor has a different server {id}, at {}, so the old server in {} is retired",
                 self.site.config.server(id).host,
                 server.holding.state_dir.display()
             ));
@@ -183,13 +183,15 @@ impl<'a> Install<'a> {
         let inherited = InheritedArchives::of(archives, own, self.site.notices)?;
         if let Some(dispute) = inherited.dispute() {
             self.site.notices.warn(format_args!(
-                "{dispute}. The successor discards that history; copy those files if you want to keep them"
+                "{dispute}. The successor discards that history. If you want to keep it, copy its archive files \
+                 elsewhere"
             ));
         }
         if let Some(lack) = inherited.lack() {
             self.site.notices.warn(format_args!(
-                "{lack}. Unless another server of the successor has them, copy them into archive.dir: from \
-                 the parent's archive, or from the directory FILE.needed that `ordain restore --out FILE` has written"
+                "{lack}. Unless another server of the successor has those transactions, copy their archive files into \
+                 archive.dir. The files are in the parent's archive, or in the directory FILE.needed that `ordain \
+                 restore --out FILE` wrote"
             ));
         }
         Ok(inherited)
@@ -198,7 +200,7 @@ impl<'a> Install<'a> {
     fn warn(&self, ledger: &Ledger, gives_first_state: bool) {
         if !self.site.key_ids().contains(&self.header.cluster) {
             self.site.notices.warn(format_args!(
-                "the file was written under another cluster key than the one in {}; the servers can communicate only \
+                "the file was written under another cluster key, not the key in {}. The servers can communicate only \
                  if they all have the same key",
                 self.site.config.key_path().display()
             ));
@@ -262,9 +264,9 @@ impl<'a> Install<'a> {
         };
         let held = Vec::from_iter(server.unconfirmed(&known).iter().map(ToString::to_string)).join(",");
         Err(misused(format!(
-            "server {} belongs to instance {held}, which is not the parent. If that instance is the restore that you \
-             want, do not restore again: install it on the remaining servers, and start them. To discard it, with \
-             everything that it has ordered, add --yes {held}",
+            "server {} belongs to instance {held}, which is not the parent. If {held} is the result of the restore \
+             that you want, do not restore again: install it on the remaining servers, and start them. To discard \
+             that instance and all its transactions, add --yes {held}",
             server.id
         )))
     }
@@ -312,9 +314,10 @@ impl<'a> Install<'a> {
             return Ok(installed);
         }
         if !covers_all_servers {
-            self.site
-                .notices
-                .note(format_args!("{} was kept; delete it once it is installed on all servers", kept_file.display()));
+            self.site.notices.note(format_args!(
+                "{} was kept; delete it once you have installed it on all servers",
+                kept_file.display()
+            ));
         } else if let Err(cause) = std::fs::remove_file(&kept_file) {
             self.site
                 .notices

@@ -89,8 +89,8 @@ impl Restore<'_> {
                 ));
             } else {
                 notices.note(format_args!(
-                    "{dir} is a standby's directory, so a restore permanently ends its replication; to rehearse \
-                     instead, add --drill"
+                    "{dir} is a standby's directory, so a restore permanently ends replication to this standby. To \
+                     rehearse instead, add --drill"
                 ));
             }
         }
@@ -129,8 +129,8 @@ impl Restore<'_> {
         }
         let instance = header.instance;
         Err(misused(format!(
-            "one of the sources is a successor's file. Install it with `ordain install-successor`. Or, if instance \
-             {instance} has ended, add --yes {instance}"
+            "one of the sources is a successor's file. Install it with `ordain install-successor`. To use it as a \
+             backup instead, because instance {instance} has ended, add --yes {instance}"
         )))
     }
 
@@ -264,8 +264,8 @@ impl Restore<'_> {
         let mut beside = None;
         if !needed.is_empty() && file::is_standard(out) {
             notices.warn(format_args!(
-                "a pipe carries no archive files, and cursors need numbers {needed}. Before the servers start, copy \
-                 the archive files with those numbers into archive.dir of at least one server"
+                "cursors need numbers {needed}, but archive files cannot be sent through a pipe. Before the servers \
+                 start, copy the archive files with those numbers into archive.dir of at least one server"
             ));
         } else if !needed.is_empty() {
             // These come first: once the file exists, a repeat says that the restore is done.
@@ -316,13 +316,13 @@ pub fn check_is_no_successor(out: &Path, restore: Option<&Restore<'_>>) -> Resul
     Err(misused(match last_in_sources {
         Some(last) if last > cut => format!(
             "{out} exists, and is OUT OF DATE: it ends at number {cut}, but the sources reach {last}. If any server \
-             has installed it, continue with that restore. If not, never install it: delete it, or choose another name \
-             for --out"
+             has already installed this file, install it on the others too. If not, never install it: delete the \
+             file, or choose another name for --out"
         ),
         _ => format!(
-            "{out} already exists, and is a complete successor's file: {}. If you are repeating that restore, it is \
-             done: continue with `ordain install-successor`. If you want a different restore, delete the file and its \
-             copies first",
+            "{out} already exists, and is a complete successor's file: {}. If you are repeating the restore that \
+             wrote this file, it is done: continue with `ordain install-successor`. If you want a different restore, \
+             delete the file and its copies first",
             begun(header.instance, file_state.ledger().ancestry().parent().unwrap_or_default())
         ),
     }))

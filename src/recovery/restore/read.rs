@@ -151,8 +151,8 @@ fn choose_among(
     for (path, error) in left_out {
         if error.is_disk_failure() && path.file_name() > choice.newest.path.file_name() {
             return Err(refused(format!(
-                "{} cannot be read, and may be newer than {}. Try again. To restore without it, move it away, or name \
-                 the file that you want",
+                "{} cannot be read, and may be newer than {}. Try again. To restore without the unreadable file, move \
+                 it elsewhere, or name the backup file that you want",
                 path.display(),
                 choice.newest.path.display()
             )));
@@ -274,7 +274,8 @@ fn report_problems(path: &Path, holding: &Holding, notices: Notices) -> Result<(
         let last = holding.lineage.elsewhere(&holding.journals[0].journal.path());
         let at = last.map(|dir| format!(", nor in {}", dir.display())).unwrap_or_default();
         notices.warn(format_args!(
-            "{shown}: its server's latest journal is not here{at}; if that disk still exists, add it as a source"
+            "{shown}: the server's latest journal is not here{at}. If the disk with that journal still exists, add \
+             the journal's directory as a source"
         ));
     }
     Ok(())

@@ -74,8 +74,8 @@ impl Receipts {
         }
         if failures.len() == elsewhere.len() {
             notices.note(format_args!(
-                "this installation could be recorded only in the state directory ({}). If that directory is lost, do \
-                 not install this file again",
+                "this installation could be recorded only in the state directory ({}). If that directory is ever \
+                 lost, do not install this successor's file on this server again",
                 failures.join("; ")
             ));
         }

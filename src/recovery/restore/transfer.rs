@@ -121,8 +121,8 @@ impl InheritedArchives {
         self.copy(&chosen, &dir, Transfer::Copy).map_err(failed)?;
         if !left_out.is_empty() {
             notices.note(format_args!(
-                "numbers {left_out} are not copied: server {id} gets only intact files that fit into archive.size and \
-                 on its disk. No cursor needs them"
+                "numbers {left_out} are not copied, and no cursor needs them. Server {id} gets only intact files that \
+                 fit into archive.size and on its disk"
             ));
         }
         Ok(())
@@ -137,8 +137,8 @@ impl InheritedArchives {
             ));
         } else if needed_bytes > limit {
             notices.warn(format_args!(
-                "cursors need {} of archive files, so the archive of server {id} is full until they catch up; raise \
-                 archive.size",
+                "cursors need {} of archive files, so the archive of server {id} will stay full until their readers \
+                 catch up; raise archive.size",
                 size(needed_bytes)
             ));
         }

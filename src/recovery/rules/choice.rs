@@ -184,7 +184,7 @@ fn check_branches(cluster: &[Backup], newest: &Backup, notices: Notices) -> Resu
     for other in cluster.iter().filter(|other| other.header.instance == newest.header.instance) {
         let is_written_later = other.header.written > newest.header.written;
         let found = format!(
-            "{} ends with {}, and {} with {}",
+            "{} ends with {}, and {} ends with {}",
             newest.path.display(),
             newest.last,
             other.path.display(),
@@ -198,11 +198,12 @@ fn check_branches(cluster: &[Backup], newest: &Backup, notices: Notices) -> Resu
                 );
                 return Err(refused(why));
             }
-            notices.warn(format_args!("the backups come from two different histories: {found}. Using the first"));
+            notices
+                .warn(format_args!("the backups come from two different histories: {found}. Using the first backup"));
         } else if is_written_later && other.last.order < newest.last.order {
             notices.warn(format_args!(
-                "{found}, but the second was written later. Using the first; if the cluster was rolled back, name the \
-                 second instead"
+                "{found}, but the second was written later. Using the first backup. If the cluster was rolled back, \
+                 name the second backup instead"
             ));
         }
     }

@@ -22,9 +22,9 @@ pub(super) fn warn_of_cursors(ledger: &Ledger, notices: Notices) {
         ledger.backlogs().partition(|state| state.cursor.participant().is_none());
     for state in of_order.iter().filter(|state| state.drop_after.is_none_or(|time| time > AT_ONCE)) {
         notices.warn(format_args!(
-            "the successor keeps cursor {} of the whole order, and will refuse all transactions once its backlog is \
-             full. If the cursor belongs to a standby or a reader that will not follow the successor, run `{}` as soon \
-             as the servers start",
+            "the successor keeps cursor {} of the whole order. Once that cursor's backlog is full, the successor will \
+             refuse all transactions. If the cursor belongs to a standby or a reader that will not follow the \
+             successor, run `{}` as soon as the servers start",
             state.cursor.name(),
             removal(state.cursor)
         ));
@@ -34,8 +34,8 @@ pub(super) fn warn_of_cursors(ledger: &Ledger, notices: Notices) {
     let mut filling = of_participants.iter().filter(is_filling);
     for state in filling.by_ref().take(NAMED_MAX) {
         notices.warn(format_args!(
-            "{} begins with {} of its quota of {} in use, so the successor may refuse its transactions. Start its \
-             reader so that it acknowledges again. If the reader is gone for good, run `{}`",
+            "{} begins with {} of its quota of {} in use, so the successor may refuse its transactions. Start the \
+             cursor's reader, whose acknowledgements free the quota. If the reader is gone for good, run `{}`",
             state.cursor,
             size(state.bytes),
             size(state.quota),

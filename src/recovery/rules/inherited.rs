@@ -54,7 +54,7 @@ impl<F: Files> InheritedArchives<F> {
             archives.read(|copies| copies.history(&lineage_of(recovered)))?;
         if let Some(dir) = abandoned.iter().find_map(|name| archives.found_in(name)) {
             notices.warn(format_args!(
-                "the archive in {} has files of another history, with earlier timestamps; they are skipped",
+                "the archive in {} has files of another history with earlier timestamps; those files are skipped",
                 dir.display()
             ));
         }
@@ -219,10 +219,7 @@ impl<F: Files> InheritedArchives<F> {
         if self.lacking.len() > NAMED_MAX {
             parts.push(format!("some of {} more participants", self.lacking.len() - NAMED_MAX));
         }
-        Some(format!(
-            "cursors need transactions that only archives hold, and no archive here has numbers {}",
-            parts.join("; ")
-        ))
+        Some(format!("cursors need archived transactions, but no archive here has numbers {}", parts.join("; ")))
     }
 }
 

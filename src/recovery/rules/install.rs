@@ -254,8 +254,8 @@ impl<S: Storage> Evidence<'_, S> {
         mutate!(InstallAtOwnAddress => let moved_from = None);
         if let Some(there) = moved_from {
             return Some(format!(
-                "the file lists server {id} at {there}, and running that server in two places could assign order \
-                 numbers twice"
+                "the file lists server {id} at {there}, which is not its configured address. If server {id} ran in \
+                 two places, order numbers could be assigned twice"
             ));
         }
         let has_begun = self.has_begun();
@@ -274,14 +274,14 @@ impl<S: Storage> Evidence<'_, S> {
         mutate!(HeedOwnFiles => let may_have_voted = false);
         if may_have_voted {
             return Some(format!(
-                "server {id} has been in instance {instance}, and its state is missing, damaged or outdated"
+                "server {id} has been in instance {instance}, but its state is missing, damaged or outdated"
             ));
         }
         let is_expired = self.age.is_some_and(|age| age > FILE_TTL);
         mutate!(ExpireSuccessorFile => let is_expired = false);
         if is_expired {
             return Some(format!(
-                "the file was written at {}, and instance {instance} may have ordered since",
+                "the file was written at {}, and instance {instance} may have ordered transactions since then",
                 rfc3339(written)
             ));
         }
@@ -310,14 +310,15 @@ impl<S: Storage> Evidence<'_, S> {
         let instance = self.header.instance;
         match objection {
             Objection::MayHaveVoted(sign) => refused(format!(
-                "{sign}. If a majority of the servers has that state, start them, and repeat this command. If not, \
-                 restore again from the newest surviving data of instance {instance} or of its parent. To restore \
-                 again with this file as a backup: `ordain restore {file} --yes {instance} --out NEW_FILE`"
+                "{sign}. If a majority of the servers still has the state of instance {instance}, start those \
+                 servers, and repeat this command. If not, restore again from the newest surviving data of instance \
+                 {instance} or of its parent. To restore again with this file as a backup: `ordain restore {file} \
+                 --yes {instance} --out NEW_FILE`"
             )),
             Objection::Unknown(failure) => refused(format!(
-                "{failure}, and that file may show that server {id} has installed instance {instance} before. Repeat \
-                 this command once the file can be read, or once a majority of the servers is running. If the server \
-                 has never installed that instance, delete the file"
+                "{failure}. That file is needed to check whether server {id} has installed instance {instance} \
+                 before. Repeat this command once the file can be read, or once a majority of the servers is running. \
+                 If the server has never installed that instance, delete the file"
             )),
         }
     }
@@ -334,8 +335,8 @@ impl<S: Storage> Evidence<'_, S> {
                 continue;
             };
             return Err(refused(format!(
-                "a server {runs} at {at}. Stop it. If instance {instance} has ordered transactions since then, restore \
-                 again"
+                "a server {runs} at {at}. Stop it. If instance {instance} has ordered transactions since the restore, \
+                 restore again"
             )));
         }
         Ok(())

@@ -80,13 +80,15 @@ impl LeftBehind {
     pub(crate) fn check(&self, is_lossless: bool, notices: Notices) -> Result<(), Error> {
         let (dir, refusal, better) = match &self.journal {
             None => return Ok(()),
-            Some(LaterJournal::Parent(dir)) => {
-                (dir, ", so the parent has run since. Restore again, from the current journals", "with it as a source")
-            }
+            Some(LaterJournal::Parent(dir)) => (
+                dir,
+                ", so the parent has run since the sources were written. Restore again, from the current journals",
+                "with it as a source",
+            ),
             Some(LaterJournal::OtherRestore(dir)) => (
                 dir,
                 ": another restore of the parent has already ordered transactions. Restore from the journals of that \
-                 restore, or without --lossless",
+                 other successor, or without --lossless",
                 "from it alone",
             ),
         };

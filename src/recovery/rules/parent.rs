@@ -112,10 +112,11 @@ impl<F: Files> Parent<F> {
         for pieces in newer.chunk_by(|one, next| one.name.instance == next.name.instance) {
             let other = pieces[0].name.instance;
             let found = format!(
-                "the archive has newer files of instance {other}. If that is a successor of {}, give a backup of it, or its successor's file",
+                "the archive has newer files of instance {other}. If that instance is a successor of {}, give a \
+                 backup of {other}, or the successor's file that created it",
                 lineage.instance
             );
-            let advice = "To discard everything that it has ordered";
+            let advice = "To discard everything that the newer instance has ordered";
             // Without `--to`, the operator has not agreed to leave anything behind.
             if request.to.is_none() {
                 let cut = self.sources.recovered.ledger().last_order();
@@ -125,10 +126,13 @@ impl<F: Files> Parent<F> {
             let is_history_chosen = choice.is_none() || request.confirmed.contains(&other);
             let contradicts_ledger = self.any_contradicts(&lineage, pieces)?;
             if contradicts_ledger && !is_history_chosen {
-                let why = format!("{found}. It has different transactions before --to. {advice}, add --yes {other}");
+                let why = format!(
+                    "{found}. The newer instance has different transactions before the --to point. {advice}, add \
+                     --yes {other}"
+                );
                 return Err(refused(why));
             }
-            notices.warn(format_args!("{found}. This restore discards everything that it has ordered"));
+            notices.warn(format_args!("{found}. This restore discards everything that the newer instance has ordered"));
         }
         Ok(())
     }

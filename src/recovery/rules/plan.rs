@@ -137,9 +137,10 @@ fn check_parent<S: Storage>(
     let more = if !names_ancestor {
         &format!(". If these are the right sources, and that instance has ended, add --yes {parent}")
     } else if is_done {
-        ", which continues it: that restore is done, so start the servers"
+        ", which was restored from it. Since that restore is done, you only need to start the servers"
     } else {
-        ", which continues it: run `ordain install-successor` with its file for each server, and start them"
+        ", which was restored from it. To finish the restore, run `ordain install-successor` with the successor's \
+         file for each server, and start the servers"
     };
     Err(misused(format!("--yes names {other}, but the sources belong to instance {parent}{more}")))
 }
@@ -148,8 +149,8 @@ fn check_confirmed(parent: Instance, confirmed: &[Instance], serves_all_servers:
     const WITH_OUT: &str =
         "All servers must start from one restore: use --out FILE without --id, and install that file on each host";
     if !confirmed.contains(&parent) {
-        let ask = "no server of the parent answers, but one may still be running and unreachable. Once you are sure \
-            that all are stopped for good, add --yes";
+        let ask = "no server of the parent answers, but an unreachable server may still be running. Once you are sure \
+             that all of the parent's servers are stopped for good, add --yes";
         let also = if serves_all_servers { String::new() } else { format!(". {WITH_OUT}") };
         return Err(misused(format!("{ask} {parent}{also}")));
     }
@@ -165,12 +166,14 @@ fn check_majority(recovered: &RecoveredState) -> Result<(), Error> {
     }
     let servers = recovered.servers();
     let found = match recovered.voters().len() {
-        enough if enough >= majority_of(servers) => "another source shows that these are old copies".to_owned(),
+        enough if enough >= majority_of(servers) => {
+            "another source shows that these journals are old copies".to_owned()
+        }
         found => format!("the sources include only {found}"),
     };
     Err(refused(format!(
-        "--lossless needs the last journals of {} of the parent's {servers} servers, intact, but {found}. Give more \
-         state directories, or restore without --lossless",
+        "--lossless needs the last journals of {} of the parent's {servers} servers to be intact, but {found}. Give \
+         more state directories, or restore without --lossless",
         majority_of(servers)
     )))
 }
@@ -205,7 +208,7 @@ fn check_later_archive<F: Files>(
         let fix = "Restore from the current journals, or with that archive as a source and without --lossless";
         return Err(refused(format!("{newer}, so the journals are old copies. {fix}")));
     }
-    notices.warn(format_args!("{newer}; a restore with it as a source may lose fewer transactions"));
+    notices.warn(format_args!("{newer}; a restore with that archive as a source may lose fewer transactions"));
     Ok(())
 }
 
@@ -220,7 +223,9 @@ fn check_cursor_needs<F: Files>(
     if is_lossless {
         return Err(refused(format!("{lack}. {fix}, or restore without --lossless")));
     }
-    notices.warn(format_args!("{lack}. {fix}. Unless a server of the successor has them, they are lost"));
+    notices.warn(format_args!(
+        "{lack}. {fix}. Otherwise those transactions are lost, unless a server of the successor has them"
+    ));
     Ok(())
 }
 
@@ -234,8 +239,8 @@ fn check_lost_branch<F: Files>(
     let Some(dispute) = inherited.dispute() else { return Ok(()) };
     let is_archive_given = || inherited.overlooked_rival().is_none();
     if is_lossless || !is_archive_given() {
-        let fix = "Restore from that archive and a backup of its history. To discard that history instead, move those \
-            files away";
+        let fix = "Restore from that archive and a backup of its history. To discard that history instead, move its \
+             archive files elsewhere";
         return Err(refused(format!("{dispute}. {fix}")));
     }
     notices.warn(format_args!("{dispute}. This restore discards that history"));

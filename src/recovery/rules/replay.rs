@@ -104,18 +104,19 @@ pub(super) fn continue_to<F: Files>(
         Outcome::Done => return Ok(stop),
         Outcome::EndsBeforeTime => {
             let end = rfc3339(recovered.ledger().time());
-            notices.warn(format_args!("the sources end before --to, at {end}"));
+            notices.warn(format_args!("the sources end before --to: they only reach {end}"));
             return Ok(stop);
         }
         Outcome::EndsBeforeNumber(last) => {
             format!("--to {last}: the sources end at number {cut}; give a newer copy of the archive")
         }
         Outcome::Hole(last) => format!(
-            "the archive is missing numbers {next} to {last}, or they are damaged. Also give another server's archive \
-             or a newer backup, or restore with --to {cut}"
+            "the archive is missing numbers {next} to {last}, or they are damaged. Add another server's archive or a \
+             newer backup as a source, or restore with --to {cut}"
         ),
         Outcome::Differs => format!(
-            "the archive and the other sources differ at or before number {next}, so the instance was rolled back between them; give a backup of the history that you want"
+            "the archive and the other sources differ at or before number {next}, which means that the instance was \
+             rolled back between them. Give a backup of the history that you want"
         ),
         Outcome::Disputed => {
             let Rival { fork, files, undisputed } = history.rival.expect("only a rival disputes");
@@ -140,7 +141,10 @@ fn check_start<F: Files>(
     if let Some(start) = mark_at(recovered.ledger(), recovered.ledger().last_order())
         && to.is_some_and(|to| to.is_before(start.order, start.ts))
     {
-        let why = format!("--to is earlier than {start}, where the newest other source ends; give an older backup");
+        let why = format!(
+            "--to is earlier than {start}, where the newest backup or journal ends. A restore can only replay \
+             forward, so give an older backup"
+        );
         return Err(refused(why));
     }
     let is_related = archives.files().iter().any(|file| lineage.shared_with(file.name.instance).is_some());

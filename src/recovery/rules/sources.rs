@@ -119,8 +119,8 @@ impl<S: Storage> Candidate<S> {
             warn(
                 notices,
                 &path,
-                "a server is still writing this journal, so its end is missing; use `ordain backup` for a running \
-                 cluster",
+                "a server is still writing this journal, so its latest records may be missing; use `ordain backup` \
+                 for a running cluster",
             );
         } else if age == Age::Outdated && found.damage.is_none() {
             warn(
@@ -129,7 +129,11 @@ impl<S: Storage> Candidate<S> {
                 "this is an old copy: the file `lineage` shows that its server has had a newer journal",
             );
         } else if age == Age::Unknown {
-            warn(notices, &path, "this may be an old copy, since the file `lineage` of its server cannot be read");
+            warn(
+                notices,
+                &path,
+                "this may be an old copy, but that cannot be checked: the file `lineage` of its server cannot be read",
+            );
         }
         if !age.is_trusted() {
             recovered.distrust();
@@ -216,7 +220,7 @@ impl Newest {
             warn(
                 notices,
                 &path,
-                format_args!("it holds instance {instance}, and is ignored unless you name it as a source"),
+                format_args!("this journal holds instance {instance}, and is ignored unless you name it as a source"),
             );
             return Ok(());
         }
@@ -234,7 +238,8 @@ impl Newest {
             warn(
                 notices,
                 &path,
-                "it holds a different history of that instance, and is ignored unless you name it as the only source",
+                "this journal holds a different history of the same instance, and is ignored unless you name it as \
+                 the only source",
             );
         } else if best.is_none_or(|best| found.recovered.is_ahead_of(best)) {
             self.add(found)?;

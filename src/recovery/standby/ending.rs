@@ -74,14 +74,15 @@ pub(crate) fn lock(standby: &Standby<Directory>, notices: Notices) -> Result<Fil
     let dir = standby.folder.0.display();
     let Some(lock) = standby.folder.lock().map_err(|cause| Error::io(&dir, cause))? else {
         return Err(refused(format!(
-            "{dir} is in use by its follower (`ordain backup --follow {}`), or by another restore; stop that first",
+            "{dir} is in use by its follower (`ordain backup --follow {}`), or by another restore; stop that process \
+             first",
             standby.marker.cursor.name()
         )));
     };
     if let Some(earlier) = standby.marker.ended_by {
         notices.warn(format_args!(
-            "{dir} was already restored, as instance {earlier}. If any server has installed that instance, continue \
-             with it, and do not install a second successor"
+            "{dir} was already restored, as instance {earlier}. If any server has installed that instance, install it \
+             on the other servers too, and do not install a second successor"
         ));
     }
     Ok(lock)
@@ -94,9 +95,9 @@ impl<F: Folder> Standby<F> {
             return given;
         };
         notices.warn(format_args!(
-            "{}: the follower was still fetching the transactions that the cursors in its newest backup need, so the \
-             restore ends at number {number}. That covers everything that the follower has acknowledged. A later --to \
-             keeps more of the order, but participants would miss transactions",
+            "{}: the restore ends at number {number}, because the follower was still fetching transactions that the \
+             cursors in its newest backup need. Everything that the follower has acknowledged is included. A higher \
+             --to would keep more of the order, but participants would miss transactions",
             self.folder.path().display()
         ));
         Request { to: Some(Point::Number(number)), ..given }
@@ -111,7 +112,7 @@ impl<F: Folder> Standby<F> {
         }
         if headers.iter().any(|header| keys.contains(&header.cluster)) {
             return Err(misused(format!(
-                "--drill needs another cluster key than the one that wrote the backup in {dir}, or clients could \
+                "--drill needs another cluster key than the backup in {dir} has. With the same key, clients could \
                  mistake the drill for the real cluster. Create a separate configuration with `ordain init`"
             )));
         }
@@ -131,8 +132,8 @@ impl<F: Folder> Standby<F> {
         }
         match self.marker.end(&self.folder, successor.configuration().instance) {
             Ok(()) => notices.note(format_args!(
-                "{dir} is marked as ended. Start its follower again: from now on it only watches for the first site's \
-                 return"
+                "{dir} is marked as ended. Start its follower again: from now on the follower only watches whether \
+                 the first site comes back"
             )),
             // A disk that has turned read-only must not prevent the failover.
             Err(cause) if cause.kind() == io::ErrorKind::ReadOnlyFilesystem => notices.warn(format_args!(
@@ -142,8 +143,8 @@ impl<F: Folder> Standby<F> {
             Err(cause) => {
                 let failed = Error::io(format_args!("nothing was restored: cannot mark {dir} as ended"), cause);
                 return Err(failed.advise(
-                    "Do not delete anything in that directory. Free other space on its disk, or restore from a copy of \
-                     it and never start its follower again",
+                    "Do not delete anything in that directory. Free space elsewhere on its disk. Or restore from a \
+                     copy of the directory, and never start its follower again",
                 ));
             }
         }

@@ -91,12 +91,12 @@ impl fmt::Display for Event {
             Self::Damaged(name) => write!(
                 f,
                 "DAMAGE: {name} is damaged or missing; check the disk. If a restore needs that file, the standby \
-                 acknowledges nothing until it has fetched a replacement from the first site"
+                 stops acknowledging transactions until it has fetched a replacement from the first site"
             ),
             Self::QuotaStays(cursor) => write!(
                 f,
-                "the servers have no archive, so an earlier --quota still limits what they keep for the standby. Change \
-                 it with `ordain participant add all --cursor {} --quota SIZE`",
+                "the servers have no archive, so an earlier --quota still limits how much they keep for the standby. \
+                 Change the quota with `ordain participant add all --cursor {} --quota SIZE`",
                 cursor.name()
             ),
             Self::Ready { cursor, acked } => {
@@ -109,8 +109,8 @@ impl fmt::Display for Event {
             ),
             Self::Unavailable(numbers) => write!(
                 f,
-                "cursors may need numbers {numbers}, which the servers no longer have; a restore will not have them \
-                 either"
+                "cursors may need numbers {numbers}, which the servers no longer have; a restore from this directory \
+                 will be missing those transactions too"
             ),
             Self::Lag { reach, lag } => {
                 match reach {
@@ -143,8 +143,9 @@ pub enum Stop {
     )]
     TwoClusters { at: SocketAddr, running: Instance, successor: Instance },
     #[error(
-        "this directory holds instance {own}, but the servers run instance {running}, which does not continue it. \
-         Either this is another cluster's directory, or the first site has begun a new order. {KEEP_THE_COPY}"
+        "this directory holds instance {own}, but the servers run instance {running}, which is not a successor of \
+         {own}. Either this is another cluster's directory, or the first site has started a new order. \
+         {KEEP_THE_COPY}"
     )]
     OtherInstance { own: Instance, running: Instance },
     #[error(
@@ -158,9 +159,9 @@ pub enum Stop {
     )]
     RolledBack(u64),
     #[error(
-        "the cluster already has a cursor {0} of the whole order, which this directory's follower did not add. Choose \
-         another name. Or, if that cursor's reader is gone for good, remove the cursor with `ordain participant remove \
-         all --cursor {0}`"
+        "the cluster already has a cursor {0} of the whole order, and this directory's follower did not add it. \
+         Choose another name. If the existing cursor's reader is gone for good, you can instead remove the cursor \
+         with `ordain participant remove all --cursor {0}`"
     )]
     ForeignCursor(String),
     #[error(
@@ -172,19 +173,19 @@ pub enum Stop {
     #[error("this directory belongs to the cursor {0}; use --follow {0}, or choose another directory")]
     OtherName(String),
     #[error(
-        "this directory contains {0}, which no follower of this cluster has written; give the standby a directory of \
-         its own"
+        "this directory contains {0}, which was not written by a follower of this cluster; give the standby a \
+         directory of its own"
     )]
     ForeignFile(String),
     #[error(
-        "no server answers, and this directory's backup was written under another cluster key than the configured one. \
-         Either the key is wrong, or this is another cluster's directory"
+        "no server answers, and this directory's backup was written under another cluster key, not the configured \
+         key. Either the key is wrong, or this is another cluster's directory"
     )]
     OtherKey,
     #[error(
-        "this directory was restored, but the follower cannot see the first site, because the key file no longer has \
-         that site's cluster key. Configure a key file that has the key. Or, if all the old hosts are retired, stop \
-         the follower"
+        "this directory was restored, but the follower cannot see the first site: the key file no longer has that \
+         site's cluster key. Configure a key file that has the old key. If all the old hosts are retired, stop the \
+         follower instead"
     )]
     CannotWatch,
     #[error("the standby cannot start: {0}")]
@@ -198,15 +199,15 @@ pub enum Stop {
     #[error("a server runs a release without backups; upgrade the first site")]
     Unsupported,
     #[error(
-        "--size {} is too small: a backup may use at most 3/8 of it, but a backup of this cluster takes more than {}. \
-         Raise --size",
+        "--size {} is too small: a backup may use at most 3/8 of that size, but a backup of this cluster takes more \
+         than {}. Raise --size",
         size(*.size_bytes),
         size(*.backup_max)
     )]
     BackupTooLarge { size_bytes: u64, backup_max: u64 },
     #[error(
-        "--size {} is too small for two backups and the transactions from number {needed_from} on, which the cluster's \
-         cursors need. Raise --size, or remove the cursors that `ordain participant list` shows as far behind",
+        "--size {} is too small for two backups plus the transactions that cursors need (from number {needed_from} \
+         on). Raise --size, or remove the cursors that `ordain participant list` shows as far behind",
         size(*.size_bytes)
     )]
     CursorsNeedMore { size_bytes: u64, needed_from: u64 },

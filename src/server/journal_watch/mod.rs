@@ -123,8 +123,8 @@ impl JournalWatch {
             Change::Begun => stats.warn(
                 "no_room_to_save",
                 &format!(
-                    "the disk of {} has too little space to save this server's state, so a stop may count as a crash: \
-                     free at least {} MiB there before you stop the server",
+                    "the disk of {} has too little space to save this server's state, so a stop may count as a crash. \
+                     Free at least {} MiB there before you stop the server",
                     self.dir.display(),
                     shortfall.div_ceil(1 << 20)
                 ),
@@ -196,7 +196,7 @@ fn save_bytes(order: &Order, table_bytes: u64) -> u64 {
 }
 
 const NO_VOTE: &str = "This server does not vote any more, so ordering depends on the other servers forming a \
-                       majority. While they do, it still serves clients";
+     majority. As long as they have a majority, this server still serves clients";
 const NO_VOTE_ALONE: &str = "This server does not vote any more, and it is the only server, so nothing is ordered";
 const NO_HEIR: &str = "The state saved at the last stop is still there, so this server cannot help the cluster to \
                        resume ordering after a restart. Restart this server once the disk is fixed";
@@ -211,11 +211,11 @@ fn one_more_message(missing: ServerSet, waited: Span, patience: Option<Span>) ->
     };
     let otherwise = patience.map_or("There is no time limit (journal.patience = never)".to_owned(), |patience| {
         let left = seconds(Span::new(patience.get().saturating_sub(waited.get())));
-        format!("Otherwise, ordering resumes without it in {left} s (journal.patience)")
+        format!("Otherwise, ordering resumes without that confirmation in {left} s (journal.patience)")
     });
     format!(
-        "a bare majority of the servers is back, and is waiting for {whom} to confirm that no journal was restored \
-         from a backup. Start that server. {otherwise}"
+        "only a bare majority of the servers is back. Ordering is waiting for {whom} to confirm that no journal was \
+         restored from a backup. Start that server. {otherwise}"
     )
 }
 

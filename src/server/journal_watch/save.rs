@@ -172,8 +172,9 @@ impl Keeper {
             let dir = Dir::open(&dir)?.reporting(progress);
             stopping.save(dir, &mut rng, |append| replica.save_state(clock::monotonic(), &mut Saver(append)))
         });
-        let saved = saved
-            .map_err(|cause| format!("cannot start a thread to write it: {cause}; see `ulimit -u` and TasksMax="))?;
+        let saved = saved.map_err(|cause| {
+            format!("cannot start a thread to write the state: {cause}; see `ulimit -u` and TasksMax=")
+        })?;
         let saved = self.wait(SAVE_TIMEOUT, || result_of(&saved))?.ok_or("the writing thread panicked")?;
         let dir = self.dir.display();
         match saved.map_err(|error| error.to_string())? {
@@ -190,8 +191,9 @@ impl Keeper {
                 Ok(Some(mark))
             }
             Saved::Beside(beside) => Err(format!(
-                "{dir} now contains a newer journal or another server's journal, which was left in place for the next \
-                 start; check what is mounted there. Instance {instance} up to number {last_order} was written to {}",
+                "{dir} now contains a newer journal or another server's journal. That journal was left in place for \
+                 the next start; check what is mounted there. Instance {instance} up to number {last_order} was \
+                 written to {}",
                 beside.display()
             )),
         }

@@ -14,7 +14,7 @@ pub(crate) type AskPeers = dyn Fn([&Keyring; 2]) -> Vec<(u8, Option<RingDigest>)
 pub(super) enum ReloadError {
     #[error(
         "the file is missing a revocation of {0}, so it is out of date or truncated; copy the newest key file here. \
-         To undo the revocation, run `ordain key reload --force`"
+         To undo the revocation instead, run `ordain key reload --force`"
     )]
     TakesBack(String),
     #[error(
@@ -23,9 +23,9 @@ pub(super) enum ReloadError {
     )]
     Ended,
     #[error(
-        "the file would cut this server off from server {0}, which is more than one key rotation step away, or has \
-         another cluster's key. First reload every server with the previous step's file (`ordain key` keeps it under \
-         a name that ends in .previous), and then with this one"
+        "the file would cut this server off from server {0}. That server is more than one key rotation step away, or \
+         has another cluster's key. First reload every server with the previous step's file, which `ordain key` keeps \
+         under a name that ends in .previous. Then reload with the new file"
     )]
     CutsOff(u8),
     #[error(

@@ -396,7 +396,7 @@ impl Reload {
         match instance_file.follow_keys(&ring, &saved) {
             Ok(()) => self.hand_to_roles(*ring),
             Err(cause) => self.refuse(
-                &format!("the new key must be recorded in the instance file first: {cause}"),
+                &format!("the new key could not be recorded in the instance file: {cause}"),
                 Some(ring),
                 stats,
             ),

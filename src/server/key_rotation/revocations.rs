@@ -66,9 +66,9 @@ impl Revocations {
         revocations.follow(ring);
         let warning = (!missing.is_empty()).then(|| {
             format!(
-                "{}: out of date, because it is missing {}. This server remembers that, and keeps those keys revoked; \
-                 copy the newest key file here, and reload. To accept those keys again, run `ordain key reload \
-                 --force`",
+                "{}: out of date, because it is missing {}. This server remembers the revocations, and keeps those \
+                 keys revoked. Copy the newest key file here, and reload. To accept those keys again, run `ordain key \
+                 reload --force`",
                 config.key_path().display(),
                 missing.join(", and ")
             )
@@ -147,8 +147,8 @@ impl Revocations {
                 self.is_failing = true;
                 let path = self.path.display();
                 return Some(format!(
-                    "{path}: {cause}; until this file is written, a restarted server knows only the revocations in \
-                     its key file"
+                    "{path}: {cause}. If the server restarts before this file is written, it will know only the \
+                     revocations in its key file"
                 ));
             }
             _ => {}
@@ -274,7 +274,7 @@ fn read(path: &Path) -> io::Result<String> {
 }
 
 fn unusable(path: &Path, cause: &io::Error) -> KeyError {
-    let fix = "copy it from another server, or remove it once the key file here has every revocation";
+    let fix = "copy it from another server, or remove it after making sure that the key file here has every revocation";
     KeyError::Io { path: path.to_owned(), source: io::Error::new(cause.kind(), format!("{cause}; {fix}")) }
 }
 

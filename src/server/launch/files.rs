@@ -62,8 +62,9 @@ impl Files {
             None => Ports::reserve().map(|ports| (ports.first(), Some(ports))).map_err(system("ports on 127.0.0.1"))?,
         };
         let entries = template::entries(&hosts.iter().map(ToString::to_string).collect::<Vec<_>>(), base_port);
-        let entries =
-            entries.ok_or_else(|| system("the base port")(io::Error::other("there are too few ports above it")))?;
+        let entries = entries.ok_or_else(|| {
+            system("the base port")(io::Error::other("the port is too high to leave enough ports for all servers"))
+        })?;
         let name = format!("ordain-{purpose}-{}-", std::process::id());
         let dir = tempfile::Builder::new().prefix(&name).permissions(Permissions::from_mode(0o700)).tempdir();
         let files = Self { dir: dir.map_err(system("a temporary directory"))?, _ports: ports };

@@ -135,7 +135,7 @@ impl LatencyLogs {
                     self.is_failing = true;
                     let fix = if is_full(&cause) { "; free disk space, or set hist.disk" } else { "" };
                     warn!(
-                        "{}: {cause}{fix}. Latencies by stage are not logged until it can be written",
+                        "{}: {cause}{fix}. Per-stage latencies are not logged until the log can be written",
                         self.path.display()
                     );
                 }

@@ -225,7 +225,7 @@ fn line(name: &str, address: SocketAddr, why: Why, keys: &Keyring) -> String {
         Why::Lacks(right, id) => {
             let what = id.map_or_else(|| "what it asked for".to_owned(), |id| format!("participant {id}"));
             format!(
-                "refused {who}: {} does not give it access to {what}; to allow that, add it to the setting and reload",
+                "refused {who}: {} does not give it access to {what}; to allow access, update that setting and reload",
                 right.setting()
             )
         }

@@ -37,7 +37,7 @@ pub(crate) fn read(before: &Config) -> Result<Config, String> {
             let key = new.key;
             let default = new.value;
             return Err(format!(
-                "{path}: the file no longer sets {key}; copy the newest file here, or set that key to `{default}` \
+                "{path}: the file no longer sets {key}; copy the newest file here, or set {key} to `{default}` \
                  explicitly"
             ));
         }

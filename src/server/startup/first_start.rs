@@ -76,8 +76,8 @@ impl Marker {
                 last.display()
             ));
         }
-        let mount = "its state directory is not the one that it used before; if that disk is just not mounted, mount \
-                     it, and run this command again";
+        let mount = "its state directory is not the one that it used before. If the old directory's disk is just not \
+             mounted, mount it, and run this command again";
         (self.objection() == Some(Finding::StateMissing)).then(|| mount.to_owned())
     }
 

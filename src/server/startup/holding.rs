@@ -52,7 +52,7 @@ pub(super) fn check_is_finished(state_dir: &Path, named: Instance) -> Result<(),
     let Some((successor, path)) = begun.into_iter().find(|(successor, _)| *successor != named) else { return Ok(()) };
     let text = format!(
         "{}: the installation of instance {successor} was interrupted; repeat `ordain restore` or `ordain \
-         install-successor`. To abandon that instance instead, delete this file",
+         install-successor`. To abandon the installation instead, delete this file",
         path.display()
     );
     Err(StartError::Journal { text, is_transient: false, is_denied: false })

@@ -56,8 +56,7 @@ pub(crate) fn addresses(
 #[must_use]
 pub fn translation_advice(config: &Config) -> String {
     format!(
-        "If a public address is translated to this host's private one (NAT), as in a cloud, put the line \
-         `listen = \"all\"` at the top of {}",
+        "If this host is behind NAT, as is common in a cloud, put the line `listen = \"all\"` at the top of {}",
         config.path().display()
     )
 }
@@ -117,7 +116,7 @@ fn find(server: &Server, peers: &[Option<SocketAddr>]) -> Result<Vec<OwnAddress>
     if let Some(loopback) = hidden_behind(host, &found, peers) {
         warn!(
             "server {id}: its host {host} resolves to {loopback} here, which other hosts cannot reach (Debian adds \
-             such an entry to /etc/hosts), so the server listens on all addresses of this host instead"
+             such an entry to /etc/hosts). The server listens on all addresses of this host instead"
         );
         found = wildcards(*peer_port).collect();
     }
@@ -130,8 +129,8 @@ fn find(server: &Server, peers: &[Option<SocketAddr>]) -> Result<Vec<OwnAddress>
     own.retain(|own| own.is_here || !own.address.ip().is_loopback());
     for OwnAddress { address, .. } in own.iter().filter(|own| !own.is_here) {
         warn!(
-            "server {id}: its name {host} resolves to {}, but this host does not have {}, so anything sent there gets \
-             no answer. Add that address to the host, or remove it from the name",
+            "server {id}: its name {host} resolves to {}, but this host does not have {}, so packets sent there get \
+             no answer. Add that address to the host, or remove it from the name's DNS or /etc/hosts entry",
             listed(&found),
             address.ip()
         );

@@ -132,7 +132,7 @@ fn lack_of_room(size: u64, capacity: u64, servers: usize, dir: &Path) -> Option<
     let reason = if capacity < size {
         ""
     } else if servers > 1 && capacity / 2 < size {
-        ", and a full archive can grow up to twice its size while it covers for a lost one"
+        ", and the archive can grow up to twice its size while it covers for another server's lost archive"
     } else {
         return None;
     };

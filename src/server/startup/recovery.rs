@@ -147,8 +147,8 @@ fn refusal(problem: &JournalError) -> StartError {
     let text = match problem {
         JournalError::Damaged { .. } | JournalError::Outdated { .. } => format!(
             "{problem}. No other server has a copy of the order, and continuing from this state could assign an order \
-             number twice: {fix}. To continue from what is left, see `ordain restore --help`. To start a new order, \
-             run `ordain new-instance`, which keeps the journal's files"
+             number twice. To fix this, {fix}. To continue from the surviving data, see `ordain restore --help`. To \
+             start a new order, run `ordain new-instance`, which keeps the journal's files"
         ),
         JournalError::OtherInstance { .. } => {
             format!("{problem}: {fix}. To discard the order in this journal, move its `segments` directory elsewhere")
@@ -307,7 +307,7 @@ impl<'a> Recovery<'a> {
             let loss = if cut.is_lossless {
                 "nothing was lost"
             } else {
-                "any later transactions of the old instance are lost"
+                "any transactions of the old instance after that number are lost"
             };
             info!("instance {} continues {} after number {}; {loss}", recovered.instance, cut.parent, cut.order);
         }
@@ -403,8 +403,9 @@ impl<'a> Recovery<'a> {
             return whole;
         }
         let text = format!(
-            "the disk of {dir} needs another {} MiB for checkpoints with payloads, so the journal can fail once \
-             transactions carry a lot of payload; free some space, or lower ledger.retain_data and ledger.backlog",
+            "the disk of {dir} needs another {} MiB for checkpoints with payloads. Without that space, the journal \
+             can fail once transactions carry a lot of payload; free some space, or lower ledger.retain_data and \
+             ledger.backlog",
             shortfall.div_ceil(1 << 20)
         );
         warn("journal_unreserved", text);
@@ -469,7 +470,7 @@ fn found_message(dir: &Path, found: &Found, recovered: &Recovered, took: Span) -
     let Recovered { instance, epoch, last_order, records, is_heir, .. } = recovered;
     let tail = match found.torn_tail_bytes {
         0 => "no torn tail".to_owned(),
-        bytes => format!("a torn tail of {bytes} bytes was never synced, and was discarded"),
+        bytes => format!("a torn tail of {bytes} bytes (an incomplete write that was never synced) was discarded"),
     };
     format!(
         "journal in {}: recovered instance {instance} up to number {last_order}, in epoch {epoch}{}, from {records} records \
