@@ -55,8 +55,8 @@ impl Stall {
         let what = match self {
             Self::SendersWait => format!("no archive is keeping up, so senders get `overloaded` for up to {limit_s} s"),
             Self::GivenUp => format!(
-                "no archive has kept up for {limit_s} s, so transactions are accepted again, and the archives will \
-                 have a gap"
+                "no archive has kept up for {limit_s} s, so the cluster has stopped waiting for the archives. \
+                 Transactions are accepted again, and the archives will have a gap"
             ),
         };
         format!("{what}: check the disks of archive.dir")
@@ -196,19 +196,24 @@ impl Archive {
                  the log names"
                     .to_owned()
             }
-            Concern::Failed => "has failed: its log has the error".to_owned(),
+            Concern::Failed => "has failed: see the server's log for the error".to_owned(),
             Concern::DiskFull => "is full, and has stopped storing transactions: free up space on its disk".to_owned(),
             Concern::FullForCursors => {
                 format!(
-                    "is full, and has stopped storing transactions, because cursors still need {needed} of it: {FIX}"
+                    "is full, and has stopped storing transactions, because cursors still need {needed} of its \
+                     contents: {FIX}"
                 )
             }
             Concern::HalfFullForCursors => {
                 format!("is more than half full with transactions that cursors still need ({needed} of {limit}): {FIX}")
             }
-            Concern::Unreadable => format!("cannot read {} of its files: its log has the error", self.unreadable),
+            Concern::Unreadable => format!(
+                "cannot read {} of its files: see the server's log for \
+                the error",
+                self.unreadable
+            ),
             Concern::Lost => format!(
-                "has lost {} transactions before archive.size or archive.age was reached: its log says why",
+                "has lost {} transactions before archive.size or archive.age was reached: the server's log says why",
                 self.lost
             ),
         })

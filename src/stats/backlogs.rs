@@ -278,7 +278,7 @@ impl Lag {
             let state = if full { "is backlogged" } else { "will soon be backlogged" };
             return Some(format!(
                 "{cursor} {state}, with {transactions} unacknowledged transactions{more}, because most archives cannot \
-                 store any more: check the archives, or let it catch up"
+                 store any more. Check the archives, or let the reader catch up"
             ));
         }
 
@@ -304,7 +304,7 @@ impl Lag {
 pub fn lacks_memory(server: &str, bytes: u64) -> String {
     format!(
         "{server} is not serving clients, because it needs {} more memory for a state transfer, or for cluster limits \
-         that exceed its own settings. Free that much memory on its host, and it will resume automatically",
+         that exceed its own settings. Free that much memory on its host, and the server will resume automatically",
         size(bytes)
     )
 }

@@ -61,11 +61,11 @@ impl Finding {
                  server"
             }
             Self::JournalOutdated => {
-                "put the newer journal back, or unmount the disk that hides it, and restart the server; never \
-                 restore a journal from a backup"
+                "put the newer journal back, or unmount any disk that is mounted over it. Then restart the server. \
+                 Never restore a journal from a backup"
             }
             Self::JournalForeign => "mount the server's own disk, or correct journal.dir, and restart the server",
-            Self::JournalDamaged => "repair the disk, and restart the server, which then reads that journal again",
+            Self::JournalDamaged => "repair the disk, and restart the server so that it reads the journal again",
             Self::JournalUnusable => "see the last line of the server's log for the fix",
         }
     }

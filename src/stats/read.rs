@@ -46,8 +46,8 @@ pub enum ReadError {
         what: FrontError,
     },
     /// It was replaced again and again while it was read.
-    #[error("{path}: the file was replaced {TRIES} times while being read, so its server keeps restarting; check the \
-         server's log, then try again", path = path.display())]
+    #[error("{path}: the file was replaced {TRIES} times while being read, which means that \
+        its server keeps restarting. Check the server's log, then try again", path = path.display())]
     Replaced {
         /// The file.
         path: PathBuf,
@@ -61,11 +61,11 @@ fn fix(what: &FrontError) -> &'static str {
         }
         FrontError::Version { .. } => "read it with the `ordain` that wrote it",
         FrontError::Truncated { .. } => {
-            "the missing part cannot be recovered; the server itself may be healthy, so query it with `ordain status \
+            "the missing part cannot be recovered. The server itself may be healthy, so query it with `ordain status \
              --config FILE`"
         }
         FrontError::Damaged(_) => {
-            "the file was modified; the server itself may be healthy, so query it with `ordain status --config FILE`"
+            "the file was modified. The server itself may be healthy, so query it with `ordain status --config FILE`"
         }
     }
 }

@@ -146,8 +146,8 @@ pub fn rollback(from: u64) -> Option<String> {
     (from > 0).then(|| {
         format!(
             "the cluster was rolled back: a client has seen a transaction with order number {from} that the cluster no \
-             longer has, so order numbers are being assigned twice. Stop the Tx hosts, find out which disks were \
-             restored, and reconcile the participants. This alarm clears when the servers restart"
+             longer has. This means that order numbers are being assigned twice. Stop the Tx hosts, find out which \
+             disks were restored, and reconcile the participants. This alarm clears when the servers restart"
         )
     })
 }

@@ -32,7 +32,7 @@ impl fmt::Display for ParticipantsError {
             Self::Empty => write!(f, "a transaction has 1..{PARTICIPANTS_MAX} participants, not none"),
             Self::TooMany(count) => write!(f, "a transaction has 1..{PARTICIPANTS_MAX} participants, not {count}"),
             Self::Ragged(count) => {
-                write!(f, "participants are 4 bytes each, and {count} bytes are not a multiple of 4")
+                write!(f, "the participant list has {count} bytes, which is not a multiple of 4 (the size of an id)")
             }
             Self::Twice(id) => write!(f, "participant {id} is named twice"),
         }

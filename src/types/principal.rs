@@ -34,9 +34,13 @@ pub enum NameError {
 impl fmt::Display for NameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Length { got } => write!(f, "a principal's name has 1 to 32 characters, this has {got}"),
+            Self::Length { got } => write!(f, "a principal's name must have 1 to 32 characters, but this has {got}"),
             Self::Character { at, byte } => {
-                write!(f, "byte {byte:#04x} at position {at} of a principal's name: allowed are A-Z a-z 0-9 . _ -")
+                write!(
+                    f,
+                    "byte {byte:#04x} at position {at} of a principal's name is invalid: use only A-Z a-z 0-9 . \
+                    _ -"
+                )
             }
         }
     }

@@ -395,7 +395,8 @@ impl fmt::Display for AnswersDiffer {
         let Self { held, held_total, got, got_total } = self;
         write!(
             f,
-            "request {}: order {} of {held_total} parts, then order {} of {got_total} parts",
+            "request {} got conflicting answers: first order number {} in {held_total} parts, then order number {} in \
+             {got_total} parts",
             held.request, held.order, got.order
         )
     }

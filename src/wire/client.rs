@@ -240,11 +240,11 @@ enum_with_text! {
         /// Request number 0.
         RequestZero = 5 => "request number 0 is invalid: request numbers start at 1",
         /// The payload is not as long as its fields say.
-        BadLength = 6 => "length does not match the participants",
+        BadLength = 6 => "the request's length does not match its number of participants",
         /// A flag or reserved byte that this version does not have.
-        BadFlags = 7 => "a flag or reserved byte that this version does not have",
+        BadFlags = 7 => "the request sets a flag or reserved byte that the server's version does not support",
         /// The datagram's messages cannot be split or parsed; concerns no single request (REFUSED with request 0).
-        Unreadable = 8 => "the messages of the datagram cannot be read",
+        Unreadable = 8 => "the messages in the datagram cannot be parsed",
         /// The principal is a monitor. It also gets this for a query and for STOP, with request 0.
         Monitor = 10 => "a monitor's key can only read status; use a key from `ordain keygen --client`",
         /// A SEND with more data than a transaction can carry, or than one piece can.

@@ -98,7 +98,7 @@ enum_with_text! {
         /// It has no quorum or no room, or is not a member. Try again, or at another server.
         NotNow = 1 => "the server cannot order at the moment",
         /// Not every member is known to support data.
-        Unsupported = 2 => "a server of the cluster does not support registered participants",
+        Unsupported = 2 => "a server in the cluster does not support registered participants",
         /// The participant is not registered.
         NotRegistered = 3 => "the participant is not registered",
         /// The acknowledged number has not been given, or this server lags.
@@ -108,7 +108,7 @@ enum_with_text! {
         /// The limit on registered participants is reached.
         TooMany = 6 => "too many participants are registered",
         /// The quotas would add up to more than `ledger.backlog`.
-        NoMemory = 7 => "the quotas together would exceed ledger.backlog",
+        NoMemory = 7 => "the sum of all quotas would exceed ledger.backlog",
         /// The quota is below the minimum, or below what the backlog holds.
         QuotaTooSmall = 8 => "the quota is below the minimum, or smaller than the participant's unacknowledged backlog",
         /// The principal lacks the right to do this for this participant.

@@ -118,32 +118,40 @@ pub enum WireError {
 impl fmt::Display for WireError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Head { left } => write!(f, "{left} bytes left after the last message, a message head has 4"),
-            Self::Overrun { kind, length, left } => {
-                write!(f, "message {kind:#04x} claims {length} bytes, the datagram has {left} left")
+            Self::Head { left } => {
+                write!(f, "{left} bytes are left after the last message, too few for a 4-byte message header")
             }
-            Self::Unknown { kind } => write!(f, "message type {kind:#04x} is not one of this version and direction"),
+            Self::Overrun { kind, length, left } => {
+                write!(f, "message {kind:#04x} claims {length} bytes, but the datagram has only {left} left")
+            }
+            Self::Unknown { kind } => write!(f, "message type {kind:#04x} is not valid in this version and direction"),
             Self::Aux { kind, aux } => write!(f, "message {kind:#04x} has aux {aux}, which must be 0"),
-            Self::Short { kind, need, got } => write!(f, "message {kind:#04x} has {got} bytes, needs at least {need}"),
+            Self::Short { kind, need, got } => {
+                write!(f, "message {kind:#04x} has {got} bytes, but needs at least {need}")
+            }
             Self::Long { kind, want, got } => {
-                write!(f, "message {kind:#04x} has {got} bytes, its fields end at {want}")
+                write!(f, "message {kind:#04x} has {got} bytes, but its fields end at byte {want}")
             }
             Self::NotZero { kind, field } => write!(f, "message {kind:#04x}: {field} must be zero"),
             Self::Range { kind, field, value, low, high } => {
-                write!(f, "message {kind:#04x}: {field} is {value}, allowed are {low}..={high}")
+                write!(f, "message {kind:#04x}: {field} is {value}, but must be in {low}..={high}")
             }
             Self::Number { kind, field } => {
-                write!(f, "message {kind:#04x}: {field} is not the shortest form of a number of 64 bits")
+                write!(f, "message {kind:#04x}: {field} is not the shortest encoding of a 64-bit number")
             }
             Self::EntryOrder { index, delta, before } => {
-                write!(f, "entry {index} of a frame is {delta} ns after the first, the entry before it {before} ns")
+                write!(
+                    f,
+                    "entry {index} of a frame is out of order: its time offset is {delta} ns, and the previous \
+                     entry's is {before} ns"
+                )
             }
             Self::ParticipantTwice { index, id } => write!(f, "participant {id} appears twice in entry {index}"),
             Self::Rows { first, second } => {
                 write!(f, "configuration: rows {first} and {second} are the same stream, or both open at one server")
             }
             Self::Name { kind, byte } => {
-                write!(f, "message {kind:#04x}: byte {byte:#04x} in a name, allowed are A-Z a-z 0-9 . _ -")
+                write!(f, "message {kind:#04x}: byte {byte:#04x} is invalid in a name; use only A-Z a-z 0-9 . _ -")
             }
         }
     }

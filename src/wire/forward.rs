@@ -158,7 +158,7 @@ impl fmt::Display for ForwardError {
         match self {
             Self::Length(count) => write!(
                 f,
-                "a forward of {count} bytes: the length must be {least} to {PAYLOAD_MAX}",
+                "the forward has {count} bytes, but its length must be {least} to {PAYLOAD_MAX}",
                 least = FORWARD_HEAD_LEN + TAG_LEN
             ),
             Self::NotForward => write!(f, "not a forward: the first bytes do not match"),
@@ -167,11 +167,16 @@ impl fmt::Display for ForwardError {
                 "the forward has version {version}, but this is version {VERSION}; use the same version in the Tx \
                  host and the participant"
             ),
-            Self::Participant { me, told } => write!(f, "a forward for participant {told}, not for {me}"),
-            Self::Unknown(principal) => write!(f, "a forward of principal {principal}, whose key is not known here"),
+            Self::Participant { me, told } => write!(f, "the forward is for participant {told}, not for {me}"),
+            Self::Unknown(principal) => write!(
+                f,
+                "the forward is from principal {principal}, whose key is not known \
+                here"
+            ),
             Self::Tag(principal) => write!(
                 f,
-                "a forward of principal {principal} whose MAC does not verify: altered, from another cluster, or forged"
+                "the forward from principal {principal} has a MAC that does not verify: it was altered, is from \
+                 another cluster, or is forged"
             ),
             Self::Malformed { principal, error } => write!(f, "a forward of principal {principal}: {error}"),
         }

@@ -171,13 +171,13 @@ fn what_no_service_answers_is_not_written() {
     let mut forward = ForwardWriter::new(&mut buf, &head()).unwrap();
     let step = |order| (OrderNo::new(order), TxId::default());
     let cases = [
-        ("seq is 0, allowed are 1..=", told(0, 5, &[])),
-        ("order is 0, allowed are 1..=", told(1, 0, &[])),
-        ("depth is 1, allowed are 0..=0", told(1, 5, &[1])),
-        ("depth is 17, allowed are 0..=16", told(100, 500, &[1; 17])),
-        ("order of a history is 5, allowed are 1..=4", told(9, 5, &[0])),
-        ("order of a history is 4, allowed are 1..=3", Told { history: vec![step(4), step(4)], ..told(9, 5, &[]) }),
-        ("order of a history is 0, allowed are 1..=4", Told { history: vec![step(0)], ..told(9, 5, &[]) }),
+        ("seq is 0, but must be in 1..=", told(0, 5, &[])),
+        ("order is 0, but must be in 1..=", told(1, 0, &[])),
+        ("depth is 1, but must be in 0..=0", told(1, 5, &[1])),
+        ("depth is 17, but must be in 0..=16", told(100, 500, &[1; 17])),
+        ("order of a history is 5, but must be in 1..=4", told(9, 5, &[0])),
+        ("order of a history is 4, but must be in 1..=3", Told { history: vec![step(4), step(4)], ..told(9, 5, &[]) }),
+        ("order of a history is 0, but must be in 1..=4", Told { history: vec![step(0)], ..told(9, 5, &[]) }),
     ];
     for (what, bad) in cases {
         let error = forward.put(&bad).unwrap_err();
@@ -193,16 +193,16 @@ fn responses_that_cannot_be_are_refused_by_name() {
         ("needs at least 2", "01".to_owned()),
         ("reserved flags must be zero", format!("41 05 05 4140000000000000 {BB}")),
         ("reserved flags must be zero", format!("80 05 05 4140000000000000 {BB}")),
-        ("depth is 17, allowed are 0..=16", format!("11 7f 7f 4140000000000000 {BB}")),
-        ("depth is 5, allowed are 0..=4", format!("05 05 7f 4140000000000000 {BB}")),
-        ("seq is 0, allowed are 1..=", format!("00 00 05 4140000000000000 {BB}")),
-        ("order is 0, allowed are 1..=", format!("00 05 00 4140000000000000 {BB}")),
-        ("gap is 0, allowed are 1..=4", format!("01 05 05 4140000000000000 {BB} 00 {CC}")),
-        ("gap is 5, allowed are 1..=4", format!("01 05 05 4140000000000000 {BB} 05 {CC}")),
-        ("seq is not the shortest form", format!("00 8500 05 4140000000000000 {BB}")),
-        ("order is not the shortest form", format!("00 05 ffffffffffffffffff02 4140000000000000 {BB}")),
-        ("order is not the shortest form", format!("00 05 ffffffffffffffffff81 4140000000000000 {BB}")),
-        ("has 25 bytes, needs at least 27", format!("00 05 05 4140000000000000 {}", &BB[..28])),
+        ("depth is 17, but must be in 0..=16", format!("11 7f 7f 4140000000000000 {BB}")),
+        ("depth is 5, but must be in 0..=4", format!("05 05 7f 4140000000000000 {BB}")),
+        ("seq is 0, but must be in 1..=", format!("00 00 05 4140000000000000 {BB}")),
+        ("order is 0, but must be in 1..=", format!("00 05 00 4140000000000000 {BB}")),
+        ("gap is 0, but must be in 1..=4", format!("01 05 05 4140000000000000 {BB} 00 {CC}")),
+        ("gap is 5, but must be in 1..=4", format!("01 05 05 4140000000000000 {BB} 05 {CC}")),
+        ("seq is not the shortest encoding", format!("00 8500 05 4140000000000000 {BB}")),
+        ("order is not the shortest encoding", format!("00 05 ffffffffffffffffff02 4140000000000000 {BB}")),
+        ("order is not the shortest encoding", format!("00 05 ffffffffffffffffff81 4140000000000000 {BB}")),
+        ("has 25 bytes, but needs at least 27", format!("00 05 05 4140000000000000 {}", &BB[..28])),
     ];
     for (what, responses) in cases {
         let error = malformed(&hex(&responses));

@@ -99,7 +99,7 @@ fn retry_of(error: &StartError) -> Option<Retry> {
         }
         StartError::Elsewhere { is_name: true, is_anothers, .. } => {
             let timeout = if *is_anothers { ANOTHERS_NAME_TIMEOUT } else { NETWORK_TIMEOUT };
-            Some(network(timeout, format!("{error}; the name may not be up to date yet")))
+            Some(network(timeout, format!("{error}; the host name may still resolve to an old address")))
         }
         StartError::Elsewhere { is_anothers, .. } if is_managed() => {
             let timeout = if *is_anothers { ANOTHERS_ADDRESS_TIMEOUT } else { NETWORK_TIMEOUT };

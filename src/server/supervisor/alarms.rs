@@ -175,11 +175,11 @@ impl Alarms {
                 let journal = if metrics.order.journal_state.get() == 0 {
                     ""
                 } else {
-                    ", but it does wait for the journal if that is on the same disk"
+                    ", but does wait for the journal, which may be on the same disk"
                 };
                 let text = format!(
                     "the disk of state_dir is not completing writes, so the stats file is out of date. Ordering does \
-                     not need that file{journal}. Keep this server running, and check the disk"
+                     not wait for the stats file{journal}. Keep this server running, and check the disk"
                 );
                 stats.warn("disk_stall", &text);
             }
@@ -252,7 +252,7 @@ impl Alarms {
         } else if self.hole.is_some() && archive.hole.is_none() && is_storing && archive.missing == 0 {
             // While this archive lacks something, a hole may only be in doubt, as when a peer restarts.
             self.hole = None;
-            info!("the gap that all archives had in common is gone");
+            info!("there is no longer a gap that affects all archives");
         }
     }
 
@@ -262,8 +262,8 @@ impl Alarms {
             (Change::Begun, Some(text)) => stats.warn(
                 "backlog",
                 &format!(
-                    "{text}. While its backlog is full, new transactions for that backlog are refused; remove it if \
-                     it is gone for good"
+                    "{text}. While a backlog is full, new transactions for it are refused. If its reader is gone for \
+                     good, run `ordain participant remove`"
                 ),
             ),
             (Change::Over(after), _) => info!("all backlogs are well below their quotas after {} s", seconds(after)),
@@ -388,9 +388,9 @@ impl Alarms {
         match self.unchecked.update(has_quorum.then_some(checked == 0), now, UNCHECKED_GRACE) {
             Change::Nothing => {}
             Change::Begun => {
-                let text = "retries are not checked, so a retry that arrives after its record has expired is ordered \
-                            a second time. One of the servers runs an older version or has not been heard from yet; \
-                            upgrade or start that server";
+                let text = "retries are not checked, because one of the servers runs an older version or has not been \
+                    heard from yet. A retry that arrives after the original transaction has left retention is ordered \
+                    a second time. Upgrade or start that server";
                 stats.warn("retries_unchecked", text);
             }
             Change::Over(after) => {
@@ -584,11 +584,10 @@ impl Report {
     }
 }
 
-const NO_TIMESTAMPS: &str = "datagrams arrive without the kernel's receive timestamps. They are timestamped when they \
-                             are read instead, so measured network delays include the time spent waiting in this \
-                             server";
-const NO_GSO: &str = "the kernel or the network device refused to segment a batch of datagrams (UDP GSO), so they are \
-                      sent one by one, which uses more CPU time. GSO is retried periodically";
+const NO_TIMESTAMPS: &str = "datagrams arrive without the kernel's receive timestamps. This server timestamps them \
+    when it reads them, so measured network delays include the time spent waiting in this server";
+const NO_GSO: &str = "the kernel or the network device refused to segment a batch of datagrams (UDP GSO), so datagrams \
+    are sent one by one. This uses more CPU time. GSO is retried periodically";
 
 /// The periodic log message of a server that waits for its peers to form the first instance.
 fn awaiting_message(ids: &[String]) -> String {
@@ -606,7 +605,7 @@ fn remembering_message(instance: Instance) -> String {
     format!(
         "waiting for a member of instance {instance}, which this server belongs to. Start the other servers. If a \
          majority crashed without a journal, that instance cannot continue; once a majority is running, this log will \
-         explain how to start a new one"
+         explain how to start a new instance"
     )
 }
 
@@ -618,18 +617,18 @@ fn heir_message(instance: Instance, unheard: &[String]) -> String {
         ids => format!("servers {}", ids.join(", ")),
     };
     format!(
-        "waiting for {whom} of instance {instance}, which this server has recovered from disk. Start any servers that \
-         are not running. If one is in fact running, check its log: either it found no saved state, or UDP does not \
-         reach it"
+        "this server has recovered instance {instance} from disk, and is waiting for {whom}. Start any servers that \
+         are down. If a missing server is already running, check its log: either it found no saved state, or UDP \
+         traffic does not reach it"
     )
 }
 
 /// The log message for a server whose datagrams fail verification. `wrong` says where the wrong key is.
 fn unverified_message(id: ServerId, address: SocketAddr, wrong: &str) -> String {
     format!(
-        "server {id} ({address}) is being ignored: its datagrams fail authentication, so either its cluster key or \
-         its `auth` setting differs from this server's. The mistake is {wrong}. Put the same key file on both hosts, \
-         and reload the server whose key you changed"
+        "server {id} ({address}) is being ignored: its datagrams fail authentication. Either its cluster key or its \
+         `auth` setting differs from this server's. The mistake is {wrong}. Put the same key file on both hosts, and \
+         reload the server whose key you changed"
     )
 }
 
@@ -687,9 +686,9 @@ fn alone_message(id: ServerId, servers: usize, silent: &[u8]) -> String {
     let (plural, verb) = if silent.len() > 1 { ("s", "are") } else { ("", "is") };
     format!(
         "server {id} orders nothing and refuses all requests: server{plural} {} {verb} unreachable, and {} of \
-         {servers} servers are needed. If they are still running, repair the network between the hosts, and ordering \
-         goes on by itself. If they have crashed, start them again; if too many crashed and the order is lost, their \
-         logs explain how to start a new one. Keep this server running in the meantime",
+         {servers} servers are needed. If the other servers are still running, repair the network, and ordering \
+         resumes automatically. If they have crashed, start them again. If too many crashed and the order is lost, \
+         their logs explain how to recover. Keep this server running in the meantime",
         names.join(", "),
         majority_of(servers)
     )
@@ -698,7 +697,7 @@ fn alone_message(id: ServerId, servers: usize, silent: &[u8]) -> String {
 fn clock_message(why: Option<Reason>) -> String {
     let fix = match why {
         Some(Reason::Jumped | Reason::Backwards) => {
-            "move this server to another host if it happens again, or raise clock.drift_ppm on all servers"
+            "move this server to another host if its clock keeps jumping, or raise clock.drift_ppm on all servers"
         }
         Some(Reason::Uncertain) => {
             "check the round trip times between the servers (`ordain status --details`), or raise clock.trust_limit"
@@ -716,9 +715,9 @@ fn clock_message(why: Option<Reason>) -> String {
 fn retention_message(covers: Span, late_retries: LateRetries, settings: &str) -> String {
     let verb = if late_retries == LateRetries::Refused { "is" } else { "may be" };
     format!(
-        "retention covers only {} s, which is less than twice a client's default timeout ({} s). A later retry {verb} \
-         refused as window_exceeded, and a retry without a retry token may be ordered twice. Raise {settings} on all \
-         servers",
+        "retention covers only {} s, which is less than twice a client's default timeout ({} s). A retry that arrives \
+         after retention has expired {verb} refused with window_exceeded. Without a retry token, it may be ordered \
+         twice. Raise {settings} on all servers",
         seconds(covers),
         RETENTION_LEAST.get() / Span::secs(1).get(),
     )
@@ -767,15 +766,19 @@ const fn fix(why: Refusal) -> &'static str {
              ledger.participants_share if one principal needs nearly all of them"
         }
         Refusal::WrongInstance => {
-            "clients still expect an earlier instance of the cluster; they must accept the new instance"
+            "clients still expect an earlier instance of the cluster; their applications must accept the new instance \
+             before they can send again"
         }
         Refusal::Version => "clients use an incompatible version; use the client library from this release",
         Refusal::WindowExceeded => {
-            "requests arrived too late, after their session's window or the retained records had moved past them. \
-             Look for a slow network or for clients with too many requests in flight, or raise ledger.retain_entries \
-             or archive.size. After a restore, these may also be retries of transactions that the restore lost"
+            "requests arrived too late: they were already outside their session's window, or past retention. Look for \
+             a slow network or for clients with too many requests in flight, or raise ledger.retain_entries or \
+             archive.size. After a restore, these may also be retries of transactions that the restore lost"
         }
-        Refusal::SessionUnknown => "sessions have expired after ledger.session_ttl, and their clients open new ones",
+        Refusal::SessionUnknown => {
+            "clients used sessions that had expired (ledger.session_ttl); these clients will \
+            open new sessions"
+        }
         Refusal::TxDiffers => "a client is reusing a transaction id with different participants or a different payload",
         Refusal::Malformed => {
             "a client is sending invalid requests, naming participants that write.allowed forbids, or using a feature \

@@ -81,9 +81,11 @@ impl LogLine {
             }
             Event::CatchesUp { why, source } => Self::new(Warn, "catches_up", catches_up_message(why, source)),
             Event::CopyFailed { why } => Self::new(Warn, "copy_failed", copy_failed_message(why)),
-            Event::CaughtUp { epoch, order } => {
-                Self::new(Info, "caught_up", format!("this server has caught up to number {order}, in epoch {epoch}"))
-            }
+            Event::CaughtUp { epoch, order } => Self::new(
+                Info,
+                "caught_up",
+                format!("this server has caught up to order number {order}, in epoch {epoch}"),
+            ),
             Event::PeerNotNamed { server, incarnation, is_second } => {
                 let (level, kind) = if is_second { (Error, "peer_second") } else { (Kept, PEER_RESTARTED) };
                 Self::new(level, kind, not_named_message(server, incarnation, is_second)).about(server)
@@ -321,20 +323,20 @@ fn set_aside_message(server: ServerId, epoch: Epoch, cause: Slow, responses: Opt
 fn lost_message(instance: Instance, journal_dir: &Path) -> String {
     format!(
         "instance {instance} is lost: too many servers have lost their state, so nothing is ordered any more. First \
-         check journal.dir on every server, and that its disk is mounted; this server looked for its state in {}. If \
-         a server could not read its journal or its saved state, its log says why: fix the cause, and restart that \
-         server. Otherwise, any server that has kept its state still has records: first save them with `ordain backup \
-         FILE --server N`. `ordain restore` continues the order from that backup, or from a journal. To start again \
-         from order number 1 instead, stop all servers, run `ordain new-instance --config FILE --id N --yes \
-         {instance}` for each, and start them",
+         check journal.dir on every server, and that its disk is mounted. This server looked for its state in {}. If a \
+         server's log says that it could not read its journal or saved state, fix the cause and restart that server. \
+         If that does not help, back up any server that has kept its state, with `ordain backup FILE --server N`. Then \
+         run `ordain restore` to continue the order from that backup or from a journal. To start again from order \
+         number 1 instead, stop all servers, run `ordain new-instance --config FILE --id N --yes {instance}` for each, \
+         and start them",
         journal_dir.display()
     )
 }
 
 fn superseded_message(journal_dir: &Path) -> String {
     format!(
-        "the journal in {} is outdated: the other servers have seen a later run of this server, which did not write \
-         to this journal. This server cannot vote until it has rejoined. If it cannot rejoin, {}",
+        "the journal in {} is outdated: the other servers have seen a more recent run of this server that is not \
+         recorded in this journal. This server cannot vote until it has rejoined. If it cannot rejoin, {}",
         journal_dir.display(),
         Finding::JournalOutdated.fix()
     )
@@ -353,9 +355,10 @@ fn trusts_message(waited: Span) -> String {
 fn other_instance_message(remembered: Instance, living: Instance) -> String {
     format!(
         "this server belongs to instance {remembered}, but the other servers belong to {living}, so it cannot join. If \
-         they are another cluster with the same key, correct the addresses. If only they were restored, stop this \
-         server, and run `ordain install-successor` with their file. Otherwise, to discard this server's instance, \
-         stop it, run `ordain new-instance --config FILE --id N --yes {remembered}`, and start it again"
+         they are another cluster with the same key, correct the addresses. If they were restored and this server was \
+         not, stop it, and run `ordain install-successor` with the file from their restore. Otherwise, discard this \
+         server's instance: stop the server, run `ordain new-instance --config FILE --id N --yes {remembered}`, and \
+         start it again"
     )
 }
 
@@ -363,8 +366,8 @@ fn other_instance_message(remembered: Instance, living: Instance) -> String {
 fn not_named_message(server: ServerId, incarnation: Incarnation, is_second: bool) -> String {
     if is_second {
         format!(
-            "a second process ({incarnation}) claims to be server {server}, which is still running, so the new \
-             process is not allowed to join. Look for another host with the id {server}, or with a copy of this \
+            "a second process ({incarnation}) claims to be server {server}. The first process is still running, so the \
+             new one is not allowed to join. Look for another host with the id {server}, or with a copy of this \
              cluster's configuration and key"
         )
     } else {
@@ -428,8 +431,8 @@ fn too_old_message(server: ServerId) -> String {
 
 fn dropped_message(last: ordain_wire::data::cursor::CursorId) -> String {
     format!(
-        "{last} was dropped by its --drop-after rule, because it did not advance while its backlog or the archives \
-         were full. Its reader may miss transactions, and must add the cursor again; `ordain participant list` shows \
+        "{last} was dropped by its --drop-after rule: the cursor did not advance while its backlog or the archives \
+         were full. Its reader may miss transactions, and must add the cursor again. `ordain participant list` shows \
          the remaining cursors"
     )
 }
@@ -462,7 +465,8 @@ fn data_in_force_line(retain_data: usize, backlog: usize) -> LogLine {
 fn kept_out_message(by: ServerId) -> String {
     format!(
         "server {by} does not allow this process to join, because another process with the same server id is running. \
-         Give this host its own id, or its own key and configuration if it belongs to another cluster"
+         Give this host its own id. If the host belongs to another cluster, give it that cluster's key and \
+         configuration"
     )
 }
 
@@ -478,7 +482,7 @@ fn catches_up_message(why: SnapshotReason, source: ServerId) -> String {
 fn reason_message(why: SnapshotReason) -> String {
     match why {
         SnapshotReason::Replaced => {
-            "the other servers continued without it, and removed it from the configuration".to_owned()
+            "the other servers continued without it, and removed it from the membership".to_owned()
         }
         SnapshotReason::Gone { stream, frame } => {
             format!("it is missing frame {frame} of stream {stream}, which no other server still retains")
@@ -496,8 +500,8 @@ fn reason_message(why: SnapshotReason) -> String {
             "the hypervisor reports that its virtual machine was restored from a snapshot".to_owned()
         }
         SnapshotReason::Restored { witness: Some(server) } => format!(
-            "server {server} has received messages that this process does not remember sending, so this virtual \
-             machine was restored or copied"
+            "server {server} has received messages that this process does not remember sending. This means that this \
+             virtual machine was restored from a snapshot or cloned"
         ),
         SnapshotReason::SetBack { witness } => format!(
             "its journal is outdated: it is missing entries that server {witness} saw it acknowledge. If it cannot \
@@ -505,7 +509,7 @@ fn reason_message(why: SnapshotReason) -> String {
             Finding::JournalOutdated.fix()
         ),
         SnapshotReason::Unused => {
-            "too few servers remain in its instance, and nothing was ordered in that instance".to_owned()
+            "its instance has too few servers left to continue, and never ordered a transaction".to_owned()
         }
         SnapshotReason::NoMemory { bytes } => format!(
             "it needs {} MiB more memory to hold the other servers' state. Free some memory on this host, or lower \
@@ -533,18 +537,18 @@ fn path_message(server: ServerId, bytes: usize, configured: usize) -> (Level, St
     };
     let text = format!(
         "the path to server {server} carries datagrams of {bytes} bytes at most, but `wire.payload` is {configured}, \
-         so larger datagrams are dropped. Ordering continues with smaller ones, which uses more CPU time. To fix \
-         this, {fix}"
+         so larger datagrams are dropped. Ordering continues with smaller datagrams, at the cost of more CPU time. To \
+         fix this, {fix}"
     );
     (Level::Warn, text)
 }
 
 fn remembers_message(server: ServerId, instance: Instance) -> String {
     format!(
-        "server {server} belongs to instance {instance}, so it will not form a new one. If the cluster was restored, \
-         that server and this one have different restores, or one of them was not restored: install the same restore \
-         on all servers with `ordain install-successor`. Otherwise, if that instance is lost, stop server {server}, \
-         run `ordain new-instance --config FILE --id {server} --yes {instance}`, and start it"
+        "server {server} belongs to instance {instance}, so it will not form a new one. After a restore, this means \
+         that the servers have different restores, or that one was not restored. Install the same restore on all \
+         servers with `ordain install-successor`. Otherwise, if instance {instance} is lost, stop server {server}, run \
+         `ordain new-instance --config FILE --id {server} --yes {instance}`, and start it"
     )
 }
 

@@ -298,7 +298,10 @@ impl Progress {
                 self.save_at = now.plus(SAVE_RETRY);
                 if !self.logged_unsaved {
                     self.logged_unsaved = true;
-                    error!("{cause}; this server accepts no requests until that is fixed, and retries every second");
+                    error!(
+                        "{cause}; this server accepts no requests until it has written the instance file. It \
+                        retries every second"
+                    );
                 }
                 server.figures.note("instance_file", &cause.to_string());
             }
@@ -323,8 +326,8 @@ const ALL_STOP_UNSAVED: &str = "all servers stop now, but this server's state is
                                 check `ordain status`";
 /// Logged when a server ends although the order needs it, if its state is on disk and if it is not.
 const LEFT_WHILE_NEEDED: &str = "this server is stopping although too few other servers are known to have the full \
-                                 order, so ordering may pause until it is back. Its state is on disk: start it again, \
-                                 and check `ordain status`";
+    order. Its state is on disk, but ordering may pause until this server is back. Start it again, and check `ordain \
+    status`";
 const AT_STAKE: &str = "this server is stopping although too few other servers are known to have the full order, and \
                         its state is not on disk. If a majority of the servers has now lost its state, the order is \
                         lost for good. Do not kill any server that is still running or paused. Start this server \
@@ -343,9 +346,9 @@ fn engine_counters(engine: &WorkerReport) -> String {
 /// The log message for a server that was asked to stop but is still needed.
 fn needed_message(id: ServerId, stay: Span) -> String {
     format!(
-        "server {id} is delaying its stop: another server is down, unresponsive, behind or also stopping, and \
-         ordering cannot continue without both. It will stop once a majority has the full order without it, or in {} \
-         s. To stop it now, send a second signal or run `ordain stop --all`",
+        "server {id} is delaying its stop: another server is down, unresponsive, behind or also stopping, so stopping \
+         now would halt ordering. This server will stop once enough other servers have the full order to form a \
+         majority, or in {} s. To stop it now, send a second signal or run `ordain stop --all`",
         stay.get() / 1_000_000_000
     )
 }

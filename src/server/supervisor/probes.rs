@@ -105,7 +105,11 @@ impl Probes {
             (order.state.get() == State::Lost.number(), "this server's instance is lost; see its log"),
             (order.member.get() == 0, "this server is not a member yet; see `ordain status`"),
             (order.catching_up.get() == 1, "this server is catching up"),
-            (order.unready.get() == 1, "this server has not saved its instance yet, or does not have cluster time yet"),
+            (
+                order.unready.get() == 1,
+                "this server has not written its instance file yet, or is still waiting for \
+                cluster time",
+            ),
             (
                 order.journal_no_vote.get() & (1 << self.id.index()) != 0,
                 "this server cannot vote because of a disk problem",

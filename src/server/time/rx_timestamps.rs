@@ -36,7 +36,7 @@ enum_with_text! {
         /// Receive stamps are not enabled on the device, or nothing has arrived yet.
         Silent = 4 => "offered, but not switched on (hwstamp_ctl -i DEVICE -r 1)",
         /// Its last stamp contradicted the kernel's.
-        Refused = 5 => "not used: they disagree with the kernel's timestamps",
+        Refused = 5 => "not used: the device's timestamps disagree with the kernel's",
         /// Its receive stamps are in use.
         Used = 6 => "used",
     }

@@ -264,7 +264,7 @@ impl<'a> Reader<'a> {
             let reason = Reason::Text(if is_array {
                 ONE_LINE
             } else {
-                "no line ending within 4 MiB, which is longer than any line of a trace"
+                "no line ending within 4 MiB; a trace never has lines that long"
             });
             return Err(self.error(reason));
         }

@@ -23,7 +23,8 @@ impl Checker<'_> {
         self.check_irqbalance(&reserved);
         let others: BTreeSet<usize> = self.cpus.difference(&reserved).copied().collect();
         let is_away = |cpus: Option<BTreeSet<usize>>| cpus.is_some_and(|cpus| cpus.is_disjoint(&reserved));
-        let effect = "expected effect: devices that come up later send their interrupts to the server's processors";
+        let effect = "expected without this tuning: devices that come up later send their interrupts to the server's \
+            processors";
         self.check_kernel(
             STAGE,
             "/proc/irq/default_smp_affinity",
@@ -36,7 +37,8 @@ impl Checker<'_> {
             let dir = format!("/proc/irq/{irq}");
             let Some(handler) = self.interrupt_handler(&dir) else { continue };
             let path = format!("{dir}/smp_affinity_list");
-            let effect = "expected effect: the device's interrupts pause the server while it processes requests";
+            let effect = "expected without this tuning: the device's interrupts pause the server while it processes \
+                requests";
             let is_good = |value: &str| is_away(parse_list(value));
             // Older kernels show a managed interrupt only by refusing a write, which the record remembers.
             let is_managed = refused.contains(&path) || self.host.is_read_only(&path);
@@ -60,14 +62,16 @@ impl Checker<'_> {
         if !signs.iter().any(|path| self.host.has(path)) {
             return;
         }
-        let effect = "expected effect: irqbalance moves interrupts back to the server's processors every 10 s";
+        let effect = "expected without this tuning: irqbalance moves interrupts back to the server's processors every \
+            10 s";
         // For irqbalance, its own file overrides a drop-in.
         for path in ["/etc/default/irqbalance", "/etc/sysconfig/irqbalance"] {
             let Some(banned) = banned_in(&self.host.text(path)) else { continue };
             let want = show_list(&(&banned | reserved));
             let verdict = if banned.is_superset(reserved) { CheckOutcome::Good } else { CheckOutcome::ByHand };
             let fix = format!(
-                "in that file, ban the processors with {BANNED}={want} only, then run: systemctl restart irqbalance"
+                "in that file, make {BANNED}={want} the only setting that bans processors, then run: systemctl restart \
+                 irqbalance"
             );
             let values = Values { is: format!("bans '{}'", show_list(&banned)), want: format!("bans '{want}'") };
             return self.add_finding(STAGE, path, values, verdict, effect, fix);

@@ -151,8 +151,8 @@ impl Checker<'_> {
     fn check_buffers(&mut self) {
         let Some(want) = self.profile.socket_buffer else { return };
         let enough = |value: &str| value.parse::<u64>().is_ok_and(|value| value >= want);
-        let effect = "expected effect: socket buffers are capped at this size, so a burst that arrives while the \
-            server is busy is dropped and retransmitted";
+        let effect = "expected without this tuning: socket buffers are capped at the current value, so a burst that \
+            arrives while the server is busy is dropped and retransmitted";
         for path in ["/proc/sys/net/core/rmem_max", "/proc/sys/net/core/wmem_max"] {
             let is_supported = self.check_kernel("buffers", path, &want.to_string(), enough, effect);
             if !is_supported {
@@ -164,7 +164,7 @@ impl Checker<'_> {
     fn check_pages(&mut self) {
         let Some(want) = self.profile.large_pages.clone() else { return };
         let path = "/sys/kernel/mm/transparent_hugepage/enabled";
-        let effect = "expected effect: the server's tables use 4 KiB pages, which causes more TLB misses";
+        let effect = "expected without this tuning: the server's tables use 4 KiB pages, which causes more TLB misses";
         let is_supported = self.check_kernel("pages", path, &want, |value| value == want || value == "always", effect);
         if !is_supported {
             self.note_impossible("pages", path, "this kernel has no transparent huge pages");
@@ -181,8 +181,8 @@ impl Checker<'_> {
         let path = format!("{dir}/current_clocksource");
         match fast.iter().find(|name| offered.split_whitespace().any(|offered| offered == **name)) {
             Some(best) => {
-                let effect = "expected effect: every clock read is a system call, and a server reads the clock several \
-                    times per pass of its event loop";
+                let effect = "expected without this tuning: every clock read is a system call, and a server reads the \
+                    clock several times per pass of its event loop";
                 self.check_kernel("clock", &path, best, |value| fast.contains(&value), effect);
             }
             None => self.note_impossible(
@@ -203,7 +203,7 @@ impl Checker<'_> {
         if version(&self.kernel_release()) >= (6, 12) && !self.has_realtime_groups() {
             return;
         }
-        let effect = "expected effect: busy real-time threads are paused for 50 ms every second";
+        let effect = "expected without this tuning: busy real-time threads are paused for 50 ms every second";
         self.check_kernel("realtime", path, "-1", |value| value == "-1", effect);
     }
 
@@ -222,8 +222,8 @@ impl Checker<'_> {
 
     fn check_governor(&mut self) {
         let Some(want) = self.profile.governor.clone() else { return };
-        let effect =
-            "expected effect: an idle processor wakes up at a low frequency, which slows the work that woke it";
+        let effect = "expected without this tuning: an idle processor wakes up at a low clock speed, so requests \
+            that arrive after a pause are slower";
         let mut is_supported = false;
         for cpu in self.cpus.clone() {
             let path = format!("/sys/devices/system/cpu/cpu{cpu}/cpufreq/scaling_governor");
@@ -318,7 +318,7 @@ impl Checker<'_> {
 
     fn check_rings(&mut self, name: &str) {
         let read = device::rings(name).map(|rings| (rings.now, rings.most));
-        let effect = "expected effect: a burst longer than the ring is dropped by the device";
+        let effect = "expected without this tuning: the device drops packets when a burst overflows its ring buffer";
         let fix = |[receive, send]: [u32; 2]| format!("ethtool -G {name} rx {receive} tx {send}");
         self.check_device("rings", name, Knob::Rings(name.to_owned()), read, effect, fix);
     }
@@ -326,7 +326,7 @@ impl Checker<'_> {
     fn check_coalescing(&mut self, name: &str, us: u32) {
         // The wanted pair is: adaptive coalescing off, and this delay.
         let read = device::coalescing(name).map(|now| (now, [0, us]));
-        let effect = "expected effect: the device delays received packets by up to this many microseconds";
+        let effect = "expected without this tuning: the device delays received packets to coalesce interrupts";
         let fix = |[_, us]: [u32; 2]| format!("ethtool -C {name} adaptive-rx off rx-usecs {us}");
         self.check_device("coalescing", name, Knob::Coalescing(name.to_owned()), read, effect, fix);
     }
@@ -338,8 +338,8 @@ impl Checker<'_> {
             return;
         }
         let read = device::stamps(name).map(|now| (now, stamping(now)));
-        let effect =
-            "expected effect: receive timestamps include the interrupt latency, which widens the clock error bound";
+        let effect = "expected without this tuning: receive timestamps include the interrupt latency, which widens \
+            the clock error bound";
         let fix = |_| format!("hwstamp_ctl -i {name} -r 1");
         self.check_device("stamps", name, Knob::Stamps(name.to_owned()), read, effect, fix);
     }
@@ -398,16 +398,16 @@ impl Checker<'_> {
         let mut wanted = Vec::new();
         if self.profile.isolate && !self.processors.reserved.is_empty() {
             let list = show_list(&self.processors.reserved);
-            let effect =
-                "expected effect: other threads and the kernel's own work are scheduled on the server's processors";
+            let effect = "expected without this tuning: other threads and the kernel's own work are scheduled on \
+                the server's processors";
             wanted.push((format!("isolcpus=managed_irq,domain,{list}"), effect));
             wanted.push((
                 format!("nohz_full={list}"),
-                "expected effect: the timer interrupts the server 100 to 1,000 times per second",
+                "expected without this tuning: the timer interrupts the server 100 to 1,000 times per second",
             ));
             wanted.push((
                 format!("rcu_nocbs={list}"),
-                "expected effect: the kernel's deferred work runs on the server's processors",
+                "expected without this tuning: the kernel's deferred work runs on the server's processors",
             ));
         }
         if self.lacks_haltpoll_driver() {
@@ -416,8 +416,8 @@ impl Checker<'_> {
             wanted.push(("cpuidle_haltpoll.force=1".to_owned(), effect));
         }
         if self.profile.fifo && self.has_realtime_groups() {
-            let effect =
-                "expected effect: RT_GROUP_SCHED denies real-time priority to a service that has its own control group";
+            let effect = "expected without this tuning: RT_GROUP_SCHED denies real-time priority to a service that \
+                has its own control group";
             wanted.push(("rt_group_sched=0".to_owned(), effect));
         }
         wanted
@@ -451,7 +451,7 @@ impl Checker<'_> {
                  GRUB_CMDLINE_LINUX=\"$GRUB_CMDLINE_LINUX {}\"\n",
                 parameters.join(" ")
             );
-            let effect = "the parameters above are not passed at the next boot";
+            let effect = "without this file, the kernel will not get the parameters above at the next boot";
             self.check_file(
                 "boot",
                 "/etc/default/grub.d/50-ordain-tune.cfg",

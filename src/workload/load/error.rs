@@ -39,7 +39,7 @@ pub enum LoadError {
     /// No session was opened in time.
     #[error(
         "no answer from any of {servers} in {}: are the servers running, and is this the right key? If so, check that \
-         UDP traffic can reach these ports and return",
+         UDP traffic gets through to these ports and back",
         human(*waited)
     )]
     Unreachable {

@@ -181,8 +181,9 @@ fn check_gaps(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partici
             missing_total = missing_total.saturating_add(missing);
             let what = || {
                 format!(
-                    "participant {id}: {missing} missing between {earlier} and {later}; {gaps} numbers are missing there, and \
-                     {unanswered} unanswered requests may have involved this participant"
+                    "participant {id}: {missing} missing between sequence numbers {earlier} and {later}. In that \
+                     range, {gaps} order numbers are missing, and {unanswered} unanswered requests may have involved \
+                     this participant"
                 )
             };
             // Each missing transaction needs a missing order number, whoever has sent it.
@@ -201,7 +202,12 @@ fn check_first(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partic
     let line = index.order[first.position as usize];
     let first_seq = own.seq(first);
     if first_seq == 0 {
-        checker.violation(Kind::SequenceTwice, &[line], || format!("participant {id} at 0: sequences begin at 1"));
+        checker.violation(Kind::SequenceTwice, &[line], || {
+            format!(
+                "participant {id} has sequence number 0, but \
+            sequences begin at 1"
+            )
+        });
     }
     // Its earlier transactions need order numbers that no line has: those before `from`, and the gaps since.
     let gaps = index.gaps_before(checker.lines, first.position as usize);
@@ -243,7 +249,10 @@ fn check_length(
         let hint = if depth < wanted { "; if the older entries were past retention, use --retained" } else { "" };
         let id = part.id;
         let seq = part.seq;
-        format!("participant {id} at {seq}: {depth} history entries, expected min({asked_depth}, {seq} - 1){hint}")
+        format!(
+            "participant {id} at sequence number {seq}: {depth} history entries, expected min({asked_depth}, {seq} \
+            - 1){hint}"
+        )
     };
     let omits_retained = next.is_some_and(|next| next >= index.retained_from);
     // `retained_from` is 0 unless `--retained` was given.
@@ -303,7 +312,8 @@ fn check_entry(checker: &mut Checker<'_>, at: LineIndex, id: NodeId, seq: u64, s
         let placed = Known::of(lines, said.tx).and_then(|known| known.placed);
         let own = placed.map_or(String::new(), |at| format!(" (whose own number is {})", lines.entry(at).order));
         format!(
-            "participant {id} at {seq}: the history says number {}, {}{own}; the order says number {}, {}",
+            "participant {id} at sequence number {seq}: the history says number {}, {}{own}; the order says number {}, \
+             {}",
             said.order, said.tx, line.order, line.tx
         )
     });
@@ -329,7 +339,7 @@ impl Unplaced {
         let tx = self.earlier.tx;
         let id = self.part.id;
         let seq = self.seq;
-        let says = || format!("participant {id} at {seq}: the history says number {order}, {tx}");
+        let says = || format!("participant {id} at sequence number {seq}: the history says number {order}, {tx}");
         let lines = checker.lines;
         let known = Known::of(lines, tx);
         if order >= self.above || order == 0 {

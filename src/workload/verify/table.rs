@@ -183,7 +183,7 @@ impl<'a> Lines<'a> {
                 };
                 last_session = Some((line.session, session));
                 let Some(at) = lines.add(line, number, session, position.offset) else {
-                    let reason = Reason::Text("more lines or traces than can be checked together");
+                    let reason = Reason::Text("there are too many lines or traces to check in one run");
                     return Err(ReadError::Line { path: trace.path().to_owned(), line: position.number, reason });
                 };
                 lines.note_position(at, start, position);

@@ -27,7 +27,7 @@ pub(super) fn check_line(
         let (first, instance) = *first.get_or_insert((at, line.instance));
         if instance != line.instance {
             checker.violation(Kind::Instance, &[first, at], || {
-                format!("instances {instance} and {}: the numbering restarted", line.instance)
+                format!("the traces contain instances {instance} and {}: the numbering restarted", line.instance)
             });
         }
     }
@@ -64,7 +64,11 @@ pub(super) fn check_requests(checker: &mut Checker<'_>) {
             });
         } else if one.end == End::Ordered && two.end == End::Ordered && one.order != two.order {
             checker.violation(Kind::RequestTwice, &[first, again], || {
-                format!("request {} of session {session} has the numbers {} and {}", one.req, one.order, two.order)
+                format!(
+                    "request {} of session {session} has the order numbers {} and \
+                    {}",
+                    one.req, one.order, two.order
+                )
             });
         }
     }
@@ -119,7 +123,7 @@ pub(super) fn check_gaps(checker: &mut Checker<'_>, index: &Index) {
     let number = |at: LineIndex| lines.entry(at).order;
     let first = index.order[0];
     if number(first) == 0 {
-        checker.violation(Kind::NumberTwice, &[first], || "number 0: numbers begin at 1".to_owned());
+        checker.violation(Kind::NumberTwice, &[first], || "order number 0 is invalid: numbers begin at 1".to_owned());
     }
     let gaps = index.gaps_before(lines, last);
     checker.report.holes = gaps;
@@ -192,7 +196,8 @@ pub(super) fn check_timestamps(checker: &mut Checker<'_>, index: &Index) {
         } else if equal > SERVERS_MAX && !is_rounded {
             checker.violation(Kind::Timestamp, pair, || {
                 format!(
-                    "{equal} numbers up to {} share the timestamp {later}, but there are at most {SERVERS_MAX} servers",
+                    "{equal} numbers up to {} share the timestamp {later}, but each server uses a timestamp only once, \
+                     and there are at most {SERVERS_MAX} servers",
                     two.order
                 )
             });
@@ -217,7 +222,7 @@ pub(super) fn check_real_time(checker: &mut Checker<'_>, index: &Index, options:
         {
             checker.violation(Kind::RealTime, &[*at, other], || {
                 format!(
-                    "number {} was known {} ns before number {} was sent",
+                    "number {} was known {} ns before number {} was sent, so the order contradicts real time",
                     entry.order,
                     sent_ns - entry.done_ns,
                     lines.entry(other).order

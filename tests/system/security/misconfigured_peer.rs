@@ -73,8 +73,10 @@ fn a_second_process_with_the_id_of_a_living_server_is_kept_out_and_both_sides_sa
     let _ends = impostor(&config, 3, &log);
     let said = || fs::read_to_string(&log).unwrap();
     for id in [1, 2] {
-        cluster
-            .wait_log(id, "claims to be server 3, which is still running, so the new process is not allowed to join");
+        cluster.wait_log(
+            id,
+            "claims to be server 3. The first process is still running, so the new one is not allowed to join",
+        );
     }
     let words = |id| {
         format!("server {id} does not allow this process to join, because another process with the same server id")
