@@ -322,9 +322,9 @@ fn flag_of_other_instance(args: &Request, running: Instance) -> Option<Error> {
     }
     let token = args.retry_token?;
     Some(Error::no(format!(
-        "--retry-token belongs to instance {}, but the cluster runs instance {running}. Check the token. If it is \
-         correct, the cluster has started a new order or is running a different restore. Retry without --retry-token \
-         only if the participants do not have the transaction",
+        "--retry-token belongs to instance {}, but the cluster runs instance {running}. Check the token. If the token \
+         is correct, the cluster has been restored or has started a new order since the token was issued. Retry \
+         without --retry-token only if the participants do not have the transaction",
         token.instance()
     )))
 }
@@ -333,7 +333,8 @@ fn flag_of_other_instance(args: &Request, running: Instance) -> Option<Error> {
 pub(crate) fn with_retry(error: impl Display, args: &Request, tx: TxId, token: RetryToken) -> String {
     if args.tx.is_some() && args.retry_token.is_none() {
         out::note(
-            "ordain: if this transaction id was asked for before, use the --retry-token of that first attempt instead",
+            "ordain: if you have submitted this transaction id before, use the --retry-token of that first attempt \
+             instead",
         );
     }
     match &args.data_file {

@@ -262,7 +262,8 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
             let state = registry.add_cursor(id, options)?;
             if after.is_some_and(|after| after != state.acked) {
                 out::note(
-                    "ordain: the cursor exists already, and keeps its position; to move it back, remove it first",
+                    "ordain: the cursor exists already, and keeps its position. To move the cursor back, remove it \
+                     and add it again",
                 );
             }
             show(&state)?;
@@ -313,8 +314,8 @@ fn fail(service: NodeId, seq: ParticipantSeq, reason: &str, at: &At) -> Result<(
     if failed == CallFailed::UnlessTried {
         out::line(format_args!(
             "An earlier call that spans several shards is still undecided. If a replica runs calls speculatively, it \
-             may have run both calls already, and its vote would then count. Run this command again after the \
-             restart to make sure."
+             may already have run both that call and this one. In that case, the replica's vote overrides this \
+             command. Run this command again after the restart to make sure."
         ))?;
     }
     Ok(())
@@ -429,8 +430,8 @@ impl From<FailCallError> for Error {
             FailCallError::Other(
                 ServeError::Vote(SendError::Forbidden) | ServeError::Subscription(SubscriptionError::Forbidden),
             ) => Self::permission(
-                "to fail a call, a key needs its service in `read.allowed` and `act.allowed`; use a replica's key, \
-                 or the cluster key",
+                "to fail a call, the key must have the call's service in `read.allowed` and `act.allowed`; use a \
+                 replica's key, or the cluster key",
             ),
             FailCallError::Timeout => Self::unreachable(error),
             _ => Self::no(error),

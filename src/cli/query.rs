@@ -349,7 +349,7 @@ fn check_first_page(lookup: Lookup, from: Option<u64>, page: &Page, records: usi
         if matches!(lookup, Lookup::Order(_)) {
             out::note(
                 "ordain: backlogs may still contain older transactions; `ordain backup` and `ordain journal export` \
-                 include them",
+                 include those transactions",
             );
         }
     }

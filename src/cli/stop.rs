@@ -47,7 +47,8 @@ Exit status: 0 all servers have stopped; 1 most servers run an unexpected instan
 this host), do not have the disk space to save their state, or failed to save it; 69 a server did not answer, or was \
 still running after 40 s.";
 
-const AFTER_UNSAVED: &str = "start all servers again, then run `ordain status` to find out, and to see what to do";
+const AFTER_UNSAVED: &str = "start all servers again, then run `ordain status` to check whether the order survived \
+                             and what to do next";
 
 /// What `ordain stop` takes.
 #[derive(Debug, clap::Args)]
@@ -90,8 +91,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         && let Some(why) = no_room(&reports)
     {
         return Err(Error::no(format!(
-            "nothing was stopped, because the order could be lost: {why}. To stop anyway, send each server SIGTERM \
-             twice"
+            "nothing was stopped, because the order could be lost: {why}. To stop the servers anyway, send each \
+             server SIGTERM twice"
         )));
     }
     for warning in warnings(fate, &reports, own).into_iter().chain(advice_at_stop(&reports)) {
@@ -109,10 +110,15 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         let what =
             format!("the state of {} was not saved: see the server log for the reason", named(unsaved.iter().copied()));
         if unsaved.len() >= majority_of(reports.len()) {
-            problems.insert(0, format!("{what}. That is a majority, so the order is probably lost: {AFTER_UNSAVED}"));
+            problems.insert(
+                0,
+                format!("{what}. Those servers are a majority, so the order is probably lost: {AFTER_UNSAVED}"),
+            );
             return Err(Error::no(problems.join("; ")));
         }
-        out::warning(format_args!("ordain: warning: {what}. The order is kept only if a majority has it on disk"));
+        out::warning(format_args!(
+            "ordain: warning: {what}. The order is kept only if a majority of the servers has it on disk"
+        ));
         fate = Fate::Unknown;
     }
     if let Some(instance) = own {
@@ -254,11 +260,12 @@ fn warnings(fate: Fate, seen: &[Report], own: Option<Instance>) -> Vec<String> {
              you power off"
         }
         Fate::Unknown | Fate::NoRoom => {
-            "the order is kept only if a majority has it on disk, and too few servers can confirm that"
+            "the order is kept only if a majority has it on disk, but too few servers have confirmed that they save \
+             their state"
         }
         Fate::Ends => {
-            "the order ends with this stop: most servers keep it in memory only. Positions that clients have already \
-             received stay valid. Order numbers restart at 1 after `ordain new-instance`"
+            "the order ends with this stop: most servers keep their state in memory only. Positions that clients have \
+             already received stay valid. Order numbers restart at 1 after `ordain new-instance`"
         }
     };
     older.into_iter().chain(no_room(seen)).chain([outlook.to_owned()]).collect()
@@ -267,11 +274,16 @@ fn warnings(fate: Fate, seen: &[Report], own: Option<Instance>) -> Vec<String> {
 /// What precedes the advice to run `ordain new-instance`.
 const fn when_to_begin_anew(fate: Fate) -> &'static str {
     match fate {
-        Fate::Kept => "start the servers again to continue the order. Only if you want to start over at order number 1",
-        Fate::Unknown | Fate::NoRoom => "start all servers again. Only if they then say that the instance is lost",
+        Fate::Kept => {
+            "start the servers again to continue the order. If you want to discard the order and start over at order \
+             number 1 instead"
+        }
+        Fate::Unknown | Fate::NoRoom => {
+            "start all servers again. If (and only if) the servers then report that the instance is lost"
+        }
         Fate::Ends | Fate::NoOrder => {
             "to continue from a journal or a backup, see `ordain restore --help`. To start over at order number 1 \
-             instead, before you restart the servers"
+             instead, before restarting the servers"
         }
     }
 }
@@ -342,16 +354,15 @@ fn obstacle(seen: &[Report], own: Option<Instance>, addresses: &[SocketAddr]) ->
             }
             let said = if absence == Absence::Foreign { absence.words() } else { "does not answer" };
             return Some(format!(
-                "server {id} {said}, though server {by} heard it a moment ago. If it has just exited, try again. \
-                 Otherwise, {CHECK_THIS_HOST}"
+                "server {id} {said}, though server {by} heard it a moment ago. If server {id} has just exited, try \
+                 again. Otherwise, {CHECK_THIS_HOST}"
             ));
         }
     }
     // Some server names an instance (`stranger` has it if it counts as foreign), but the cluster's own is unknown.
     if own.is_none() && seen.iter().any(|server| server.stranger.is_some() || server.instance.is_some()) {
         return Some(format!(
-            "no majority of the servers reports the same instance, so specify the cluster's instance with --instance: \
-             {}",
+            "no majority of the servers reports the same instance. Specify the cluster's instance with --instance: {}",
             describe_all()
         ));
     }

@@ -295,7 +295,9 @@ fn set_stages(host: &Host, profile: &Profile, wanted: &BTreeSet<String>, record:
                     }
                     Err(cause) if is_managed(subject, &cause) => {
                         record.managed.insert(subject.clone());
-                        out::line(format_args!("{stage}: {subject} stays {is}: the kernel manages this interrupt"))?;
+                        out::line(format_args!(
+                            "{stage}: {subject} stays {is}, because the kernel manages this interrupt"
+                        ))?;
                     }
                     Err(cause) => {
                         tally.refused += 1;
@@ -362,8 +364,8 @@ fn describe_undo(change: &Change, undone: &Undone) -> String {
         Undone::Foreign(Some(now)) => {
             let now = if now.contains('\n') { "different" } else { now };
             format!(
-                "{stage}: {subject} is now {now}; something else has modified it, so it was not restored (originally \
-                 {was})"
+                "{stage}: {subject} is now {now}. It was not restored, because something else has modified it \
+                 (originally {was})"
             )
         }
         Undone::Refused(cause) => {
@@ -387,7 +389,7 @@ fn reloading(host: &Host, work: impl FnOnce() -> Result<ExitCode, Error>) -> Res
             // At a boot, waiting for another unit could block this one.
             let is_restarted = systemctl("try-restart --no-block irqbalance.service");
             if is_restarted {
-                out::note("irqbalance is being restarted, if it was running.");
+                out::note("If irqbalance was running, it is being restarted.");
             }
         }
     }

@@ -140,7 +140,7 @@ fn text_among(report: &Report, others: Others) -> String {
     let mut text = String::new();
     if report.seems_incomplete && others != Others::Expected {
         text += &format!(
-            "a trace seems to be missing: {} of the numbers {}..{} are not in these traces. Give the traces of all \
+            "a trace seems to be missing: {} of the numbers {}..{} are not in these traces. Pass the traces of all \
              clients that used the cluster at that time. If a load test was killed, its last requests are missing \
              from its trace\n",
             report.holes, report.order_first, report.order_last
@@ -298,7 +298,7 @@ fn is_due_to_missing_trace(report: &Report, others: Others, kind: Kind) -> bool 
 fn verdict(report: &Report, others: Others) -> String {
     if report.verified() && !report.unchecked.is_empty() {
         return match is_proved(report, others) {
-            true => "order verified for these requests; those of other clients are not checked\n".to_owned(),
+            true => "order verified for these requests; requests from other clients are not checked\n".to_owned(),
             false => "order not verified in full: all possible checks passed\n".to_owned(),
         };
     }

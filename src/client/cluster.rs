@@ -68,10 +68,14 @@ impl fmt::Display for SessionRefusals {
             }
         }
         if self.0.iter().any(|(_, reply)| *reply == Reply::Nothing) {
-            write!(f, " (a server that says nothing is down, is unreachable, or uses a different key)")?;
+            write!(f, " (a server that does not answer is down, is unreachable, or uses a different key)")?;
         }
         if self.lacks_majority() {
-            write!(f, "; if you know the cluster's instance, pass it (--instance), and one server is enough")?;
+            write!(
+                f,
+                "; if you know the cluster's instance, pass it (--instance), so that an answer from one server is \
+                 enough"
+            )?;
         }
         Ok(())
     }

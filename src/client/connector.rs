@@ -110,8 +110,8 @@ impl Connector {
             }
         }
         if hosts.len() - missing.len() < majority_of(hosts.len()) {
-            let fix =
-                "the names of a majority of the servers must resolve; give HOST:PORT, and check the names and DNS";
+            let fix = "the names of a majority of the servers must resolve. Check the names and DNS, and give \
+                       HOST:PORT for each server";
             return Err(ConnectorError::Unresolved(format!("{}; {fix}", missing.join(", "))));
         }
         let addresses = first_addresses(&hosts).map_err(ConnectorError::Invalid)?;
@@ -193,7 +193,7 @@ impl Connector {
         let invalid = |why: &dyn fmt::Display| ConnectorError::Invalid(format!("`behind` is {standby:?}: {why}"));
         let cursor = CursorId::new(None, standby).map_err(|error| invalid(&error))?;
         if !cursor.is_named() {
-            return Err(invalid(&"give the name that the standby has in `ordain backup --follow`, or omit the option"));
+            return Err(invalid(&"use the standby's name as given to `ordain backup --follow`, or omit the option"));
         }
         Ok(Self { standby: Some(cursor), ..self })
     }

@@ -162,7 +162,7 @@ fn begin(restore: &Restore<'_>, plan: Plan) -> Result<(), Error> {
 
 fn finish(restore: &Restore<'_>, SuccessorFile { path, header, state }: SuccessorFile) -> Result<(), Error> {
     let cut = state.ledger().ancestry().parent().unwrap_or_default();
-    out::note(format_args!("ordain: finishing the restore that was interrupted, from {}", path.display()));
+    out::note(format_args!("ordain: resuming an interrupted restore from {}", path.display()));
     install::complete(restore.install(&header, &path), state)?;
     Ok(out::line(begun(header.instance, cut))?)
 }

@@ -57,7 +57,8 @@ impl Summary<'_> {
     fn cursors(&self) -> Option<String> {
         let known = self.plan.recovered.registrations_as_of()?;
         Some(format!(
-            "registrations were last recorded after number {known}; repeat any later `ordain participant add` or `remove`"
+            "registrations were last recorded after number {known}; if you ran `ordain participant add` or `remove` \
+             after that, run the command again"
         ))
     }
 

@@ -107,7 +107,7 @@ fn end_with(parent: u32) -> Result<(), Error> {
     if std::os::unix::process::parent_id() == parent {
         Ok(())
     } else {
-        Err(Error::usage(format!("--end-with {parent}: that process is not this process's parent, or it has exited")))
+        Err(Error::usage(format!("--end-with {parent}: that process did not start this server, or has already exited")))
     }
 }
 

@@ -169,8 +169,8 @@ fn too_rare(campaign: &Campaign, tally: &Tally) -> Option<String> {
     let corrected = least(CORRECTED_MIN);
     (tally.provisional < provisional || tally.corrected < corrected).then(|| {
         format!(
-            "only {} provisional answers and {} corrected ones: {} schedules should have at least {provisional} and \
-             {corrected}",
+            "only {} provisional answers and {} corrected ones: a run of {} schedules should produce at least \
+             {provisional} and {corrected}, respectively",
             tally.provisional, tally.corrected, campaign.schedules
         )
     })

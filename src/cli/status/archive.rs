@@ -37,7 +37,7 @@ pub(crate) fn trouble(servers: &[Report]) -> Option<String> {
         ArchiveRedundancy::Lost => Some("a cursor needs transactions that no archive has".to_owned()),
         _ if !fetching.is_empty() => Some(format!(
             "the archive of {} is fetching transactions that cursors still need: do not stop or erase another server \
-             until it has finished",
+             until the fetch is complete",
             named(fetching)
         )),
         ArchiveRedundancy::Scarce if whole.len() < majority_of(servers.len()) => {
@@ -101,7 +101,7 @@ fn too_few_are_on(servers: &[Report]) -> Option<String> {
         return None;
     }
     Some(format!(
-        "the archives will not keep transactions for cursors until a majority of the servers has an archive: set \
+        "the archives will not keep transactions for cursors until a majority of the servers has an archive. Set \
          archive.size at {}",
         named(off)
     ))

@@ -187,7 +187,8 @@ impl Source {
         }
         if seen.servers.iter().any(|server| server.not_told == Some("no_key")) {
             return Some(Error::no(
-                "no server has a stats file on this host, and none can be queried: see the previous message",
+                "no server has a stats file on this host, and no server can be queried. See the previous message for \
+                 the reason",
             ));
         }
         if let Some(refusal) = refused_sends::warning(&seen.servers) {
@@ -202,8 +203,8 @@ impl Source {
             ""
         };
         Some(Error::no(format!(
-            "no server of {} answers, and none has run on this host (no stats file at {}); start one with `ordain \
-             serve`, or pass the same --set state_dir=... that the server was started with{others}",
+            "no server of {} answers, and none has run on this host (no stats file at {}). Start a server with \
+             `ordain serve`. If one was started with --set state_dir=..., pass the same option to this command{others}",
             config.path().display(),
             range
         )))

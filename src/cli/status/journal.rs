@@ -69,7 +69,7 @@ pub(super) fn lost_vote(server: &Report) -> Option<String> {
     let id = server.id?;
     let journal = of_live(server)?;
     let why = match journal.state {
-        "failed" => "its journal has failed, and its log says why".to_owned(),
+        "failed" => "its journal has failed; see its log for the reason".to_owned(),
         "stalled" => format!("a sync has taken {} so far", long(journal.unsynced_ms)),
         // Before it is a member, it has no vote to lose.
         "rewriting" if has_no_state(server) => return None,
@@ -116,8 +116,7 @@ fn end_of_wait(servers: &[Report], heir: &Report) -> Option<String> {
     let shortest_wait = servers.iter().filter_map(of_live).filter_map(wait_left_ms).min_by(f64::total_cmp);
     let words = match shortest_wait {
         Some(0.0) => {
-            "the majority will now continue on its own, unless it has heard of an epoch that is missing from its \
-             journals"
+            "the majority will now continue on its own, unless it finds that its journals are missing a newer epoch"
                 .to_owned()
         }
         Some(left) if left.is_finite() => {
@@ -131,7 +130,7 @@ fn end_of_wait(servers: &[Report], heir: &Report) -> Option<String> {
                 servers.iter().filter(|server| has_no_state(server)).filter_map(|server| server.id).collect();
             let none =
                 if stateless.is_empty() { String::new() } else { format!(" ({} found no state)", named(stateless)) };
-            format!("it cannot continue until {needed} of {} servers have their state{none}", servers.len())
+            format!("ordering cannot continue until {needed} of {} servers have their state{none}", servers.len())
         }
         None => match heir.journal.as_ref()?.patience_ms {
             Some(patience) => format!("a bare majority will continue after {} (journal.patience)", long(patience)),
@@ -173,8 +172,8 @@ fn power_cut(server: &Report, all: &[Report]) -> Option<String> {
     }
     let lacking = named((1..=server.servers?).filter(|id| !durable.contains(id)));
     Some(format!(
-        "the order would not survive a power cut of all servers: that needs {needed} of {servers} journals, and there \
-         is no up-to-date journal at {lacking}"
+        "the order would not survive a power cut of all servers. Surviving one takes {needed} of {servers} journals, \
+         but there is no up-to-date journal at {lacking}"
     ))
 }
 

@@ -92,8 +92,8 @@ impl fmt::Display for GateError {
         match self {
             Self::OtherInstance { me, ours, told } => write!(
                 f,
-                "participant {me}: a response came from instance {told}, but this gate follows instance {ours}, so the \
-                 numbering has restarted; reconcile the participant, and create a new gate"
+                "participant {me}: a response came from instance {told}, but this gate follows instance {ours}. The \
+                 cluster's numbering has restarted. Reconcile the participant's data, and create a new gate"
             ),
             Self::TwoTransactions { me, seq, held, told } => write!(
                 f,
@@ -115,8 +115,8 @@ impl fmt::Display for GateError {
             ),
             Self::FarAhead { me, seq, released, window } => write!(
                 f,
-                "participant {me}: place {seq} is more than {window} ahead of the last released place, {released}; \
-                 fetch the missing places, then offer this one again"
+                "participant {me}: place {seq} is more than {window} places ahead of the last released place, \
+                 {released}; fetch the missing places, then offer place {seq} again"
             ),
             Self::PastRetention { me, needed, from } => write!(
                 f,

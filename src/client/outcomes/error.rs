@@ -59,16 +59,16 @@ impl fmt::Display for OutcomeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Timeout => f.write_str(
-                "timed out waiting for the outcome, but the transaction keeps its place in the order; ask again, or \
-                 repeat the call with the same id. If this persists, run `ordain participant list` to see what the \
-                 service is waiting for. Also check the servers, and that a replica of the participant still stores \
-                 this outcome",
+                "timed out waiting for the outcome, but the transaction keeps its place in the order. Request the \
+                 outcome again, or repeat the call with the same id. If this persists, run `ordain participant list` \
+                 to see what the service is waiting for. Also check the servers, and that a replica of the \
+                 participant still stores this outcome",
             ),
             Self::Unattended(id) => write!(
                 f,
                 "timed out waiting for the outcome, because no responder of participant {id} is listening. The \
-                 transaction keeps its place in the order. Start a responder, then ask again or repeat the call with \
-                 the same id. `ordain participant list` shows the participant's replicas"
+                 transaction keeps its place in the order. Start a responder, then request the outcome again or \
+                 repeat the call with the same id. `ordain participant list` shows the participant's replicas"
             ),
             Self::Forbidden => f.write_str(
                 "a transaction's outcomes can be read only by its sender, and by principals that may read one of its \
@@ -76,20 +76,20 @@ impl fmt::Display for OutcomeError {
             ),
             Self::MayNotAct(id) => write!(
                 f,
-                "this principal may not give outcomes for participant {id}; an operator must allow that in \
+                "this principal may not give outcomes for participant {id}; an operator must grant that right in \
                  `act.allowed` (`inherit` is not enough)"
             ),
             Self::Lost => f.write_str(
-                "this transaction is not in the order: the cluster was restored or rolled back, or began a new order; \
-                 reconcile with its participants",
+                "this transaction is not in the order: the cluster was restored or rolled back, or started a new \
+                 order. Check with the transaction's participants whether they applied it",
             ),
-            Self::Unsupported => f.write_str("the servers run a release without outcomes; upgrade them"),
+            Self::Unsupported => f.write_str("the servers run a release that does not support outcomes; upgrade them"),
             Self::NotNamed(id) => {
                 write!(f, "participant {id} is not in this transaction; use one of the transaction's participants")
             }
             Self::NoParticipant => f.write_str(
-                "this object was opened without a participant, so it can only ask for outcomes; to give outcomes, open \
-                 it with a participant",
+                "this object was opened without a participant, so it can only ask for outcomes. To publish outcomes, \
+                 open it with a participant",
             ),
             Self::TooLong(len) => write!(
                 f,
@@ -97,16 +97,17 @@ impl fmt::Display for OutcomeError {
                  bytes"
             ),
             Self::Changed => f.write_str(
-                "this outcome was already given with different bytes, and cannot change; give the new bytes under \
-                 another number",
+                "this outcome was already given with different bytes, and cannot change; use another outcome number \
+                 for the new bytes",
             ),
             Self::Full => write!(
                 f,
-                "{OPEN_MAX} requests for outcomes are already open, which is the limit; collect or cancel some"
+                "{OPEN_MAX} requests for outcomes are already open, which is the limit; collect or cancel some of the \
+                 open requests"
             ),
             Self::InvalidTicket => f.write_str(
-                "this is not a ticket, or it is truncated; pass the exact text of a place's or a transaction's \
-                     ticket",
+                "this is not a ticket, or it is truncated; pass the ticket exactly as you got it from the place or \
+                 the transaction",
             ),
             Self::Servers(count) => {
                 write!(f, "{count} servers were given, but a cluster has 1 to {SERVERS_MAX} servers")
@@ -121,7 +122,7 @@ impl fmt::Display for OutcomeError {
             Self::Failed(reason) => write!(f, "the participant failed to apply the transaction: {reason}"),
             Self::Expired => f.write_str(
                 "the service has finished this call already, but its result has expired; read the service's data to \
-                 learn what it did. To keep results for longer, raise `keep_results`",
+                 find out what the call did. To keep results for longer, raise `keep_results`",
             ),
             Self::Declined(text) => write!(f, "the call was declined: {text}"),
         }

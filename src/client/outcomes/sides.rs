@@ -32,8 +32,8 @@ impl Sides {
         let why = if is_unattended {
             "no responder of that participant is listening; start one"
         } else if has_heard {
-            "the participant is behind (see `ordain participant list`), or it does not produce or no longer stores \
-             this outcome, or the servers are down"
+            "the participant is behind (see `ordain participant list`), does not produce this outcome, or no longer \
+             stores it. The servers may also be down"
         } else {
             "no server has answered; check the servers, their addresses and the key"
         };

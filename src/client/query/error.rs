@@ -49,14 +49,14 @@ impl fmt::Display for QueryError {
         match self {
             Self::Unreachable => write!(
                 f,
-                "no server answered in time. Either none is running, none is reachable at its address and client port \
-                 (7101 by default, not the peer port), or the key does not match theirs. A reader that was given no \
-                 instance needs answers from a majority of the servers"
+                "no server answered in time. The servers are down, they are unreachable at their addresses and client \
+                 port (7101 by default, not the peer port), or the key does not match theirs. Unless you specify the \
+                 instance, a majority of the servers must answer"
             ),
             Self::NotMember(server) => {
                 write!(
                     f,
-                    "server {server} is not a member of the cluster at the moment, or cannot tell yet whether an \
+                    "server {server} is not a member of the cluster at the moment, or does not know yet whether an \
                      archive has these transactions; try another server, or retry later"
                 )
             }
@@ -87,8 +87,8 @@ impl fmt::Display for QueryError {
             }
             Self::Refused(server, Refusal::Malformed) => write!(
                 f,
-                "server {server} denied this principal read access; an operator can grant it in `read.allowed`, unless \
-                 this is a monitor key, which can only read status"
+                "server {server} denied this principal read access; an operator can grant access in `read.allowed`. A \
+                 monitor key can only read status, regardless of that setting"
             ),
             Self::Refused(server, refusal) => write!(f, "server {server} refused the query: {refusal}"),
             Self::Name(error) => write!(f, "{error}"),

@@ -88,21 +88,24 @@ impl fmt::Display for RegistryError {
             ),
             Self::MayNotAct(id) => write!(
                 f,
-                "this principal may not act for participant {id}, so it cannot acknowledge; an operator can allow that \
-                 in `act.allowed`"
+                "this principal may not act for participant {id}, so it cannot acknowledge; an operator can grant \
+                 that right in `act.allowed`"
             ),
             Self::MayNotAdminister(id) => write!(
                 f,
-                "this principal may not administer participant {id}, so it cannot add or remove it, or change its \
-                 quota; an operator can allow that in `admin.allowed`"
+                "this principal may not administer participant {id}, so it cannot add or remove the participant, or \
+                 change its quota; an operator can grant that right in `admin.allowed`"
             ),
             Self::Unsupported => write!(
                 f,
-                "a server runs a release without registered participants or named cursors, or has not been heard from \
-                 yet; upgrade and start all servers"
+                "a server runs a release that does not support registered participants or named cursors, or a server \
+                 has not been heard from yet; upgrade and start all servers"
             ),
             Self::NotRegistered(id) => {
-                write!(f, "participant {id} is not registered; `ordain participant list` shows those that are")
+                write!(
+                    f,
+                    "participant {id} is not registered; `ordain participant list` shows the registered participants"
+                )
             }
             Self::PastTheEnd { last } => write!(
                 f,
@@ -123,21 +126,22 @@ impl fmt::Display for RegistryError {
             ),
             Self::QuotaTooSmall { least } if *least > QUOTA_MIN as u64 => write!(
                 f,
-                "the participant's backlog already holds {least} bytes; set a quota of at least that size, or let it \
-                 acknowledge first"
+                "the participant's backlog already holds {least} bytes; set a quota of at least that size, or wait \
+                 for the participant to acknowledge its backlog"
             ),
             Self::QuotaTooSmall { least } => write!(f, "a quota must be at least {least} bytes"),
             Self::Undecided => {
                 write!(
                     f,
-                    "the change did not take effect in time, but may still do so; check `ordain status`, and try again"
+                    "the change did not take effect in time, but may still be applied later; check `ordain status`, \
+                     and try again"
                 )
             }
             Self::NoCursor(id) => write!(f, "there is no {id}; `ordain participant list` shows all cursors"),
             Self::Gone(after) => write!(
                 f,
-                "the transactions after number {after} are past retention, or exceed the quota: ask for a larger quota, \
-                 or add the cursor without a start and copy another replica's state"
+                "the transactions after number {after} are past retention, or exceed the quota. Ask for a larger \
+                 quota, or add the cursor without a start position and copy another replica's state"
             ),
             Self::StartAhead(after) => {
                 write!(f, "the sequence has not reached number {after}; check the cursor's start position")
@@ -151,8 +155,8 @@ impl fmt::Display for RegistryError {
             }
             Self::OrderForbidden => write!(
                 f,
-                "for a cursor of the whole order, this principal needs `all` in `admin.allowed` to add or remove it, and \
-                 in `act.allowed` to acknowledge"
+                "for a cursor of the whole order, this principal needs `all` in `admin.allowed` to add or remove the \
+                 cursor, and `all` in `act.allowed` to acknowledge"
             ),
             Self::NoArchive => {
                 write!(f, "a quota can be removed only if a majority of the servers has an archive; set archive.size")

@@ -48,9 +48,9 @@ impl fmt::Display for NoVotes {
             Self::IdInUse | Self::IdWasUsed => write!(
                 f,
                 "the id of the service's vote sequence (its own id plus {FIRST_SEQUENCE}) is already in use as a \
-                 participant or in a list of rights; give the service another id"
+                 participant or in an access list; give the service another id"
             ),
-            Self::OldServers => f.write_str("a server runs a release without votes; upgrade all servers"),
+            Self::OldServers => f.write_str("a server runs a release that does not support votes; upgrade all servers"),
         }
     }
 }

@@ -97,36 +97,40 @@ impl ServeError {
 }
 
 const REBUILD: &str = "restart this replica from a fresh copy of another replica's store";
-const TRUST: &str = "If this replica is the right one, stop the others, start it with `trust_through` set to the last \
-                     order number, and rebuild them from it";
+const TRUST: &str = "If this replica has the correct data, stop the other replicas, start this one with \
+                     `trust_through` set to the last order number, and rebuild the others from it";
 
 fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference) -> fmt::Result {
     f.write_str("this replica differs from its service, so it is stopping: ")?;
     match how {
         Difference::Raised(reason) => write!(
             f,
-            "another replica has applied transaction {order}, but here the function failed ({reason}); give this \
-             replica the same function, tables and settings and start it again, or {REBUILD}. {TRUST}"
+            "another replica has applied transaction {order}, but here the function failed ({reason}). Restart this \
+             replica with the same function, tables and settings as the others, or {REBUILD}. {TRUST}"
         ),
         Difference::AppliedFailedCall => {
-            write!(f, "it has applied transaction {order}, which another replica or the operator has failed; {REBUILD}")
+            write!(
+                f,
+                "it has applied transaction {order}, which another replica or the operator has marked as failed; \
+                 {REBUILD}"
+            )
         }
         Difference::OtherVerdicts => write!(
             f,
-            "up to transaction {order}, it has read other verdicts than the replica that voted first. So the shard \
-             that gives those verdicts has a diverged replica, or has failed a call after giving its verdict. Repair \
-             that shard first. Then {REBUILD}. {TRUST}"
+            "up to transaction {order}, it has read other verdicts than the replica that voted first. The cause is in \
+             the shard that gives those verdicts: either one of its replicas has diverged, or a call failed there \
+             after giving its verdict. Repair that shard first. Then {REBUILD}. {TRUST}"
         ),
         Difference::OtherResultsOrDeclines => write!(
             f,
             "its results or declines up to transaction {order} differ from those of the replica that voted first. A \
-             reworded decline is enough for that. If only such a text was changed, the data is intact: give all \
-             replicas the new text, and start this one with `trust_through` set to {order}, or to the last order \
-             number at which the old text was in use. Otherwise make the function deterministic, and {REBUILD}. {TRUST}"
+             reworded decline can cause this. If only a decline's text changed, the data is intact: deploy the new \
+             text to all replicas, and start this one with `trust_through` set to {order}, or to the last order \
+             number that used the old text. Otherwise make the function deterministic, and {REBUILD}. {TRUST}"
         ),
         Difference::OtherResults => write!(
             f,
-            "its results up to transaction {order} differ from those of the replica that voted first; make the \
+            "its results up to transaction {order} differ from those of the replica that voted first. Make the \
              function deterministic, and {REBUILD}. {TRUST}"
         ),
     }
@@ -138,8 +142,8 @@ impl fmt::Display for ServeError {
             Self::Store(error) => write!(f, "this replica is stopping because of a local fault: {error}"),
             Self::Subscription(SubscriptionError::Gone { next, oldest }) => write!(
                 f,
-                "this replica needs transaction {next} of its sequence, but the oldest that the servers still have is \
-                 {oldest}; {REBUILD}"
+                "this replica needs transaction {next} of its sequence, but the oldest transaction that the servers \
+                 still have is {oldest}; {REBUILD}"
             ),
             Self::Subscription(error) => write!(f, "{error}"),
             Self::Cursor(error @ RegistryError::MayNotAdminister(id)) => {
@@ -147,7 +151,7 @@ impl fmt::Display for ServeError {
             }
             Self::Cursor(error) => write!(f, "cannot add the replica's cursor: {error}"),
             Self::Outcome(OutcomeError::Changed) => f.write_str(
-                "the function gave a different verdict when it ran again for the same transaction; make it \
+                "the function gave a different verdict when it ran again for the same transaction; make the function \
                  deterministic",
             ),
             Self::Outcome(error) => write!(f, "{error}"),

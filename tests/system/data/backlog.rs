@@ -204,7 +204,7 @@ fn what_the_servers_decline_is_explained() {
     for number in 1..=20 {
         send(&mut client, number, &[AWAY]).unwrap();
     }
-    expect(&cluster, "add 7 --quota 16KiB", 1, "let it acknowledge first");
+    expect(&cluster, "add 7 --quota 16KiB", 1, "wait for the participant to acknowledge");
     expect(&cluster, "ack 7 21", 1, "sequence ends at 20");
     expect(&cluster, "add 7 --quota 100001", 0, "kept from sequence number 1 on");
     expect(&cluster, "add 7", 0, "of 97.7 KiB");

@@ -305,7 +305,7 @@ fn a_very_weak_server_is_named_and_not_the_network() {
     wait_check(&cluster, false, 0, &["any one server may be stopped"]);
     let trace = cluster.file("trace.jsonl");
     let _load = Load::endless(&cluster, 1_000, &trace, &["--timeout", "30s"]);
-    wait_check(&cluster, false, 1, &["orders transactions, but server 3 cannot keep up", "fix its host"]);
+    wait_check(&cluster, false, 1, &["orders transactions, but server 3 cannot keep up", "fix the host"]);
 }
 
 #[test]

@@ -175,7 +175,7 @@ public final class ServiceTest {
         try (var client = Client.connect(CONFIG); var served = DriverManager.getConnection(url);
                 var db = DriverManager.getConnection(url)) {
             db.createStatement().execute("CREATE TABLE seen (one NOT NULL)");
-            refuses(ErrorCode.TIMEOUT, "ever run on it", () -> client.waitApplied(30, db, Duration.ofSeconds(2)));
+            refuses(ErrorCode.TIMEOUT, "ever run on this", () -> client.waitApplied(30, db, Duration.ofSeconds(2)));
             Thread replica = new Thread(() -> Service.serve(CONFIG, 30, "a", served, ServiceTest::count));
             replica.setDaemon(true);
             replica.start();

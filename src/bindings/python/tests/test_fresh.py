@@ -106,7 +106,7 @@ def test_a_transaction_with_a_snapshot_is_refused_and_stays_open(connect, client
 def test_work_at_read_committed_is_neither_committed_nor_lost(cluster, connect, client):
     db = connect()
     db.execute("INSERT INTO seen VALUES (1)")
-    assert_times_out(client, db, "no replica has ever run on it")
+    assert_times_out(client, db, "no replica has ever run on this database")
     with replica(cluster, connect(), insert):
         send(client)
         client.wait_applied(1, db)
@@ -152,7 +152,7 @@ def django_db(connect, tmp_path):
 
 
 def test_djangos_connection_is_treated_like_its_drivers(cluster, connect, client, django_db):
-    assert_times_out(client, django_db, "no replica has ever run on it")
+    assert_times_out(client, django_db, "no replica has ever run on this database")
     with replica(cluster, connect(), insert), django_db.cursor() as cursor:
         send(client)
         client.wait_applied(1, django_db)
@@ -182,7 +182,7 @@ def test_the_snapshot_of_an_unfinished_query_does_not_pass_for_fresh(cluster, co
 @only_sqlite
 def test_a_wait_orders_nothing_and_says_why_it_fails(cluster, connect, client):
     db = connect()
-    assert_times_out(client, db, "no replica has ever run on it")
+    assert_times_out(client, db, "no replica has ever run on this database")
     with replica(cluster, connect(), insert):
         client.call(uuid.uuid4(), [1])
     client.wait_applied(1, db)

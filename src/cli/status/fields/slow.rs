@@ -66,9 +66,12 @@ impl SlowServer {
         let response = self.response_us.map_or_else(String::new, |us| format!(" (it responds in {:.1} ms)", us / 1e3));
         let follows = match self.cost {
             None => "it still keeps up with voting",
-            Some(GivenUp::Speed) => "it cannot keep up, so the cluster slows down to keep its vote (see slow.keep)",
+            Some(GivenUp::Speed) => {
+                "it cannot keep up, so the cluster is slowing down to let this server keep voting (see slow.keep)"
+            }
             Some(GivenUp::SpareVote) => {
-                "it cannot keep up, so the cluster has no spare vote: do not stop another server (see slow.keep)"
+                "it cannot keep up, so the cluster cannot tolerate another failure: do not stop another server (see \
+                 slow.keep)"
             }
         };
         // The network is blamed for lack of evidence against the host, which is no proof.

@@ -94,7 +94,10 @@ impl View<'_> {
         let refused = self.read.sum("io", "batches_refused").is_some_and(|batches| batches > 0);
         let began = self.of_workers("engine")?;
         Some(if refused {
-            format!("{began}; gso has been refused since startup, so some datagrams are sent one at a time")
+            format!(
+                "{began}; the kernel has refused segmentation offload (gso) since startup, so some datagrams are sent \
+                 one at a time"
+            )
         } else {
             began
         })

@@ -133,14 +133,14 @@ pub(crate) fn foreign(server: &Report) -> Option<String> {
     if let (Some(parent), Some(cut)) = (of_order(server, "parent"), of_order(server, "parent_cut")) {
         return Some(format!(
             "server {id} holds instance {named}, a restore of {parent:016x} after number {cut}, but the other servers \
-             do not. Servers from different restores cannot work together. Choose one restore, and install it on \
-             the remaining servers with `ordain install-successor`. If that address belongs to another cluster, \
-             correct the address instead"
+             do not. Servers from different restores cannot work together. Choose one restore, and install it on the \
+             remaining servers with `ordain install-successor`. If the address of server {id} points to another \
+             cluster, correct the address instead"
         ));
     }
     let words = instance::foreign(id, named);
-    let or = ". If the server is part of this cluster but still has an instance from before `ordain new-instance`, its \
-         log says what to do";
+    let or = ". If the server is part of this cluster but still has its old instance from before `ordain \
+              new-instance`, its log says what to do";
     Some(words + if server.state == Some("lost") { or } else { "" })
 }
 

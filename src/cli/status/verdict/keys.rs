@@ -26,7 +26,7 @@ fn check_divergence(rings: &[(String, RingDigest)]) -> Result<(), String> {
         let (what, fix) = if ring.keys_lead_to(other) || other.keys_lead_to(ring) {
             (
                 "revocations",
-                "put the `revoked` lines of both into one key file, copy that file to every host, and reload",
+                "merge the `revoked` lines of both key files into one file, copy that file to every host, and reload",
             )
         } else {
             ("keys", "copy the right key file to every host, and reload after each step of a key change")

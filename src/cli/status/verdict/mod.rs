@@ -152,8 +152,8 @@ impl ClusterHealth {
         if let Some(careful) = trouble::careful(servers) {
             let line = format!(
                 "orders transactions, but no server may be stopped now: server {careful} reports that another server \
-                 is behind or was recently silent. Wait a moment. If this persists or recurs, look for a silent \
-                 server in the log of server {careful}, and for a lagging server in `ordain top`"
+                 is behind or was recently silent. Wait a moment. If this persists or recurs, check the log of server \
+                 {careful} for a silent server, and `ordain top` for a lagging server"
             );
             return Self { status: Status::No, line };
         }

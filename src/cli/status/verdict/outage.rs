@@ -14,14 +14,15 @@ use crate::status::report::Report;
 /// It mentions the key because servers ignore a client with the wrong one.
 const CHECK_REACHABILITY: &str = "check that this host can reach their client ports (UDP) and has the same cluster key";
 
-const GONE_FOR_GOOD: &str = "if those disks are gone for good, see `ordain restore --help` to recover, or `ordain \
-     new-instance --help` to start over at order number 1";
+const GONE_FOR_GOOD: &str = "if those disks are permanently lost, see `ordain restore --help` to recover, or `ordain \
+                             new-instance --help` to start over at order number 1";
 
 /// Why too little is known of most servers.
 pub(super) fn why_unknown(servers: &[Report]) -> String {
     if servers.iter().all(|server| Absence::of(server) == Absence::Silent) {
         return format!(
-            "no server answers. If the servers are running, {CHECK_REACHABILITY}. They also ignore a revoked key"
+            "no server answers. If the servers are running, {CHECK_REACHABILITY}. The servers also ignore requests \
+             made with a revoked key"
         );
     }
     if servers.iter().filter(|server| is_older(server)).count() >= majority_of(servers.len()) {
@@ -32,7 +33,10 @@ pub(super) fn why_unknown(servers: &[Report]) -> String {
     let has_no_key = servers.iter().any(|server| server.not_told == Some("no_key"));
     let fix = if has_no_key { "copy the cluster key to this host" } else { CHECK_REACHABILITY };
     let heirs = heirs(servers).map_or_else(String::new, |heirs| format!("{heirs}; "));
-    format!("{heirs}{}. Do not stop any server. Run `ordain status` on their own hosts, or {fix}", absent(servers))
+    format!(
+        "{heirs}{}. Do not stop any server. Run `ordain status` on the hosts of those servers, or {fix}",
+        absent(servers)
+    )
 }
 
 /// Lists the servers that are not live.
@@ -62,14 +66,14 @@ fn of_lost(servers: &[Report]) -> Option<String> {
     Some(if servers.iter().filter(|server| is_lost(server) || is_gone(server)).count() >= majority_of(servers.len()) {
         format!(
             "the state of instance {instance} is lost. {install}Check on every server that journal.dir is correct and \
-             that its disk is mounted (the logs show the path). If so, save each server's data before you stop it: \
-             see `ordain restore --help` to recover, or `ordain new-instance --help` to start over at order number \
-             1"
+             that its disk is mounted (the logs show the path). If both are fine, save each server's data before you \
+             stop that server. Then see `ordain restore --help` to recover, or `ordain new-instance --help` to start \
+             over at order number 1"
         )
     } else {
         format!(
-            "server {id} has lost its instance, but most other servers do not report that: do not stop any server, and \
-             read their logs"
+            "server {id} has lost its instance, but most other servers report no such loss: do not stop any server, \
+             and read the servers' logs"
         )
     })
 }
@@ -90,19 +94,19 @@ fn too_few_fix(servers: &[Report]) -> &'static str {
     let are_gone = servers.iter().all(is_gone);
     // A stats file may be older than the journal beside it, so only a start shows what the disks hold.
     if are_gone && servers.iter().filter(|server| server.journal.is_some()).count() >= majority_of(servers.len()) {
-        "start the servers. After a clean stop, or with the journal on, they continue the order. If too few still have \
-         their state, their logs will explain how to start a new order"
+        "start the servers. After a clean stop, or with the journal on, they continue the order. If too few servers \
+         still have their state, the logs will explain how to start a new order"
     } else if are_gone {
         "if this cluster has run before, its state was lost when the servers stopped. Restore a backup, or run `ordain \
          new-instance` for each server to start over at order number 1. Then start the servers"
     } else if servers.iter().any(|server| Absence::of(server) == Absence::Starting) {
         "wait for the servers that are starting, and start any that are down"
     } else if ended >= majority_of(servers.len()) {
-        "start the servers that are down, and do not stop any running server. If too few still have their state, their \
-         logs will explain how to start a new order"
+        "start the servers that are down, and do not stop any running server. If too few servers still have their \
+         state, the logs will explain how to start a new order"
     } else {
         "check their hosts and the network, resume any paused servers, and start any that have died. Also check the \
-         logs of the running servers for datagrams that they cannot verify"
+         logs of the running servers for datagrams that failed authentication"
     }
 }
 
@@ -162,7 +166,7 @@ pub(super) fn why_not(servers: &[Report]) -> String {
     if let Some(missing) = missing_at_the_start(servers) {
         let may_run = servers.iter().any(|server| !is_live(server) && !Absence::of(server).has_ended());
         let otherwise = if may_run {
-            ". If all servers are running, check the network between them, and their cluster keys"
+            ". If all servers are running, check the network between them, and that they have the same cluster key"
         } else {
             ""
         };
@@ -191,8 +195,8 @@ pub(super) fn why_not(servers: &[Report]) -> String {
         );
     }
     if servers.iter().any(|server| outage_of(server) == Some(Outage::Unready)) {
-        let unready =
-            "no server has saved its instance and obtained the cluster time yet: read their logs if this persists";
+        let unready = "no server has saved its instance and obtained the cluster time yet: read the servers' logs if \
+                       this persists";
         return super::clocks::awaited(servers).unwrap_or_else(|| unready.to_owned());
     }
     if absent.is_empty() {

@@ -51,9 +51,10 @@ fn stopped_replicas(servers: &[Report]) -> Option<String> {
         return None;
     }
     Some(format!(
-        "{}: its log says why. If it was overruled because another replica declined a call, compare the code of the \
-         two replicas. If it has stopped, fix the cause and restart it (from a copy of a healthy replica's \
-         database, if its data differs). To retire it instead, run `ordain participant remove ID --cursor NAME`",
+        "{}: its log says why. If the replica was overruled because another replica declined a call, compare the code \
+         of the two replicas. If it has stopped, fix the cause and restart it. If its data differs, first replace its \
+         database with a copy from a healthy replica. To retire the replica instead, run `ordain participant remove \
+         ID --cursor NAME`",
         stopped.join(", and ")
     ))
 }

@@ -113,9 +113,9 @@ fn a_slow_server_is_named_and_fails_the_check_only_if_its_vote_is_given_up() {
          excluded as slow: its network is slow";
     assert!(status == Status::Done && line.starts_with(start) && line.contains("40.2 ms"), "{line}");
     let (status, line) = with(Some(GivenUp::Speed));
-    assert!(status == Status::Done && line.contains("the cluster slows down"), "{line}");
+    assert!(status == Status::Done && line.contains("the cluster is slowing down"), "{line}");
     let (status, line) = with(Some(GivenUp::SpareVote));
-    assert!(status == Status::No && line.contains("the cluster has no spare vote: do not stop another"), "{line}");
+    assert!(status == Status::No && line.contains("cannot tolerate another failure: do not stop another"), "{line}");
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn an_older_cluster_that_is_down_as_a_whole_needs_a_new_instance_first() {
     let (_, line) =
         said(&[up(1, "no_quorum"), Report::unavailable(2, 3, "port_closed"), Report::unavailable(3, 3, "port_closed")]);
     assert!(
-        line.contains("start the servers that are down") && line.contains("too few still have their state"),
+        line.contains("start the servers that are down") && line.contains("too few servers still have their state"),
         "{line}"
     );
 }
@@ -338,8 +338,8 @@ fn too_few_journals_are_named_and_pass_the_check() {
     assert!(lines.ends_with("\nthe order would survive a power cut of all servers\n"), "{lines}");
     assert!(lines.lines().count() == 5 && lines.lines().all(|line| line.len() <= 80), "{lines}");
     let (status, line) = said(&[with_journal(1, "synced", &[1]), with_journal(2, "off", &[1]), up(3, "member")]);
-    let why = "would not survive a power cut of all servers: that needs 2 of 3 journals, and there is no up-to-date \
-         journal at servers 2, 3";
+    let why = "would not survive a power cut of all servers. Surviving one takes 2 of 3 journals, but there is no \
+         up-to-date journal at servers 2, 3";
     assert!(status == Status::Done && line.ends_with(why), "{line}");
 }
 
@@ -425,7 +425,7 @@ fn heirs_say_whom_they_wait_for_and_how_long() {
     for (servers, words) in [
         (
             vec![heir(1, None, limit), down(2), down(3)],
-            "waiting for servers 2, 3; it cannot continue until 2 of 3 servers have their state",
+            "waiting for servers 2, 3; ordering cannot continue until 2 of 3 servers have their state",
         ),
         (
             vec![heir(1, None, limit), heir(2, Some(12e3), limit), down(3)],

@@ -43,8 +43,8 @@ fn second_processes(servers: &[Report]) -> BTreeSet<String> {
     second_processes
         .map(|second| {
             format!(
-                "two processes claim to be server {}: the one at {} is kept out. Give that process its own id, or its \
-                 own key if it belongs to another cluster. Leave the other process running",
+                "two processes claim to be server {}: the one at {} is kept out. Give that process its own id. If it \
+                 belongs to another cluster, give that cluster its own key instead. Leave the other process running",
                 second.id, second.address
             )
         })
@@ -169,7 +169,9 @@ fn of_absent(id: u64, server: &Report, all: &[Report]) -> String {
     }
     let fix = match absence {
         Absence::Frozen => "resume it with SIGCONT",
-        Absence::Stale => "it does not answer either, so check whether its host is overloaded or its container paused",
+        Absence::Stale => {
+            "the server does not answer queries either. Check whether its host is overloaded or its container is paused"
+        }
         _ if absence.has_ended() => "start it again",
         _ => "check its host and the network, and start it again if it has died",
     };
@@ -184,11 +186,12 @@ fn of_silent(id: u64, absence: Absence, all: &[Report]) -> String {
         "start it again; if it is already running, read its log".to_owned()
     } else if let Some(doubter) = doubter(id, all) {
         format!(
-            "check whether it is running, and whether it has another cluster key, because server {doubter} could not \
-             verify some of its datagrams"
+            "check whether it is running, and whether it has another cluster key. Server {doubter} could not verify \
+             some of its datagrams, which suggests a key mismatch"
         )
     } else {
-        "no other server hears it either, so start it again if it has died. Otherwise, check its host and its network"
+        "no other server hears it either. Check whether the server is running, and start it again if it has died. If \
+         it is running, check its host and its network"
             .to_owned()
     };
     format!("server {id} {}: {advice}", absence.words())
@@ -220,8 +223,8 @@ fn of_weak(id: u64, server: &Report, all: &[Report]) -> Option<String> {
     }
     let behind = grouped(behind);
     Some(format!(
-        "server {id} cannot keep up: {cause}, and it is {behind} transactions behind. The cluster has no spare vote, \
-         so do not stop another server. Lower the load, or fix its host"
+        "server {id} cannot keep up: {cause}, and it is {behind} transactions behind. The cluster cannot tolerate \
+         another failure, so do not stop another server. Lower the load, or fix the host of server {id}"
     ))
 }
 

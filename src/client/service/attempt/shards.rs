@@ -78,9 +78,9 @@ impl Turn<'_> {
         self.attempt.has_checked_decline = true;
         if self.succeeds_here()? {
             self.settings.warn(format_args!(
-                "transaction {} succeeded here, but replica {peer} declined it first ({text}), so it has no effect. \
-                 The two replicas differ: compare their functions and databases, and rebuild the wrong one from the \
-                 other",
+                "transaction {} succeeded here, but replica {peer} declined it first ({text}), so the transaction has \
+                 no effect. The two replicas differ: compare their functions and databases, and rebuild the faulty \
+                 replica from the correct one",
                 self.call.order
             ));
             self.voter().peers.note_overruled();
@@ -119,7 +119,7 @@ impl Turn<'_> {
         }
         Err(ServeError::Together(
             "another replica of this service speculates, which requires this replica's store to implement \
-             `Store::votes`; make the store save `Commit::votes`, and restart the replica"
+             `Store::votes`. Make the store save `Commit::votes`, and restart the replica"
                 .to_owned(),
         ))
     }
@@ -129,9 +129,9 @@ impl Turn<'_> {
         let others: Vec<_> = self.call.parts().map(|(id, _)| id).filter(|id| *id != self.settings.service).collect();
         if !others.is_empty() {
             self.settings.warn(format_args!(
-                "transaction {} {what}, unlike at the replica that voted first; this is ignored because of \
-                 `trust_through`. The participants {} keep what they have committed, so make another call to correct \
-                 it",
+                "transaction {} {what}, unlike at the replica that voted first. This difference is ignored because of \
+                 `trust_through`. The participants {} keep what they have committed, so correct their data with a \
+                 compensating call",
                 self.call.order,
                 listed(&others)
             ));
@@ -186,12 +186,12 @@ impl Turn<'_> {
         let caveat = if self.batch.progress.notes.partners.contains(&shard) {
             ""
         } else {
-            ". That participant has never committed with this shard; if it runs without `together`, it may have applied \
-             those calls alone"
+            ". That participant has never committed with this shard. If it runs without `together`, it may have \
+             applied those calls on its own"
         };
         self.settings.warn(format_args!(
-            "participant {shard} has not voted on transaction {}, which fails anyway. Until that participant votes \
-             again, calls that have been declined or have failed do not wait for it{caveat}",
+            "participant {shard} has not voted on transaction {}, which fails regardless of that vote. Until \
+             participant {shard} votes again, declined and failed calls will not wait for its vote{caveat}",
             self.call.order
         ));
         Ok(())
@@ -254,9 +254,9 @@ impl Turn<'_> {
             && let Some(vote) = tally.other_votes(*number).iter().find(has_committed_alone)
         {
             return Err(ServeError::Together(format!(
-                "transaction {0} has failed here, but participant {1} has committed it alone; {ADVICE}. Then start \
-                 this replica with `trust_through` set to {0}, and undo the effects at participant {1} with another \
-                 call",
+                "transaction {0} failed on this shard, but participant {1} has committed it alone. To recover: (1) \
+                 {ADVICE}; (2) restart this replica with `trust_through` set to {0}; (3) undo the effects at \
+                 participant {1} with a compensating call",
                 number.order, vote.service
             )));
         }
@@ -294,8 +294,8 @@ impl Turn<'_> {
     #[cold]
     fn may_be_split(&self, evidence: &str) -> ServeError {
         ServeError::Together(format!(
-            "this replica commits transaction {} {}, but {evidence}, so it may have taken effect at only some shards; \
-             check that, and {ADVICE}",
+            "this replica commits transaction {} {}, but {evidence}. The transaction may have taken effect at only \
+             some shards. Check each shard's data, and {ADVICE}",
             self.attempt.number.order,
             describe_commit_mode(&self.attempt.shards)
         ))

@@ -84,18 +84,18 @@ impl fmt::Display for Obstacle {
                 "too many other fresh reads of this client are waiting for the servers; see `ordain status`",
             ),
             Self::NeverServed => {
-                f.write_str("no replica has ever run on it; check the database's name, or start its replica")
+                f.write_str("no replica has ever run on this database; check the database's name, or start its replica")
             }
-            Self::NoReplica => f.write_str("the servers know of no replica of that participant; start one"),
+            Self::NoReplica => f.write_str("the servers know of no replica of that participant; start a replica"),
             Self::Ahead => f.write_str(
-                "the database has applied more calls than the servers know of; check that `ledger.participant_ttl` has \
-                 not restarted the sequence, and see `ordain status`",
+                "the database has applied more calls than the servers know of. Check whether `ledger.participant_ttl` \
+                 expired and reset the participant's sequence, and see `ordain status`",
             ),
             Self::Behind { applied, needed } => write!(
                 f,
                 "the database has applied {applied} of {needed} calls. Its replica may be down, slow, or waiting for \
-                 another shard; see the replica's log. Or this connection may be holding an old snapshot; end its \
-                 transaction and any unfinished queries"
+                 another shard; see the replica's log. Alternatively, this connection may be reading an old snapshot; \
+                 end the connection's transaction and any unfinished queries"
             ),
         }
     }
