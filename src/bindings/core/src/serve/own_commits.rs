@@ -41,8 +41,7 @@ impl Reason {
             ),
             Self::NoRerun(why) => format!("the schema has deferred constraints, and {why}"),
             Self::DeferredKey => {
-                "SQLite checks a deferred foreign key only at commit time; use immediate foreign keys \
-                 instead".to_owned()
+                "SQLite checks a deferred foreign key only at commit time; use an immediate foreign key".to_owned()
             }
             Self::EarlierCall => return None,
         })
