@@ -48,8 +48,8 @@ impl Warnings {
         self.servers = actual;
         if usize::from(actual) != listed {
             self.say(format_args!(
-                "the cluster has {actual} servers, but this client was given {listed}, so it may not survive the \
-                 failure of a server; give it the addresses of all servers, starting with server 1"
+                "the cluster has {actual} servers, but this client was given {listed}, so the client may stop working \
+                 when a server fails. Give the client the addresses of all servers, starting with server 1"
             ));
         }
     }
@@ -62,9 +62,9 @@ impl Warnings {
         }
         self.next_gap_at = now.plus(WARN_EVERY);
         self.say(format_args!(
-            "the servers cannot tell yet whether transaction {tx} was ordered: the archives that they can read have a \
-             gap after its retry token. Check `ordain status` for a server that is down or an archive that has failed, \
-             and retry with the same id and token"
+            "the servers cannot tell yet whether transaction {tx} was ordered: the available archives are missing some \
+             of the transactions since its retry token was issued. Check `ordain status` for a server that is down or \
+             an archive that has failed, and retry with the same id and token"
         ));
     }
 

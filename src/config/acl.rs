@@ -279,7 +279,7 @@ fn why_no_entry(text: &str, before: &str) -> String {
     if text.is_empty() {
         "the entry is empty; remove a comma, or write `none` to list nobody".to_owned()
     } else if !before.is_empty() && ids.split('+').all(|ids| range(ids.trim()).is_ok()) {
-        format!("a comma starts the next principal, so join ids with +, as in `{before}+{ids}`")
+        format!("commas separate principals; join ids with +, as in `{before}+{ids}`")
     } else {
         "write NAME=IDS or NAME=all".to_owned()
     }
@@ -329,7 +329,7 @@ mod tests {
     #[test]
     fn an_error_names_the_entry_and_the_form() {
         for (text, expected) in [
-            ("a=1, b=7,8", "entry 3, `8`: a comma starts the next principal, so join ids with +, as in `b=7+8`"),
+            ("a=1, b=7,8", "entry 3, `8`: commas separate principals; join ids with +, as in `b=7+8`"),
             ("a=1, b=3+7-9", "entry 2, `b=3+7-9`: write the range `7-9` as `7..9`"),
             ("a=9..7", "write the range `9..7` as `7..9`"),
             ("a=7 8", "join ids with +"),

@@ -96,7 +96,7 @@ pub enum SendRefused {
     #[error("no send buffer is free")]
     Full,
     /// The worker has no such socket.
-    #[error("{0} is not one of this worker's")]
+    #[error("{0} does not belong to this worker")]
     NoSocket(SocketId),
 }
 

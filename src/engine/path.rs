@@ -80,8 +80,8 @@ impl Backends {
     pub fn fallback(&self) -> Option<String> {
         self.refused.as_ref().map(|why| {
             format!(
-                "falling back to plain sockets, which cost more system calls, so latency is higher and peak \
-                 throughput is lower. To accept that, select the `plain` path explicitly. {why}"
+                "falling back to plain sockets. They need more system calls, so latency is higher and peak throughput \
+                 is lower. To silence this warning, select the `plain` path explicitly. {why}"
             )
         })
     }

@@ -49,7 +49,9 @@ impl Transaction {
         let participants = participant_list(&participants.unwrap_or_default())?;
         let wait_for = match (kind, results.as_deref()) {
             (Kind::Send, None) => WaitFor::Place,
-            (Kind::Send, Some(_)) => return Err(Problem::invalid("a send has no `results`; use /v1/call to get them")),
+            (Kind::Send, Some(_)) => {
+                return Err(Problem::invalid("a send does not return `results`; use /v1/call to get results"));
+            }
             (Kind::Call, None) => WaitFor::Result,
             (Kind::Call, Some("all")) => WaitFor::AllResults,
             (Kind::Call, Some(_)) => {
@@ -65,7 +67,7 @@ impl Transaction {
         if needs_token && token.is_none() {
             return Err(Problem::invalid(format_args!(
                 "the header {TOKEN_HEADER} is missing; get a token from /v1/retry-token before the first attempt, and \
-                 send the same one with every retry"
+                 send the same value with every retry"
             )));
         }
         Ok(Self { tx, token, participants, data, wait_for })
@@ -134,14 +136,14 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Pro
         return Err(Problem::invalid(format_args!("the header {name} is given twice; give it once")));
     }
     let text = value.to_str().ok().filter(|text| !text.contains('\t'));
-    text.map(Some).ok_or_else(|| Problem::invalid(format_args!("the header {name} may have only printable ASCII")))
+    text.map(Some).ok_or_else(|| Problem::invalid(format_args!("the header {name} may contain only printable ASCII")))
 }
 
 fn idempotency_key(headers: &HeaderMap) -> Result<String, Problem> {
     let Some(text) = header(headers, KEY_HEADER)? else {
         return Err(Problem::invalid(format_args!(
-            "the header {KEY_HEADER} is missing; give each transaction a key of its own, such as a random UUID, and \
-             send the same one with every retry"
+            "the header {KEY_HEADER} is missing; give each transaction a unique key, such as a random UUID, and send \
+             the same value with every retry"
         )));
     };
     // The IETF's draft wants quotes, and most programs omit them.
@@ -277,12 +279,12 @@ impl Fresh {
         // The votes matter only after a restore, which is too late to find out that a program sends the wrong text.
         if !FreshWait::can_read_votes(&body.votes) {
             return Err(Problem::invalid(
-                "`votes` was changed or truncated, or was written by a later release; send the column `votes` of \
-                 `ordain_state` as it is",
+                "`votes` was changed or truncated, or was written by a later release; send the `votes` column of \
+                 `ordain_state` unchanged",
             ));
         }
         let wrong_target = "`target` was changed or truncated, or belongs to another participant; send the text from \
-            the previous answer as it is, or omit it";
+            the previous answer unchanged, or omit it";
         let target = match body.target.as_deref() {
             None | Some("") => None,
             Some(text) => Some(seal.read_target(service, text).ok_or_else(|| Problem::invalid(wrong_target))?),
@@ -361,7 +363,7 @@ mod tests {
         ] {
             assert_invalid(parse(Kind::Call, query, &[(KEY_HEADER, "k")]), words);
         }
-        assert_invalid(parse(Kind::Send, "participants=7&results=all", &[]), "no `results`");
+        assert_invalid(parse(Kind::Send, "participants=7&results=all", &[]), "does not return `results`");
     }
 
     #[test]

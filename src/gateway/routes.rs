@@ -161,7 +161,7 @@ impl Routes {
             return Err(Problem::of_http(StatusCode::UNAUTHORIZED, "unauthorized", detail));
         }
         let Some(route) = route else {
-            let detail = "there is no such route; /openapi.json describes them all";
+            let detail = "there is no such route; /openapi.json lists all routes";
             return Err(Problem::of_http(StatusCode::NOT_FOUND, "not_found", detail));
         };
         if !route.allows(&head.method) {
@@ -224,7 +224,7 @@ impl Routes {
             },
             Usage {
                 name: "subscriptions",
-                help: "Subscriptions that serve a read, or are kept for the next one.",
+                help: "Subscriptions that are serving a read, or are cached for the next read.",
                 used: self.feeds.open(),
                 max: SUBSCRIPTIONS_MAX,
             },

@@ -85,7 +85,7 @@ impl Secrets {
         }
         for secret in &secrets {
             if !secret.bytes().all(|byte| byte.is_ascii_graphic()) {
-                return Err("a secret may have only printable ASCII characters, and no spaces".to_owned());
+                return Err("a secret may contain only printable ASCII characters, and no spaces".to_owned());
             }
             if secret.len() < LEN_MIN {
                 return Err(format!("a secret has {} characters, but needs at least {LEN_MIN}", secret.len()));

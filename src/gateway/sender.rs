@@ -256,7 +256,7 @@ impl State {
             tracing::info!("connected to instance {running} of the order");
         } else {
             tracing::warn!(
-                "the cluster was restored or began a new order: it runs instance {running} instead of {}",
+                "the cluster was restored or started a new order: it runs instance {running} instead of {}",
                 self.logged
             );
         }

@@ -66,7 +66,7 @@ const NO_ROW: &str =
 const TABLE: &str = "this is a table of percentiles, without histograms; use the interval log that it was made from";
 const NO_END: &str = "no line break in 64 MiB: is this an HdrHistogram log? `ordain load --hist` writes one";
 const ZEROS: &str =
-    "found zero bytes and no line break: is this an HdrHistogram log? If it is, `tr -d '\\0'` removes them";
+    "found NUL bytes and no line break: is this an HdrHistogram log? If it is, remove the NUL bytes with `tr -d '\\0'`";
 const GZIP: &str = "the gzip data is damaged or truncated: copy the file again, or save what `zcat` can read of it";
 /// How the files of other compressors begin.
 const COMPRESSED: [(&[u8], &str); 3] = [

@@ -30,5 +30,8 @@ pub fn copy() -> io::Result<File> {
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
 fn not_copied(cause: io::Error) -> io::Error {
     let dir = std::env::temp_dir();
-    io::Error::other(format!("cannot copy the piped input to {}: {cause}; give a file, or set TMPDIR", dir.display()))
+    io::Error::other(format!(
+        "cannot copy the piped input to {}: {cause}; pass a file instead, or set TMPDIR",
+        dir.display()
+    ))
 }

@@ -42,11 +42,17 @@ pub struct Header {
 pub enum BackupError {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("it is not a backup; the path must be a directory with a journal, or a file that `ordain backup` wrote")]
+    #[error(
+        "the source is not a backup; the path must be a directory with a journal, or a file that `ordain backup` \
+         wrote"
+    )]
     NoBackup,
-    #[error("it has format version {0}, and this release reads up to version {VERSION}; use the release that wrote it")]
+    #[error(
+        "the backup has format version {0}, but this release reads up to version {VERSION}; use the release that wrote \
+         it"
+    )]
     Version(u64),
-    #[error("it is damaged or incomplete, starting at byte {0}; copy it again, or use another backup")]
+    #[error("the backup is damaged or incomplete, starting at byte {0}; copy it again, or use another backup")]
     Damaged(u64),
     #[error(transparent)]
     Ledger(#[from] RecoveryError),

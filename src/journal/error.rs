@@ -16,7 +16,7 @@ pub enum Damage {
     MissingFile { file: u64 },
     #[error("file {} has no valid header", file_name(*.file))]
     Header { file: u64 },
-    #[error("file {} belongs to another journal than the files before it", file_name(*.file))]
+    #[error("file {} belongs to a different journal than the files before it", file_name(*.file))]
     ForeignFile { file: u64 },
     #[error("file {} has {found} bytes, but was allocated with {allocated}", file_name(*.file))]
     Length { file: u64, found: u64, allocated: u64 },
@@ -41,7 +41,7 @@ pub enum JournalError {
     )]
     InUse { dir: PathBuf },
     #[error(
-        "the journal in {} has format version {version}, and this release reads version {VERSION}; run the release \
+        "the journal in {} has format version {version}, but this release reads version {VERSION}; run the release \
          that wrote it, or a later one",
         .dir.display()
     )]
@@ -61,8 +61,8 @@ pub enum JournalError {
     #[error("the journal in {} is damaged: {damage}", .dir.display())]
     Damaged { dir: PathBuf, damage: Damage },
     #[error(
-        "{} cannot be read: {cause}; {}. If the file stays unreadable, and you are sure that the journal is not an \
-         old copy, delete the file",
+        "{} cannot be read: {cause}; {}. If the file stays unreadable, and you are sure that the journal is not an old \
+         copy, delete this file",
         .path.display(), fix(.cause)
     )]
     UnreadLineage { path: PathBuf, cause: io::Error },
@@ -80,8 +80,8 @@ pub enum JournalError {
     )]
     Servers { dir: PathBuf, found: usize, configured: usize },
     #[error(
-        "the state in {} needs {} MiB more memory than this server has, because it was written with higher limits; \
-         free some memory, and start this server again",
+        "the state in {} needs {} MiB more memory than this server has, because the state was written with higher \
+         limits. Free some memory, and start this server again",
         .dir.display(), .bytes.div_ceil(1 << 20)
     )]
     NoMemory { dir: PathBuf, bytes: usize },

@@ -389,7 +389,7 @@ fn a_newer_format_and_another_server_are_errors_and_not_damage() {
     let header = FileHeader { version: 2, server: 1, journal: 0, len: 512 }.encode();
     disk.edit(|files| files.values_mut().last().unwrap()[..header.len()].copy_from_slice(&header));
     let error = Journal::open(disk, me(), |_, _| {}).err().unwrap();
-    assert!(error.to_string().contains("has format version 2, and this release reads version 1"), "{error}");
+    assert!(error.to_string().contains("has format version 2, but this release reads version 1"), "{error}");
 }
 
 #[test]

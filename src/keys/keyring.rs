@@ -191,11 +191,11 @@ impl Keyring {
                     last_key.read_revoked(value).map_err(|why| invalid(&why))?;
                 }
                 Some(("next" | "old", _)) if ring.second.is_some() => {
-                    return Err(surplus("a cluster has at most two keys"));
+                    return Err(surplus("a cluster can have at most two keys"));
                 }
                 Some((label @ ("next" | "old"), value)) => {
                     let key = parse_hex(path, value).map(ClusterKey::from_bytes);
-                    let key = key.map_err(|_| invalid("a key has 64 hexadecimal digits; copy the file again"))?;
+                    let key = key.map_err(|_| invalid("a key must have 64 hexadecimal digits; copy the file again"))?;
                     // A duplicate of the key would let its revoked principals in again.
                     if key == ring.current.key {
                         return Err(surplus("the second key is the same as the first"));
@@ -203,7 +203,7 @@ impl Keyring {
                     let slot = if label == "next" { KeySlot::Next } else { KeySlot::Old };
                     ring.second = Some((slot, Entry::new(key)));
                 }
-                _ => return Err(surplus("a cluster key is a single line")),
+                _ => return Err(surplus("a cluster key must be a single line")),
             }
         }
         Ok(ring)
@@ -404,7 +404,7 @@ mod tests {
             ("revoked = a 1\nrevoked = a 2", "line 3: expected"),
             ("revoked = a/b 1", "line 2: byte 0x2f"),
             ("revoked = local 1", "line 2: the operator's"),
-            ("next = 0202", "line 2: a key has 64"),
+            ("next = 0202", "line 2: a key must have 64"),
             (&format!("old = {first}"), "k:2: unexpected line"),
             (&format!("old = {second}\nnext = {second}"), "k:3: unexpected line"),
         ] {

@@ -165,14 +165,14 @@ impl fmt::Display for KeyError {
             ),
             Self::NotText(path) => write!(
                 f,
-                "{}: not a key file (more than {FILE_BYTES_MAX} bytes, or not text in the encoding UTF-8 or UTF-16); \
-                 copy the file again. {ONLY_NEW}",
+                "{}: not a key file (more than {FILE_BYTES_MAX} bytes, or its encoding is not UTF-8 or UTF-16); copy \
+                 the file again. {ONLY_NEW}",
                 path.display()
             ),
             Self::OfParticipant(path) => write!(
                 f,
-                "{}: this is a participant's key, which only verifies forwarded transactions and cannot connect to a \
-                 server; create a client key with `ordain keygen --client NAME --config FILE OUT`",
+                "{}: this is a participant's key. It only verifies forwarded transactions, and cannot be used to \
+                 connect to a server. Create a client key with `ordain keygen --client NAME --config FILE OUT`",
                 path.display()
             ),
             Self::Line { path, line } => write!(
@@ -302,7 +302,12 @@ impl Identity {
         let name = line(path, &text, "name")?;
         let principal = principal(path, name)?;
         let key = PrincipalKey::from_bytes(parse_hex(path, line(path, &text, "key")?)?);
-        only_lines(path, &text, &["name", "key"], "a principal's key has one `name = ..` and one `key = ..`")?;
+        only_lines(
+            path,
+            &text,
+            &["name", "key"],
+            "a principal's key file must have one `name = ..` and one `key = ..`",
+        )?;
         Ok(Self { name: name.to_owned(), principal, key })
     }
 
@@ -370,7 +375,7 @@ impl Forwarding {
         let wrong = |_| KeyError::Participant { path: path.to_owned(), value: value.to_owned() };
         let participant = NodeId::new(value.parse().map_err(wrong)?);
         let key = ForwardKey::from_bytes(parse_hex(path, line(path, &text, "key")?)?);
-        let what = "a participant's key has one `name = ..`, one `participant = ..` and one `key = ..`";
+        let what = "a participant's key file must have one `name = ..`, one `participant = ..` and one `key = ..`";
         only_lines(path, &text, &["name", "participant", "key"], what)?;
         Ok(Self { name: name.to_owned(), principal, participant, key })
     }

@@ -511,7 +511,7 @@ fn participants_get_a_key_with_each_principal() {
     assert!(key(&texts[0]) != key(&texts[1]) && key(&texts[0]) != key(&texts[2]));
     refused(dir.path(), &["keygen", "--participant", "12", "out.key"], 2, &["--client"]);
     let target = ["order", "--servers", "127.0.0.1:7", "--participants", "1", "--key", "1"];
-    refused(dir.path(), &target, 2, &["only verifies forwarded transactions and cannot connect"]);
+    refused(dir.path(), &target, 2, &["only verifies forwarded transactions, and cannot be used to connect"]);
 }
 
 /// Makes a named pipe without a writer, so that an ordinary open for reading blocks for ever.
@@ -543,7 +543,7 @@ fn key_that_is_no_regular_file_or_has_a_second_line_is_refused() {
         dir.path(),
         &order,
         2,
-        &["d/cluster.key:2: unexpected line: a cluster key is a single line; remove the line"],
+        &["d/cluster.key:2: unexpected line: a cluster key must be a single line; remove the line"],
     );
 }
 

@@ -85,7 +85,7 @@ fn bad_lists_of_servers_are_named() {
         ("127.0.0.1:1:2", "give HOST:PORT"),
         ("127.0.0.1:1,,", "give HOST:PORT"),
         ("127.0.0.1:1 127.0.0.1:2", "commas"),
-        ("127.0.0.1:1,[::1]:2", "one family"),
+        ("127.0.0.1:1,[::1]:2", "the same address family"),
         ("127.0.0.1:1, 127.0.0.1:1", "twice"),
     ] {
         let error = Connector::new(servers, &identity).unwrap_err();

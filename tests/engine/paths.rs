@@ -509,10 +509,10 @@ fn af_xdp_is_taken_only_by_name_and_says_why_not() {
         };
         declines("127.0.0.1:700", "127.0.0.1 is not the address of a network device");
         host.sh("ip link add switch up type bridge; ip addr add 10.8.9.2/24 dev switch").unwrap();
-        declines("10.8.9.2:700", "the driver of switch has no native XDP");
+        declines("10.8.9.2:700", "the driver of switch does not support native XDP");
 
         host.sh("ip link set eth0 mtu 9000").and_then(|()| run("ip", &["link", "set", "v1", "mtu", "9000"])).unwrap();
-        declines(V4, "the driver of eth0 has no native XDP at its MTU of 9000");
+        declines(V4, "the driver of eth0 does not support native XDP at its MTU of 9000");
     });
 }
 

@@ -159,7 +159,7 @@ impl fmt::Display for ServeError {
             Self::Differs { order, how } => write_difference(f, *order, how),
             Self::NameInUse(cursor) => write!(
                 f,
-                "another process already runs under this replica's name ({cursor}); give each replica a name of its own"
+                "another process already runs under this replica's name ({cursor}); give each replica a unique name"
             ),
             Self::Together(text) => f.write_str(text),
             Self::Vote(error) => write!(f, "this replica cannot vote: {error}"),

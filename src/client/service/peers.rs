@@ -195,7 +195,7 @@ impl Peers {
         self.has_warned_of_move = true;
         settings.warn(format_args!(
             "{cursor} is advancing, but does not vote. That is fine for a subscriber. If it is a replica that runs \
-             release 0.1.2, upgrade it: unlike its peers, it would apply a repeated id again"
+             release 0.1.2, upgrade it, because that release applies a repeated id again while its peers do not"
         ));
     }
 

@@ -99,8 +99,8 @@ fn watch(settings: &Settings, activity: &Activity, unsettled: &Unsettled, woken:
         let call = activity.running_call.load(Ordering::Relaxed);
         if warnings.is_due(busy_for) && call != 0 {
             settings.warn(format_args!(
-                "the function has run for {} s on call {call}. If it hangs at every replica, run `ordain participant \
-                 fail {} {call}`, and restart the replicas",
+                "the function has run for {} s on call {call}. If the call hangs at every replica, run `ordain \
+                 participant fail {} {call}`, and restart the replicas",
                 busy_for.get() / Span::secs(1).get(),
                 settings.service
             ));

@@ -96,8 +96,8 @@ impl CheckpointFilter {
 impl VotePosition {
     /// Reads what [`Store::votes`] has returned.
     pub(super) fn read(stored: &str) -> Result<Option<Self>, StoreError> {
-        let invalid = "the stored position among the votes is damaged, or is in the format of a later release; start \
-            this replica from a copy of a peer's store";
+        let invalid = "the stored vote position is damaged, or is in the format of a later release; start this replica \
+            from a copy of a peer's store";
         match stored.trim() {
             "" => Ok(None),
             text => Ok(Some(Self::parse(text).ok_or(invalid)?)),

@@ -178,7 +178,7 @@ impl Start {
             Err(error @ (SubscriptionError::BeyondCut { .. } | SubscriptionError::RolledBack { .. })) => {
                 settings.warn(format_args!(
                     "the cluster still has all the calls in this store, but has lost transaction {}, a vote that \
-                     decided one of them; start the replica from an older copy",
+                     decided one of those calls. Start the replica from an older copy of the store",
                     votes.bookmark().landmark.order
                 ));
                 return Err(error.into());

@@ -50,13 +50,13 @@ impl fmt::Display for FailCallError {
                  shows the progress of its replicas",
             ),
             Self::Succeeded => f.write_str(
-                "a replica has already applied that call, so it can no longer be failed; restart the replicas that \
-                 cannot apply it from a copy of that replica's store",
+                "a replica has already applied that call, so it can no longer be failed. Copy that replica's store to \
+                 the replicas that are stuck, and restart them",
             ),
             Self::Awaits(shard) => write!(
                 f,
-                "this service has voted on that call, and is waiting for participant {shard}; fail the call at that \
-                 participant, using its number in that participant's sequence"
+                "this service has voted on that call, and is waiting for participant {shard}. Fail the call at that \
+                 participant instead, using that participant's sequence number for the call"
             ),
             Self::NoVotes => f.write_str(
                 "no replica of that participant votes, so failing the call would have no effect; check the id, and \

@@ -182,11 +182,11 @@ impl fmt::Display for BookmarkError {
         match self {
             Self::Invalid => write!(
                 f,
-                "this is not a bookmark, or it was truncated or changed; store the bookmark of a batch or a \
-                 transaction unchanged, and allow for {} characters",
+                "this is not a bookmark, or it was truncated or changed. Store bookmarks exactly as you receive them, \
+                 and allow for {} characters",
                 Bookmark::LEN_MAX
             ),
-            Self::Newer => write!(f, "a later release has written this bookmark; upgrade the client"),
+            Self::Newer => write!(f, "this bookmark was written by a later release; upgrade the client"),
         }
     }
 }

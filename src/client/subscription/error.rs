@@ -145,11 +145,11 @@ fn write_servers(f: &mut fmt::Formatter<'_>, count: usize) -> fmt::Result {
 fn write_other_instance(f: &mut fmt::Formatter<'_>, expected: Instance, running: Instance) -> fmt::Result {
     write!(
         f,
-        "the position belongs to instance {expected}, but the cluster runs instance {running}, and cannot confirm that \
-         it has the same transaction at that position; check the addresses. If the cluster was restored, roll the \
-         participant and its effects back to an earlier bookmark that the cluster accepts (`ordain status --details` \
-         shows where the restore cut the order). If the cluster began a new order, only an empty participant may read \
-         it"
+        "the position belongs to instance {expected}, but the cluster runs instance {running}. The cluster cannot \
+         confirm that both instances have the same transaction at that position. First check the addresses. If the \
+         cluster was restored, roll the participant and its effects back to an earlier bookmark that the cluster \
+         accepts (`ordain status --details` shows where the restore cut the order). If the cluster started a new \
+         order, the participant must start again from an empty state"
     )
 }
 
@@ -170,8 +170,8 @@ fn write_withheld(f: &mut fmt::Formatter<'_>, name: &str, position: Option<Order
     match position {
         Some(position) => write!(
             f,
-            "the standby {name} has only reached order number {position}; check its follower, and the network link to \
-             it"
+            "the standby {name} has only reached order number {position}; check the standby's follower and its network \
+             link"
         ),
         None => write!(
             f,
@@ -188,28 +188,30 @@ impl fmt::Display for SubscriptionError {
             Self::BeyondCut { position, cut, running } => write!(
                 f,
                 "the cluster was restored as instance {running} from {cut}, and the transaction with sequence number \
-                 {position} came after it; roll the participant back to that point or earlier, and subscribe from there"
+                 {position} came after that point. Roll the participant back to that point or earlier, and subscribe \
+                 from there"
             ),
             Self::RolledBack { position, seen, .. } => write!(
                 f,
                 "the cluster was rolled back: it no longer has the transaction at position {position}, which had order \
-                 number {seen}; alert an operator, and roll the participant back to a bookmark from before the rollback"
+                 number {seen}. Alert an operator, and roll the participant back to a bookmark from before the rollback"
             ),
             Self::Gone { next, oldest } => write!(
                 f,
-                "transaction {next} of the sequence is past retention (the oldest available is {oldest}); restore the \
-                 participant from a newer copy, and register it (`ordain participant add`) so that the servers keep \
-                 what it has not acknowledged"
+                "transaction {next} of the sequence is past retention (the oldest available is {oldest}). Restore the \
+                 participant from a newer copy. To prevent this, register the participant (`ordain participant add`), \
+                 so that the servers keep its unacknowledged transactions"
             ),
             Self::PastTheEnd { position, last } => write!(
                 f,
-                "the position is {position}, but the sequence ends at {last}; check that the position belongs to this \
-                 participant, and that `ledger.participant_ttl` has not restarted its sequence"
+                "the position is {position}, but the sequence ends at {last}. Either the position belongs to another \
+                 participant, or this participant was idle for longer than `ledger.participant_ttl` and its sequence \
+                 restarted"
             ),
             Self::Forbidden => write!(
                 f,
-                "the servers denied this principal read access; an operator can grant it in `read.allowed`, unless \
-                 this is a monitor key, which can only read status"
+                "the servers denied this principal read access; an operator can grant access in `read.allowed`. A \
+                 monitor key can only read status, regardless of that setting"
             ),
             Self::MayNotAct => write!(
                 f,
@@ -220,7 +222,9 @@ impl fmt::Display for SubscriptionError {
                 f,
                 "there is no {id}: it was dropped, removed or never added; add it with `ordain participant add`"
             ),
-            Self::Unsupported => write!(f, "the servers run a release without subscriptions; upgrade all of them"),
+            Self::Unsupported => {
+                write!(f, "the servers run a release without subscriptions; upgrade all of them")
+            }
             Self::Version(VERSION_OF_LONG_DATA) => f.write_str(NEEDS_LONG_DATA),
             Self::Version(version) => write!(
                 f,
@@ -250,8 +254,8 @@ impl fmt::Display for SubscriptionError {
             Self::Withheld { standby, position, waited } => write_withheld(f, standby.name(), *position, *waited),
             Self::StandbyForbidden(cursor) => write!(
                 f,
-                "the option `behind` needs to see {cursor}, which servers before 0.1.5 show only to a principal with \
-                 `all` in `read.allowed`; upgrade the servers, or grant that right"
+                "the option `behind` needs to see {cursor}. Servers before 0.1.5 show that cursor only to a principal \
+                 with `all` in `read.allowed`; upgrade the servers, or grant that right"
             ),
             Self::Unconfirmed { seq } => write!(
                 f,

@@ -751,7 +751,7 @@ mod tests {
                 Cluster { servers: vec![valid.servers[0]; 8], ..valid.clone() },
                 "8 servers were given, but a cluster has 1 to 7",
             ),
-            (Cluster { servers: vec![valid.servers[0], other], ..valid.clone() }, "give all in one family"),
+            (Cluster { servers: vec![valid.servers[0], other], ..valid.clone() }, "use the same address family"),
             (Cluster { payload_max: 10, ..valid.clone() }, "payload_max = 10; allowed: "),
             (Cluster { payload_max: 1 << 20, ..valid.clone() }, "payload_max = 1048576; allowed: "),
             (Cluster { name: String::new(), ..valid.clone() }, "name"),

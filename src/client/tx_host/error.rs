@@ -58,7 +58,9 @@ impl fmt::Display for OpenError {
             Self::Servers(count) => {
                 write!(f, "{count} servers were given, but a cluster has 1 to {SERVERS_MAX} servers")
             }
-            Self::Families => write!(f, "the servers' addresses mix IPv4 and IPv6; give all in one family"),
+            Self::Families => {
+                write!(f, "the servers' addresses mix IPv4 and IPv6; use the same address family for all of them")
+            }
             Self::Limit { what, got, least, most } => write!(f, "{what} = {got}; allowed: {least} to {most}"),
             Self::Time { what, got, least, most } => {
                 write!(f, "{what} = {}; allowed: {} to {}", exact(*got), exact(*least), exact(*most))
@@ -172,7 +174,7 @@ impl fmt::Display for OrderError {
             ),
             Self::NoSession(said) if said.lacks_majority() => write!(f, "{said}"),
             Self::NoSession(said) => {
-                write!(f, "no server can order transactions: {said}; their logs say what they are waiting for")
+                write!(f, "no server can order transactions: {said}; the servers' logs say what they are waiting for")
             }
             Self::Overloaded(wait) if wait.get() == 0 => f.write_str(
                 "overloaded: the servers had no spare capacity before the timeout, or this client already had \
@@ -191,8 +193,9 @@ impl fmt::Display for OrderError {
             ),
             Self::WindowExceeded => write!(
                 f,
-                "the servers can no longer tell whether the transaction was ordered: its first attempt is past \
-                 retention, or this key may not write to its participants; ask its participants, not the servers"
+                "the servers can no longer tell whether the transaction was ordered. Either its first attempt is past \
+                 retention, or this key may not write to its participants. Check whether the participants have \
+                 received the transaction"
             ),
             Self::SessionUnknown => {
                 write!(f, "the servers do not recognise sessions that they have just opened; retry later")

@@ -220,13 +220,13 @@ impl fmt::Display for SendError {
             Self::Backlogged(id) => write!(
                 f,
                 "participant {id} is backlogged: its unacknowledged transactions have filled its quota or the servers' \
-                 backlog space; retry once it has caught up (see `ordain participant list`)"
+                 backlog space. Retry once the participant has caught up (see `ordain participant list`)"
             ),
             Self::OrderBacklogged => write!(
                 f,
-                "the whole order is backlogged: the transactions that one of its cursors has not acknowledged have \
-                 filled that cursor's quota or the servers' backlog space; retry once the cursor has caught up or has \
-                 been removed (see `ordain participant list`)"
+                "the whole order is backlogged: one of its cursors has fallen behind, and the unacknowledged \
+                 transactions have filled that cursor's quota or the servers' backlog space. Retry once the cursor has \
+                 caught up or has been removed (see `ordain participant list`)"
             ),
             Self::Forbidden => write!(
                 f,
@@ -241,19 +241,20 @@ impl fmt::Display for SendError {
             Self::DataTooLong { len, max } => write!(
                 f,
                 "the payload has {len} bytes, but in this cluster a transaction carries at most {max}. To send more, \
-                 raise write.data_max on all servers, up to {LONG_DATA_MAX}; they must all run release 0.1.5 or later"
+                 raise write.data_max on all servers, up to {LONG_DATA_MAX}. All servers must run release 0.1.5 or \
+                 later"
             ),
             Self::TooLongButUndecided { len, max } => write!(
                 f,
-                "the payload of {len} bytes is above this cluster's write.data_max of {max} bytes. But a server that \
-                 has failed since may have accepted it, so neither commit nor abort the transaction. Retry it with the \
-                 same id once all servers are up"
+                "the payload of {len} bytes is above this cluster's write.data_max of {max} bytes. However, a server \
+                 may have accepted the transaction before that server failed, so neither commit nor abort the \
+                 transaction. Retry it with the same id once all servers are up"
             ),
             Self::QuotaTooSmall { participant, len } => explain_small_quota(f, *participant, *len),
             Self::DataUnsupported => write!(
                 f,
-                "the cluster does not support payloads yet, or none this long, because a server runs an older release; \
-                 upgrade all servers, or send a shorter payload or none"
+                "the cluster does not support payloads yet, or not payloads of this size, because a server runs an \
+                 older release; upgrade all servers, or shorten or omit the payload"
             ),
             Self::OutOfTurn => write!(
                 f,
@@ -267,22 +268,22 @@ impl fmt::Display for SendError {
             ),
             Self::BeyondCut { cut, running } => write!(
                 f,
-                "the cluster was restored as instance {running} from {cut}, and this transaction has no place in the \
-                 order up to that point. All later transactions are lost, so undo them at the participants. Then send \
-                 this transaction with a new client, a new token and the same id"
+                "the cluster was restored as instance {running} from {cut}, and this transaction was not ordered \
+                 before that point. All transactions after that point are lost, so undo them at the participants. Then \
+                 send this transaction with a new client, a new token and the same id"
             ),
             Self::RolledBack { seen, .. } => write!(
                 f,
-                "the cluster was rolled back: it no longer has the transaction that had order number {seen}; alert an \
-                 operator, and reconcile the participants. Only if they do not have this transaction, send it with a \
-                 new client, a new token and the same id"
+                "the cluster was rolled back: it no longer has the transaction that had order number {seen}. Alert an \
+                 operator, and reconcile the participants. Resend this transaction only if the participants do not \
+                 have it, using a new client, a new token and the same id"
             ),
             Self::Submit(error) => write!(f, "{error}"),
             Self::Order(error) => write!(f, "{error}"),
             Self::StillUndecided(latest) => write!(
                 f,
                 "an earlier attempt may have been ordered, so neither commit nor abort the transaction; the latest \
-                 attempt has failed: {}",
+                 attempt failed: {}",
                 latest.to_string().trim_start_matches("not ordered, because ")
             ),
         }

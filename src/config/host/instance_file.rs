@@ -49,9 +49,10 @@ pub enum InstanceFileError {
         or restore the original key. Remove the file only if you replaced the key on purpose", .0.display())]
     OtherCluster(PathBuf),
     /// Written under another `auth` than this server has now.
-    #[error("{}: the file was written when `auth` was {}, and that setting has changed. Change it back. If the change \
-        is intended, stop all servers, give them all the same `auth`, and remove this file on each one; they then \
-        continue from their saved state", .path.display(), auth(*.had_key))]
+    #[error(
+        "{}: the file was written when `auth` was {}, and that setting has changed. Change it back. If the change is \
+         intended, stop all servers, give them all the same `auth`, and remove this file on each one. The servers then \
+         continue from their saved state", .path.display(), auth(*.had_key))]
     OtherAuth {
         /// The file.
         path: PathBuf,
@@ -70,8 +71,11 @@ pub enum InstanceFileError {
         mine: ServerId,
     },
     /// The file of another instance has appeared while the server runs.
-    #[error("{}: the file now names a different instance, {found}, and was not overwritten; if its disk was mounted \
-        late, restart this server", .path.display())]
+    #[error(
+        "{}: the file now names a different instance, {found}, and was not overwritten. If the file's disk was mounted \
+         late, restart this server",
+        .path.display()
+    )]
     #[non_exhaustive]
     OtherInstance {
         /// The file.
@@ -80,7 +84,10 @@ pub enum InstanceFileError {
         found: Instance,
     },
     /// The server is already running.
-    #[error("{}: locked by another process, so server {id} is running on this host; stop it first", .path.display())]
+    #[error(
+        "{}: locked by another process, so server {id} is running on this host; stop that process first",
+        .path.display()
+    )]
     Running {
         /// The lock.
         path: PathBuf,

@@ -125,7 +125,8 @@ impl LineageFile {
         let old = Contents::read(&self.path)?;
         if old != self.seen && old.is_some() {
             return Err(io::Error::other(
-                "it was replaced by another file, which was not overwritten; restart this server",
+                "something else replaced this file while the server was running, so the server left it untouched; \
+                 restart this server",
             ));
         }
         let text = new.text();

@@ -12,11 +12,12 @@ fn explain(sysctl: &str, status: &str) -> &'static str {
     let is_filtered = status.lines().any(|line| line.split_whitespace().eq(["Seccomp:", "2"]));
     match sysctl.trim() {
         "2" => {
-            "kernel.io_uring_disabled is 2; run `sysctl -w kernel.io_uring_disabled=0`, and keep that in /etc/sysctl.d"
+            "kernel.io_uring_disabled is 2; run `sysctl -w kernel.io_uring_disabled=0`, and persist the setting in \
+             /etc/sysctl.d"
         }
         "1" => {
-            "kernel.io_uring_disabled is 1; set kernel.io_uring_group to the id of this user's group, or run `sysctl -w \
-             kernel.io_uring_disabled=0`, and keep that in /etc/sysctl.d"
+            "kernel.io_uring_disabled is 1; set kernel.io_uring_group to the id of this user's group, or run `sysctl \
+             -w kernel.io_uring_disabled=0`. Persist the setting in /etc/sysctl.d"
         }
         _ if is_filtered => {
             "a seccomp filter is active; allow io_uring_setup, io_uring_enter and io_uring_register in the \

@@ -144,8 +144,12 @@ impl fmt::Display for Features {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.task_work {
             TaskWork::Deferred => "io_uring multishot defer-taskrun",
-            TaskWork::Cooperative => "io_uring multishot coop-taskrun (this kernel has no deferred task work)",
-            TaskWork::Interrupting => "io_uring multishot (this kernel has neither deferred nor cooperative task work)",
+            TaskWork::Cooperative => {
+                "io_uring multishot coop-taskrun (this kernel does not support deferred task work)"
+            }
+            TaskWork::Interrupting => {
+                "io_uring multishot (this kernel supports neither deferred nor cooperative task work)"
+            }
         })
     }
 }

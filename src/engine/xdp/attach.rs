@@ -75,7 +75,7 @@ impl Device {
         let found = all.iter().find(|(name, ip)| *ip == own.ip() && is_in_zone(name));
         let Some((name, _)) = found.filter(|_| !own.ip().is_loopback()) else {
             let reason = format!("{} is not the address of a network device other than the loopback", own.ip());
-            return Err(XdpError::new(reason, format!("use such an address, or {USE_IO_URING}")));
+            return Err(XdpError::new(reason, format!("use the address of a network device, or {USE_IO_URING}")));
         };
         let link = Netlink::open().and_then(|mut netlink| netlink.link(index(name)));
         let kind = link.map(|link| link.kind).unwrap_or_default();

@@ -26,11 +26,13 @@ impl XdpError {
         let error = match errno.unwrap_or(0) {
             libc::EPERM | libc::EACCES => Self::new(
                 "this process is missing CAP_NET_RAW, CAP_NET_ADMIN or CAP_BPF",
-                "give it all three, or run it as root; for a server's systemd unit, run `ordain tune apply dedicated --stage af_xdp`",
+                "grant all three capabilities, or run as root. For a server's systemd unit, run `ordain tune apply \
+                 dedicated --stage af_xdp`",
             ),
             libc::EAFNOSUPPORT => Self::new(
                 "the kernel or the systemd unit does not allow AF_XDP",
-                "for the service, run `ordain tune apply dedicated --stage af_xdp`; the kernel needs CONFIG_XDP_SOCKETS",
+                "for a systemd unit, run `ordain tune apply dedicated --stage af_xdp`; the kernel needs \
+                 CONFIG_XDP_SOCKETS",
             ),
             libc::ENOBUFS => Self::new(
                 format!("this user may lock only {} bytes of memory", huge_pages::lock_limit()),
@@ -39,7 +41,7 @@ impl XdpError {
             libc::ENETDOWN => Self::new(format!("{device} is down"), format!("run `ip link set {device} up`")),
             libc::EBUSY => Self::new(
                 format!("another process has an AF_XDP socket or an XDP program on {device}"),
-                format!("stop it (`ss --xdp -p`), or {USE_IO_URING}"),
+                format!("stop that process (see `ss --xdp -p`), or {USE_IO_URING}"),
             ),
             _ => Self::new(format!("cannot {what} {device}: {cause}"), USE_IO_URING),
         };
@@ -53,7 +55,7 @@ impl XdpError {
             "vlan" => "a VLAN, whose frames arrive at its parent device",
             _ => return None,
         };
-        let fix = format!("give the server an address on a device of its own, or {USE_IO_URING}");
+        let fix = format!("give the server an address on a dedicated device, or {USE_IO_URING}");
         Some(Self::new(format!("{device} is {what}"), fix))
     }
 
@@ -72,10 +74,13 @@ impl XdpError {
                 format!("{driver} needs half of its queues for XDP, and {device} uses {queues} of {queues_max}");
             Self::new(reason, format!("{fix}{also}, or {USE_IO_URING}"))
         } else if mtu > 1_500 {
-            let reason = format!("the driver of {device} has no native XDP at its MTU of {mtu}");
+            let reason = format!("the driver of {device} does not support native XDP at its MTU of {mtu}");
             Self::new(reason, format!("{lower_mtu}; or {USE_IO_URING}"))
         } else {
-            Self::new(format!("the driver of {device} has no native XDP"), format!("see `dmesg`, or {USE_IO_URING}"))
+            Self::new(
+                format!("the driver of {device} does not support native XDP"),
+                format!("see `dmesg`, or {USE_IO_URING}"),
+            )
         }
     }
 
@@ -109,7 +114,7 @@ mod tests {
             ("ena", 9_001, (4, 8), "at its MTU of 9001"),
             ("gve", 1_460, (4, 5), "`ethtool -L e0 rx 2 tx 2`, or"),
             ("gve", 1_460, (1, 1), "at least two queues"),
-            ("e1000", 1_500, (1, 1), "has no native XDP;"),
+            ("e1000", 1_500, (1, 1), "does not support native XDP;"),
         ] {
             let (queues, queues_max) = queues;
             let said = XdpError::refused("e0", driver, mtu, queues, queues_max).to_string();

@@ -151,8 +151,8 @@ fn run(switch: &Weak<Switch>, name: &str) {
         match path {
             Inbound::Stack => {
                 tracing::info!(
-                    "af_xdp: {name} is receiving bulk traffic, so it switches to the network stack, which handles \
-                     that faster"
+                    "af_xdp: {name} is receiving bulk traffic, so it switches to the network stack, which is faster \
+                     for bulk traffic"
                 )
             }
             Inbound::Bypass => {

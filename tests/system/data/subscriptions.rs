@@ -323,7 +323,7 @@ fn what_ends_a_subscription_is_named_with_its_fix() {
     assert!(matches!(error(open(OTHER, at(0)), "`read.allowed`"), SubscriptionError::Forbidden));
     let whole = Subscription::of_order(servers(&cluster, "shard"), Position::START);
     assert!(matches!(error(whole, "`read.allowed`"), SubscriptionError::Forbidden));
-    let ahead = error(open(ME, at(2_000)), "check that the position belongs to this participant");
+    let ahead = error(open(ME, at(2_000)), "Either the position belongs to another participant");
     assert!(matches!(ahead, SubscriptionError::PastTheEnd { last, .. } if last.get() == 1_100));
     let none = ordain::Cluster { servers: Vec::new(), ..servers(&cluster, "shard") };
     assert!(matches!(error(Subscription::open(none, ME, at(0)), "list each"), SubscriptionError::Servers(0)));

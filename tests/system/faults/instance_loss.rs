@@ -68,7 +68,7 @@ fn s38_all_memory_lost_is_said_and_numbers_start_again_only_when_told() {
 
     let (code, text) = new_instance(&cluster, 1, &["--yes", &id_of]);
     assert_eq!(code, Some(1), "{text}");
-    assert!(text.contains("server 1 is running on this host; stop it first"), "{text}");
+    assert!(text.contains("server 1 is running on this host; stop that process first"), "{text}");
     for id in 1..=3 {
         assert_eq!(cluster.terminate(id).code(), Some(0), "{}", cluster.log(id));
     }

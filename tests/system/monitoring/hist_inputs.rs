@@ -120,7 +120,8 @@ fn time_and_tags_choose_the_rows_of_every_command() {
 #[test]
 fn empty_choice_is_refused_with_what_there_is() {
     let folder = load_and_server();
-    let there = "server has rows from 0.000s to 10.000s (2024-02-29T23:59:55 to 2024-03-01T00:00:05 UTC), and the tags ring, order";
+    let there = "server has rows from 0.000s to 10.000s (2024-02-29T23:59:55 to 2024-03-01T00:00:05 UTC), and the tags \
+        ring, order";
     for command in ["show", "plot", "merge -o out"] {
         folder.refused(&format!("hist {command} --tag order,oder server"), &["--tag oder: no row has this tag", there]);
         folder.refused(&format!("hist {command} --from 1m server"), &["no row has its midpoint between", there]);
@@ -275,7 +276,7 @@ fn logs_that_logrotate_touched_are_read() {
     folder.refused("hist show --from 14:03 bare", &["--from cannot be a time of day, because the log has no header"]);
     folder.refused("hist show cut.gz", &["gzip data is damaged or truncated"]);
     folder.refused("hist show log.xz", &["compressed with xz"]);
-    folder.refused("hist show blank", &["zero bytes"]);
+    folder.refused("hist show blank", &["NUL bytes"]);
 }
 
 #[test]
@@ -285,7 +286,7 @@ fn endless_input_is_refused_by_every_command() {
     for file in ["/dev/zero", "./huge"] {
         folder.refused(&format!("verify {file}"), &[file, ":1: no line ending within 4 MiB"]);
         for command in ["hist show", "hist plot", "hist merge -o out"] {
-            folder.refused(&format!("{command} {file}"), &[file, ":1: found zero bytes and no line break"]);
+            folder.refused(&format!("{command} {file}"), &[file, ":1: found NUL bytes and no line break"]);
         }
         for command in ["status", "top", "config check", "tune check"] {
             folder.refused(&format!("{command} {file}"), &[file]);

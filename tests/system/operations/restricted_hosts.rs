@@ -70,7 +70,7 @@ fn without_io_uring_auto_falls_back_and_says_so() {
     cluster.spawn_by(refusing(libc::SYS_io_uring_enter, libc::EPERM), 2, &[]);
     cluster.spawn_by(refusing(libc::SYS_io_uring_register, libc::EPERM), 3, &[]);
     for id in cluster.ids() {
-        for words in ["ready: instance", "falling back to plain sockets, which cost", "allow io_uring_setup"] {
+        for words in ["ready: instance", "falling back to plain sockets. They need", "allow io_uring_setup"] {
             cluster.wait_log(id, words);
         }
     }

@@ -15,7 +15,7 @@ fn backups_and_successors_flow_through_pipes() {
     site.send(1..=5);
     site.expect("ordain backup - --timeout 60s | tee file | ordain journal check -", 0, "up to number 5");
     site.expect("cat file | ordain journal export /dev/stdin --json | grep -c data", 0, "5");
-    site.expect("head -c 300 file | ordain journal check -", 1, "standard input: it is damaged or incomplete");
+    site.expect("head -c 300 file | ordain journal check -", 1, "standard input: the backup is damaged or incomplete");
     site.expect("ordain backup - --timeout 60s > /dev/full", 2, "no space left");
     site.expect("ordain backup - --timeout 60s >&-", 2, "closed");
     site.lose(&[1]);

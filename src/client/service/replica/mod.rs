@@ -120,7 +120,7 @@ impl Replica {
     pub(super) fn turn(&mut self, program: &mut dyn Program) -> Result<usize, ServeError> {
         if self.has_stopped || self.batch.is_open {
             return Err(ServeError::Store(
-                "the replica has stopped earlier; roll back any open transaction, and open the service again".into(),
+                "the replica has already stopped; roll back any open transaction, and open the service again".into(),
             ));
         }
         self.has_work = false;
@@ -222,8 +222,8 @@ impl Replica {
             }
             Started::WithoutVotes(why) => {
                 self.settings.warn(format_args!(
-                    "running without votes, so replicas that differ may go unnoticed, and a late retry needs its \
-                     token: {why}"
+                    "running without votes: {why}. Divergence between replicas may go undetected, and a late retry \
+                     must carry its retry token"
                 ));
                 self.audit = Audit::after(applied);
                 self.batch_max = BATCH_MAX;
@@ -264,8 +264,8 @@ impl Replica {
         for calls in self.audit.excused.drain(..) {
             self.settings.warn(format_args!(
                 "some of the transactions {} to {} have different results or verdicts here than at the replica that \
-                 voted first; this is ignored because of `trust_through`. Their other participants keep what they have \
-                 committed",
+                 voted first. The mismatch is ignored because of `trust_through`. The other participants of those \
+                 transactions keep what they have committed",
                 calls.start(),
                 calls.end()
             ));

@@ -139,7 +139,7 @@ impl Standstill {
         };
         if faults.is_empty() && matches!(self.awaited, Awaited::OwnVote { .. }) {
             // It may be a later call of the same batch that hangs, which only the replicas know.
-            faults.push("if its function hangs, its replicas log which call to fail".to_owned());
+            faults.push("if the service's function is hung, the replicas' logs say which call to fail".to_owned());
         }
         let faults = if faults.is_empty() { String::new() } else { format!(": {}", faults.join("; ")) };
         let order = self.ticket.order();

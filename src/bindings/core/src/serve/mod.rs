@@ -103,7 +103,7 @@ impl Inspector {
 /// Why it has stopped.
 pub fn serve(connector: &Connector, options: &Options, host: &mut dyn Host) -> Result<()> {
     if options.replica.is_empty() {
-        return Err(Error::argument("the replica's name is empty; give each replica a name of its own"));
+        return Err(Error::argument("the replica's name is empty; give each replica a unique name"));
     }
     let cursor = crate::cursor_id(Some(options.participant), &options.replica)?;
     let connector = crate::behind(connector.clone(), options.behind.as_deref())?;
