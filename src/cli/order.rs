@@ -299,7 +299,12 @@ pub(crate) fn explained(error: SendError, args: &Request, tx: TxId, token: Optio
         SendError::Submit(error) => OrderError::Submit(error),
         SendError::Forbidden => return Error::permission(error),
         undecided @ (SendError::StillUndecided(_) | SendError::TooLongButUndecided { .. }) => {
-            return Error::new(Status::Unreachable, undecided);
+            // The id may be a random one, which the user learns only from this command.
+            let text = match token {
+                Some(token) => with_retry(undecided, args, tx, token),
+                None => undecided.to_string(),
+            };
+            return Error::new(Status::Unreachable, text);
         }
         refused => return Error::no(refused),
     };

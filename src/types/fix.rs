@@ -22,6 +22,8 @@ pub enum Fix {
     AskAwaitedServers,
     /// A request that a majority refuses for a limit or a missing feature does not wait for a silent server.
     EndAtMajorityRefusal,
+    /// It does wait for a moment, since the server may only have paused.
+    AwaitPausedServer,
     /// A client passes over an avoided server even if its program prefers that one.
     PassOverPreferredServer,
     /// A client goes on avoiding a server that replies, but has not followed the order.

@@ -33,8 +33,8 @@ pub enum SendError {
         max: usize,
     },
     /// The servers refuse the data as too long, but this call **may have been ordered** all the same. It was also sent
-    /// to a server that has crashed or restarted since, and that may have had a higher limit. Ask the transaction's
-    /// participants, or retry with the same id once all servers are up.
+    /// to a server that is silent or has restarted, and that may have had a higher limit. Ask the transaction's
+    /// participants. A retry with the same id gets the place if there is one, and otherwise stays undecided.
     #[non_exhaustive]
     TooLongButUndecided {
         /// The length of the data, in bytes.
@@ -248,7 +248,7 @@ impl fmt::Display for SendError {
                 f,
                 "the payload of {len} bytes is above this cluster's write.data_max of {max} bytes. However, a server \
                  may have accepted the transaction before that server failed, so neither commit nor abort the \
-                 transaction. Retry it with the same id once all servers are up"
+                 transaction. Once all servers are up, ask its participants whether they have it"
             ),
             Self::QuotaTooSmall { participant, len } => explain_small_quota(f, *participant, *len),
             Self::DataUnsupported => write!(

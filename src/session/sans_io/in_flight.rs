@@ -317,7 +317,12 @@ impl InFlight {
     pub(super) fn have_enough_refused(&self, servers: usize) -> bool {
         let has_majority_refused = self.refused.len() >= majority_of(servers);
         mutate!(EndAtMajorityRefusal => let has_majority_refused = false);
-        has_majority_refused || (self.tried - self.refused).is_empty()
+        has_majority_refused || self.have_all_refused()
+    }
+
+    /// Whether every server that was asked has refused.
+    pub(super) fn have_all_refused(&self) -> bool {
+        (self.tried - self.refused).is_empty()
     }
 
     /// Whether no attempt has a place, or can get one.

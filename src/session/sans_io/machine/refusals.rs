@@ -18,6 +18,9 @@ use crate::sans_io::types::{End, Event, RefusalDetails};
 /// Servers remember a session at least this long after its use: `ledger.session_ttl` is no shorter, and they add
 /// another second.
 const SESSION_TTL_MIN: Span = Span::secs(1);
+/// How long a request that a majority refuses waits for a silent server. That may only have paused, and its refusal
+/// spares the program an undecided transaction.
+const PAUSE_MAX: Span = Span::millis(500);
 
 /// The refusal in the form in which the program is told of it.
 fn to_verdict(refused: &Refused) -> RefusalDetails {
@@ -298,7 +301,10 @@ impl Machine {
             // The clock may say when to stop waiting, but only refusals prove that there is no place.
             return if flight.is_nowhere() { Fate::Refused } else { Fate::Undecided };
         }
-        if flight.have_enough_refused(self.config.servers) && self.cluster_lacks_feature(server, refused) {
+        let has_waited = flight.have_all_refused() || now.since(flight.sent) >= PAUSE_MAX;
+        mutate!(AwaitPausedServer => let has_waited = true);
+        let is_given_up = has_waited && flight.have_enough_refused(self.config.servers);
+        if is_given_up && self.cluster_lacks_feature(server, refused) {
             // An upgrade may end while another attempt is on its way, so the outcome is open. Waiting will not settle
             // it.
             return Fate::Undecided;

@@ -571,6 +571,26 @@ fn a_request_that_a_majority_finds_too_long_does_not_wait_for_a_dead_server() {
     });
 }
 
+#[test]
+fn a_paused_server_settles_a_request_that_is_too_long() {
+    needs_fix(Fix::AwaitPausedServer, "was told", THREE_SERVERS, |cluster| {
+        let upload = lose_attempt_at_only_willing_server(cluster);
+        let attempt = std::mem::take(&mut cluster.lost);
+        cluster.roles(A).allow_data(3_000);
+        cluster.lose(|datagram| datagram.is_of_server(A));
+        cluster.run(200 * MS);
+        // A wakes up, and finds the request in its socket.
+        cluster.heal();
+        for datagram in attempt {
+            Cluster::send(cluster, datagram.from, datagram.to.address(), &datagram.bytes);
+        }
+        let results = cluster.join(&upload);
+        let is_refused = matches!(results[..], [Err(SendError::DataTooLong { len: 3_001, max: 3_000, .. })]);
+        hold!(is_refused, "R-TOO-LONG", "all servers refuse it, but its sender was told {results:?}");
+        Ok(())
+    });
+}
+
 /// A request is lost on its way to A, and is too long for B. Its client cannot reach C. A then responds to clients
 /// again, but stays cut off from its peers, so the client goes on avoiding it.
 fn lose_attempt_at_cut_off_server(cluster: &mut Testbed) -> Result<(), Broken> {
