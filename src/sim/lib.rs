@@ -256,6 +256,8 @@
 //! | S348 | the longest data goes over a link of 100 Mbit/s, after a quiet time | R-BURST | `timed` |
 //! | S349 | a member returns from a pause, and wants a stream while it lacks many frames | R-LEAD | `scenarios` |
 //! | S350 | the same, but it is heard before it has installed the current epoch | R-LEAD | `scenarios` |
+//! | S351 | a server has crashed so often that its back-off outlasts the faults by seconds | R-JOIN | `scenarios` |
+//! | S352 | a very far server gets a stream, and D grows with it | R-ASIDE | `timed` |
 
 use std::fmt;
 

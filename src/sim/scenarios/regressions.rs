@@ -10,6 +10,8 @@ use ordain_wire::{Features, StateFlags};
 
 use super::durable::{IMPATIENT, LONG, ON, all, ask, cluster, heal, health, is_accept, order_all, try_order};
 use crate::script::{A, B, C, D, Datagram, E, Sim};
+use crate::world::LIVENESS_NS;
+use crate::world::faults::backoffs::Backoffs;
 
 #[track_caller]
 fn holds_only_with(fix: RemovedRule, scenario: fn(Option<RemovedRule>) -> bool) {
@@ -400,6 +402,36 @@ fn s254_a_server_that_keeps_crashing_holds_up_the_order_less_and_less() {
         }
         assert!(crashes > 5, "C is promoted again and again");
         crashes < 12
+    });
+}
+
+/// Ten successors of C die as soon as they have a stream. The next is sound, but returns only after the back-off that
+/// the schedules allow for, which is longer than their usual time.
+#[test]
+fn s351_a_back_off_outlasts_the_faults_for_as_long_as_the_schedules_allow() {
+    holds_only_with(RemovedRule::PromoteWithoutBackoff, |removed| {
+        let mut sim = Sim::formed(3, removed);
+        sim.set_failure_timeout(Span::millis(20));
+        let mut backoffs = Backoffs::default();
+        let mut run_until_writers = |sim: &mut Sim, count: usize| {
+            let began = sim.local;
+            while sim.replicas[A].writers().len() != count {
+                let allowed_ns = backoffs.time_after(began) + Span::millis(500).get();
+                assert!(sim.local - began < allowed_ns, "it waits for too long");
+                sim.step(all);
+                backoffs.watch(sim.local, sim.replicas[A].configuration().unwrap());
+            }
+            sim.local - began
+        };
+        let mut away_ns = 0;
+        for _ in 0..=10 {
+            sim.down.push(C);
+            run_until_writers(&mut sim, 2);
+            sim.down.clear();
+            sim.restart(C);
+            away_ns = run_until_writers(&mut sim, 3);
+        }
+        away_ns > LIVENESS_NS
     });
 }
 

@@ -10,6 +10,7 @@ use ordain_wire::ping::Slow;
 use super::failover::WAY;
 use super::{MS, Timed, US};
 use crate::script::{A, B, C, D, E, Sim};
+use crate::world::faults::lasting::SET_ASIDE_NS;
 
 const SECOND: u64 = 1_000 * MS;
 const FAR: u64 = 20 * MS;
@@ -126,6 +127,31 @@ fn s80_a_far_server_costs_the_others_nothing_and_stays_a_voter() {
         timed.ask(far);
         assert_eq!(timed.sim.refusals.last().unwrap().1.why, Refusal::NotMember);
     }
+}
+
+/// C is so far away that it is suspected at first. But it gets another stream while the cluster is idle, and D
+/// grows with that. So only a verdict can close it.
+#[test]
+fn s352_a_very_far_server_sets_the_pace_for_no_longer_than_the_schedules_allow() {
+    let time_with_stream = |mut timed: Timed| {
+        timed.move_to(C, 256 * MS);
+        timed.run(timed.now + 4 * SECOND);
+        assert_eq!(timed.writers(A), 0b111);
+        let mut slowed = 0;
+        for _ in 0..500 {
+            timed.load(&[A], 10 * MS, 10 * MS);
+            if timed.writers(A) == 0b111 {
+                slowed += 10 * MS;
+            }
+        }
+        slowed
+    };
+    let slowed = time_with_stream(Timed::warm(3, None, Features::ALL));
+    assert!((SECOND..SET_ASIDE_NS).contains(&slowed), "{slowed} ns");
+
+    let mut without_verdicts = Timed::warm(3, None, Features::ALL);
+    without_verdicts.wait_for_the_slowest();
+    assert!(time_with_stream(without_verdicts) > SET_ASIDE_NS);
 }
 
 #[test]

@@ -6,9 +6,10 @@
 //!
 //! **What adds to the time after the faults**: distances (`distances`), slow disks (`slow_disks`), a wait for a session
 //! to expire (`faults::marathon`), and the timers of backlogs and archives (`archives::timers`). Beside a broken
-//! minority, so do `journal.patience` and a late retry's wait for a broken archive (`faults::lasting`). Two conditions
-//! count as faults, and end with the others: a journal's disk that writes less than the clients send, and an upgrade
-//! that data waits for but that nobody has begun. Scripts check what holds while they last (S274, S275).
+//! minority, so do `journal.patience`, a slow server that is not yet set aside, and a late retry's wait for a broken
+//! archive (`faults::lasting`). A flapping server's back-off adds only to the time for its return (`faults::backoffs`).
+//! Two conditions count as faults, and end with the others: a journal's disk that writes less than the clients send,
+//! and an upgrade that data waits for but that nobody has begun. Scripts check what holds while they last (S274, S275).
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::rc::Rc;
@@ -30,6 +31,7 @@ use self::data::DataUse;
 use self::datagrams::{BlackHoles, Datagram};
 use self::disks::{DiskEvent, Disks};
 use self::distances::Distances;
+use self::faults::backoffs::{self, Backoffs};
 use self::faults::lasting::Lasting;
 use self::faults::swarm::Swarm;
 use self::production::Production;
@@ -72,9 +74,11 @@ pub const FAULTS_END_NS: u64 = 2_000_000_000;
 /// After the faults stop, every request must be answered within this time. All servers must be back within it too,
 /// counted from the last step of a rolling restart if that is later. Distances add to it.
 pub const LIVENESS_NS: u64 = 3_000_000_000;
-/// The most that distances, slow disks and archives add.
-pub(super) const LIVENESS_MORE_NS: u64 =
-    distances::LIVENESS_MORE_NS + slow_disks::LIVENESS_MORE_NS + archives::LIVENESS_MORE_NS;
+/// The most that distances, slow disks, archives and back-offs add.
+pub(super) const LIVENESS_MORE_NS: u64 = distances::LIVENESS_MORE_NS
+    + slow_disks::LIVENESS_MORE_NS
+    + archives::LIVENESS_MORE_NS
+    + backoffs::LIVENESS_MORE_NS;
 /// The failure timeouts to draw from. The shortest D (listed twice) is below many datagrams' delay, so all servers
 /// are suspected and many lead changes at once.
 const FAILURE_TIMEOUTS: [Insurance; 8] = [
@@ -211,6 +215,7 @@ pub struct World {
     distances: Distances,
     swarm: Swarm,
     lasting: Option<Lasting>,
+    backoffs: Backoffs,
     holes: BlackHoles,
     replays: Option<Replays>,
     /// The generator of a stormy schedule.
@@ -291,6 +296,7 @@ impl World {
             heap: BinaryHeap::new(),
             swarm: Swarm::draw(schedule, &mut network),
             lasting: None,
+            backoffs: Backoffs::default(),
             network,
             servers: Vec::new(),
             checks: Checks::new(settings.limits),
@@ -523,8 +529,13 @@ impl World {
     /// Checks that a schedule whose faults have ended has time and steps left.
     fn check_liveness(&self, healed_at: u64) -> Result<(), Broken> {
         // Requests must be answered during a rolling restart. Only its end lets the servers come to rest.
-        let since = if self.workload.open == 0 { healed_at.max(self.rolled_at) } else { healed_at };
-        if self.now > self.deadline(since) {
+        let deadline = if self.workload.open == 0 {
+            let since = healed_at.max(self.rolled_at);
+            self.deadline(since) + self.backoffs.time_after(since)
+        } else {
+            self.deadline(healed_at)
+        };
+        if self.now > deadline {
             return Err(self.stuck("faults have ceased"));
         }
         if self.tally.steps > STEPS_MAX + self.steps_for_slow_disks() {

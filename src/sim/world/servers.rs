@@ -198,6 +198,9 @@ impl World {
         self.wake(server, next_step.max(self.now + busy.get()));
 
         self.checks.after(server, &self.servers[server].replica, &self.output, &self.workload)?;
+        if let Some(installed) = self.servers[server].replica.configuration() {
+            self.backoffs.watch(self.now, installed);
+        }
         self.check_older_builds()?;
         self.check_memory(server, allocated)?;
         if self.checks.instances > self.instances {

@@ -3,6 +3,8 @@
 //! **Why.** A restart or a fixed link gets most things going again, and so hides that they were stuck.
 //! **How.** When the other faults end, up to f servers become or stay broken, each in its own ways. The open requests
 //! must end, and then [`PROBES`] new ones in a row. Each has the time of a recovery. Only then is the minority fixed.
+//! **A slow server** sets the pace until it is set aside (R-ASIDE, S352). So the time for which it has a stream is
+//! added, up to [`SET_ASIDE_NS`], if its round trip is above the ceiling of the failure timeout.
 //! **One excuse** (R-GONE). A late retry must wait for a server whose archive alone may have a number that it needs,
 //! until that is given up. Its time does not run meanwhile, nor does that of the calls behind it. All other requests
 //! keep theirs.
@@ -27,6 +29,8 @@ const PROBES: u32 = 8;
 const CUT: u32 = 1_000_000;
 /// An archive's last report counts for a second, and then readers wait for it.
 const GIVEN_UP_AFTER_NS: u64 = 1_000_000_000 + SHORT_PATIENCE.get();
+/// The manual's limit for setting a slow server aside.
+pub(crate) const SET_ASIDE_NS: u64 = 4_000_000_000;
 
 /// A way in which a server is broken.
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +67,9 @@ pub(crate) struct Lasting {
     excused_at: BTreeMap<usize, u64>,
     /// When a bare majority with an heir last waited for one more server, as it is told to (R-ONE-MORE).
     waited_at: u64,
+    /// For how long a slow server has had a stream, from `since` until `checked_at`.
+    slowed_ns: u64,
+    checked_at: u64,
 }
 
 impl World {
@@ -81,6 +88,8 @@ impl World {
                 probes: 0,
                 since: self.now,
                 waited_at: 0,
+                slowed_ns: 0,
+                checked_at: self.now,
                 excused_at: BTreeMap::new(),
             });
             self.enqueue(self.now, Event::Lasting);
@@ -103,7 +112,12 @@ impl World {
         // A bare majority that has waited for one more server gets that much more time (R-ONE-MORE).
         let has_waited = lasting.waited_at >= lasting.since;
         let patience = if has_waited { self.patience().unwrap_or_default().get() } else { 0 };
-        let is_overdue = |since| self.now > self.deadline(since) + patience;
+        if self.has_slow_writer(&lasting.defects) {
+            lasting.slowed_ns += self.now - lasting.checked_at;
+        }
+        lasting.checked_at = self.now;
+        let more_ns = patience + lasting.slowed_ns.min(SET_ASIDE_NS);
+        let is_overdue = |since| self.now > self.deadline(since) + more_ns;
         let holders = self.awaited_archives(&lasting.defects);
         let excused = self.asks_waiting_for(&holders, &lasting.defects);
         lasting.excused_at.extend(excused.iter().map(|ask| (*ask, self.now)));
@@ -133,6 +147,16 @@ impl World {
         self.lasting = Some(lasting);
         self.enqueue(self.now + pause, Event::Lasting);
         Ok(())
+    }
+
+    /// Whether a sound server waits for the promises of one whose round trip is above the failure timeout's ceiling.
+    fn has_slow_writer(&self, defects: &[(usize, Defect)]) -> bool {
+        let is_sound = |at: &usize| !self.servers[*at].dead && defects.iter().all(|(broken, _)| broken != at);
+        let writers = || (0..self.servers.len()).filter(is_sound).flat_map(|at| self.servers[at].replica.writers());
+        defects.iter().any(|(server, defect)| {
+            let is_slow = matches!(*defect, Defect::Slow(delay) if 2 * delay > self.settings.delays.ceil.get());
+            is_slow && writers().any(|writer| writer.index() == *server)
+        })
     }
 
     fn open_asks(&self) -> impl Iterator<Item = (usize, &Ask)> {
@@ -194,6 +218,7 @@ impl World {
     fn probe(&mut self, lasting: &mut Lasting) {
         lasting.probes += 1;
         lasting.since = self.now;
+        lasting.slowed_ns = 0;
         lasting.excused_at.clear();
         self.workload.add(&mut lasting.random, 1, 1);
         self.hand_out(self.workload.asks.len() - 1);
