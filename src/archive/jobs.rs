@@ -241,8 +241,6 @@ pub struct Status {
     /// How much it has of what cursors need, and the first number that they may need.
     pub keeping: Keeping,
     pub needed_from: OrderNo,
-    /// It has had no room to fill a hole.
-    pub is_short: bool,
     /// Some numbers that cursors may need are gone, or it stores nothing. So `keeping` speaks only of the sequence in [`View::need`].
     pub is_of_one_sequence: bool,
     /// How many transactions between the oldest and the newest are missing.

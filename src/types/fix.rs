@@ -170,7 +170,7 @@ pub enum Fix {
     HideFullFromOlder,
     /// A server that cannot hear a peer's fetches does not report its archive to that peer.
     ReportOnlyInTouch,
-    /// An older peer's archive is whole if it reaches as far as any that is, and not only as this server's.
+    /// An older release's archive may lack what is before a whole archive, or before all archives.
     CompareOlderWithPeers,
     /// An older peer is asked again for what it has lacked, if it may have got that without a change of its report.
     AskOlderPeersAgain,
@@ -246,9 +246,9 @@ pub enum Fix {
     ForgetLackAtRevision,
     /// An older release's archive is compared with the very first number that cursors need, not with the end of its file.
     FindFirstNeeded,
-    /// A server whose own archive could be whole, and is not, takes no older release's for whole that is no better.
-    JudgeOlderByOwnLack,
-    /// An older release's archive is not whole while it is empty.
+    /// An older release's archive is not whole if its newest hole ends among the needed numbers.
+    DistrustOlderWithHole,
+    /// An older release's archive is not whole before it has synced the last needed number, as when it is empty.
     DistrustEmptyOlder,
     /// An older release's archive is not whole if another reaches further back into what is needed.
     CompareOlderWithLongest,

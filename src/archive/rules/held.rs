@@ -7,7 +7,7 @@
 //! delivered, and then reports how many entries it has delivered. An archive counts as whole only once it has seen the
 //! highest of those counts.
 
-use ordain_types::{OrderNo, majority_of};
+use ordain_types::{OrderNo, majority_of, mutate};
 use ordain_wire::archive::{ArchiveNeed, ArchiveRedundancy, Health, Keeping, Report};
 
 use crate::holdings::{Extent, Numbers, Presence, Survey};
@@ -87,54 +87,25 @@ pub(crate) const fn keeping(need: ArchiveNeed, evidence: Evidence) -> Keeping {
     }
 }
 
-/// Whether an archive stores the order, and reaches back to `needed_from`.
-pub(super) fn spans_need(report: Report, needed_from: OrderNo) -> bool {
-    report.health == Health::Working && report.oldest <= needed_from
-}
-
-/// Whether the archive of `other` begins before that of `report`, with numbers from `needed_from` on.
-pub(super) fn reaches_further(other: Report, report: Report, needed_from: OrderNo) -> bool {
-    let has_files = other.health.is_readable() && other.synced.get() > 0;
-    has_files && report.oldest > needed_from.max(other.oldest)
-}
-
-/// Whether the archive of `report` works, and `other` shows no number from `needed_from` on that it lacks. Always true
-/// if `other` is off, and otherwise false if `other` cannot be read.
-pub(super) fn covers(report: Report, other: Report, needed_from: OrderNo) -> bool {
-    if other.health == Health::Off {
-        return true;
-    }
-    let reaches_as_far = report.oldest <= needed_from.max(other.oldest);
-    // An archive has synced all of `from..=synced`. It fills its newest hole first, backwards from just before `from`.
-    let hole_end = OrderNo::new(report.from.get().saturating_sub(1));
-    let can_be_filled = hole_end >= needed_from && (other.from..=other.synced).contains(&hole_end);
-    report.health == Health::Working && other.health.is_readable() && reaches_as_far && !can_be_filled
-}
-
-/// How much the archive of a release without HOLDING has of what cursors need. Its report does not say, so it is judged
-/// by how far back it reaches, compared with this server's own.
-pub(super) fn keeping_of_older(report: Report, own: Option<(Report, Keeping)>, needed_from: OrderNo) -> Keeping {
+/// How much the archive of a release without HOLDING has of what cursors need, which lies within `first..=last`.
+///
+/// Its report proves only the numbers `from..=synced`. Before them it may have any number of holes, even if it reports
+/// the same as an archive that is whole.
+pub(super) fn keeping_of_older(report: Report, first: OrderNo, last: OrderNo) -> Keeping {
     if report.health == Health::Off {
         return Keeping::Off;
     }
     if !report.health.is_readable() {
         return Keeping::Unknown;
     }
-    let Some((own, own_keeping)) = own.filter(|(own, _)| own.health.is_readable()) else {
-        // There is nothing to compare it with, so it counts as whole only if it has no hole.
-        return if report.from == report.oldest { Keeping::Whole } else { Keeping::Unknown };
-    };
-    // `oldest` is where an archive begins, and `from` where its newest hole has ended. Neither matters before
-    // `needed_from`.
-    let reaches_as_far = report.oldest <= needed_from.max(own.oldest) && report.from <= needed_from.max(own.from);
-    let has_no_hole = report.health == Health::Working && report.from <= needed_from.max(report.oldest);
-    match own_keeping {
-        Keeping::Lost => Keeping::Lost,
-        _ if !reaches_as_far => Keeping::Partial,
-        // That this archive is too small says nothing against one that stores everything.
-        _ if has_no_hole => Keeping::Whole,
-        _ => own_keeping,
-    }
+    let has_first = report.from <= first;
+    mutate!(DistrustOlderWithHole => let has_first = report.oldest <= first);
+    let has_last = report.synced >= last.max(report.from);
+    mutate!(DistrustEmptyOlder => let has_last = true);
+    // Cursors may also need what follows `last`, which is still in the ledger.
+    let stores_the_rest = report.health == Health::Working;
+    mutate!(DistrustFullOlder => let stores_the_rest = true);
+    if has_first && has_last && stores_the_rest { Keeping::Whole } else { Keeping::Partial }
 }
 
 /// Judges the archives of all servers, while cursors need something of them.
@@ -221,23 +192,22 @@ mod tests {
     }
 
     #[test]
-    fn an_archive_covers_another_that_shows_nothing_which_it_lacks() {
-        let of = |health, numbers: [u64; 3]| {
-            let [oldest, from, synced] = numbers.map(OrderNo::new);
-            Report { health, oldest, from, synced, ..Report::OFF }
-        };
-        let with_hole = of(Health::Working, [10, 50, 99]);
-        for (case, other, needed_from, expected) in [
-            ("it has the same hole", with_hole, 1, true),
-            ("it is full since the hole", of(Health::Full, [10, 50, 70]), 1, true),
-            ("it was full before the hole", of(Health::Full, [10, 10, 30]), 1, true),
-            ("it is short", of(Health::Working, [80, 80, 99]), 1, true),
-            ("it has no hole", of(Health::Working, [10, 10, 99]), 49, false),
-            ("no cursor needs the hole", of(Health::Working, [10, 10, 99]), 50, true),
-            ("it begins earlier", of(Health::Working, [5, 50, 99]), 1, false),
-            ("it is loading", of(Health::Waiting, [0, 0, 0]), 10, false),
+    fn an_older_archive_is_whole_only_if_its_newest_range_has_all_that_is_needed() {
+        for (case, health, numbers, expected) in [
+            ("it has just that", Health::Working, [20, 20, 60], Whole),
+            ("no cursor needs its hole", Health::Working, [1, 20, 99], Whole),
+            ("a cursor may need its hole", Health::Working, [1, 21, 99], Partial),
+            ("it is fetching into a file that is still open", Health::Working, [1, 70, 99], Partial),
+            ("it begins too late", Health::Working, [21, 21, 99], Partial),
+            ("it has synced nothing since it was away", Health::Working, [1, 1, 59], Partial),
+            ("it is empty", Health::Working, [0, 1, 0], Partial),
+            ("it is full", Health::Full, [1, 1, 99], Partial),
+            ("it is loading", Health::Waiting, [1, 1, 99], Unknown),
+            ("it is off", Health::Off, [0, 0, 0], Off),
         ] {
-            assert_eq!(covers(with_hole, other, OrderNo::new(needed_from)), expected, "{case}");
+            let [oldest, from, synced] = numbers.map(OrderNo::new);
+            let report = Report { health, oldest, from, synced, ..Report::OFF };
+            assert_eq!(keeping_of_older(report, OrderNo::new(20), OrderNo::new(60)), expected, "{case}");
         }
     }
 

@@ -106,8 +106,8 @@ pub struct Reports {
     now: LocalTime,
     /// The first number that cursors need, as far as this server's archive can tell.
     needed_from: OrderNo,
-    /// This server's archive has had no room to fill a hole.
-    is_short: bool,
+    /// The last number that they need of the archives alone, by this server's ledger.
+    needed_through: OrderNo,
 }
 
 impl Reports {
@@ -124,7 +124,7 @@ impl Reports {
             joined_at: None,
             now: LocalTime::default(),
             needed_from: OrderNo::default(),
-            is_short: false,
+            needed_through: OrderNo::default(),
         }
     }
 
@@ -185,10 +185,13 @@ impl Reports {
         self.writers = writers;
     }
 
+    pub const fn note_needed_through(&mut self, last: OrderNo) {
+        self.needed_through = last;
+    }
+
     pub const fn note_own(&mut self, own: Heard, status: &Status) {
         self.now = own.at;
         self.needed_from = status.needed_from;
-        self.is_short = status.is_short;
         self.note(self.me, own);
     }
 
@@ -232,12 +235,6 @@ impl Reports {
 
     fn current(&self, server: ServerId) -> Option<Heard> {
         self.heard[server.index()].filter(|heard| self.now.since(heard.at) < CURRENT)
-    }
-
-    /// This server's report, and how much its archive has of what cursors need.
-    fn own(&self) -> Option<(Report, Keeping)> {
-        let own = self.current(self.me)?;
-        Some((own.report, own.holding?.keeping))
     }
 
     fn matching(&self, is_wanted: impl Fn(Report) -> bool) -> ServerSet {
@@ -381,41 +378,37 @@ impl Reports {
         archives
     }
 
-    /// R-HELD: estimates from its `report` how much an archive has of what cursors need, if its release sends no
-    /// HOLDING. It is compared with this server's archive. If that is too short or too full to tell, the older archive
-    /// is compared with the others: it counts as whole when none of them could fill its holes.
+    /// R-HELD: how much an archive has of what cursors need, if its release sends no HOLDING.
     fn keeping_of_older(&self, report: Report) -> Keeping {
-        let judged_by_own = held::keeping_of_older(report, self.own(), self.needed_from);
-        // An empty archive reports that it begins at 0 and has no hole, which would pass every comparison.
-        let is_empty = report.health.is_readable() && report.synced.get() == 0;
-        mutate!(DistrustEmptyOlder => let is_empty = false);
-        // A full one neither stores what cursors come to need nor fills its holes, and its report shows only the newest.
-        let is_full = report.health == Health::Full;
-        mutate!(DistrustFullOlder => let is_full = false);
-        if (is_empty || is_full) && judged_by_own != Keeping::Lost {
-            return Keeping::Partial;
+        let own = self.current(self.me).and_then(|own| own.holding);
+        if report.health.is_readable() && own.is_some_and(|own| own.keeping == Keeping::Lost) {
+            // Every archive has denied a number that a cursor needs.
+            return Keeping::Lost;
         }
-        let spans_need = self.own().is_some_and(|(own, _)| held::spans_need(own, self.needed_from));
-        let can_own_tell = spans_need && !self.is_short;
-        mutate!(JudgeOlderByOwnLack => let can_own_tell = false);
-        if can_own_tell {
-            // The other may share any hole of this archive, since a report shows only the newest.
-            return judged_by_own;
+        held::keeping_of_older(report, self.first_to_keep(), self.needed_through)
+    }
+
+    /// Before this number, no archive has anything that cursors need. This server's own archive puts it too early if it
+    /// lacks the transactions before the cursors, so the others' reports may prove a later one.
+    fn first_to_keep(&self) -> OrderNo {
+        mutate!(CompareOlderWithPeers => return self.needed_from);
+        let is_whole = |heard: &Heard| {
+            heard.holding.is_some_and(|it| it.keeping == Keeping::Whole) && self.is_informed(heard.report.seen)
+        };
+        let whole = ServerSet::all(self.servers).into_iter().filter_map(|server| self.current(server)).filter(is_whole);
+        whole.map(|heard| heard.report.oldest).chain(self.oldest_of_all()).fold(self.needed_from, OrderNo::max)
+    }
+
+    /// Where the longest archive begins. `None` while one is silent or cannot be read, since it may be that one.
+    fn oldest_of_all(&self) -> Option<OrderNo> {
+        mutate!(CompareOlderWithLongest => return self.current(self.me).map(|own| own.report.oldest));
+        let known = self.matching(|report| report.health == Health::Off || report.health.is_readable());
+        if known.len() < self.servers {
+            return None;
         }
-        let is_covered =
-            |server| self.current(server).is_some_and(|other| held::covers(report, other.report, self.needed_from));
-        let has_all_there_is = ServerSet::all(self.servers).into_iter().all(is_covered);
-        mutate!(CompareOlderWithPeers => let has_all_there_is = false);
-        // That it reaches further back than this archive says little, if a third one reaches further still.
-        let is_outreached = |other: Heard| held::reaches_further(other.report, report, self.needed_from);
-        let lacks_oldest =
-            ServerSet::all(self.servers).into_iter().filter_map(|it| self.current(it)).any(is_outreached);
-        mutate!(CompareOlderWithLongest => let lacks_oldest = false);
-        match judged_by_own {
-            Keeping::Partial if has_all_there_is => Keeping::Whole,
-            Keeping::Whole if lacks_oldest => Keeping::Partial,
-            keeping => keeping,
-        }
+        let reports = self.readable().into_iter().filter_map(|server| self.current(server)).map(|heard| heard.report);
+        // An empty archive may report that it begins at 0.
+        reports.map(|report| report.oldest).filter(|oldest| oldest.get() > 0).min()
     }
 
     /// R-GONE: a revision for an archive whose release sends none. It must change whenever the archive may have got a
@@ -493,14 +486,14 @@ mod tests {
         }
     }
 
-    /// All three archives have the same newest hole. This one has an older hole too, which only the third can fill.
+    /// The second archive reports the same as this one, which is whole, or as the third, which is not. It may have an
+    /// older hole in either case.
     #[test]
-    fn an_older_archive_may_share_the_hole_that_keeps_this_one_from_being_whole() {
-        for (undone, is_short, redundancy) in [
-            (Mutated::NONE, false, ArchiveRedundancy::Scarce),
-            (Mutated::new(Fix::JudgeOlderByOwnLack), false, ArchiveRedundancy::Safe),
-            // Then its lack says nothing of the other, and would keep the cluster from ever being safe.
-            (Mutated::NONE, true, ArchiveRedundancy::Safe),
+    fn an_older_archive_with_a_hole_among_the_needed_numbers_is_not_whole() {
+        for (undone, needed_from, redundancy) in [
+            (Mutated::NONE, 5, ArchiveRedundancy::Scarce),
+            (Mutated::new(Fix::DistrustOlderWithHole), 5, ArchiveRedundancy::Safe),
+            (Mutated::NONE, 46, ArchiveRedundancy::Safe),
         ] {
             Fix::undo(undone);
             let mut peers = Reports::new(server(0), 3);
@@ -510,10 +503,9 @@ mod tests {
             whole.report.from = OrderNo::new(46);
             whole.report.synced = OrderNo::new(57);
             let partial = whole.holding.map(|holding| Holding { keeping: Keeping::Partial, ..holding });
-            let status = Status { needed_from: OrderNo::new(5), is_short, ..Status::default() };
-            peers.note_own(Heard { holding: partial, ..whole }, &status);
+            peers.note_own(whole, &Status { needed_from: OrderNo::new(needed_from), ..Status::default() });
             peers.note(server(1), Heard { holding: None, ..whole });
-            peers.note(server(2), whole);
+            peers.note(server(2), Heard { holding: partial, ..whole });
             assert_eq!(peers.redundancy(), redundancy);
         }
     }
@@ -541,7 +533,7 @@ mod tests {
         }
     }
 
-    /// The second archive reports the same newest hole as this one, but was also full earlier. The third host is new.
+    /// The second archive has no hole, but will not store what is still in its ledger. The third host is new.
     #[test]
     fn a_full_archive_of_an_older_release_is_not_whole() {
         for (undone, redundancy) in [
@@ -553,7 +545,7 @@ mod tests {
             peers.note_settled(0);
             let mut whole = report(Health::Working, 0, 0, peers.settlement());
             whole.report.oldest = OrderNo::new(1);
-            whole.report.from = OrderNo::new(29);
+            whole.report.from = OrderNo::new(1);
             whole.report.synced = OrderNo::new(55);
             let full = Report { health: Health::Full, synced: OrderNo::new(39), ..whole.report };
             let partial = whole.holding.map(|holding| Holding { keeping: Keeping::Partial, ..holding });

@@ -191,9 +191,6 @@ impl<F: Files> Store<F> {
             return Ok(());
         }
         let written = self.write(Source::Peer, batch, &records, &wanted)?;
-        if !wanted.is_empty() {
-            self.history.is_short = written == Written::NoRoom;
-        }
         if written == Written::NoRoom
             && let Some(fetch) = self.history.fetch.take()
         {

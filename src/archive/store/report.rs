@@ -62,7 +62,6 @@ impl<F: Files> Store<F> {
             keeping,
             is_of_one_sequence: self.judges_only_one_sequence(&survey),
             needed_from: OrderNo::new(needed_from),
-            is_short: self.history.is_short,
             missing: span - held.count(),
             hole,
             lost: history.lost.count(),

@@ -171,8 +171,6 @@ pub(super) struct History {
     pub(super) unconfirmed: Option<Unconfirmed>,
     pub(super) peers: Peers,
     pub(super) fetch: Option<Fetch>,
-    /// The last transactions that a peer has sent for a hole have found no room.
-    pub(super) is_short: bool,
     /// The last fetches have ended because files could not be read here.
     pub(super) failed_fetches: Option<Failure>,
     /// That of the fetch which has begun last.

@@ -86,6 +86,7 @@ impl Order {
             archive.peers.note_writers(configuration.writers());
         }
         archive.peers.note_backlogs(&self.replica.ledger().backlog_starts());
+        archive.peers.note_needed_through(self.replica.ledger().archive_need().unwrap_or_default().last);
         // R-HELD: a change of members is settled here once all commands are delivered by which this server, or a former
         // member, has freed backlogs.
         if !archive.peers.is_settled() && self.replica.is_member() && self.replica.has_delivered_freeing() {

@@ -193,21 +193,21 @@ fn the_ledger_of_a_server_whose_archive_cannot_write_is_no_copy() {
     });
 }
 
-/// A runs a release without HOLDING, and shares an old hole with B. C's new archive is too short to know where the
-/// cursor is, and so whether that hole matters.
+/// A runs a release without HOLDING, and lacks the first file, as B does. C's new archive is too short to know where the
+/// cursor is, and so whether that file matters.
 #[test]
 fn a_short_archive_does_not_keep_an_older_one_from_counting_as_whole() {
     let setup = Setup { first_speaks: Features::OF_0F955E9, ..Setup::of(&[AMPLE, AMPLE, SHORT]) };
     needs_fix(Fix::CompareOlderWithPeers, "no server may be stopped", setup, |cluster| {
         cluster.send(150);
-        cluster.delete_file(&[A, B], 30);
+        cluster.delete_file(&[A, B], 1);
         cluster.add_cursor(Some(PARTICIPANT));
         cluster.stop(C);
         cluster.send(300);
         cluster.empty_disks(C);
         cluster.start(C);
         cluster.run(3 * SECOND);
-        assert!(!cluster.archived(B).contains(&30) && !cluster.archived(C).contains(&151));
+        assert!(!cluster.archived(B).contains(&1) && !cluster.archived(C).contains(&151));
         assert!(cluster.roles(C).ledger().left_to_archives().is_some());
         assert!(cluster.roles(B).archives_allow_stop());
         hold!(cluster.roles(C).archives_allow_stop(), "R-HELD", "C says that no server may be stopped");

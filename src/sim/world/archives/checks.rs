@@ -98,6 +98,12 @@ impl World {
         Ok(())
     }
 
+    /// Whether this server's archive lacks numbers between its first and its last.
+    pub(in crate::world) fn has_gap_in_archive(&mut self, server: usize) -> Result<bool, Broken> {
+        self.read_archives()?;
+        Ok(self.each_archive().nth(server).is_some_and(|archive| has_hole(&archive.held.keys().copied().collect())))
+    }
+
     /// Looks again and again, until all archives that are on are alike.
     pub(super) fn look_for_holes(&mut self) -> Result<(), Broken> {
         if self.are_archives_filled() {
