@@ -122,15 +122,16 @@ impl Device {
         }
         Ok(link.mtu)
     }
+}
 
-    fn not_attached(&self, mtu: u32, cause: io::Error) -> XdpError {
-        if !matches!(cause.raw_os_error(), Some(libc::EOPNOTSUPP | libc::EINVAL | libc::ERANGE)) {
-            return self.failed("attach the XDP program to")(cause);
-        }
-        let queues = device::receive_queues(&self.name);
-        let queues_max = device::receive_queues_max(&self.name);
-        XdpError::refused(&self.name, &device::driver(&self.name), mtu, queues, queues_max)
+/// Explains why the program could not be attached to the device `name`.
+pub(super) fn not_attached(name: &str, mtu: u32, cause: &io::Error) -> XdpError {
+    if !matches!(cause.raw_os_error(), Some(libc::EOPNOTSUPP | libc::EINVAL | libc::ERANGE)) {
+        return XdpError::system("attach the XDP program to", name, cause);
     }
+    let queues = device::receive_queues(name);
+    let queues_max = device::receive_queues_max(name);
+    XdpError::refused(name, &device::driver(name), mtu, queues, queues_max)
 }
 
 /// Checks that there is a device for this address.
@@ -239,7 +240,7 @@ pub(crate) fn attach(workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Resu
     // The policies are applied before the program runs, so that no datagram passes them by.
     let policies = Policies::read(served.iter().map(|it| it.socket.local()).collect(), &redirects);
     let policies = policies.map_err(device.failed("read the IPsec policies and routing rules for"))?;
-    let switch = Switch::attach(program, device.index).map_err(|cause| device.not_attached(mtu, cause))?;
+    let switch = Switch::attach(program, device.index).map_err(|cause| not_attached(&device.name, mtu, &cause))?;
     if device.is_veth {
         switch.follow_traffic(device.name.clone()).map_err(device.failed("start the thread for the traffic of"))?;
     }

@@ -15,6 +15,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+use super::attach::not_attached;
+use super::netlink::Netlink;
 use super::program;
 use crate::backend::Counters;
 
@@ -132,21 +134,24 @@ impl Switch {
     }
 }
 
-/// The thread's loop. It ends once all workers are gone, or if the program cannot be attached again.
+/// The thread's loop. It ends once all workers are gone.
 fn run(switch: &Weak<Switch>, name: &str) {
     super::give_up_capabilities();
     let mut judge = Judge { current: Inbound::Bypass, looks_against: 0 };
+    let mut has_warned = false;
     loop {
         std::thread::park_timeout(LOOK_EVERY);
         let Some(switch) = switch.upgrade() else { return };
         let Some(path) = judge.look(switch.take_traffic()) else { continue };
         if let Err(cause) = switch.set(path) {
-            tracing::warn!(
-                "af_xdp: cannot reattach the XDP program to {name}: {cause}; datagrams arrive through the network \
-                 stack until this server is restarted"
-            );
-            return;
+            if !has_warned {
+                warn_of_failed_attach(name, switch.device, &cause);
+                has_warned = true;
+            }
+            // The judge calls for the switch again after `LOOKS_TO_ATTACH` looks.
+            continue;
         }
+        has_warned = false;
         judge.current = path;
         match path {
             Inbound::Stack => {
@@ -160,6 +165,17 @@ fn run(switch: &Weak<Switch>, name: &str) {
             }
         }
     }
+}
+
+fn warn_of_failed_attach(name: &str, device: u32, cause: &io::Error) {
+    // The MTU may have been raised while the program was detached.
+    let link = Netlink::open().and_then(|mut netlink| netlink.link(device));
+    let error = not_attached(name, link.map_or(0, |link| link.mtu), cause);
+    let pause = (LOOK_EVERY * LOOKS_TO_ATTACH).as_secs();
+    tracing::warn!(
+        "{error}. Meanwhile, datagrams arrive through the network stack, and this server tries to reattach its XDP \
+         program every {pause} s"
+    );
 }
 
 /// A worker's hold on the switch, through which it reports what it receives.
