@@ -18,6 +18,10 @@ pub enum Fix {
     CheckAvoidedServers,
     /// A client checks a silent server even while it avoids all the others too.
     CheckSilentAmongAvoided,
+    /// A client keeps a server out for ever longer if it falls silent again without having answered a request.
+    BarRelapsingServers,
+    /// The reply to an earlier health check does not readmit such a server.
+    IgnoreLateChecks,
     /// A refused request is retried at an avoided server that may have admitted it.
     AskAwaitedServers,
     /// A request that a majority refuses for a limit or a missing feature does not wait for a silent server.

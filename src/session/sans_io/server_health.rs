@@ -12,6 +12,11 @@
 //! answered a later one first, and not refused this one: it was lost. Its time includes the timeout, which each loss
 //! would otherwise double. With one request in flight, a loss looks like a slow server, and does double the timeout.
 //!
+//! **A server that relapses is barred.** It may pass every check, and yet lose long datagrams or reply seconds late.
+//! So the silences are counted in which another server promptly answered in its place, until it answers a request.
+//! From the second on, they do not lengthen its timeout, and only a timely reply to its latest check readmits it.
+//! Each of them doubles the pause before that check, up to [`BARRED_PAUSE_MAX`].
+//!
 //! **Why the longest, not a mean with its deviation.** Answers come in bursts. Thousands of quick ones erase the last
 //! stall from a mean within milliseconds, and the next stall then causes a retry storm. (Measured on two processors
 //! shared with compilers, at 60,000 requests a second: a timeout of twice the mean plus four deviations retried 13 % of
@@ -22,18 +27,33 @@
 //!
 //! **Not here**: which server is asked next (`retries`); how an avoided one is found to be back (`health_checks`).
 
-use ordain_types::{LocalTime, OrderNo, RoundTrip, Span};
+use ordain_types::{LocalTime, OrderNo, RoundTrip, Span, mutate};
 
 use super::types::Config;
 
 /// The longest response time is taken over the current and the previous window of this length.
 const WINDOW: Span = Span::secs(1);
 /// The usual pause between the health checks of an avoided server.
-const CHECK_EVERY: Span = Span::secs(1);
+pub(super) const CHECK_EVERY: Span = Span::secs(1);
+/// The longest pause between the health checks of a barred server.
+const BARRED_PAUSE_MAX: Span = Span::secs(16);
+/// So many failovers in a row bar a server. A single one may be due to a lost datagram or a short stall.
+const FAILOVERS_TO_BAR: u8 = 2;
 /// Maximum number of retries sent to a silent server within [`RETRIES_SPAN`].
 pub(super) const RETRIES_MAX: u32 = 512;
 /// See [`RETRIES_MAX`].
 pub(super) const RETRIES_SPAN: Span = Span::millis(50);
+
+/// What ends the avoidance of a server.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Readmission {
+    #[default]
+    AnyDatagram,
+    /// It is barred, and has not been checked since.
+    AfterPause,
+    /// It is barred, and must reply in time to the check that was sent at this time.
+    TimelyReply(LocalTime),
+}
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ServerHealth {
@@ -57,6 +77,13 @@ pub(super) struct ServerHealth {
     pub(super) steady: LocalTime,
     /// When it was last checked, or gave a reason to avoid it.
     checked: LocalTime,
+    readmission: Readmission,
+    /// Counts the checks that it got while barred, to tell their replies apart.
+    pub(super) check_number: u32,
+    /// In how many silences another server has answered in its place, since it last answered a request.
+    failovers: u8,
+    /// When the last of those silences was noticed.
+    counted_silence: LocalTime,
     /// The order number that its OPENED must show, or else it stays avoided.
     pub(super) must_reach: Option<OrderNo>,
     /// Retries sent since `since`, and since it was last heard.
@@ -67,7 +94,7 @@ pub(super) struct ServerHealth {
 impl ServerHealth {
     pub(super) fn on_datagram(&mut self, now: LocalTime) {
         self.heard = now;
-        self.avoid = false;
+        self.avoid &= self.is_barred();
         self.silent_since = None;
         self.retries = 0;
     }
@@ -98,9 +125,46 @@ impl ServerHealth {
         self.checked = now;
     }
 
+    /// Records that another server has promptly answered a request that was sent to this one at `sent`.
+    pub(super) fn note_failover(&mut self, sent: LocalTime) {
+        mutate!(BarRelapsingServers => return);
+        let is_new = |since: &LocalTime| *since > sent && *since != self.counted_silence;
+        let Some(since) = self.silent_since.filter(is_new) else { return };
+        self.counted_silence = since;
+        self.failovers = self.failovers.saturating_add(1);
+        if self.failovers >= FAILOVERS_TO_BAR {
+            self.readmission = Readmission::AfterPause;
+        }
+    }
+
+    pub(super) fn is_barred(&self) -> bool {
+        self.readmission != Readmission::AnyDatagram
+    }
+
+    /// Lets the server's next datagram readmit it.
+    pub(super) fn lift_bar(&mut self) {
+        self.readmission = Readmission::AnyDatagram;
+    }
+
+    /// Readmits a barred server if the reply to its latest check has taken at most `allowed`.
+    pub(super) fn on_check_reply(&mut self, now: LocalTime, allowed: Span) {
+        let Readmission::TimelyReply(sent) = self.readmission else { return };
+        if now.since(sent) <= allowed {
+            self.lift_bar();
+            self.avoid = false;
+        }
+    }
+
+    fn barred_pause(&self) -> Span {
+        let doublings = self.failovers.saturating_sub(FAILOVERS_TO_BAR);
+        let factor = 2_u64.saturating_pow(u32::from(doublings));
+        Span::new(CHECK_EVERY.get().saturating_mul(factor)).min(BARRED_PAUSE_MAX)
+    }
+
     /// Whether an avoided server is due for a health check.
     pub(super) fn is_check_due(&self, now: LocalTime, is_preferred: bool, config: &Config) -> bool {
         let pause = match self.silent_since {
+            _ if self.is_barred() => self.barred_pause(),
             // One lost datagram can look like silence, and the other servers may be far away. So the first check comes
             // soon, and each doubles the pause.
             Some(since) if is_preferred => self.checked.since(since).max(config.notice_min).min(CHECK_EVERY),
@@ -111,10 +175,16 @@ impl ServerHealth {
 
     pub(super) fn note_check(&mut self, now: LocalTime) {
         self.checked = now;
+        if self.is_barred() {
+            self.readmission = Readmission::TimelyReply(now);
+            self.check_number = self.check_number.wrapping_add(1);
+        }
     }
 
     #[inline]
     pub(super) fn measure(&mut self, now: LocalTime, took: Span) {
+        self.failovers = 0;
+        self.lift_bar();
         // A mean of zero says that nothing was measured, so it is kept above that.
         let took = took.max(Span::new(1));
         let mean = if self.mean == Span::default() { took.get() } else { self.mean.get() };

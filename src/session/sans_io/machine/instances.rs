@@ -108,7 +108,7 @@ impl Machine {
             let nonce = opened.nonce;
             return self.session_of(nonce).is_some()
                 || self.latest.is_latest_probe(nonce)
-                || nonce == self.check_nonce();
+                || self.is_latest_check(nonce);
         }
         self.sessions.find(session).is_some()
     }

@@ -345,6 +345,7 @@ impl Machine {
                 ToClient::History(view) => history = Some(view),
                 ToClient::Opened(opened) => {
                     self.credits[server.index()].bdp.opened(now, opened.nonce);
+                    self.judge_delay(now, server, opened.nonce);
                     self.judge_progress(now, server, of_session(session));
                     self.on_open_reply(now, envelope.instance, session, opened, history.take());
                 }
@@ -387,7 +388,7 @@ impl Machine {
         opened: OpenedSession,
         history: Option<HistoryView<'_>>,
     ) {
-        if opened.nonce == self.check_nonce() {
+        if health_checks::is_check(opened.nonce) {
             return;
         }
         if instance == self.instance {

@@ -13,6 +13,8 @@ impl Machine {
     pub(super) fn measure(&mut self, now: LocalTime, server: ServerId, slot: u32) {
         let flight = self.pool.get(slot);
         let health = &mut self.health[server.index()];
+        let is_prompt_retry =
+            flight.attempts > 1 && flight.asked == server && now.since(flight.resent) <= health.timeout(&self.config);
         if let Some(sent) = sent_unless_lost(flight, server, health) {
             health.measure(now, now.since(sent));
         }
@@ -22,9 +24,13 @@ impl Machine {
         for slower in [flight.first, flight.asked].into_iter().filter(|slower| *slower != server) {
             let health = &mut self.health[slower.index()];
             if let Some(sent) = sent_unless_lost(flight, slower, health) {
-                // An attempt at a server that was already silent says nothing about its response time.
+                if is_prompt_retry {
+                    health.note_failover(sent);
+                }
+                // An attempt at a server that was already silent or keeps failing says nothing about its response time.
                 let was_silent = health.silent_since.is_some_and(|since| since <= sent);
-                health.at_least(now, if was_silent { Span::default() } else { now.since(sent) });
+                let says_nothing = was_silent || health.is_barred();
+                health.at_least(now, if says_nothing { Span::default() } else { now.since(sent) });
             }
         }
     }

@@ -1,4 +1,6 @@
 //! Scenarios in which a client must keep its requests from a server that cannot order them (R-HEALTH-CHECK).
+use std::collections::VecDeque;
+
 use ordain_client::{Choice, Options};
 use ordain_os::poll::pause;
 use ordain_types::{Fix, Span};
@@ -38,8 +40,12 @@ struct SentToA {
 fn watch_a(cluster: &mut Testbed, span_ns: u64) -> SentToA {
     cluster.arrived.clear();
     cluster.run(span_ns);
+    sent_to_a(&cluster.arrived)
+}
+
+fn sent_to_a(datagrams: &[Transit]) -> SentToA {
     let mut sent = SentToA::default();
-    for datagram in cluster.arrived.iter().filter(|datagram| datagram.to == Endpoint::ForClients(A)) {
+    for datagram in datagrams.iter().filter(|datagram| datagram.to == Endpoint::ForClients(A)) {
         for (_, message) in parse_to_server(datagram.body(), Default::default()).into_iter().flatten() {
             match message {
                 ToServer::Request(_) | ToServer::Send(_) => sent.requests += 1,
@@ -111,4 +117,61 @@ fn a_server_that_follows_the_order_but_cannot_add_to_it_gets_no_request() {
         };
         outage_of_a(cluster, Choice::Spread, mute_a, Testbed::heal)
     });
+}
+
+/// A's checks get through, as on a path that loses only long datagrams.
+#[test]
+fn a_server_that_passes_checks_but_loses_requests_is_kept_out_ever_longer() {
+    needs_fix(Fix::BarRelapsingServers, "again and again", THREE, |cluster| {
+        let sender = begin_steady_sender(cluster, Choice::Spread, 20);
+        assert!(watch_a(cluster, 500 * MS).requests > 0);
+        cluster.lose(|datagram| sent_to_a(std::slice::from_ref(datagram)).requests > 0);
+        cluster.run(6 * SECOND);
+        cluster.lost.clear();
+        cluster.run(5 * SECOND);
+        let lost = sent_to_a(&cluster.lost);
+        cluster.heal();
+        let after = watch_a(cluster, 8 * SECOND);
+        cluster.join(&sender);
+        // A is readmitted after about 1, 2, 4, 8 and 16 s.
+        hold!(lost.requests <= 1, RULE, "requests go to A again and again: {lost:?}");
+        hold!(after.requests > 0, RULE, "A stays unused after its return: {after:?}");
+        Ok(())
+    });
+}
+
+/// A reply to a check arrives just after the next check but one has left, so only its nonce shows its age.
+#[test]
+fn a_server_whose_replies_come_late_gets_no_request() {
+    const DELAY_NS: u64 = 2_100 * MS;
+
+    for fix in [Fix::BarRelapsingServers, Fix::IgnoreLateChecks] {
+        needs_fix(fix, "while it is late", THREE, |cluster| {
+            let sender = begin_steady_sender(cluster, Choice::Server(id(A)), 15);
+            assert!(watch_a(cluster, 500 * MS).requests > 0);
+            cluster.lose(|datagram| matches!(datagram.to, Endpoint::User(..)) && datagram.is_of_server(A));
+            let mut held: VecDeque<(u64, Transit)> = VecDeque::new();
+            let mut requests_during = |cluster: &mut Testbed, milliseconds: u64| {
+                let mut requests = 0;
+                for _ in 0..milliseconds {
+                    requests += watch_a(cluster, MS).requests;
+                    let now = cluster.now;
+                    held.extend(cluster.lost.drain(..).map(|datagram| (now + DELAY_NS, datagram)));
+                    let due = held.iter().take_while(|(at, _)| *at <= now).count();
+                    for (_, datagram) in held.drain(..due) {
+                        cluster.deliver_late(&datagram);
+                    }
+                }
+                requests
+            };
+            requests_during(cluster, 4_500);
+            let during = requests_during(cluster, 6_000);
+            cluster.heal();
+            let after = watch_a(cluster, 3 * SECOND);
+            cluster.join(&sender);
+            hold!(during == 0, RULE, "{during} requests go to A while it is late");
+            hold!(after.requests > 0, RULE, "A stays unused after its return: {after:?}");
+            Ok(())
+        });
+    }
 }

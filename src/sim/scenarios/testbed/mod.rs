@@ -257,6 +257,12 @@ impl Testbed {
         }
     }
 
+    /// Hands a user a datagram that the script has withheld.
+    pub(super) fn deliver_late(&mut self, datagram: &Transit) {
+        let Endpoint::User(user, port) = datagram.to else { panic!("the datagram is not for a user") };
+        self.users[user].receive(self.cluster.now, port, datagram);
+    }
+
     /// Handles all that is due next, at `until` at the latest.
     fn step(&mut self, until: u64) {
         let next = self.users.iter().map(|user| user.wake_at).fold(until, u64::min);
