@@ -530,6 +530,32 @@ fn preferred_server_is_checked_soon_after_a_loss_and_then_ever_less_often() {
     assert_eq!(rig.seen()[0].server, server_id(1));
 }
 
+/// Server 1 replies to every check, but its requests are lost.
+#[test]
+fn relapses_of_a_server_do_not_lengthen_its_timeout_and_become_rare() {
+    let mut rig = Rig::open(|_| ());
+    rig.submit();
+    let first = rig.seen().remove(0);
+    rig.answer(first.server, &first, 1);
+    let mut lost = 0;
+    for order in 2..20_000 {
+        if rig.machine.in_flight() == 0 {
+            rig.submit();
+        }
+        rig.pass(Span::millis(1));
+        for seen in rig.seen() {
+            if seen.server == server_id(1) {
+                lost += 1;
+            } else {
+                rig.answer(seen.server, &seen, order);
+            }
+        }
+        // Only the first failover doubles it.
+        assert!(rig.machine.peer(server_id(1)).notice <= Span::millis(10));
+    }
+    assert_eq!(lost, 6, "two at once, and one each after 1, 3, 7 and 15 s");
+}
+
 #[test]
 fn garbage_and_other_keys_are_dropped_and_counted() {
     let mut rig = Rig::open(|_| ());
