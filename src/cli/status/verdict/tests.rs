@@ -476,7 +476,7 @@ fn a_silent_server_gets_only_a_cause_that_its_peers_have_seen() {
     for (line, words, names_key) in [
         (line(5e3, "house", "peer_left"), "server 3 was stopped, and has not rejoined: start it again", false),
         (line(5e3, "house", "other"), "server 3 does not answer: no other server hears it either", false),
-        (line(5e3, "order", "peer_unverified"), "server 1 could not verify", true),
+        (line(5e3, "order", "peer_unverified"), "Server 1 could not verify", true),
         (line(3.0, "house", "peer_left"), "server 3 does not answer: another server hears it, so it is running", false),
     ] {
         assert!(line.contains(words) && line.contains("cluster key") == names_key, "{line}");
