@@ -304,7 +304,9 @@ fn s172_at_another_site() {
 
 #[test]
 fn s172_nothing_is_left_but_the_age_of_the_file() {
-    second_install(Fix::ExpireSuccessorFile, "may have ordered since", |install, _| install.age = Span::secs(3_601));
+    second_install(Fix::ExpireSuccessorFile, "may have ordered transactions since", |install, _| {
+        install.age = Span::secs(3_601)
+    });
 }
 
 /// A successor has ordered at another site. The parent's hosts come back, get its file, and are started.
