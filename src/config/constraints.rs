@@ -3,8 +3,6 @@
 //! **Not here**: what depends on this host's files (`directories`).
 use std::path::Path;
 
-use ordain_protocol::log::frames_for_data;
-use ordain_wire::body_max;
 use ordain_wire::encryption::Encryption;
 
 use crate::error::{ConfigFault, Faults, ValueSource};
@@ -66,7 +64,6 @@ pub(crate) fn check(config: &Config, faults: &mut Faults) {
     check_journal_dir(config, faults);
     check_encryption(config, faults);
     check_archive(config, faults);
-    check_frames(config, faults);
 }
 
 fn check_bounds(config: &Config, faults: &mut Faults) {
@@ -143,19 +140,6 @@ fn check_archive(config: &Config, faults: &mut Faults) {
     let is_in_file = matches!(dir.place, ValueSource::Line(..));
     if is_in_file && sharing_servers(config, &archive.dir).is_some() {
         faults.push(dir.fault("servers on the same host would share this directory", "put {id} into the path"));
-    }
-}
-
-/// Rejects a `ledger.frames` with which a server would refuse data that `write.data_max` allows.
-fn check_frames(config: &Config, faults: &mut Faults) {
-    let settings = &config.settings;
-    let data_max = settings.write.data_max;
-    let servers = config.servers().len();
-    let least = frames_for_data(data_max, servers, body_max(settings.wire.payload));
-    if settings.ledger.frames < least {
-        let why = format!("with {servers} servers, that is too small for write.data_max = {data_max}");
-        let mend = format!("raise it to at least {}KiB, or lower write.data_max", least.div_ceil(1 << 10));
-        faults.push(InForce::of(config, "ledger.frames").fault(&why, &mend));
     }
 }
 

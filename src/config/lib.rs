@@ -49,9 +49,11 @@ use std::path::{Path, PathBuf};
 use ordain_keys::keyring::Keyring;
 use ordain_keys::{KeyError, regular};
 use ordain_protocol::ledger::{DataLimits, Limits};
+use ordain_protocol::log::frames_for_data;
 use ordain_stats::file_name;
 use ordain_types::{HISTORY_MAX, PARTICIPANTS_MAX, ServerId, WINDOW};
 use ordain_wire::auth::ClusterKey;
+use ordain_wire::body_max;
 
 use self::error::{ConfigFault, Faults};
 use self::schema::{Auth, OwnAddresses, SETTINGS, Scope, Settings, find};
@@ -250,6 +252,16 @@ impl Config {
     #[must_use]
     pub const fn data_limits(&self) -> DataLimits {
         DataLimits::new(self.settings.ledger.retain_data, self.settings.ledger.backlog)
+    }
+
+    /// The memory for frames. It is more than `ledger.frames` if a server would otherwise refuse data that
+    /// `write.data_max` allows.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn frame_memory(&self) -> usize {
+        let settings = &self.settings;
+        let least = frames_for_data(settings.write.data_max, self.servers().len(), body_max(settings.wire.payload));
+        settings.ledger.frames.max(least)
     }
 
     /// The directory for a server's state that must survive a restart.

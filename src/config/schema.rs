@@ -486,7 +486,8 @@ settings! {
         /// it. The smallest value among the servers applies, but never less than the sum of the quotas. If
         /// `write.data_max` is above 1024, the laptop profile's default is 12MiB.
         backlog: usize = "64MiB" / "8MiB", Local, bytes(DataLimits::BACKLOG);
-        /// Memory for the frames that are kept for lagging servers.
+        /// Memory for the frames that are kept for lagging servers. If it is too small for `write.data_max`, a server
+        /// allocates as much as that needs.
         frames: usize = "64MiB" / "3MiB", Local, Kind::Bytes { min: MIB, max: 4_096 * MIB };
         /// Maximum number of sessions of all clients together.
         sessions: usize = "16384" / "4096", Agreed, Kind::Count { min: 1, max: 1 << 20, unit: "sessions" };

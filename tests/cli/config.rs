@@ -181,17 +181,18 @@ fn check_tells_every_fault_with_file_line_range_and_fix() {
 }
 
 #[test]
-fn frames_that_are_too_small_for_the_longest_data_are_refused_with_the_size_that_is_needed() {
+fn frames_that_are_too_small_for_the_longest_data_are_enlarged() {
     let dir = cluster();
-    let few_frames = ["--set", "ledger.frames=1MiB"];
-    let parts = ["ledger.frames", "too small for write.data_max = 64000", "at least 1097KiB"];
-    let check = ["config", "check", "d/ordain.toml"];
-    refused(dir.path(), &[&check[..], &few_frames].concat(), 2, &parts);
-    refused(dir.path(), &[&["serve", "--config", "d/ordain.toml", "--id", "1"][..], &few_frames].concat(), 2, &parts);
-    for remedy in [["ledger.frames=1097KiB", "write.data_max=64000"], ["ledger.frames=1MiB", "write.data_max=32000"]] {
-        let run = ordain(dir.path(), &[&check[..], &["--set", remedy[0], "--set", remedy[1]]].concat());
-        assert_eq!(run.status, 0, "{}", run.err);
-    }
+    let run = ordain(dir.path(), &["config", "check", "d/ordain.toml", "--set", "ledger.frames=1MiB"]);
+    assert_eq!(run.status, 0, "{}", run.err);
+    let frames_kib = |set: &[&str]| {
+        let set: Vec<_> = set.iter().map(|setting| (*setting).to_owned()).collect();
+        let config = ordain::server::config::Config::load(&dir.path().join("d/ordain.toml"), &set).unwrap();
+        config.frame_memory().div_ceil(1 << 10)
+    };
+    assert_eq!(frames_kib(&["ledger.frames=1MiB"]), 1097);
+    assert_eq!(frames_kib(&["ledger.frames=1MiB", "write.data_max=32000"]), 1024);
+    assert_eq!(frames_kib(&["ledger.frames=2MiB"]), 2048);
 }
 
 /// Any unambiguous spelling of a value is accepted; otherwise the error explains the format, not the range.

@@ -245,7 +245,7 @@ impl<'a> Plan<'a> {
             max_ahead: configured.broadcast.max_ahead,
             min_gap: configured.epoch.min_gap,
             inflight: configured.limits.requests_in_flight,
-            frames: configured.ledger.frames,
+            frames: self.config.frame_memory(),
             limits: self.config.ledger_limits(),
             flow: flow::Settings {
                 is_on: configured.flow.enabled,
