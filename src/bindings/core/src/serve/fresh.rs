@@ -155,8 +155,8 @@ impl SqlWait {
         // The snapshot may happen to be fresh. To accept it then would give a program that fails only under load.
         if self.is_in_transaction && matches!(isolation.as_str(), "repeatable read" | "serializable") {
             return Err(Error::argument(format_args!(
-                "this connection is in a {isolation} transaction, so it cannot see newer commits. Wait for the replica \
-                 before you begin the transaction, or turn autocommit on"
+                "this connection is in a {isolation} transaction, so its snapshot cannot show newer commits. Wait for \
+                 the replica before you begin the transaction, or turn autocommit on"
             )));
         }
         if progress == "1" {
