@@ -32,7 +32,8 @@ impl CRequest {
         let len = self.data_len;
         if count > PARTICIPANTS_MAX {
             return Err(Error::argument(format_args!(
-                "{count} participants were given, but a transaction must have 1 to {PARTICIPANTS_MAX}")));
+                "{count} participants were given, but a transaction must have 1 to {PARTICIPANTS_MAX}"
+            )));
         }
         if len > DATA_MAX && !takes_long_data {
             let text = format_args!(

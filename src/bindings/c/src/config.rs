@@ -58,8 +58,7 @@ impl COptions {
         };
         let unknown_flags = known.flags & !(FOLLOW_NAMES | IN_ORDER | LONG_OUTCOMES | REOPEN_AFTER_FORK | LONG_DATA);
         if unknown_flags != 0 || unknown.iter().any(|byte| *byte != 0) {
-            let text =
-                "this version of libordain does not support one of the options that you set; set newer options to \
+            let text = "this version of libordain does not support one of the options that you set; set newer options to \
                  zero, or upgrade the library";
             return Err(Error::new(Code::Unsupported, text));
         }

@@ -121,8 +121,7 @@ impl<T, R> Object<T, R> {
 }
 
 fn forked() -> Error {
-    let text =
-        "this object belongs to the parent process; open a new one after fork. To reopen objects automatically, set \
+    let text = "this object belongs to the parent process; open a new one after fork. To reopen objects automatically, set \
          ORDAIN_REOPEN_AFTER_FORK (not supported for subscriptions)";
     Error::new(Code::Forked, text)
 }

@@ -132,7 +132,9 @@ pub unsafe extern "C" fn ordain_transaction_bookmark(
         let batch = required(batch, "batch")?;
         if index >= batch.count {
             return Err(Error::argument(format_args!(
-                "index {index} is out of range: the batch has {} transactions", batch.count)));
+                "index {index} is out of range: the batch has {} transactions",
+                batch.count
+            )));
         }
         // SAFETY: the batch is still valid.
         let last = unsafe { text(batch.bookmark, "batch.bookmark") }?;

@@ -98,7 +98,9 @@ impl Request<'_> {
         let ids = self.participants;
         if !(1..=PARTICIPANTS_MAX).contains(&ids.len()) {
             return Err(Error::argument(format_args!(
-                "{} participants were given, but a transaction must have 1 to {PARTICIPANTS_MAX}", ids.len())));
+                "{} participants were given, but a transaction must have 1 to {PARTICIPANTS_MAX}",
+                ids.len()
+            )));
         }
         let mut buffer = [NodeId::new(0); PARTICIPANTS_MAX];
         let participants = &mut buffer[..ids.len()];
@@ -110,7 +112,9 @@ impl Request<'_> {
         }
         let Some(depth) = u8::try_from(self.history).ok().filter(|depth| usize::from(*depth) <= HISTORY_MAX) else {
             return Err(Error::argument(format_args!(
-                "history {} is out of range; it must be 0 to {HISTORY_MAX}", self.history)));
+                "history {} is out of range; it must be 0 to {HISTORY_MAX}",
+                self.history
+            )));
         };
         let token = self.retry_token.map(str::parse).transpose().map_err(Error::argument)?;
         Ok(call(&Ask { tx: self.tx, participants, depth, user }, token)?)
@@ -144,7 +148,9 @@ impl Query {
         // A first number of 0 asks for whatever is oldest, so nothing that it wants can be gone.
         if page.gone_below && first > 0 {
             let text = format_args!(
-                "number {first} is past retention: the oldest that the servers still have is {}", page.from);
+                "number {first} is past retention: the oldest that the servers still have is {}",
+                page.from
+            );
             return Err(Error::new(Code::Gone, text).with(Fact::Oldest, page.from));
         }
         Ok(batch)

@@ -17,7 +17,8 @@ pub fn catch<T>(call: impl FnOnce() -> Result<T>) -> Result<T> {
 fn internal(what: &str) -> Error {
     let text = format_args!(
         "Ordain's client library has hit a bug ({what}); create a new object to replace this one, and please report \
-         the bug");
+         the bug"
+    );
     Error::new(Code::Internal, text).undecided()
 }
 

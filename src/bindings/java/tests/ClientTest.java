@@ -116,7 +116,7 @@ public final class ClientTest {
         invalid("retry token", () -> client.sendAsync(new Request(tx, ids(1), NONE).withRetryToken("soon")).join());
         invalid("seq is -1", () -> new Position(0, -1));
         try (var feed = Subscription.open(CONFIG, 1, Position.START); var reader = Reader.open(CONFIG)) {
-            invalid("`most` is 0", () -> feed.nextBatch(0, LONG));
+            invalid("most is 0", () -> feed.nextBatch(0, LONG));
             invalid("wait", () -> feed.nextBatch(1, LONG.negated()));
             invalid("limit is 0", () -> reader.order(1, 0));
             invalid("first is -1", () -> reader.participant(1, -1, 1));

@@ -190,8 +190,7 @@ pub(super) struct Unknown;
 
 impl Dialect for Unknown {
     fn hazards(&mut self, _host: &mut dyn Host) -> Sql<Vec<String>> {
-        let text =
-            "this database is neither SQLite nor PostgreSQL 12 or later, so the library cannot check that calls can \
+        let text = "this database is neither SQLite nor PostgreSQL 12 or later, so the library cannot check that calls can \
              safely share a database transaction. Avoid SQL sequences, deferred constraints and transaction-scoped \
              settings";
         Ok(vec![text.into()])

@@ -88,7 +88,8 @@ impl FreshReads {
         let timeout = timeout.unwrap_or(self.timeout);
         if timeout == Span::default() {
             return Err(Error::argument(
-                "the timeout is 0, but a fresh read must ask the servers; use a timeout above 0"));
+                "the timeout is 0, but a fresh read must ask the servers; use a timeout above 0",
+            ));
         }
         let wait = self.reader().as_ref().ok_or_else(Error::closed)?.begin(service, timeout);
         let inspection = match connection.product {
@@ -190,8 +191,7 @@ impl SqlWait {
 
     fn on_bookmark(&mut self, text: &str) -> Result<()> {
         if text.starts_with(OPEN) {
-            let text =
-                "this connection sees a call that is half applied. This happens on the replica's own connection, on a \
+            let text = "this connection sees a call that is half applied. This happens on the replica's own connection, on a \
                  connection that reads uncommitted rows, or if your function commits during a call. Use a separate \
                  connection to the database of a running replica";
             return Err(Error::new(Code::Store, text));

@@ -114,13 +114,15 @@ impl dyn Host + '_ {
 }
 
 pub(super) fn columns<const N: usize>(row: Row) -> Sql<[String; N]> {
-    row.try_into().map_err(|row| Exception::found(format_args!(
-        "the database driver returned {row:?} where {N} columns were expected")).fatal())
+    row.try_into().map_err(|row| {
+        Exception::found(format_args!("the database driver returned {row:?} where {N} columns were expected")).fatal()
+    })
 }
 
 pub(super) fn parse<T: FromStr>(text: &str) -> Sql<T> {
-    text.parse().map_err(|_| Exception::found(format_args!(
-        "the database returned `{text}` where a number was expected")).fatal())
+    text.parse().map_err(|_| {
+        Exception::found(format_args!("the database returned `{text}` where a number was expected")).fatal()
+    })
 }
 
 /// Gives the function's verdict.

@@ -29,9 +29,11 @@ pub(super) enum Reason {
 impl Reason {
     fn text(&self) -> Option<String> {
         Some(match self {
-            Self::Unseen => "the library cannot see all the statements that the calls run; use `execute` of psycopg 3, \
+            Self::Unseen => {
+                "the library cannot see all the statements that the calls run; use `execute` of psycopg 3, \
                              or PostgreSQL's own JDBC driver"
-                .to_owned(),
+                    .to_owned()
+            }
             Self::Statement(word) => format!("a statement with `{word}` may do more than change rows"),
             Self::Code(place) => format!("the calls may run {place}, which may do more than change rows"),
             Self::TemporaryTable => "the connection has a temporary table or sequence; use a permanent one".to_owned(),

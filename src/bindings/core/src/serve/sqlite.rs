@@ -192,7 +192,8 @@ impl Dialect for Sqlite {
         for [name] in host.rows("SELECT name FROM pragma_database_list WHERE name NOT IN ('main', 'temp')")? {
             hazards.push(format!(
                 "a crash may commit the attached database `{name}` without the main database; use the attached \
-                 database only for reading"));
+                 database only for reading"
+            ));
         }
         if self.lacks_journal {
             hazards.push("with journal_mode = OFF a failed call cannot be undone; use journal_mode = WAL".into());

@@ -70,8 +70,7 @@ impl Limits {
         if clock::monotonic() < self.until {
             return None;
         }
-        let text =
-            "no answer within the timeout, part of which was spent waiting behind other calls on this object; check \
+        let text = "no answer within the timeout, part of which was spent waiting behind other calls on this object; check \
              the servers, their addresses and the key";
         let mut late = Error::new(Code::Unreachable, text);
         late.retry = true;

@@ -147,9 +147,7 @@ def closed(may_have_place: bool) -> OrdainError:
 
 def forked() -> OrdainError:
     """For a call that was begun in the parent process."""
-    return make(
-        4, "forked", "this call started before a fork, so only the parent can continue it", True, False, None
-    )
+    return make(4, "forked", "this call started before a fork, so only the parent can continue it", True, False, None)
 
 
 def timed_out() -> OrdainError:

@@ -475,7 +475,8 @@ impl Dialect for Postgres {
         hazards.extend(self.session.settings.hazard());
         if let Some(zone) = host.value("SHOW timezone")?.filter(|zone| !zone.ends_with("UTC") && zone != "GMT") {
             hazards.push(format!(
-                "this connection's time zone is {zone}; give all replicas the same time zone, preferably UTC"));
+                "this connection's time zone is {zone}; give all replicas the same time zone, preferably UTC"
+            ));
         }
         hazards.extend(self.hazards_of_calls.iter().map(|warning| warning.to_string()));
         Ok(hazards)
