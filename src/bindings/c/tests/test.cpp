@@ -106,7 +106,7 @@ static void places_retries_and_queries(ordain_client *client) {
     OK(ordain_send(client, &first, &place, &error));
     CHECK(place->order == 1);
     first.data_len = 3;
-    FAILS(ordain_send(client, &first, &place, &error), ORDAIN_TX_DIFFERS, "data");
+    FAILS(ordain_send(client, &first, &place, &error), ORDAIN_TX_DIFFERS, "payload");
     CHECK(place == nullptr);
 
     ordain_reader *reader;

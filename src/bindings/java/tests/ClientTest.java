@@ -131,7 +131,7 @@ public final class ClientTest {
         Place second = client.order(UUID.randomUUID(), ids(5), 4);
         check(second.parts().equals(List.of(new Part(5, 2, List.of(new Part.Earlier(1, first))))));
         check(client.sendAsync(request).join().equals(place));
-        OrdainException differs = fails(ErrorCode.TX_DIFFERS, "data", () -> client.send(first, ids(5), NONE));
+        OrdainException differs = fails(ErrorCode.TX_DIFFERS, "payload", () -> client.send(first, ids(5), NONE));
         check(differs.code().number() == 19 && !differs.retry() && differs.participant().isEmpty());
         try (var reader = Reader.open(CONFIG)) {
             List<Transaction> found;
