@@ -214,7 +214,10 @@ impl fmt::Display for OrderError {
                 write!(f, "the request number was used for another transaction: create a new client")
             }
             Self::TxDiffers => {
-                write!(f, "this id was already used with other participants or another payload; ids must be unique")
+                write!(
+                    f,
+                    "this id was already used with other participants or another payload; new data needs a new id"
+                )
             }
             Self::Malformed(Some(fault)) => write!(f, "not allowed: {}", fault.text()),
             Self::Malformed(None) => write!(

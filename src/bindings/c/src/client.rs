@@ -37,7 +37,7 @@ impl CRequest {
         }
         if len > DATA_MAX && !takes_long_data {
             let text = format_args!(
-                "the payload has {len} bytes, but the limit is {DATA_MAX}; to send larger payloads, open the client \
+                "the payload has {len} bytes, but may have at most {DATA_MAX}; to send more, open the client \
                  with ORDAIN_LONG_DATA"
             );
             return Err(Error::new(Code::DataTooLong, text));

@@ -77,7 +77,7 @@ static void bad_requests(ordain_client *client) {
     refuses([](auto &it) { it.participant_count = SIZE_MAX; }, ORDAIN_INVALID_ARGUMENT, "1 to 64");
     refuses([](auto &it) { it.participant_count = 2; }, ORDAIN_INVALID_ARGUMENT, "twice");
     refuses([](auto &it) { it.data = nullptr; }, ORDAIN_INVALID_ARGUMENT, "data is NULL");
-    refuses([](auto &it) { it.data_len = SIZE_MAX; }, ORDAIN_DATA_TOO_LONG, "the limit is 1024");
+    refuses([](auto &it) { it.data_len = SIZE_MAX; }, ORDAIN_DATA_TOO_LONG, "at most 1024");
     refuses([](auto &it) { it.history = 17; }, ORDAIN_INVALID_ARGUMENT, "0 to 16");
     refuses([](auto &it) { it.retry_token = "soon"; }, ORDAIN_INVALID_ARGUMENT, "retry token");
     INVALID(ordain_send(nullptr, &good, nullptr, &error), "client is NULL");
@@ -130,7 +130,7 @@ static void places_retries_and_queries(ordain_client *client) {
 
     ordain_subscription *feed;
     OK(ordain_subscribe(&config, 5, &other, &feed, &error));
-    INVALID(ordain_next_batch(feed, 0, 0, &batch, &error), "`most` is 0");
+    INVALID(ordain_next_batch(feed, 0, 0, &batch, &error), "most is 0");
     INVALID(ordain_next_batch(feed, 1, 0, nullptr, &error), "batch is NULL");
     INVALID(ordain_ack(nullptr, other, &error), "subscription is NULL");
     FAILS(ordain_next_batch(feed, 1, 60000, &batch, &error), ORDAIN_INSTANCE_CHANGED, "instance");

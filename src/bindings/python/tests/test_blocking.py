@@ -174,7 +174,7 @@ def test_each_bad_argument_is_named(cluster):
         (invalid, "history 17", lambda: client.order(tx, [1], history=17)),
         (invalid, "retry token", lambda: client.send(tx, [1], retry_token="soon")),
         (invalid, "timeout -1", lambda: client.poll(-1)),
-        (invalid, "`most` is 0", lambda: feed.next_batch(0)),
+        (invalid, "most is 0", lambda: feed.next_batch(0)),
         (TypeError, "position must be", lambda: feed.ack(5)),
         (invalid, "seq -1", lambda: ordain.Subscription(servers, key, 1, ordain.Position(0, -1))),
         (invalid, "limit 0", lambda: reader.order(limit=0)),
