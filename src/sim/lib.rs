@@ -258,6 +258,7 @@
 //! | S350 | the same, but it is heard before it has installed the current epoch | R-LEAD | `scenarios` |
 //! | S351 | a server has crashed so often that its back-off outlasts the faults by seconds | R-JOIN | `scenarios` |
 //! | S352 | a very far server gets a stream, and D grows with it | R-ASIDE | `timed` |
+//! | S353 | frames that are longer than a datagram arrive out of order | R-REPAIR | `scenarios` |
 
 use std::fmt;
 

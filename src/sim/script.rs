@@ -232,6 +232,8 @@ pub(super) struct Sim {
     pub(super) inflight: usize,
     /// Their memory for frames.
     pub(super) frame_bytes: usize,
+    /// The longest body of their datagrams.
+    pub(super) body_max: usize,
     /// Whether new processes have flow control.
     pub(super) has_flow: bool,
     /// The order number that requests name from now on (R-ONCE).
@@ -310,6 +312,7 @@ impl Sim {
             id_share: IdShare::ALL,
             inflight: 16,
             frame_bytes: 60_000,
+            body_max: BODY_MAX,
             has_flow: false,
             since: None,
             data: Vec::new(),
@@ -384,7 +387,7 @@ impl Sim {
             servers,
             seed: self.lives,
             table_seed: self.lives,
-            body_max: BODY_MAX,
+            body_max: self.body_max,
             beat: Span::millis(10),
             ack_delay: Span::micros(20),
             redundancy: Redundancy::Missing,

@@ -315,6 +315,9 @@ pub enum RemovedRule {
     /// R-LEAD: a request for a stream is judged by a check from before the request (S350).
     #[doc(hidden)]
     ReopenOnOldLag,
+    /// R-REPAIR: a frame that arrives early is dropped if it is longer than a datagram (S353).
+    #[doc(hidden)]
+    DropFragmentedFrames,
 }
 
 /// Which rule, if any, is removed in a server.

@@ -5,6 +5,7 @@ use alloc::boxed::Box;
 use alloc::vec;
 
 use ordain_types::FrameNo;
+use ordain_wire::frame::LONG_FRAME_MAX;
 
 /// How many out-of-order frames are buffered while earlier ones are pulled. A stream with a large ring buffers more.
 pub const REORDER_MAX: usize = 256;
@@ -17,22 +18,30 @@ pub(crate) struct ReorderBuffer {
     bytes: Box<[u8]>,
     /// The number and length of the frame in each slot. The count of slots is a power of two.
     lens: Box<[Option<(FrameNo, usize)>]>,
+    /// The longest frame that fits one datagram.
     frame_max: usize,
 }
 
 impl ReorderBuffer {
     pub(super) fn new(ring_bytes: usize, frame_max: usize) -> Self {
         let slots = Self::slots(ring_bytes, frame_max);
-        Self { bytes: vec![0; frame_max * slots].into_boxed_slice(), lens: vec![None; slots].into(), frame_max }
+        let bytes = vec![0; Self::slot_len(frame_max) * slots].into_boxed_slice();
+        Self { bytes, lens: vec![None; slots].into(), frame_max }
+    }
+
+    /// A frame of one entry may be longer than a small datagram, and then travels in fragments. It must be buffered
+    /// like any other, or only the very next frame of each reply to a PULL would be of use (S353).
+    fn slot_len(frame_max: usize) -> usize {
+        frame_max.max(LONG_FRAME_MAX)
     }
 
     fn slots(ring_bytes: usize, frame_max: usize) -> usize {
-        let affordable = ring_bytes / SHARE / frame_max.max(1);
+        let affordable = ring_bytes / SHARE / Self::slot_len(frame_max);
         1 << affordable.clamp(REORDER_MAX, SLOTS_MAX).ilog2()
     }
 
     pub(super) fn memory(ring_bytes: usize, frame_max: usize) -> usize {
-        Self::slots(ring_bytes, frame_max) * (frame_max + size_of::<Option<(FrameNo, usize)>>())
+        Self::slots(ring_bytes, frame_max) * (Self::slot_len(frame_max) + size_of::<Option<(FrameNo, usize)>>())
     }
 
     /// How far past the stream's length a frame can wait here.
@@ -51,10 +60,11 @@ impl ReorderBuffer {
     /// Stores a frame, over whatever its slot held. Returns false if it is too long.
     pub(super) fn put(&mut self, number: FrameNo, frame: &[u8]) -> bool {
         let slot = self.slot(number);
-        if frame.len() > self.frame_max {
+        let slot_len = Self::slot_len(self.frame_max);
+        if frame.len() > slot_len {
             return false;
         }
-        let start = slot * self.frame_max;
+        let start = slot * slot_len;
         self.bytes[start..start + frame.len()].copy_from_slice(frame);
         self.lens[slot] = Some((number, frame.len()));
         true
@@ -67,7 +77,7 @@ impl ReorderBuffer {
     pub(crate) fn get(&self, number: FrameNo) -> Option<&[u8]> {
         let slot = self.slot(number);
         let (held, len) = self.lens[slot]?;
-        let start = slot * self.frame_max;
+        let start = slot * Self::slot_len(self.frame_max);
         (held == number).then(|| &self.bytes[start..start + len])
     }
 }

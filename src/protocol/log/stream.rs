@@ -474,6 +474,8 @@ impl Stream {
             if number.get() - self.len().get() > self.early.reach() {
                 return Acceptance::NoRoom;
             }
+            mutate!(DropFragmentedFrames in self.mutation, if frame.bytes().len() > self.early.frame_max() =>
+                return Acceptance::NoRoom);
             let is_buffered = self.early.put(number, frame.bytes());
             return if is_buffered { Acceptance::Early } else { Acceptance::NoRoom };
         }

@@ -16,6 +16,7 @@ use super::durable::{all, among, ask, is_answered};
 use crate::script::{A, B, C, Datagram, Sim};
 
 mod long;
+mod small_datagrams;
 mod voters;
 
 /// The participant that every request of a script names.
