@@ -137,10 +137,8 @@ impl Entry {
             Some((name, times @ 1..)) if self.times_revoked(name) == 0 => {
                 self.revoke(name, times).map_err(|error| error.to_string())
             }
-            _ => {
-                Err("expected `revoked = NAME TIMES`, once for each name, with TIMES from 1; copy the file again"
-                    .into())
-            }
+            _ => Err("expected `revoked = NAME TIMES`, with a unique NAME and TIMES of 1 or more; copy the file again"
+                .into()),
         }
     }
 

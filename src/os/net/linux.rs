@@ -21,7 +21,7 @@ use super::{SocketError, classify};
 use crate::route::{Fragments, MtuDiscovery};
 use crate::sandbox::tolerate_refusal;
 
-const V6_ONLY: &str = "IPV6_V6ONLY, so its default decides whether an IPv6 socket also takes IPv4";
+const V6_ONLY: &str = "IPV6_V6ONLY, so the system default decides whether an IPv6 socket also receives IPv4";
 const MTU_DISCOVER: &str = "IP_MTU_DISCOVER, so a datagram that is too long for its path is fragmented";
 const BUFFERS: &str = "SO_RCVBUF or SO_SNDBUF, so bursts may be lost";
 

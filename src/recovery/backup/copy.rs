@@ -74,8 +74,8 @@ pub fn run(
     }
     if to.symlink_metadata().is_ok() {
         return Err(Error::usage(format!(
-            "{}: already exists, and was not changed. If you are repeating a copy, the earlier copy is complete. If \
-             the server has run since the earlier copy, give the name of a new directory",
+            "{}: already exists, and was not changed. If an earlier run of this command created it, that copy is \
+             complete. If the server has run since then, copy its journal again into a new directory",
             to.display()
         )));
     }
@@ -107,7 +107,7 @@ fn copy_needed_files(own: Held, state_dir: &Path, to: &Path, notices: Notices) -
         Err(error) if error.is_disk_failure() => return Err(error),
         // This host may lack the memory, and the journal is still worth having. A restore judges again.
         Err(error) => {
-            notices.warn(format_args!("{error}. Cursors may need the archive, so copy that too"));
+            notices.warn(format_args!("{error}. Cursors may need archived transactions, so copy archive.dir too"));
             return Ok(());
         }
     };

@@ -110,8 +110,8 @@ pub fn explain(problem: &Incomplete) -> String {
     let why = match problem {
         Incomplete::Unsupported => "runs a release without backups (upgrade it)",
         Incomplete::Overtaken => {
-            "abandoned its snapshot, either to serve a peer or because records expired faster than they could be sent \
-             (try again from a closer host, or under less load)"
+            "abandoned its snapshot, because another server needed a snapshot or because transactions expired before \
+             they could be sent (try again from a closer host, or under less load)"
         }
         Incomplete::Query(QueryError::Overloaded(_)) => {
             "is busy with another backup, a checkpoint or a peer (try again)"

@@ -48,8 +48,8 @@ impl fmt::Display for Flaw {
             }
             Self::Spliced { instance, order } => write!(
                 f,
-                "number {order} of instance {instance} does not continue its participants' sequences. This means that \
-                 the files before it belong to another history"
+                "number {order} of instance {instance} has sequence numbers that do not follow on from the earlier \
+                 files, so those files belong to another history"
             ),
             Self::Empty => f.write_str("no file contains an intact transaction"),
         }

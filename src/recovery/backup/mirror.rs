@@ -203,7 +203,9 @@ pub(super) fn run(
             None => mirror.conclude(),
         };
     }
-    Err(mirror.failed(io::Error::other("the server deletes files faster than they are copied; raise archive.size")))
+    Err(mirror.failed(io::Error::other(
+        "the server deletes old archive files faster than they can be copied; raise archive.size",
+    )))
 }
 
 /// The name under which a directory has a file now. Its server may have closed it.
@@ -228,8 +230,9 @@ fn check_reaches_backup(dir: &Path, oldest: &Piece, notices: Notices) {
     let next = recovered.ledger().last_order().get() + 1;
     if header.instance == oldest.name.instance && next < oldest.first.order {
         notices.warn(format_args!(
-            "no restore from {} can use this copy, because it is missing numbers {next} to {}. Take a new backup, and \
-             from now on back up more often or raise --size",
+            "there is a gap between the backup {} and this copy of the archive: the copy is missing numbers {next} to \
+             {}. A restore from that backup cannot use the copy, so take a new backup. To avoid such gaps, back up \
+             more often or raise --size",
             path.display(),
             oldest.first.order - 1
         ));
@@ -278,8 +281,8 @@ impl Mirror<'_> {
         if held.len() < count && bytes_max < u64::MAX {
             let others = count - held.len();
             self.notices.note(format_args!(
-                "because of --size, {others} files were skipped; they belong to instances with no known link to \
-                     the source"
+                "{others} files in the destination belong to instances with no known link to the source. Those files \
+                 do not count toward --size, and will not be deleted"
             ));
         }
 
@@ -326,7 +329,7 @@ impl Mirror<'_> {
     fn refuse_fork(&self, flaw: &Flaw, source: &Listing, held: &Listing) -> Result<(), Error> {
         let Flaw::Forked { instance, fork, files } = flaw else { return Ok(()) };
         let to = self.to.display();
-        let destination = "to another place, or copy into a new directory";
+        let destination = "elsewhere, or choose a new directory as the destination";
         // `files` are the branch with the earlier times, and `fork.ours` is where the other branch differs from it.
         let is_older_branch_in_copy = files.iter().any(|name| !source.contains_key(name));
         let why = if is_older_branch_in_copy {
@@ -345,7 +348,9 @@ impl Mirror<'_> {
                 ),
             }
         };
-        Err(refused(format!("{to} would hold two histories, because {why}; then take a new backup")))
+        Err(refused(format!(
+            "after copying, {to} would hold two histories of the order, because {why}. Then take a new backup"
+        )))
     }
 
     /// Checks files of the copy at random. A damaged one is set aside, so that it is copied again, or else missed.

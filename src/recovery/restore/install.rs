@@ -190,8 +190,8 @@ impl<'a> Install<'a> {
         if let Some(lack) = inherited.lack() {
             self.site.notices.warn(format_args!(
                 "{lack}. Unless another server of the successor has those transactions, copy their archive files into \
-                 archive.dir. The files are in the parent's archive, or in the directory FILE.needed that `ordain \
-                 restore --out FILE` wrote"
+                 archive.dir. You can find the files in the parent's archive, or in FILE.needed, a directory that \
+                 `ordain restore --out FILE` creates"
             ));
         }
         Ok(inherited)
@@ -264,9 +264,9 @@ impl<'a> Install<'a> {
         };
         let held = Vec::from_iter(server.unconfirmed(&known).iter().map(ToString::to_string)).join(",");
         Err(misused(format!(
-            "server {} belongs to instance {held}, which is not the parent. If {held} is the result of the restore \
-             that you want, do not restore again: install it on the remaining servers, and start them. To discard \
-             that instance and all its transactions, add --yes {held}",
+            "server {} belongs to instance {held}, which is not the parent (the instance being restored). If an \
+             earlier restore created {held} and you want to keep it, do not restore again. Install {held} on the \
+             remaining servers, and start them. To discard that instance and all its transactions, add --yes {held}",
             server.id
         )))
     }

@@ -129,8 +129,8 @@ impl Restore<'_> {
         }
         let instance = header.instance;
         Err(misused(format!(
-            "one of the sources is a successor's file. Install it with `ordain install-successor`. To use it as a \
-             backup instead, because instance {instance} has ended, add --yes {instance}"
+            "one of the sources is a successor's file. Install it with `ordain install-successor`. If you want to use \
+             the file as a backup instead, and instance {instance} has ended, add --yes {instance}"
         )))
     }
 
@@ -217,7 +217,7 @@ impl Restore<'_> {
         let finish = if has_same_server_count {
             format!("Finish it with `{}`", self.install_command(&path))
         } else {
-            format!("To finish it, use a configuration with its {} servers again", state.servers())
+            format!("To finish that restore, go back to a configuration with {} servers", state.servers())
         };
         let other = format!("another restore was interrupted: {}", begun(instance, cut));
         Err(misused(format!("{other}. {finish}. To discard it instead, add --yes {instance}")))

@@ -74,8 +74,8 @@ pub(super) fn parent(
     }
     if state_paths.is_empty() {
         return Err(misused(
-            "an archive alone is not enough, because it has no cursors and only some of the sequences; also give a \
-             backup, however old",
+            "an archive alone is not enough, because it does not contain the cursors or every participant's sequence \
+             number; also give a backup, even an old one",
         ));
     }
     let (sources, directories) = journals_and_backups(&state_paths, Some(&site.config), instance_to_read, notices)?;

@@ -121,8 +121,8 @@ impl InheritedArchives {
         self.copy(&chosen, &dir, Transfer::Copy).map_err(failed)?;
         if !left_out.is_empty() {
             notices.note(format_args!(
-                "numbers {left_out} are not copied, and no cursor needs them. Server {id} gets only intact files that \
-                 fit into archive.size and on its disk"
+                "numbers {left_out} are not copied to server {id}, because their files are damaged, or do not fit into \
+                 archive.size or on the disk. No cursor needs those transactions"
             ));
         }
         Ok(())

@@ -34,8 +34,9 @@ pub(super) fn warn_of_cursors(ledger: &Ledger, notices: Notices) {
     let mut filling = of_participants.iter().filter(is_filling);
     for state in filling.by_ref().take(NAMED_MAX) {
         notices.warn(format_args!(
-            "{} begins with {} of its quota of {} in use, so the successor may refuse its transactions. Start the \
-             cursor's reader, whose acknowledgements free the quota. If the reader is gone for good, run `{}`",
+            "{} already uses {} of its quota of {}, so the successor may refuse transactions for that participant. \
+             Start the cursor's reader, whose acknowledgements free the quota. If the reader is gone for good, run \
+             `{}`",
             state.cursor,
             size(state.bytes),
             size(state.quota),

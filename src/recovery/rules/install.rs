@@ -254,8 +254,8 @@ impl<S: Storage> Evidence<'_, S> {
         mutate!(InstallAtOwnAddress => let moved_from = None);
         if let Some(there) = moved_from {
             return Some(format!(
-                "the file lists server {id} at {there}, which is not its configured address. If server {id} ran in \
-                 two places, order numbers could be assigned twice"
+                "the file lists server {id} at {there}, but the configuration has a different address. If server {id} \
+                 ran in two places, order numbers could be assigned twice"
             ));
         }
         let has_begun = self.has_begun();
@@ -274,7 +274,8 @@ impl<S: Storage> Evidence<'_, S> {
         mutate!(HeedOwnFiles => let may_have_voted = false);
         if may_have_voted {
             return Some(format!(
-                "server {id} has been in instance {instance}, but its state is missing, damaged or outdated"
+                "server {id} has been in instance {instance} before, but its saved state is missing, damaged or \
+                 outdated"
             ));
         }
         let is_expired = self.age.is_some_and(|age| age > FILE_TTL);

@@ -203,9 +203,14 @@ fn check_later_archive<F: Files>(
 ) -> Result<(), Error> {
     let Some((dir, last)) = inherited.beyond() else { return Ok(()) };
     mutate!(HeedLaterArchive => return Ok(()));
-    let newer = format!("the archive in {} goes beyond the cut, to number {last}", dir.display());
+    let newer = format!(
+        "the archive in {} goes beyond the cut, to number {last} (the cut is the last order number that this restore \
+         keeps)",
+        dir.display()
+    );
     if is_lossless {
-        let fix = "Restore from the current journals, or with that archive as a source and without --lossless";
+        let fix = "Restore from the current journals. If you do not have them, add that archive as a source, and \
+            restore without --lossless";
         return Err(refused(format!("{newer}, so the journals are old copies. {fix}")));
     }
     notices.warn(format_args!("{newer}; a restore with that archive as a source may lose fewer transactions"));
@@ -239,8 +244,8 @@ fn check_lost_branch<F: Files>(
     let Some(dispute) = inherited.dispute() else { return Ok(()) };
     let is_archive_given = || inherited.overlooked_rival().is_none();
     if is_lossless || !is_archive_given() {
-        let fix = "Restore from that archive and a backup of its history. To discard that history instead, move its \
-             archive files elsewhere";
+        let fix = "To keep the second history, restore from that archive and a backup of the same history. To discard \
+             that history instead, move its archive files elsewhere";
         return Err(refused(format!("{dispute}. {fix}")));
     }
     notices.warn(format_args!("{dispute}. This restore discards that history"));

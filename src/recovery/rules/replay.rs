@@ -115,8 +115,8 @@ pub(super) fn continue_to<F: Files>(
              newer backup as a source, or restore with --to {cut}"
         ),
         Outcome::Differs => format!(
-            "the archive and the other sources differ at or before number {next}, which means that the instance was \
-             rolled back between them. Give a backup of the history that you want"
+            "the archive and the other sources differ at or before number {next}, so they come from before and after a \
+             rollback of the instance. Give a backup of the history that you want"
         ),
         Outcome::Disputed => {
             let Rival { fork, files, undisputed } = history.rival.expect("only a rival disputes");

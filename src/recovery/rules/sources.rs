@@ -132,7 +132,8 @@ impl<S: Storage> Candidate<S> {
             warn(
                 notices,
                 &path,
-                "this may be an old copy, but that cannot be checked: the file `lineage` of its server cannot be read",
+                "this may be an old copy of the journal. The server's `lineage` file would show whether it is, but \
+                 that file cannot be read",
             );
         }
         if !age.is_trusted() {

@@ -95,9 +95,9 @@ impl<F: Folder> Standby<F> {
             return given;
         };
         notices.warn(format_args!(
-            "{}: the restore ends at number {number}, because the follower was still fetching transactions that the \
-             cursors in its newest backup need. Everything that the follower has acknowledged is included. A higher \
-             --to would keep more of the order, but participants would miss transactions",
+            "{}: the restore ends at number {number}, because the follower was still fetching transactions that \
+             participants need. The restore includes everything that the follower has acknowledged. A higher --to \
+             would keep more of the order, but participants would miss transactions",
             self.folder.path().display()
         ));
         Request { to: Some(Point::Number(number)), ..given }
@@ -112,8 +112,9 @@ impl<F: Folder> Standby<F> {
         }
         if headers.iter().any(|header| keys.contains(&header.cluster)) {
             return Err(misused(format!(
-                "--drill needs another cluster key than the backup in {dir} has. With the same key, clients could \
-                 mistake the drill for the real cluster. Create a separate configuration with `ordain init`"
+                "--drill needs another cluster key. The configured key is the same as the key of the backup in {dir}, \
+                 so clients could mistake the drill for the real cluster. Create a separate configuration with `ordain \
+                 init`"
             )));
         }
         Ok(())
@@ -132,8 +133,8 @@ impl<F: Folder> Standby<F> {
         }
         match self.marker.end(&self.folder, successor.configuration().instance) {
             Ok(()) => notices.note(format_args!(
-                "{dir} is marked as ended. Start its follower again: from now on the follower only watches whether \
-                 the first site comes back"
+                "{dir} is marked as ended. Start its follower again. From now on the follower only watches the first \
+                 site, and warns you if that site comes back"
             )),
             // A disk that has turned read-only must not prevent the failover.
             Err(cause) if cause.kind() == io::ErrorKind::ReadOnlyFilesystem => notices.warn(format_args!(
@@ -143,8 +144,8 @@ impl<F: Folder> Standby<F> {
             Err(cause) => {
                 let failed = Error::io(format_args!("nothing was restored: cannot mark {dir} as ended"), cause);
                 return Err(failed.advise(
-                    "Do not delete anything in that directory. Free space elsewhere on its disk. Or restore from a \
-                     copy of the directory, and never start its follower again",
+                    "Do not delete anything in that directory. Free up space elsewhere on the same disk, and try \
+                     again. Alternatively, restore from a copy of the directory, and never start its follower again",
                 ));
             }
         }

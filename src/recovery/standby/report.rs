@@ -127,8 +127,8 @@ impl fmt::Display for Event {
 }
 
 /// What to do about a first site that does not continue the directory's history.
-const KEEP_THE_COPY: &str = "The directory is left as it is, and can still be restored. To follow the first site as it \
-                             is now, use an empty directory, and remove the old cursor if it exists";
+const KEEP_THE_COPY: &str = "The directory is left as it is, and can still be restored. To keep a standby of the first \
+                             site, start the follower on an empty directory, and remove the old cursor if it exists";
 
 /// Why a follower cannot go on. The command puts the directory's path before it.
 #[derive(Debug, thiserror::Error)]

@@ -198,8 +198,8 @@ fn save_bytes(order: &Order, table_bytes: u64) -> u64 {
 const NO_VOTE: &str = "This server does not vote any more, so ordering depends on the other servers forming a \
      majority. As long as they have a majority, this server still serves clients";
 const NO_VOTE_ALONE: &str = "This server does not vote any more, and it is the only server, so nothing is ordered";
-const NO_HEIR: &str = "The state saved at the last stop is still there, so this server cannot help the cluster to \
-                       resume ordering after a restart. Restart this server once the disk is fixed";
+const NO_HEIR: &str = "The outdated state from this server's last stop is still on disk, so this server cannot help \
+                       the cluster to resume ordering after a restart. Restart this server once the disk is fixed";
 
 /// The log message of a bare majority of restarted servers (R-ONE-MORE).
 fn one_more_message(missing: ServerSet, waited: Span, patience: Option<Span>) -> String {
@@ -214,8 +214,8 @@ fn one_more_message(missing: ServerSet, waited: Span, patience: Option<Span>) ->
         format!("Otherwise, ordering resumes without that confirmation in {left} s (journal.patience)")
     });
     format!(
-        "only a bare majority of the servers is back. Ordering is waiting for {whom} to confirm that no journal was \
-         restored from a backup. Start that server. {otherwise}"
+        "only a bare majority of the servers is back. Ordering is waiting for {whom} to confirm that no server has \
+         restarted from an old copy of its journal. Start that server. {otherwise}"
     )
 }
 

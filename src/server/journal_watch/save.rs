@@ -192,8 +192,8 @@ impl Keeper {
             }
             Saved::Beside(beside) => Err(format!(
                 "{dir} now contains a newer journal or another server's journal. That journal was left in place for \
-                 the next start; check what is mounted there. Instance {instance} up to number {last_order} was \
-                 written to {}",
+                 the next start; check what is mounted there. This server's state (instance {instance} up to number \
+                 {last_order}) was instead written to {}",
                 beside.display()
             )),
         }
@@ -276,5 +276,5 @@ impl<F: FnMut(&[u8], &[u8])> Outbox<Waiter> for Saver<F> {
     }
 }
 
-const TAIL_LOST: &str = "The journal's last records are not synced; this server had not voted on them";
+const TAIL_LOST: &str = "The journal's last records are not synced, but this server had not voted on them yet";
 const NOT_SAVED: &str = "this server's state is not saved, so this stop counts as a crash";

@@ -70,7 +70,8 @@ impl Order {
         let generation = Generation::open(device).unwrap_or_else(|cause| {
             tracing::info!(
                 "{}: {cause}. Without this device, only the other servers can detect a rollback of this virtual \
-                 machine. Give this server read access to the device, or set `vm_clock` to /dev/null",
+                 machine. Give this server read access to the device, or set `vm_clock` to /dev/null to turn this \
+                 check off",
                 device.display()
             );
             None

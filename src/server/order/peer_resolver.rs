@@ -150,8 +150,8 @@ impl PeerResolver {
 
     fn on_unresolved(&mut self, index: usize, cause: &impl std::fmt::Display, stats: &mut StatsFile) {
         let text = format!(
-            "server {}: its name {} does not resolve on this host ({cause}). The other servers continue, and the \
-             lookup is retried until the missing server responds",
+            "server {}: its name {} does not resolve on this host ({cause}). This server keeps running, and will retry \
+             the lookup until it hears from that server",
             index + 1,
             self.names.host(index)
         );
@@ -177,8 +177,8 @@ impl PeerResolver {
 fn log_if_unnamed(names: &Resolver, index: usize, heard: SocketAddr) {
     if !names.known(index).contains(&heard) {
         info!(
-            "server {}: its host {} resolves to {} here, but it sends from {}. If clients cannot reach that server, \
-             make the name resolve to the same addresses on all hosts",
+            "server {}: its host {} resolves to {} here, but its packets come from {}. If clients cannot reach that \
+             server, make the name resolve to the same addresses on all hosts",
             index + 1,
             names.host(index),
             listed(names.known(index)),

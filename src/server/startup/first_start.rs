@@ -72,7 +72,8 @@ impl Marker {
         }
         if last != self.state_dir && last.join("instance").exists() {
             return Some(format!(
-                "it last ran with state_dir {}; if its systemd unit sets that, pass the same --set here",
+                "it last ran with state_dir {}; if its systemd unit sets state_dir, pass the same --set option to this \
+                 command",
                 last.display()
             ));
         }

@@ -132,7 +132,7 @@ fn lack_of_room(size: u64, capacity: u64, servers: usize, dir: &Path) -> Option<
     let reason = if capacity < size {
         ""
     } else if servers > 1 && capacity / 2 < size {
-        ", and the archive can grow up to twice its size while it covers for another server's lost archive"
+        ". If another server loses its archive, this server's archive can grow up to twice its size"
     } else {
         return None;
     };

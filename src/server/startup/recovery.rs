@@ -403,8 +403,8 @@ impl<'a> Recovery<'a> {
             return whole;
         }
         let text = format!(
-            "the disk of {dir} needs another {} MiB for checkpoints with payloads. Without that space, the journal \
-             can fail once transactions carry a lot of payload; free some space, or lower ledger.retain_data and \
+            "the disk of {dir} needs another {} MiB for checkpoints with payloads. Without that space, the journal can \
+             fail once the server holds a lot of payload data; free some space, or lower ledger.retain_data and \
              ledger.backlog",
             shortfall.div_ceil(1 << 20)
         );

@@ -546,7 +546,7 @@ fn a_directory_keeps_the_last_backups_and_archive_files_and_restores_from_the_ri
         run(&cluster, "journal copy copies newest --size 2MiB", 0, "0 deleted");
     }
     assert!(!run(&cluster, "journal check newest", 0, " to 8000").contains("numbers 1 to"));
-    run(&cluster, "journal copy archive-1 copies/short --size 1MiB", 0, "it is missing numbers 3001 to");
+    run(&cluster, "journal copy archive-1 copies/short --size 1MiB", 0, "the copy is missing numbers 3001 to");
     let short = copies.join("short");
     let oldest = named("archive").into_iter().min().unwrap();
     let name = oldest.file_name().unwrap().to_str().unwrap();

@@ -167,7 +167,7 @@ fn a_failover_under_a_new_key_ends_the_following_and_names_the_cursors_that_may_
     site.expect("ordain keygen new.key", 0, "");
     let said = site.expect(&format!("ordain restore standby --yes $ID --out first {elsewhere}"), 0, "marked as ended");
     assert!(said.contains("`ordain participant remove all --cursor site-c`"), "{said}");
-    assert!(said.contains("participant 1 begins with") && said.contains("`ordain participant remove 1`"), "{said}");
+    assert!(said.contains("participant 1 already uses") && said.contains("`ordain participant remove 1`"), "{said}");
 
     site.expect(&format!("{FOLLOW} --set key=new.key"), 2, "cannot see the first site");
     let old = Keyring::read(&site.path("cluster.key")).unwrap();
