@@ -187,7 +187,7 @@ pub fn lock_again() {
         return;
     }
     if let Err(cause) = mlockall(*flags) {
-        tracing::warn!("new memory is not locked ({cause}); allow it with `ulimit -l unlimited`");
+        tracing::warn!("newly allocated memory is not locked ({cause}); allow it with `ulimit -l unlimited`");
     }
 }
 

@@ -261,8 +261,8 @@ fn why_unserved(subscription: &Subscription) -> Problem {
             request, and check `ordain status`";
         Problem::temporary(Code::Unavailable, detail)
     } else {
-        let detail = "no server served the read in time; retry the request. If this persists, check `ordain status`, \
-            and the gateway's addresses and key";
+        let detail = "no server answered the read in time; retry the request. If this persists, check `ordain \
+            status`, and the gateway's addresses and key";
         Problem::temporary(Code::Unreachable, detail)
     }
 }

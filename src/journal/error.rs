@@ -61,8 +61,8 @@ pub enum JournalError {
     #[error("the journal in {} is damaged: {damage}", .dir.display())]
     Damaged { dir: PathBuf, damage: Damage },
     #[error(
-        "{} cannot be read: {cause}; {}. If the file stays unreadable, and you are sure that the journal is not an old \
-         copy, delete this file",
+        "{} cannot be read: {cause}; {}. If the file stays unreadable, and you are sure that the journal was not \
+         restored from an old copy, delete this file",
         .path.display(), fix(.cause)
     )]
     UnreadLineage { path: PathBuf, cause: io::Error },
@@ -70,7 +70,10 @@ pub enum JournalError {
     Missing { dir: PathBuf },
     #[error("the journal in {} is outdated: this server has since written a newer one", .dir.display())]
     Outdated { dir: PathBuf },
-    #[error("the journal in {} belongs to instance {found}, but the file `instance` names {named}", .dir.display())]
+    #[error(
+        "the journal in {} belongs to instance {found}, but this server's `instance` file names {named}",
+        .dir.display()
+    )]
     OtherInstance { dir: PathBuf, found: Instance, named: Instance, is_unused: bool },
     #[error(
         "the journal in {} belongs to a cluster of {found} servers, but {configured} are configured. Revert the list \

@@ -97,8 +97,8 @@ impl ServeError {
 }
 
 const REBUILD: &str = "restart this replica from a fresh copy of another replica's store";
-const TRUST: &str = "If this replica has the correct data, stop the other replicas, start this one with \
-                     `trust_through` set to the last order number, and rebuild the others from it";
+const TRUST: &str = "If it is this replica that has the correct data, do this instead: (1) stop the other replicas; \
+    (2) start this one with `trust_through` set to the last order number; (3) rebuild the others from its store";
 
 fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference) -> fmt::Result {
     f.write_str("this replica differs from its service, so it is stopping: ")?;
@@ -124,9 +124,10 @@ fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference
         Difference::OtherResultsOrDeclines => write!(
             f,
             "its results or declines up to transaction {order} differ from those of the replica that voted first. A \
-             reworded decline can cause this. If only a decline's text changed, the data is intact: deploy the new \
-             text to all replicas, and start this one with `trust_through` set to {order}, or to the last order \
-             number that used the old text. Otherwise make the function deterministic, and {REBUILD}. {TRUST}"
+             reworded decline can cause this. If you only changed a decline's text, the data is intact. In that case, \
+             deploy the new text to all replicas, and start this one with `trust_through` set to {order}, or to the \
+             last order number that used the old text. If you changed no text, make the function deterministic, and \
+             {REBUILD}. {TRUST}"
         ),
         Difference::OtherResults => write!(
             f,

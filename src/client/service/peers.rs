@@ -195,7 +195,8 @@ impl Peers {
         self.has_warned_of_move = true;
         settings.warn(format_args!(
             "{cursor} is advancing, but does not vote. That is fine for a subscriber. If it is a replica that runs \
-             release 0.1.2, upgrade it, because that release applies a repeated id again while its peers do not"
+             release 0.1.2, upgrade it. That release applies a duplicate call a second time and the other replicas do \
+             not, so their data would diverge"
         ));
     }
 

@@ -147,8 +147,8 @@ pub(super) struct Notes {
 impl Notes {
     /// Reads what [`Store::notes`] has returned.
     fn read(stored: &str) -> Result<Self, StoreError> {
-        let invalid = "the stored notes are damaged, or are in the format of a later release; start this replica from \
-            a copy of a peer's store";
+        let invalid = "the replica's stored notes are damaged, or are in the format of a later release; start this \
+            replica from a copy of a peer's store";
         match stored.trim() {
             "" => Ok(Self::default()),
             text => Ok(Self::parse(text).ok_or(invalid)?),

@@ -177,8 +177,8 @@ impl Start {
             Ok(true) | Err(SubscriptionError::Gone { .. }) => {}
             Err(error @ (SubscriptionError::BeyondCut { .. } | SubscriptionError::RolledBack { .. })) => {
                 settings.warn(format_args!(
-                    "the cluster still has all the calls in this store, but has lost transaction {}, a vote that \
-                     decided one of those calls. Start the replica from an older copy of the store",
+                    "the cluster has lost transaction {}, a vote that decided one of the calls in this replica's \
+                     store. The calls themselves are not lost. Start the replica from an older copy of the store",
                     votes.bookmark().landmark.order
                 ));
                 return Err(error.into());

@@ -65,18 +65,19 @@ impl Together {
         // settings with no partners at all are certainly wrong.
         if self.shards.is_empty() {
             return Err(format!(
-                "this replica has no `together`, but its store has a call that was decided together with other shards. \
-                 That partnership is permanent, so {ADVICE}. There is one exception: this shard has never committed \
-                 with others, and the call failed only because another shard's `together` was wrong. In that case, \
-                 start the replica once with `trust_through` set to the last order number"
+                "this replica has no `together`, but its store has a call that was decided together with other \
+                 shards. That partnership is permanent, so {ADVICE}. However, if this shard has never committed with \
+                 others, and the call failed only because another shard's `together` was wrong, start the replica \
+                 once with `trust_through` set to the last order number"
             ));
         }
         if self.since <= together_at {
             return Ok(());
         }
         Err(format!(
-            "this shard already commits together with others, but would commit alone until the new starting time. To \
-             add a shard, extend `together` and keep the starting time, which must be at most {together_at}"
+            "this shard already commits together with others, but `together` now has a later starting time, so the \
+             shard would commit alone until then. To add a shard, extend `together` and keep the starting time, which \
+             must be at most {together_at}"
         ))
     }
 

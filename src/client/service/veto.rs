@@ -50,8 +50,8 @@ impl fmt::Display for FailCallError {
                  shows the progress of its replicas",
             ),
             Self::Succeeded => f.write_str(
-                "a replica has already applied that call, so it can no longer be failed. Copy that replica's store to \
-                 the replicas that are stuck, and restart them",
+                "a replica has already applied that call, so it can no longer be marked as failed. Copy that \
+                 replica's store to the replicas that are stuck, and restart them",
             ),
             Self::Awaits(shard) => write!(
                 f,

@@ -437,8 +437,8 @@ impl Subscription {
         self.silence_returned = self.silence_returned.min(self.machine.unserved());
         if self.machine.acks.take_name_warning() {
             self.warn(
-                "acknowledgements have no effect, because the participant has only named cursors; subscribe with the \
-                 name of this replica's cursor",
+                "acknowledgements have no effect, because this subscription has no cursor name and the participant \
+                 has only named cursors; subscribe with the name of this replica's cursor",
             );
         }
         if self.warnings.is_due(self.machine.unserved()) {

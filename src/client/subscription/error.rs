@@ -159,8 +159,8 @@ fn write_silence(f: &mut fmt::Formatter<'_>, silence: Span, is_stalled: bool) ->
     f.write_str(if is_stalled {
         "the servers that answer have no quorum; see `ordain status`"
     } else {
-        "the servers are down or have too many subscribers, the addresses or client ports (UDP) are wrong or blocked, \
-         or the key is revoked or belongs to another cluster"
+        "check whether the servers are down or have too many subscribers. Also check that the addresses and client \
+         ports (UDP) are correct and not blocked, and that the key belongs to this cluster and is not revoked"
     })
 }
 
@@ -175,8 +175,9 @@ fn write_withheld(f: &mut fmt::Formatter<'_>, name: &str, position: Option<Order
         ),
         None => write!(
             f,
-            "the whole order has no cursor {name}. After a failover, remove the option. Otherwise check the name in \
-             `ordain participant list`, and start the standby's follower, which adds the cursor"
+            "this option waits for a standby, but the cluster has no cursor {name}. After a failover, remove the \
+             option. Otherwise check the name in `ordain participant list`, and start the standby's follower, which \
+             adds the cursor"
         ),
     }
 }
@@ -236,13 +237,13 @@ impl fmt::Display for SubscriptionError {
             Self::Io(error) => write!(f, "socket error: {error}"),
             Self::NotDelivered { given, last } => write!(
                 f,
-                "cannot acknowledge {given}: the subscription has only delivered up to {last}; acknowledge the bookmark \
-                 or position of a batch that it has returned"
+                "cannot acknowledge {given}: the subscription has only delivered up to {last}. Acknowledge only the \
+                 bookmark or position of a batch that this subscription returned"
             ),
             Self::ForeignAck { given, subscribed } => write!(
                 f,
-                "cannot acknowledge a position of instance {given}: the subscription reads instance {subscribed}; \
-                 acknowledge the bookmark or position of a batch that it has returned"
+                "cannot acknowledge a position of instance {given}: the subscription reads instance {subscribed}. \
+                 Acknowledge only the bookmark or position of a batch that this subscription returned"
             ),
             Self::OtherSequence { given, subscribed } => write!(
                 f,
@@ -254,8 +255,9 @@ impl fmt::Display for SubscriptionError {
             Self::Withheld { standby, position, waited } => write_withheld(f, standby.name(), *position, *waited),
             Self::StandbyForbidden(cursor) => write!(
                 f,
-                "the option `behind` needs to see {cursor}. Servers before 0.1.5 show that cursor only to a principal \
-                 with `all` in `read.allowed`; upgrade the servers, or grant that right"
+                "the option `behind` needs to read the position of {cursor}, but this key may not. Servers before \
+                 0.1.5 show that cursor only to a principal with `all` in `read.allowed`; upgrade the servers, or \
+                 grant that right"
             ),
             Self::Unconfirmed { seq } => write!(
                 f,

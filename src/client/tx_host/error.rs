@@ -198,7 +198,11 @@ impl fmt::Display for OrderError {
                  received the transaction"
             ),
             Self::SessionUnknown => {
-                write!(f, "the servers do not recognise sessions that they have just opened; retry later")
+                write!(
+                    f,
+                    "the servers do not recognise sessions that they have just opened; retry later. If this persists, \
+                     check the servers' clocks and session tables"
+                )
             }
             Self::SessionsFull => write!(
                 f,
@@ -207,8 +211,8 @@ impl fmt::Display for OrderError {
             ),
             Self::ParticipantsFull => write!(
                 f,
-                "either there are too many participant ids, or a registered participant is backlogged; see `ordain \
-                 participant list`, and if none is backlogged, raise ledger.participants"
+                "either there are too many participant ids, or a registered participant is backlogged. Check `ordain \
+                 participant list`. If no participant is backlogged, raise ledger.participants"
             ),
             Self::RequestDiffers => {
                 write!(f, "the request number was used for another transaction: create a new client")
@@ -223,7 +227,7 @@ impl fmt::Display for OrderError {
             Self::Malformed(None) => write!(
                 f,
                 "not allowed: either write.allowed does not let this key name these participants, or the cluster does \
-                 not support payloads yet; use `send` or `next_sent` to find out which"
+                 not support payloads yet. The client's methods `send` and `next_sent` return an error that says which"
             ),
             Self::InstanceChanged(instance) => {
                 write!(f, "{}", OtherOrder(*instance))

@@ -208,9 +208,9 @@ fn explain_small_quota(f: &mut fmt::Formatter<'_>, participant: Option<NodeId>, 
     write!(
         f,
         "the quota of {owner} is too small for a payload of {len} bytes, because a transaction may fill at most half \
-         of the quota. Send less, or raise the quota: `ordain participant add {argument} --quota {quota_kib}KiB` is \
-         enough for any transaction (add --cursor NAME if its cursors have names). If there is no quota, raise \
-         ledger.backlog on all servers"
+         of the quota. Send a smaller payload, or run `ordain participant add {argument} --quota {quota_kib}KiB` to \
+         allow any size (add --cursor NAME if the cursors have names). If no quota is set, raise ledger.backlog on \
+         all servers"
     )
 }
 
@@ -246,9 +246,10 @@ impl fmt::Display for SendError {
             ),
             Self::TooLongButUndecided { len, max } => write!(
                 f,
-                "the payload of {len} bytes is above this cluster's write.data_max of {max} bytes. However, a server \
-                 may have accepted the transaction before that server failed, so neither commit nor abort the \
-                 transaction. Once all servers are up, ask its participants whether they have it"
+                "the payload of {len} bytes is above this cluster's write.data_max of {max} bytes. The transaction \
+                 may still have been ordered, because it was also sent to a server that is silent or has restarted, \
+                 and that server may have had a higher limit. For now, neither commit nor abort the transaction. Once \
+                 all servers are up, ask its participants whether they have it"
             ),
             Self::QuotaTooSmall { participant, len } => explain_small_quota(f, *participant, *len),
             Self::DataUnsupported => write!(
@@ -263,8 +264,8 @@ impl fmt::Display for SendError {
             ),
             Self::InOrderUnsupported => write!(
                 f,
-                "the cluster cannot preserve a sender's order yet, because a server runs an older release; upgrade all \
-                 servers"
+                "the cluster cannot yet keep a client's transactions in the order in which they were sent, because a \
+                 server runs an older release; upgrade all servers"
             ),
             Self::BeyondCut { cut, running } => write!(
                 f,

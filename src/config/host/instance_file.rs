@@ -72,8 +72,8 @@ pub enum InstanceFileError {
     },
     /// The file of another instance has appeared while the server runs.
     #[error(
-        "{}: the file now names a different instance, {found}, and was not overwritten. If the file's disk was mounted \
-         late, restart this server",
+        "{}: the file changed while this server was running, and now names a different instance, {found}. The file \
+         was not overwritten. If the file's disk was mounted late, restart this server",
         .path.display()
     )]
     #[non_exhaustive]

@@ -74,7 +74,7 @@ impl Device {
         let is_in_zone = |name: &str| zone == 0 || zone == index(name);
         let found = all.iter().find(|(name, ip)| *ip == own.ip() && is_in_zone(name));
         let Some((name, _)) = found.filter(|_| !own.ip().is_loopback()) else {
-            let reason = format!("{} is not the address of a network device other than the loopback", own.ip());
+            let reason = format!("{} is not the address of a network device, or is a loopback address", own.ip());
             return Err(XdpError::new(reason, format!("use the address of a network device, or {USE_IO_URING}")));
         };
         let link = Netlink::open().and_then(|mut netlink| netlink.link(index(name)));
@@ -242,7 +242,9 @@ pub(crate) fn attach(workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Resu
     let policies = policies.map_err(device.failed("read the IPsec policies and routing rules for"))?;
     let switch = Switch::attach(program, device.index).map_err(|cause| not_attached(&device.name, mtu, &cause))?;
     if device.is_veth {
-        switch.follow_traffic(device.name.clone()).map_err(device.failed("start the thread for the traffic of"))?;
+        switch
+            .follow_traffic(device.name.clone())
+            .map_err(device.failed("start the thread that monitors the traffic of"))?;
     }
 
     let mode = if is_zero_copy { "zero-copy" } else { "copy" };
@@ -250,7 +252,7 @@ pub(crate) fn attach(workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Resu
     let watch =
         neighbours::Watch { netlink, policies, device: device.index, name: device.name.clone(), queues: all_queues };
     let neighbours = watch.start(redirects, workers.len());
-    let neighbours = neighbours.map_err(device.failed("start the thread for the neighbours of"))?;
+    let neighbours = neighbours.map_err(device.failed("start the thread that tracks the neighbours of"))?;
     let mut bypasses = Vec::with_capacity(workers.len());
     for (sockets, neighbours) in by_worker.into_iter().zip(neighbours) {
         bypasses.push(Bypass {

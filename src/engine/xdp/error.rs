@@ -51,8 +51,8 @@ impl XdpError {
     /// The error for a device of this kind, if it only stands in front of those that receive the frames.
     pub(super) fn stacked(device: &str, kind: &str) -> Option<Self> {
         let what = match kind {
-            "bond" | "team" => "a bond, whose frames arrive at its members",
-            "vlan" => "a VLAN, whose frames arrive at its parent device",
+            "bond" | "team" => "a bond, so AF_XDP cannot see its frames, which arrive at the member devices",
+            "vlan" => "a VLAN, so AF_XDP cannot see its frames, which arrive at the parent device",
             _ => return None,
         };
         let fix = format!("give the server an address on a dedicated device, or {USE_IO_URING}");
@@ -70,8 +70,9 @@ impl XdpError {
                 _ => format!("run `ethtool -L {device} rx {half} tx {half}`"),
             };
             let also = if mtu > 1_500 { format!(" (and {lower_mtu})") } else { String::new() };
-            let reason =
-                format!("{driver} needs half of its queues for XDP, and {device} uses {queues} of {queues_max}");
+            let reason = format!(
+                "the {driver} driver needs half of its queues for XDP, but {device} already uses {queues} of {queues_max}"
+            );
             Self::new(reason, format!("{fix}{also}, or {USE_IO_URING}"))
         } else if mtu > 1_500 {
             let reason = format!("the driver of {device} does not support native XDP at its MTU of {mtu}");

@@ -116,7 +116,11 @@ fn a_dead_replica_that_fills_the_votes_is_named_and_then_dropped() {
     for number in 1..=100 {
         client.send(tx_id(number), &BOTH, b"1").unwrap();
     }
-    await_line(&cluster, "service 1 waits", "out of space for votes, because they are being kept for its replica dead");
+    await_line(
+        &cluster,
+        "service 1 waits",
+        "out of space for votes, because its replica dead has not acknowledged the earlier votes",
+    );
 
     // By then, the sign of life that its peer has given by moving is too old.
     add_dead_replica(&cluster, Span::secs(2));

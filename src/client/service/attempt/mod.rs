@@ -591,8 +591,9 @@ impl Turn<'_> {
             return Ok(Repeat::Rejected);
         };
         self.settings.warn(format_args!(
-            "transaction {} repeats the id of transaction {}, but is applied again. The reason is that {cursor} does \
-             not vote, and would apply the duplicate anyway. Upgrade or remove that replica, or use retry tokens",
+            "transaction {} repeats the id of transaction {}, but is applied again. This keeps the replicas \
+             identical, because {cursor} does not vote and would apply the duplicate anyway. Upgrade or remove that \
+             replica, or use retry tokens",
             self.call.order, original.order
         ));
         Ok(Repeat::MustApply)

@@ -129,9 +129,9 @@ impl Turn<'_> {
         let others: Vec<_> = self.call.parts().map(|(id, _)| id).filter(|id| *id != self.settings.service).collect();
         if !others.is_empty() {
             self.settings.warn(format_args!(
-                "transaction {} {what}, unlike at the replica that voted first. This difference is ignored because of \
-                 `trust_through`. The participants {} keep what they have committed, so correct their data with a \
-                 compensating call",
+                "transaction {} {what}. This replica therefore differs from the replica that voted first, but \
+                 continues because of `trust_through`. The participants {} keep what they have committed, so correct \
+                 their data with a compensating call",
                 self.call.order,
                 listed(&others)
             ));
@@ -186,12 +186,13 @@ impl Turn<'_> {
         let caveat = if self.batch.progress.notes.partners.contains(&shard) {
             ""
         } else {
-            ". That participant has never committed with this shard. If it runs without `together`, it may have \
-             applied those calls on its own"
+            ". That participant has never committed with this shard. Check that it runs with `together`, because \
+             otherwise it may have applied those calls on its own"
         };
         self.settings.warn(format_args!(
-            "participant {shard} has not voted on transaction {}, which fails regardless of that vote. Until \
-             participant {shard} votes again, declined and failed calls will not wait for its vote{caveat}",
+            "participant {shard} has not voted on transaction {}. The transaction fails regardless of that vote, so \
+             this replica has stopped waiting. Until participant {shard} votes again, declined and failed calls will \
+             not wait for its vote{caveat}",
             self.call.order
         ));
         Ok(())
@@ -265,9 +266,7 @@ impl Turn<'_> {
         if *has_witnessed
             && let Some(vote) = tally.other_votes(*number).iter().find(|vote| vote.source == Source::Witness)
         {
-            return Err(
-                self.may_be_split(&format!("participant {} has finished it without this participant", vote.service))
-            );
+            return Err(self.may_be_split(&format!("participant {} has finished it without this shard", vote.service)));
         }
         Ok(())
     }

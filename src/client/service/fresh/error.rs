@@ -28,7 +28,11 @@ impl fmt::Display for FreshError {
         match self {
             Self::Timeout(reason) => f.write_str(reason),
             Self::OtherHistory(error) => {
-                write!(f, "this database does not hold the service's history, so read from another replica: {error}")
+                write!(
+                    f,
+                    "this database does not match the cluster's history of the service, so read from another \
+                     replica: {error}"
+                )
             }
             Self::Forbidden(id) => write!(
                 f,
@@ -94,8 +98,8 @@ impl fmt::Display for Obstacle {
             Self::Behind { applied, needed } => write!(
                 f,
                 "the database has applied {applied} of {needed} calls. Its replica may be down, slow, or waiting for \
-                 another shard; see the replica's log. Alternatively, this connection may be reading an old snapshot; \
-                 end the connection's transaction and any unfinished queries"
+                 another shard; see the replica's log. If the replica is up to date, this connection is probably \
+                 reading an old snapshot, so end the connection's transaction and any unfinished queries"
             ),
         }
     }

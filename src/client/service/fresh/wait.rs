@@ -261,6 +261,9 @@ impl FreshWait {
             _ => Obstacle::Silence,
         };
         let obstacle = self.obstacle.unwrap_or(of_phase);
-        FreshError::Timeout(format!("timed out waiting for this database of participant {}: {obstacle}", self.service))
+        FreshError::Timeout(format!(
+            "timed out waiting for this database of participant {} to catch up: {obstacle}",
+            self.service
+        ))
     }
 }

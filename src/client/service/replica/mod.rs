@@ -222,8 +222,8 @@ impl Replica {
             }
             Started::WithoutVotes(why) => {
                 self.settings.warn(format_args!(
-                    "running without votes: {why}. Divergence between replicas may go undetected, and a late retry \
-                     must carry its retry token"
+                    "running without votes: {why}. Divergence between replicas may go undetected, and a late retry is \
+                     only recognized as a duplicate if it carries its retry token"
                 ));
                 self.audit = Audit::after(applied);
                 self.batch_max = BATCH_MAX;

@@ -105,7 +105,8 @@ impl Standstill {
         for service in self.parts.keys() {
             for name in listing.filling_votes(*service) {
                 faults.push(format!(
-                    "service {service} is out of space for votes, because they are being kept for its replica {name}"
+                    "service {service} is out of space for votes, because its replica {name} has not acknowledged the \
+                     earlier votes"
                 ));
             }
         }
@@ -119,7 +120,9 @@ impl Standstill {
             if let Some((next, seq)) = listing.next_call(service).zip(self.parts.get(&service))
                 && next < *seq
             {
-                faults.push(format!("service {service} is still at its call {next}, and this is its call {seq}"));
+                faults.push(format!(
+                    "service {service} is still at its call {next}, but the stalled transaction is its call {seq}"
+                ));
             }
         }
         faults
