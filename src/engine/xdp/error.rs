@@ -71,7 +71,8 @@ impl XdpError {
             };
             let also = if mtu > 1_500 { format!(" (and {lower_mtu})") } else { String::new() };
             let reason = format!(
-                "the {driver} driver needs half of its queues for XDP, but {device} already uses {queues} of {queues_max}"
+                "the {driver} driver needs half of its queues for XDP, but {device} already uses {queues} of \
+                 {queues_max}"
             );
             Self::new(reason, format!("{fix}{also}, or {USE_IO_URING}"))
         } else if mtu > 1_500 {
