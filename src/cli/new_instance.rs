@@ -68,7 +68,10 @@ enum Refused {
          transactions with `ordain backup FILE --server N`"
     )]
     Unconfirmed { id: ServerId, held: String, on_disk: &'static str },
-    #[error("server {id} belongs to instance {held}, not to {named}; nothing was changed. Check the id that you gave")]
+    #[error(
+        "server {id} belongs to instance {held}, not to {named}; nothing was changed. Check the instance id that \
+        you gave"
+    )]
     Other { id: ServerId, held: String, named: String },
     #[error("--vacant: there is no server {got}; this cluster has servers 1 to {servers}")]
     NoSuchServer { got: u32, servers: usize },

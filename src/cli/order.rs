@@ -30,11 +30,15 @@ const EXAMPLES: &str = "Examples:
   ordain order --config d/ordain.toml --participants 4200000001 --history 16 --json
   ordain order --config d/ordain.toml --participants 4200000001 --tx 000102030405060708090a0b0c0d0e0f
 
-If the request was sent but times out, a command for retrying it is printed. That command returns the transaction's \
-original position, or is refused if the servers no longer know it. It never orders the transaction twice. Reusing \
---tx without its --retry-token is safe only while the servers still remember the id.
+If a request times out after it was sent, the transaction may or may not have been ordered. The error then shows a \
+retry command that includes --tx and --retry-token. That command never creates a duplicate: if the transaction was \
+already ordered, you get its original position. The servers refuse a retry that comes too late for them to check.
 
-Exit status: 0 ordered; 1 refused; 69 timed out; 77 permission denied for this key.";
+If you reuse --tx without --retry-token, a late retry can be ordered twice, because the servers eventually forget old \
+transaction ids.
+
+Exit status: 0 the transaction was ordered; 1 the servers refused the request; 2 usage error; 69 the request timed \
+out, and the transaction may have been ordered; 77 the key does not have permission.";
 
 /// What `ordain order` takes.
 #[derive(Debug, clap::Args)]
@@ -49,7 +53,8 @@ pub struct Args {
     /// several outcomes [default: 0]
     #[arg(long, value_name = "NUMBER", num_args = 0..=1, default_missing_value = "0")]
     outcome: Option<u8>,
-    /// Print a provisional position immediately (insurance.mode = deadline), and then the final position
+    /// Print a provisional position as soon as there is one, and then the final position. The servers give provisional
+    /// positions only with insurance.mode = deadline
     #[arg(long)]
     provisional: bool,
     /// Print one line of JSON, as `ordain verify` reads it. With --provisional, a provisional position gets its own
@@ -68,8 +73,8 @@ pub(crate) struct Request {
     /// The transaction's id, as 32 hexadecimal digits or a UUID [default: a random id]
     #[arg(long, value_name = "HEX32", value_parser = tx_id)]
     pub(crate) tx: Option<TxId>,
-    /// Make a retry of --tx idempotent. Give the token that the first attempt printed, or INSTANCE-NUMBER with any
-    /// earlier order number
+    /// Prevent a retry of --tx from being ordered twice. Use the token that the first attempt printed. If you have
+    /// none, write INSTANCE-NUMBER: the instance id, and any order number from before the first attempt
     #[arg(long, value_name = "TOKEN", requires = "tx")]
     pub(crate) retry_token: Option<RetryToken>,
     /// The ids of up to 64 participants, from 0 to 4294967295, such as 1,2,3 or 1-3. Ids from 4200000001 on are
@@ -144,8 +149,8 @@ fn data(args: &Request) -> Result<Vec<u8>, Error> {
     if read.map_err(unreadable)? > LONG_DATA_MAX {
         let path = path.display();
         return Err(Error::usage(format!(
-            "--data-file {path}: too long; a transaction carries at most {LONG_DATA_MAX} bytes, which is the highest \
-             write.data_max"
+            "--data-file {path}: too long; a payload can be at most {LONG_DATA_MAX} bytes, and no setting can raise \
+             this limit"
         )));
     }
     Ok(data)
@@ -338,8 +343,8 @@ fn flag_of_other_instance(args: &Request, running: Instance) -> Option<Error> {
 pub(crate) fn with_retry(error: impl Display, args: &Request, tx: TxId, token: RetryToken) -> String {
     if args.tx.is_some() && args.retry_token.is_none() {
         out::note(
-            "ordain: if you have submitted this transaction id before, use the --retry-token of that first attempt \
-             instead",
+            "ordain: the retry command below contains a new --retry-token. If you have submitted this transaction id \
+             before, replace that token with the one from your first attempt",
         );
     }
     match &args.data_file {

@@ -57,8 +57,8 @@ acknowledged too. A participant's cursors share one quota; to change it, pass an
 const ACK: &str = "Example:
   ordain participant ack 7 340 --config d/ordain.toml
 
-A participant normally acknowledges for itself. If you acknowledge transactions that it has not applied, it loses \
-them once they are past retention.";
+A participant normally acknowledges for itself. Acknowledge only transactions that the participant has applied: the \
+servers may delete acknowledged transactions once they are past retention.";
 
 const FAIL: &str = "Example:
   ordain participant fail 7 341 --reason 'the report is too large' --config d/ordain.toml
@@ -66,9 +66,9 @@ const FAIL: &str = "Example:
 The call then has no effect at any replica, nor at the shards that commit it together with this service. Its caller \
 gets the reason. Restart any hung replicas, and they will skip the call.
 
-A replica logs the number of a call that hangs. After a few restarts, the call that crashes the replicas is the one \
-after `acknowledged` in `ordain participant list`. A call that has succeeded cannot be failed. The key must be \
-allowed to read the service, and to act for it. The command is safe to repeat.
+A replica logs the number of a call that hangs. To find a call that crashes the replicas, let them restart a few \
+times, and then add 1 to `acknowledged` in `ordain participant list`. A call that has succeeded cannot be failed. The \
+key must be allowed to read the service, and to act for it. The command is safe to repeat.
 
 If the call is a retry with an earlier call's id, only the retry fails, and the earlier call keeps its effects.
 
@@ -80,8 +80,8 @@ const LIST: &str = "Example:
   ordain participant list --config d/ordain.toml --json
 
 Each replica of a service has one row. If a service has a pending call and none of its replicas makes progress for 1 \
-s, a line below the table says what the service is waiting for. That needs the cluster key, or a key of that \
-service's replicas.
+s, a line below the table says what the service is waiting for. To see that line, use the cluster key, or the key of \
+one of the service's replicas.
 
 --json prints one object for each cursor, including those that --votes shows, with these fields:
   participant   the participant's id, or null for the whole order
@@ -99,8 +99,8 @@ service's replicas.
 const REMOVE: &str = "Example:
   ordain participant remove 7 --config d/ordain.toml
 
-The participant's sequence numbers continue, but the servers no longer keep transactions for it. It loses any \
-transactions that it has not applied once they are past retention.";
+The participant's sequence numbers continue, but the servers no longer keep a backlog for it. Its transactions may be \
+deleted once they are past retention, even if the participant has not applied them.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -313,9 +313,9 @@ fn fail(service: NodeId, seq: ParticipantSeq, reason: &str, at: &At) -> Result<(
     out::line(format_args!("call {seq} of participant {service} is now marked as failed; restart any hung replicas"))?;
     if failed == CallFailed::UnlessTried {
         out::line(format_args!(
-            "An earlier call that spans several shards is still undecided. If a replica runs calls speculatively, it \
-             may already have run both that call and this one. In that case, the replica's vote overrides this \
-             command. Run this command again after the restart to make sure."
+            "The call may still succeed: an earlier call that spans several shards is undecided, so a replica that \
+             runs calls speculatively may already have run both calls. That replica's vote would override this \
+             command. To check the result, restart the replicas and run this command again."
         ))?;
     }
     Ok(())
@@ -430,8 +430,8 @@ impl From<FailCallError> for Error {
             FailCallError::Other(
                 ServeError::Vote(SendError::Forbidden) | ServeError::Subscription(SubscriptionError::Forbidden),
             ) => Self::permission(
-                "to fail a call, the key must have the call's service in `read.allowed` and `act.allowed`; use a \
-                 replica's key, or the cluster key",
+                "this key may not fail the call. That requires both `read.allowed` and `act.allowed` for the service; \
+                 use a replica's key, or the cluster key",
             ),
             FailCallError::Timeout => Self::unreachable(error),
             _ => Self::no(error),

@@ -340,7 +340,7 @@ fn check_first_page(lookup: Lookup, from: Option<u64>, page: &Page, records: usi
     {
         let from = page.from;
         return Err(Error::no(format!(
-            "--from {asked}: past retention: the oldest retained record of {subject} has {what} {from}; use --from \
+            "--from {asked}: past retention. The oldest retained record of {subject} has {what} {from}; use --from \
              {from}"
         )));
     }

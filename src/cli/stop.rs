@@ -43,9 +43,9 @@ Nothing is stopped while a majority of the servers has too little disk space to 
 
 If a server from another instance answers at one of the addresses, it is left running.
 
-Exit status: 0 all servers have stopped; 1 most servers run an unexpected instance (not the one from --instance or \
-this host), do not have the disk space to save their state, or failed to save it; 69 a server did not answer, or was \
-still running after 40 s.";
+Exit status: 0 all servers have stopped; 1 most servers cannot save their state (for example, the disks are full), or \
+they belong to a different instance than --instance or this host expects; 69 a server did not answer, or was still \
+running after 40 s.";
 
 const AFTER_UNSAVED: &str = "start all servers again, then run `ordain status` to check whether the order survived \
                              and what to do next";
@@ -260,7 +260,7 @@ fn warnings(fate: Fate, seen: &[Report], own: Option<Instance>) -> Vec<String> {
              you power off"
         }
         Fate::Unknown | Fate::NoRoom => {
-            "the order is kept only if a majority has it on disk, but too few servers have confirmed that they save \
+            "the order is kept only if a majority has it on disk. Too few servers have confirmed that they will save \
              their state"
         }
         Fate::Ends => {

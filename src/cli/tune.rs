@@ -29,9 +29,9 @@ const APPLY_EXAMPLES: &str = "Examples:
   ordain tune apply dedicated
   ordain tune apply ./my-profile.toml --stage buffers
 
-The changes are recorded in /var/lib/ordain-tune/applied.json, from which ordain-tune.service applies them again at \
-boot. Some stages write drop-ins for ordain@.service, irqbalance and GRUB. The stage af_xdp is applied only if you \
-name it. Interrupts that the kernel manages, such as NVMe's, cannot be moved off the isolated cores.
+The changes are recorded in /var/lib/ordain-tune/applied.json, and ordain-tune.service reapplies them at boot. Some \
+stages write drop-ins for ordain@.service, irqbalance and GRUB. The stage af_xdp is applied only if you name it. \
+Interrupts that the kernel manages, such as NVMe's, cannot be moved off the isolated cores.
 
 If you write your own systemd unit, it must pass $ORDAIN_TUNING on to the server, and allow unlimited locked memory.";
 const REVERT_EXAMPLES: &str = "Examples:

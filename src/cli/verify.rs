@@ -26,8 +26,8 @@ another client got it or the cluster skipped it. The traces cannot tell which, s
 Use --shared if there were other clients, or --strict if there were none. Numbers below the lowest one in the traces \
 are assumed to belong to earlier runs, unless you give --from.
 
-The exit status is 1 if the traces contradict each other, if something could not be checked (but see --shared), or if \
-nothing was ordered.";
+The exit status is 1 if the traces contradict each other, if nothing was ordered, or if something could not be \
+checked. With --shared, checks that need the other clients' traces do not count as failures.";
 
 /// What `ordain verify` takes.
 #[derive(Debug, clap::Args)]
@@ -70,7 +70,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     let paths: Vec<PathBuf> = args.traces.iter().filter_map(|path| path.canonicalize().ok()).collect();
     if let Some(at) = (1..paths.len()).find(|at| paths[..*at].contains(&paths[*at])) {
         let path = paths[at].display();
-        return Err(Error::usage(format!("{path}: given twice; each trace counts once")));
+        return Err(Error::usage(format!("{path}: given twice; list each trace only once")));
     }
     let mut traces = Vec::new();
     for path in &args.traces {

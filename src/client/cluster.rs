@@ -73,8 +73,7 @@ impl fmt::Display for SessionRefusals {
         if self.lacks_majority() {
             write!(
                 f,
-                "; if you know the cluster's instance, pass it (--instance), so that an answer from one server is \
-                 enough"
+                "; if you know the cluster's instance, pass it (--instance). An answer from one server is then enough"
             )?;
         }
         Ok(())

@@ -153,7 +153,7 @@ impl Targets {
             let what = if latency.p99().ns().is_some() {
                 "p99"
             } else {
-                "there are too few requests for p99, and the maximum latency"
+                "there are too few requests for p99, so the maximum latency is used instead. The maximum latency"
             };
             return Some(format!("{what} is {}, above the target of {}", readable(measured), human(target)));
         }

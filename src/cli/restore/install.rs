@@ -33,9 +33,9 @@ of the successor will do. A server is also retired if the new configuration no l
 another host.
 
 You can safely interrupt and repeat the command. Once the successor has started, a server that does not have its state \
-fetches it from the other servers, which must be running. Until then, the file is valid for an hour, and can be \
-installed once for each server. Each installation is recorded in the state directory, beside the configuration, and in \
-FILE.installed.
+fetches it from the other servers, which must be running. Before the successor has started, the file is valid for an \
+hour, and can be installed once for each server. Each installation is recorded in the state directory, beside the \
+configuration, and in FILE.installed.
 
 Exit status: 0 the server is ready to start, or retired; 1 a server is still running, or installing could assign an \
 order number twice; 2 usage error, or not confirmed; 77 permission denied.";

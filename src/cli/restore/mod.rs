@@ -37,10 +37,10 @@ A restore creates a successor: a new instance that continues the order of the ol
 number that it keeps is called the cut, and is the last number in the newest source. If you also give a copy of an \
 archive, the cut moves to the archive's end, or to --to. If a source is a directory of backups, the command also reads \
 the archive copies in that directory and directly under it, and --to refers to the history of this cluster's newest \
-backup. So a second restore does not bring back what the first one discarded. If you want that back, give the parent's \
-backup and the archive instead of the directory. If the servers have begun a new order, and you want the last backup \
-of the previous order, name that instance first in --yes. `ordain backup --help` says which backups count as this \
-cluster's.
+backup. So a second restore does not bring back what the first one discarded. To recover those discarded transactions, \
+give the parent's backup and the archive instead of the directory. If the servers have begun a new order, and you want \
+the last backup of the previous order, name that instance first in --yes. `ordain backup --help` says which backups \
+count as this cluster's.
 
 Journals in a source's aside-TIME directories are read too. If a journal or an archive on this host goes beyond the \
 cut, the command reports it. Without --out, the command also copies the newest archive files from the sources to the \
@@ -50,10 +50,10 @@ The successor has the servers that the configuration lists, however many the par
 sequences, remembered ids, registrations, backlogs and revocations, and gets the archive files that its cursors need. \
 A client that has seen a number beyond the cut gets an error that names the cut.
 
-All servers of the parent must be stopped, and must stay stopped. If one has survived and is still running, first save \
+All servers of the parent must be stopped, and must stay stopped. If one of those servers is still running, first save \
 its state: `ordain backup FILE --server N`. Old journals are moved to aside-TIME in journal.dir; nothing is deleted. \
-If the command is interrupted, repeat it; if it had finished, it changes nothing, says why, and exits with 2. The \
-runbook is docs/operate/recovery.md.
+If the command is interrupted, run it again. If the restore had already finished, the second run changes nothing, says \
+why, and exits with 2. The runbook is docs/operate/recovery.md.
 
 To fail over to a standby, stop its follower, and give its directory as the source. The restore marks that directory \
 as ended, so that the follower never acknowledges again, and leaves the follower's cursor out of the successor. To \

@@ -47,8 +47,9 @@ pub(crate) fn trouble(servers: &[Report]) -> Option<String> {
                 format!("only the archive of {}", named(whole))
             };
             Some(format!(
-                "{holders} is known to have all the transactions that cursors still need: do not erase any server. Let \
-                 the cursors catch up, or start, repair or enlarge the other archives"
+                "{holders} is known to have all the transactions that cursors still need: do not erase any server. \
+                 Wait for the cursors to catch up, or check that the other archives are running, intact and large \
+                 enough"
             ))
         }
         ArchiveRedundancy::Scarce | ArchiveRedundancy::Fetching => {
@@ -63,7 +64,7 @@ pub(crate) fn advice_at_stop(servers: &[Report]) -> Option<String> {
     let whole = ids(servers, |archive| archive.keeping == Keeping::Whole);
     let holders = if whole.is_empty() { "all servers".to_owned() } else { named(whole) };
     Some(format!(
-        "cursors still need {} of the archive: keep archive.dir of {holders} together with the saved state",
+        "cursors still need {} of the archive: keep archive.dir of {holders}, as well as the saved state",
         size(needed)
     ))
 }

@@ -116,8 +116,7 @@ fn end_of_wait(servers: &[Report], heir: &Report) -> Option<String> {
     let shortest_wait = servers.iter().filter_map(of_live).filter_map(wait_left_ms).min_by(f64::total_cmp);
     let words = match shortest_wait {
         Some(0.0) => {
-            "the majority will now continue on its own, unless it finds that its journals are missing a newer epoch"
-                .to_owned()
+            "the majority will now continue on its own, unless its journals turn out to be out of date".to_owned()
         }
         Some(left) if left.is_finite() => {
             format!("the majority will continue on its own in {} (journal.patience)", long(left))
@@ -172,7 +171,7 @@ fn power_cut(server: &Report, all: &[Report]) -> Option<String> {
     }
     let lacking = named((1..=server.servers?).filter(|id| !durable.contains(id)));
     Some(format!(
-        "the order would not survive a power cut of all servers. Surviving one takes {needed} of {servers} journals, \
+        "the order would not survive a power cut of all servers. At least {needed} of {servers} journals are needed, \
          but there is no up-to-date journal at {lacking}"
     ))
 }

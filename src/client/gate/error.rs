@@ -97,7 +97,8 @@ impl fmt::Display for GateError {
             ),
             Self::TwoTransactions { me, seq, held, told } => write!(
                 f,
-                "participant {me}: place {seq} was reported as {} at order {}, and as {} at order {}",
+                "participant {me}: place {seq} was reported as transaction {} (order number {}), and also as \
+                 transaction {} (order number {})",
                 held.tx, held.order, told.tx, told.order
             ),
             Self::TwoPlaces { me, tx, held, told } => {
@@ -105,8 +106,8 @@ impl fmt::Display for GateError {
             }
             Self::NotRising { me, earlier, later } => write!(
                 f,
-                "participant {me}: place {} has order {}, and the later place {} has order {}, but order numbers must \
-                 increase; check the process that forwards these places",
+                "participant {me}: place {} has order number {}, but the later place {} has order number {}. Order \
+                 numbers must increase, so check the process that forwards these places",
                 earlier.seq, earlier.order, later.seq, later.order
             ),
             Self::Malformed { me, seq, what } => write!(

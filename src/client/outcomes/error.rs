@@ -59,16 +59,16 @@ impl fmt::Display for OutcomeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Timeout => f.write_str(
-                "timed out waiting for the outcome, but the transaction keeps its place in the order. Request the \
-                 outcome again, or repeat the call with the same id. If this persists, run `ordain participant list` \
-                 to see what the service is waiting for. Also check the servers, and that a replica of the \
-                 participant still stores this outcome",
+                "timed out waiting for the outcome, but the transaction keeps its place in the order. If this \
+                 persists, run `ordain participant list` to see what the service is waiting for. Also check the \
+                 servers, and that a replica of the participant still stores this outcome. Request the outcome again, \
+                 or repeat the call with the same id",
             ),
             Self::Unattended(id) => write!(
                 f,
                 "timed out waiting for the outcome, because no responder of participant {id} is listening. The \
-                 transaction keeps its place in the order. Start a responder, then request the outcome again or \
-                 repeat the call with the same id. `ordain participant list` shows the participant's replicas"
+                 transaction keeps its place in the order. `ordain participant list` shows the participant's replicas. \
+                 Start a responder, then request the outcome again or repeat the call with the same id"
             ),
             Self::Forbidden => f.write_str(
                 "a transaction's outcomes can be read only by its sender, and by principals that may read one of its \
@@ -76,7 +76,7 @@ impl fmt::Display for OutcomeError {
             ),
             Self::MayNotAct(id) => write!(
                 f,
-                "this principal may not give outcomes for participant {id}; an operator must grant that right in \
+                "this principal may not publish outcomes for participant {id}; an operator must grant that right in \
                  `act.allowed` (`inherit` is not enough)"
             ),
             Self::Lost => f.write_str(
@@ -97,8 +97,8 @@ impl fmt::Display for OutcomeError {
                  bytes"
             ),
             Self::Changed => f.write_str(
-                "this outcome was already given with different bytes, and cannot change; use another outcome number \
-                 for the new bytes",
+                "this outcome was already published with different bytes, and cannot change; use another outcome \
+                 number for the new bytes",
             ),
             Self::Full => write!(
                 f,
@@ -116,8 +116,9 @@ impl fmt::Display for OutcomeError {
             Self::Io(error) => write!(f, "socket error: {error}"),
             Self::Failed(reason) if is_of_long_result(reason) => write!(
                 f,
-                "the participant failed to apply the transaction: {reason}. Have the service store the long result and \
-                 return its key, then fetch the result with a fresh read of a replica's database"
+                "the participant failed to apply the transaction: {reason}. Change the service to store the long \
+                 result in its database and return only a key. The caller can then look up the result in a replica's \
+                 database, using a fresh read"
             ),
             Self::Failed(reason) => write!(f, "the participant failed to apply the transaction: {reason}"),
             Self::Expired => f.write_str(

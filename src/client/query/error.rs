@@ -49,9 +49,9 @@ impl fmt::Display for QueryError {
         match self {
             Self::Unreachable => write!(
                 f,
-                "no server answered in time. The servers are down, they are unreachable at their addresses and client \
-                 port (7101 by default, not the peer port), or the key does not match theirs. Unless you specify the \
-                 instance, a majority of the servers must answer"
+                "no server answered in time. Either the servers are down or unreachable, or the key does not match \
+                 theirs. Check their addresses and client port (7101 by default, not the peer port). Unless you \
+                 specify the instance, a majority of the servers must answer"
             ),
             Self::NotMember(server) => {
                 write!(

@@ -155,8 +155,8 @@ impl fmt::Display for RegistryError {
             }
             Self::OrderForbidden => write!(
                 f,
-                "for a cursor of the whole order, this principal needs `all` in `admin.allowed` to add or remove the \
-                 cursor, and `all` in `act.allowed` to acknowledge"
+                "this principal does not have the rights for a cursor of the whole order. Adding or removing such a \
+                 cursor needs `all` in `admin.allowed`, and acknowledging needs `all` in `act.allowed`"
             ),
             Self::NoArchive => {
                 write!(f, "a quota can be removed only if a majority of the servers has an archive; set archive.size")

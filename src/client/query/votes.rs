@@ -43,7 +43,8 @@ impl fmt::Display for NoVotes {
         match self {
             Self::IdTooLarge => write!(
                 f,
-                "only participant ids up to {largest} have a vote sequence; give the service an id in that range"
+                "the service's id is too large: only participant ids up to {largest} have a vote sequence. Give the \
+                 service an id in that range"
             ),
             Self::IdInUse | Self::IdWasUsed => write!(
                 f,

@@ -70,12 +70,12 @@ impl SlowServer {
                 "it cannot keep up, so the cluster is slowing down to let this server keep voting (see slow.keep)"
             }
             Some(GivenUp::SpareVote) => {
-                "it cannot keep up, so the cluster cannot tolerate another failure: do not stop another server (see \
+                "it cannot keep up. The cluster cannot tolerate another failure: do not stop another server (see \
                  slow.keep)"
             }
         };
         // The network is blamed for lack of evidence against the host, which is no proof.
-        let doubt = if self.is_host() { "" } else { "; if its network is healthy, check its host" };
+        let doubt = if self.is_host() { "" } else { ". If the network to that server is healthy, check its host" };
         format!("server {id} {state}: {}{response}, and {follows}{doubt}", self.slow.words())
     }
 }

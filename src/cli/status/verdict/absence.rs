@@ -132,15 +132,15 @@ pub(crate) fn foreign(server: &Report) -> Option<String> {
     let named = server.stranger.as_ref()?;
     if let (Some(parent), Some(cut)) = (of_order(server, "parent"), of_order(server, "parent_cut")) {
         return Some(format!(
-            "server {id} holds instance {named}, a restore of {parent:016x} after number {cut}, but the other servers \
-             do not. Servers from different restores cannot work together. Choose one restore, and install it on the \
-             remaining servers with `ordain install-successor`. If the address of server {id} points to another \
-             cluster, correct the address instead"
+            "server {id} holds instance {named}, a restore of {parent:016x} after number {cut}. The other servers do \
+             not have that restore. Servers from different restores cannot work together. Choose one restore, and \
+             install it on the remaining servers with `ordain install-successor`. If the address of server {id} points \
+             to another cluster, correct the address instead"
         ));
     }
     let words = instance::foreign(id, named);
-    let or = ". If the server is part of this cluster but still has its old instance from before `ordain \
-              new-instance`, its log says what to do";
+    let or = ". If the server is part of this cluster, it may have been left out when you ran `ordain new-instance`. \
+        In that case, its log says what to do";
     Some(words + if server.state == Some("lost") { or } else { "" })
 }
 

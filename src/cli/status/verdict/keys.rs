@@ -26,10 +26,15 @@ fn check_divergence(rings: &[(String, RingDigest)]) -> Result<(), String> {
         let (what, fix) = if ring.keys_lead_to(other) || other.keys_lead_to(ring) {
             (
                 "revocations",
-                "merge the `revoked` lines of both key files into one file, copy that file to every host, and reload",
+                "merge the `revoked` lines of both key files into one file, copy that file to every host, and reload \
+                 the servers",
             )
         } else {
-            ("keys", "copy the right key file to every host, and reload after each step of a key change")
+            (
+                "keys",
+                "copy the right key file to every host, and reload the servers. When you change keys, reload \
+                 after each step",
+            )
         };
         return Err(format!("the {what} of {name} and of {other_name} have diverged: {fix}"));
     }
@@ -48,7 +53,7 @@ fn check_stalled(held: &[(u64, &Keys)]) -> Result<(), String> {
         if let Some((id, _)) = compared().find(|(_, other)| is_behind(&other.ring, &keys.ring)) {
             return Err(format!(
                 "server {id} is missing keys or revocations that server {ahead} has had for over an hour: copy the key \
-                 file of server {ahead} to server {id}, and reload"
+                 file of server {ahead} to server {id}, and reload server {id}"
             ));
         }
     }
@@ -64,7 +69,7 @@ fn compare(held: &[(u64, &Keys)]) -> Result<Option<String>, String> {
     check_divergence(&all)?;
     if let Some((id, _)) = held.iter().find(|(_, keys)| keys.file_refused == Some(true)) {
         return Err(format!(
-            "server {id} has refused its key file: see its log for the reason, fix the file, and reload"
+            "server {id} has refused its key file: see its log for the reason, fix the file, and reload the server"
         ));
     }
     check_stalled(held)?;

@@ -58,8 +58,8 @@ fn of_lost(servers: &[Report]) -> Option<String> {
     let instance = lost.instance.as_deref().unwrap_or("unknown");
     let has_parent = |server: &Report| is_live(server) && of_order(server, "parent").is_some_and(|parent| parent != 0);
     let install = if servers.iter().any(has_parent) {
-        "If you have just restored, stop the servers that do not have the successor, and install it there with `ordain \
-         install-successor`. "
+        "If you have just run a restore, stop the servers that do not have the restored state, and run `ordain \
+         install-successor` on their hosts. "
     } else {
         ""
     };
@@ -195,8 +195,8 @@ pub(super) fn why_not(servers: &[Report]) -> String {
         );
     }
     if servers.iter().any(|server| outage_of(server) == Some(Outage::Unready)) {
-        let unready = "no server has saved its instance and obtained the cluster time yet: read the servers' logs if \
-                       this persists";
+        let unready = "no server has saved its instance id and obtained the cluster time yet. A server needs both \
+            before it can order transactions. Read the servers' logs if this persists";
         return super::clocks::awaited(servers).unwrap_or_else(|| unready.to_owned());
     }
     if absent.is_empty() {

@@ -29,7 +29,8 @@ fn compare(all: &[(u64, &Rights)]) -> Result<Option<String>, String> {
         return Ok(None);
     }
     let text = format!(
-        "the rights of {} differ from those of server {id}, in {}: copy the newest configuration to every host, and reload",
+        "the rights of {} differ from those of server {id}, in {}: copy the newest configuration to every host, and \
+         reload the servers",
         odd().map(|(id, _)| format!("server {id}")).collect::<Vec<_>>().join(", "),
         lists.join(", ")
     );

@@ -51,10 +51,10 @@ fn stopped_replicas(servers: &[Report]) -> Option<String> {
         return None;
     }
     Some(format!(
-        "{}: its log says why. If the replica was overruled because another replica declined a call, compare the code \
-         of the two replicas. If it has stopped, fix the cause and restart it. If its data differs, first replace its \
-         database with a copy from a healthy replica. To retire the replica instead, run `ordain participant remove \
-         ID --cursor NAME`",
+        "{}: its log says why. An overruled replica accepted a call that another replica declined, so compare the code \
+         of the two replicas. If the replica has stopped, fix the cause and restart it. If its data differs, first \
+         replace its database with a copy from a healthy replica. To retire the replica instead, run `ordain \
+         participant remove ID --cursor NAME`",
         stopped.join(", and ")
     ))
 }

@@ -43,8 +43,9 @@ fn second_processes(servers: &[Report]) -> BTreeSet<String> {
     second_processes
         .map(|second| {
             format!(
-                "two processes claim to be server {}: the one at {} is kept out. Give that process its own id. If it \
-                 belongs to another cluster, give that cluster its own key instead. Leave the other process running",
+                "two processes claim to be server {}: the one at {} is kept out. Give the process at that address its \
+                 own server id or, if it belongs to another cluster, give that cluster its own key. Leave the other \
+                 process running",
                 second.id, second.address
             )
         })
@@ -132,7 +133,7 @@ fn of_no_quorum(id: u64, server: &Report, all: &[Report]) -> String {
     if has_other_build {
         return format!(
             "server {id} runs a different build and cannot reach a majority: upgrade it if the other servers' logs say \
-             that it is not allowed to join; otherwise {advice}"
+             that it is not allowed to join. Otherwise, {advice}"
         );
     }
     format!("server {id} cannot reach a majority: {advice}")
