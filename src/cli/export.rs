@@ -52,7 +52,8 @@ pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<Status, Error> {
     if retained_from.get() > 1 {
         let kept = older.len();
         out::note(format_args!(
-            "ordain: order numbers below {retained_from} are past retention, except {kept} in backlogs"
+            "ordain: order numbers below {retained_from} are past retention, and are exported only if they are still \
+             in a backlog ({kept} found)"
         ));
     }
     if let count @ 1.. = recovered.undecided() {
@@ -109,7 +110,10 @@ fn read_all(
             return Ok(());
         }
         if page.next <= page.from {
-            return Err(Error::no(format!("transaction {} of a backlog is invalid; use another source", page.next)));
+            return Err(Error::no(format!(
+                "transaction {} of a backlog is invalid; export from another journal or backup",
+                page.next
+            )));
         }
         lookup = lookup.at(page.next);
     }

@@ -148,8 +148,8 @@ fn check_journal(dir: &Path, json: bool) -> Result<Status, Error> {
     } else if report.files == 0 {
         let missing = if dir.exists() { "" } else { ": that path does not exist" };
         return Err(Error::no(format!(
-            "there is no journal in {}, and no archive file{missing}. Specify a server's journal.dir, archive.dir or \
-             state directory. If journaling is off, a journal exists only after a clean stop",
+            "there is no journal in {}, and no archive file either{missing}. Specify a server's journal.dir, \
+             archive.dir or state directory. If journaling is off, a journal exists only after a clean stop",
             report.dir
         )));
     } else {
@@ -262,7 +262,7 @@ impl Report {
                 "",
                 checkpoint.filter(|checkpoint| checkpoint.entries_after > 0).map(|checkpoint| {
                     let most = checkpoint.last_order.saturating_add(checkpoint.entries_after);
-                    format!("these include retries and session ends, so the last order number is at most {most}")
+                    format!("the last order number is at most {most} (retries and session ends are entries too)")
                 }),
             ),
             ("read", Some(format!("{bytes} bytes (records: {records}, blocks: {blocks})"))),

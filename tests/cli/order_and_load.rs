@@ -577,7 +577,11 @@ fn order_tells_what_is_wrong_in_one_line() {
             (&["order", "--participants", "x"], 2, "x"),
             (&["load", "--rate", "fast"], 2, "requests per second, such as 5000"),
             (&["load", "--rate", "10", "--server", "4"], 2, "servers 1 to 3"),
-            (&["load", "--rate", "10", "--participants", "1..9", "--participant-space", "3"], 2, "fewer than the 9"),
+            (
+                &["load", "--rate", "10", "--participants", "1..9", "--participant-space", "3"],
+                2,
+                "may have 9 participants",
+            ),
             (&["load", "--rate", "10", "--trace", "/nowhere/x"], 2, "/nowhere/x"),
         ];
         for (args, status, want) in cases {

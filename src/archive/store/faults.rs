@@ -204,8 +204,8 @@ impl<F: Files> Store<F> {
         if let Some(fork) = forks.first() {
             self.log.notes.push(format!(
                 "{} files belong to another history, which was discarded by a rollback of the cluster. The files have \
-                 {}, but the cluster has {}. The files were renamed to end in .lost and will be the first to be \
-                 deleted, so copy them elsewhere if you need them. To see their contents, run `ordain journal export`",
+                 order {}, but the cluster has order {}. The files were renamed to end in .lost. They will be deleted \
+                 first, so copy them elsewhere if you need them. To see their contents, run `ordain journal export`",
                 forks.len(),
                 fork.theirs,
                 fork.ours

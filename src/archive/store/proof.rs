@@ -137,9 +137,9 @@ impl<F: Files> Store<F> {
         if !newly_marked.is_empty() {
             self.log.notes.push(format!(
                 "the copied files with order numbers {newly_marked} are not used yet, because a rollback may have \
-                 discarded those transactions. Also copy the archive files with later order numbers, so that the \
-                 server can check. Or, if you are sure that the copied files belong to the current history, delete the \
-                 empty files that end in .unproven"
+                 discarded those transactions. Copy the archive files with later order numbers too, so that the server \
+                 can verify the history. If you are sure that no rollback discarded these transactions, you can \
+                 instead delete the empty marker files that end in .unproven"
             ));
         }
         for (name, marker) in obsolete {

@@ -269,8 +269,9 @@ impl<F: Files> Store<F> {
         self.log.next_undecided_note_at = self.view.now.plus(NOTE_EVERY);
         self.log.notes.push(format!(
             "this archive has a gap after order number {}, and participant {participant} may have expired during the \
-             gap. Clients that read the participant's earlier transactions are sent to other servers. If every archive \
-             has the same gap, read those transactions by order number instead",
+             gap. This server therefore cannot look up the participant's earlier transactions, and sends clients to \
+             other servers for them. If every archive has the same gap, read those transactions by order number \
+             instead",
             file.last
         ));
     }

@@ -59,8 +59,9 @@ fn show_archive(Mirrored { copied, deleted, bytes, flaws }: &Mirrored, to: &Path
     }
     let flaws: Vec<String> = flaws.iter().map(ToString::to_string).collect();
     Err(Error::no(format!(
-        "{to} is incomplete: {}. A restore cannot go past a gap. Copy another server's archive into the same \
-         directory. Alternatively, take a new backup, and move the files before the gap elsewhere",
+        "{to} is incomplete: {}. A restore cannot go past a gap. To fill the gap, copy another server's archive into \
+         the same directory. Alternatively, take a new backup, and then move the files that precede the gap out of the \
+         directory",
         flaws.join("; ")
     )))
 }

@@ -214,7 +214,7 @@ impl Process<'_> {
 impl Host for Process<'_> {
     fn header(&self, instance: Instance) -> Header {
         let revoked = self.site.revoked(&[], &[]).unwrap_or_else(|problem| {
-            tracing::warn!("{problem}. Backups will include only the revocations in the key file");
+            tracing::warn!("{problem}. Backups will record only the key revocations that are listed in the key file");
             Revoked::of_keys(&self.site.ring)
         });
         self.site.header(instance, Instance::NONE, &revoked)

@@ -53,8 +53,8 @@ pub(crate) fn check(mut archives: Archives, json: bool) -> Result<Status, Error>
     } else if flaws.iter().any(|flaw| matches!(flaw, Flaw::Forked { .. } | Flaw::Spliced { .. })) {
         "INCONSISTENT: the files come from two different histories. Move the files of one history elsewhere"
     } else if flaws.iter().any(|flaw| matches!(flaw, Flaw::Damaged(_))) {
-        "DAMAGED: another server's archive may have the transactions of the damaged files. If this is a copy, move the \
-         damaged files elsewhere and repeat the copy"
+        "DAMAGED: some files are corrupt, but another server's archive may have their transactions. If this directory \
+         is a copy of an archive, move the damaged files elsewhere and repeat the copy"
     } else {
         "INCOMPLETE: order numbers are missing. Another server's archive may have them"
     };

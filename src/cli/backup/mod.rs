@@ -84,7 +84,7 @@ const SYNC_EVERY: usize = 512 << 10;
 pub(super) struct Args {
     /// The file to create; or a directory, in which the file is named after the current time; or - for standard output
     file: PathBuf,
-    /// If FILE is a directory, delete this cluster's oldest backups in it afterwards, so that this many remain
+    /// If FILE is a directory, keep only this many of the cluster's backups there, and delete the oldest afterwards
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=100_000_usize))]
     keep: Option<usize>,
     /// Run as a standby: keep the directory FILE up to date with the order, using a cursor with this name
@@ -159,7 +159,8 @@ fn back_up(args: &Args) -> Result<(), Error> {
     let site = site::of(config)?;
     let revoked = site.revoked(&[], &[]).unwrap_or_else(|problem| {
         out::warning(format_args!(
-            "ordain: warning: {problem}. The backup will include only the revocations in the key file"
+            "ordain: warning: {problem}. The backup will record only the key revocations that are listed in the key \
+             file"
         ));
         Revoked::of_keys(&site.ring)
     });

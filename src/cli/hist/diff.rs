@@ -207,7 +207,7 @@ impl Side {
         match self.losses.total() {
             0 if self.losses.is_complete => "lost none".to_owned(),
             0 if self.losses.is_unfinished => "may have lost some".to_owned(),
-            0 => "did not count their losses".to_owned(),
+            0 => "did not record lost requests".to_owned(),
             lost => format!("lost {} of {} requests ({})", grouped(lost), grouped(self.requests()), self.losses),
         }
     }
@@ -389,7 +389,7 @@ impl Comparison {
         }
         for LeftOut { tag, point, runs, .. } in &self.left_out {
             notes.push(format!(
-                "{} is not shown: it needs {} requests, and {runs} of the runs had fewer",
+                "{} is not shown: it needs {} requests per run, and {runs} of the runs had fewer",
                 name(tag.as_deref(), point),
                 grouped(requests_needed(point))
             ));

@@ -23,7 +23,8 @@ pub(super) fn replace(
     let draft = match Draft::exclusive(&new, 0o600) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             return Err(io::Error::other(format!(
-                "{} exists; remove it, unless another `ordain key` or `ordain keygen` is still running",
+                "{} exists, so another `ordain key` or `ordain keygen` may be running. If neither command is running, \
+                 remove that file and try again",
                 new.display()
             )));
         }

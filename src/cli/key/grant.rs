@@ -42,8 +42,8 @@ fn ids(text: &str) -> Result<String, String> {
             return Ok(ids);
         }
         Err(format!(
-            "`{item}`: write ids up to {} and ascending ranges (such as 7,8,100-199), `all`, or \
-             `none`",
+            "`{item}`: expected `all`, `none`, or a list of ids and ascending ranges, such as 7,8,100-199. The highest \
+             id is {}",
             u32::MAX
         ))
     };
@@ -212,7 +212,10 @@ impl Edit {
             return Err(refusal(
                 path,
                 key,
-                &format!("is `{list}`; first set it to `none`, or to the principals that need the right"),
+                &format!(
+                    "is `{list}`, so editing it could take rights away from other principals; first set it to \
+                    `none`, or to the principals that need the right"
+                ),
             ));
         }
         if ids.is_none() {
@@ -223,8 +226,10 @@ impl Edit {
             self.after = with_act_list(&self.after);
         }
         let list = with_entry_replaced(key, list, name, new_entry.as_deref(), &mut self.warnings);
-        self.after = template::with_value(&self.after, key, if list.is_empty() { "none" } else { &list })
-            .ok_or_else(|| refusal(path, key, "is not written under its section; move it there"))?;
+        self.after =
+            template::with_value(&self.after, key, if list.is_empty() { "none" } else { &list }).ok_or_else(|| {
+                refusal(path, key, "is not written under its [section] heading in the file; move the setting there")
+            })?;
         Ok(())
     }
 }

@@ -175,7 +175,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             // A name that cannot be revoked at all is reported before any server is asked about it.
             or_usage_error(old_keys.clone().revoke(name))?;
             let name = if *force { name.clone() } else { resolve_name(name, &config, &old_keys, source)? };
-            let next_step = "create a new key for that name with `ordain keygen`, if it still needs access";
+            let next_step = "create a new key with `ordain keygen`, if that principal or monitor still needs access";
             (or_usage_error(old_keys.clone().revoke(&name))?, format!("revoked the key of {name}"), next_step)
         }
         Step::Reload { pid, force, .. } => {

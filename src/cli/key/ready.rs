@@ -36,7 +36,8 @@ pub(super) fn to_end(witness: &Witness<'_>, new: KeyId, quiet: Span) -> Result<(
     let quiet_ms = quiet.get() / 1_000_000;
     if let Some(users) = old_users(&servers, quiet_ms) {
         return Err(Error::no(format!(
-            "old keys were used by {users}; give them new keys and wait {} s, or lock them out with --force",
+            "old keys were used by {users}; give those clients new keys and wait {} s, or lock those clients out with \
+             --force",
             quiet_ms.div_ceil(1_000)
         )));
     }
@@ -70,7 +71,7 @@ fn all_servers(witness: &Witness<'_>, verb: &str, is_ready: impl Fn(&Keys) -> bo
             return Err(Error::unreachable(
                 "server 1 did not report its keys, and no other server can be reached from this host. If the servers \
                  are running, pipe `ordain status --json` from one of their hosts or pods into this command, and add \
-                 --stdin. Otherwise, start them",
+                 --stdin. If the servers are not running, start them",
             ));
         }
         let checked = (1..).zip(&servers).try_for_each(|(id, server)| check_server(id, server, verb, &is_ready));

@@ -121,15 +121,15 @@ pub struct Args {
     /// load.test_ids does the same
     #[arg(long)]
     pub(super) test_ids: bool,
-    /// How participants are drawn: uniformly, or the k-th with weight 1 / k^S
+    /// How participants are chosen: uniformly, or skewed so that the k-th participant has the weight 1 / k^S
     #[arg(long, value_name = "uniform|zipf:S", default_value = "uniform", value_parser = skew)]
     pub(super) skew: Skew,
     /// How many earlier transactions each answer lists per participant [default: 4, or 0 with a workload]
     #[arg(long, value_name = "H", value_parser = |text: &str| number(text, 0..=16_u8))]
     history: Option<u8>,
     /// Payload size in bytes, up to the servers' write.data_max (at most 64,000). Once the cluster has ordered a
-    /// payload, or one above 1,024 bytes, servers from releases without that feature can no longer join [default: 0,
-    /// or 256 with a workload]
+    /// payload, servers whose release does not support payloads can no longer join. The same applies to payloads above
+    /// 1,024 bytes [default: 0, or 256 with a workload]
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 0..=LONG_DATA_MAX))]
     data_bytes: Option<usize>,
     /// Keep the transactions in the order in which they are sent. This uses one session, with as many requests in
@@ -213,7 +213,7 @@ impl Args {
         let space = self.participant_space.unwrap_or(shape.participant_space.max(most));
         if space < most {
             return Err(Error::usage(format!(
-                "--participant-space {space} is fewer than the {most} participants that a transaction may have; raise \
+                "--participant-space {space} is too small, because one transaction may have {most} participants; raise \
                  it to at least {most}"
             )));
         }

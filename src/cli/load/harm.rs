@@ -80,8 +80,9 @@ pub(super) fn notes(
     // Without one, the load does harm if it fills the retention, and replaces a record before a client gives up.
     if !has_archive && requests > records && records / rate < seconds(timeout) {
         notes.push(format!(
-            "at this rate the servers retain a record for {:.1} s, but clients retry for {}. A late retry will be \
-             refused if its record is already gone. See ledger.retain_entries, ledger.retain_parts and archive.size",
+            "at this rate the servers remember a transaction for only {:.1} s, but clients retry for {}. A late retry \
+             will be refused if the servers have already forgotten its transaction. See ledger.retain_entries, \
+             ledger.retain_parts and archive.size",
             records / rate,
             human(timeout)
         ));

@@ -363,8 +363,8 @@ fn silence(report: &Report) -> Option<String> {
 fn remedy(refusal: &str) -> Option<&'static str> {
     if refusal == HELD_BACK {
         return Some(
-            "not sent because of backpressure from the servers, or because large answers filled the socket buffer. \
-             Lower --rate, unless the cluster had an outage or this host was paused",
+            "not sent because of backpressure from the servers, or because large answers filled the socket buffer. A \
+             cluster outage or a pause of this host can cause this. If there was neither, lower --rate",
         );
     }
     if let Some(cause) = Cause::from_name(refusal) {

@@ -100,11 +100,16 @@ fn diff_fails_if_a_later_run_lost_a_request() {
         ("good one-lost", 1, "slower", "lost 1 of 1,000 requests"),
         ("good killed", 1, "slower", "400 unanswered"),
         ("brief dead", 1, "slower", "the earlier ones lost none"),
-        ("old hung", 1, "slower", "the earlier ones did not count their losses"),
+        ("old hung", 1, "slower", "the earlier ones did not record lost requests"),
         ("hung hung-too", 1, "cannot_tell", "the earlier ones lost 1,000 of 1,500"),
         ("hung good", 0, "cannot_tell", "the later ones lost none"),
         ("good old", 0, "cannot_tell", "old: requests without an answer are not counted"),
-        ("good brief", 0, "cannot_tell", "p99 is not shown: it needs 100 requests, and 1 of the runs had fewer"),
+        (
+            "good brief",
+            0,
+            "cannot_tell",
+            "p99 is not shown: it needs 100 requests per run, and 1 of the runs had fewer",
+        ),
     ] {
         let (found, text, _) = folder.piped(&format!("hist diff {logs}"), b"");
         assert!(found == status && text.contains(words), "{logs}: {found}, {text}");

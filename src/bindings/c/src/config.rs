@@ -58,8 +58,8 @@ impl COptions {
         };
         let unknown_flags = known.flags & !(FOLLOW_NAMES | IN_ORDER | LONG_OUTCOMES | REOPEN_AFTER_FORK | LONG_DATA);
         if unknown_flags != 0 || unknown.iter().any(|byte| *byte != 0) {
-            let text = "this version of libordain does not support one of the options that you set; set newer options to \
-                 zero, or upgrade the library";
+            let text = "this version of libordain does not support one of the options that you set; upgrade the \
+                library, or leave the options that were added in later versions at zero";
             return Err(Error::new(Code::Unsupported, text));
         }
         Ok(known)

@@ -148,7 +148,7 @@ impl Query {
         // A first number of 0 asks for whatever is oldest, so nothing that it wants can be gone.
         if page.gone_below && first > 0 {
             let text = format_args!(
-                "number {first} is past retention: the oldest that the servers still have is {}",
+                "number {first} is past retention: the oldest transaction that the servers still have is number {}",
                 page.from
             );
             return Err(Error::new(Code::Gone, text).with(Fact::Oldest, page.from));

@@ -46,7 +46,9 @@ pub fn drive(client: &mut Client, wait: Span) -> Result<()> {
 /// Also if `most` is 0.
 pub fn next_batch(subscription: &mut Subscription, most: usize, wait: Span) -> Result<Batch> {
     if most == 0 {
-        return Err(Error::argument("the argument most is 0; ask for at least one transaction"));
+        return Err(Error::argument(
+            "the argument most is 0, but it sets the maximum batch size; ask for at least one transaction",
+        ));
     }
     Ok(subscription.next_batch(most, wait)?)
 }

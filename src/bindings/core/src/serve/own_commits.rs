@@ -30,8 +30,8 @@ impl Reason {
     fn text(&self) -> Option<String> {
         Some(match self {
             Self::Unseen => {
-                "the library cannot see all the statements that the calls run; use `execute` of psycopg 3, \
-                             or PostgreSQL's own JDBC driver"
+                "the library cannot see all the statements that the calls run; run statements through the `execute` \
+                 method of psycopg 3, or through PostgreSQL's own JDBC driver"
                     .to_owned()
             }
             Self::Statement(word) => format!("a statement with `{word}` may do more than change rows"),

@@ -191,8 +191,8 @@ impl Dialect for Sqlite {
         }
         for [name] in host.rows("SELECT name FROM pragma_database_list WHERE name NOT IN ('main', 'temp')")? {
             hazards.push(format!(
-                "a crash may commit the attached database `{name}` without the main database; use the attached \
-                 database only for reading"
+                "a crash may leave changes committed in the attached database `{name}` but not in the main database; \
+                 use the attached database only for reading"
             ));
         }
         if self.lacks_journal {

@@ -89,8 +89,8 @@ impl Tables {
         // This prefix is stored only if the user's function has committed in the middle of a call.
         if tables.bookmark.starts_with(OPEN) {
             let text = "the function has committed in the middle of a call, so replaying the call would apply its \
-                 changes twice. Remove the commit from your code. Then start the replica from an earlier copy or an \
-                 empty database";
+                changes twice. Remove the commit from your code. Then start the replica from an earlier copy of its \
+                database, or from an empty database";
             return Err(Error::new(Code::Store, text));
         }
         // From here on the text is known to be safe in a statement.

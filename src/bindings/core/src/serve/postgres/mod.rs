@@ -64,7 +64,7 @@ const ANY_TEMPORARY: &str =
     "(SELECT 1 FROM pg_class WHERE pg_my_temp_schema() <> 0 AND relnamespace = pg_my_temp_schema() LIMIT 1)";
 const NOT_UNDONE: &str = "SELECT format(warning, oid::regclass) FROM (SELECT oid, CASE \
        WHEN relkind = 'r' AND relpersistence = 'u' \
-         THEN 'a crash empties the unlogged table `%s` at one replica only, so use ALTER TABLE ... SET LOGGED' \
+         THEN 'a crash empties the unlogged table `%s`, so replicas may differ; use ALTER TABLE ... SET LOGGED' \
        WHEN relkind = 'r' AND relnamespace = pg_my_temp_schema() AND pg_relation_size(oid) > 0 \
          THEN 'a restart loses what calls write to the temporary table `%s`, so only read it, or begin with it empty' \
        WHEN relkind = 'f' THEN 'the foreign table `%s` is not part of this replica, so no call should use it' \

@@ -169,7 +169,9 @@ impl Sequences {
     pub(super) fn restore(&mut self, host: &mut dyn Host, stored: &str, shared: &mut BTreeSet<String>) -> Sql<()> {
         for word in stored.split_whitespace() {
             let [key, value, is_called] = word.split(':').collect::<Vec<_>>()[..] else {
-                return Err(Exception::found("ordain_state is damaged; start from a copy of a peer's database"));
+                return Err(Exception::found(
+                    "the table ordain_state is damaged; restart this replica from a copy of another replica's database",
+                ));
             };
             let stored = Position { value: parse(value)?, is_called: parse(is_called)? };
             let Some(sequence) = self.0.get_mut(key).filter(|it| it.position != stored) else { continue };

@@ -136,7 +136,10 @@ impl Settings {
 
     pub(super) fn hazard(&self) -> Option<String> {
         (self.invented.len() == INVENTED_MAX).then(|| {
-            format!("only {INVENTED_MAX} custom settings can be reset after a call; use SET LOCAL for custom settings")
+            format!(
+                "only {INVENTED_MAX} custom settings can be reset after a call, and your calls have reached that \
+                limit; use SET LOCAL for custom settings"
+            )
         })
     }
 }
