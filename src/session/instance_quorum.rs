@@ -16,8 +16,8 @@ impl std::fmt::Display for OtherOrder {
         write!(
             f,
             "the cluster has started a new order (instance {}) or was restored differently, so earlier order numbers \
-             and retry tokens may be invalid. Reconcile the participants, and resend only the transactions that they \
-             do not have",
+             and retry tokens may be invalid. Check which transactions the participants have already applied, and \
+             resend only the missing ones",
             self.0
         )
     }

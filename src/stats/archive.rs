@@ -30,9 +30,9 @@ impl Hole {
         let earlier = missing.saturating_sub(last.saturating_sub(first).saturating_add(1));
         let others = if earlier > 0 { format!(", and {earlier} earlier ones") } else { String::new() };
         format!(
-            "all archives are missing order numbers {first} to {last}{others}. A restore cannot get past this gap, so \
-             take a new backup, or copy files that contain these transactions into archive.dir. This warning clears \
-             when the files before the gap have expired"
+            "all archives are missing order numbers {first} to {last}{others}. A restore from an older backup cannot \
+             get past this gap. Take a new backup, or copy archive files that contain these transactions into \
+             archive.dir. This warning clears when the files before the gap have expired"
         )
     }
 }
@@ -53,7 +53,9 @@ impl Stall {
     pub fn warning(self) -> String {
         let limit_s = Duration::from_nanos(STALL_MAX.get()).as_secs();
         let what = match self {
-            Self::SendersWait => format!("no archive is keeping up, so senders get `overloaded` for up to {limit_s} s"),
+            Self::SendersWait => {
+                format!("no archive is keeping up, so senders get `overloaded` errors for up to {limit_s} s")
+            }
             Self::GivenUp => format!(
                 "no archive has kept up for {limit_s} s, so the cluster has stopped waiting for the archives. \
                  Transactions are accepted again, and the archives will have a gap"
@@ -185,15 +187,15 @@ impl Archive {
     /// What follows "the archive of server 1", if an operator should act.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
-        const FIX: &str = "find the oldest cursor with `ordain participant list`, and let it catch up or remove it. \
-             Alternatively, raise archive.size and make sure that the disk has the space";
+        const FIX: &str = "find the oldest cursor with `ordain participant list`, and let its reader catch up or \
+            remove the cursor. Alternatively, raise archive.size and make sure that the disk has the space";
         let needed = size(self.needed_bytes);
         let limit = size(self.limit_bytes);
         Some(match self.concern()? {
             Concern::LacksNeeded => {
-                "is missing transactions that a cursor needs, and so are the other archives: turn the archives on \
-                 again, or copy the missing files into archive.dir. If the files are lost, remove the cursor that \
-                 the log names"
+                "is missing transactions that a cursor needs, and no other archive has them. Turn the archives on \
+                 again if they are off, or copy the missing files into archive.dir. If the files are lost, remove the \
+                 cursor (the server's log says which one)"
                     .to_owned()
             }
             Concern::Failed => "has failed: see the server's log for the error".to_owned(),
@@ -213,7 +215,8 @@ impl Archive {
                 self.unreadable
             ),
             Concern::Lost => format!(
-                "has lost {} transactions before archive.size or archive.age was reached: the server's log says why",
+                "has lost {} transactions that it should have kept according to archive.size and archive.age: the \
+                 server's log says why",
                 self.lost
             ),
         })

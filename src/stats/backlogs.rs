@@ -277,8 +277,8 @@ impl Lag {
         if lag.archived {
             let state = if full { "is backlogged" } else { "will soon be backlogged" };
             return Some(format!(
-                "{cursor} {state}, with {transactions} unacknowledged transactions{more}, because most archives cannot \
-                 store any more. Check the archives, or let the reader catch up"
+                "{cursor} {state}, with {transactions} unacknowledged transactions{more}. Most servers' archives \
+                 cannot store any more transactions. Check the archives, or let the cursor's reader catch up"
             ));
         }
 
@@ -303,8 +303,9 @@ impl Lag {
 #[must_use]
 pub fn lacks_memory(server: &str, bytes: u64) -> String {
     format!(
-        "{server} is not serving clients, because it needs {} more memory for a state transfer, or for cluster limits \
-         that exceed its own settings. Free that much memory on its host, and the server will resume automatically",
+        "{server} is not serving clients, because it needs {} more memory. Either it is copying another server's \
+         state, or the cluster's limits are higher than its own settings. Free that much memory on its host, and the \
+         server will resume automatically",
         size(bytes)
     )
 }

@@ -116,7 +116,7 @@ pub enum FrontError {
     #[error("not a stats file of `ordain serve`")]
     Foreign,
     /// Another layout.
-    #[error("layout version {found}; this program reads {LAYOUT_VERSION}")]
+    #[error("the file has layout version {found}; this program reads version {LAYOUT_VERSION}")]
     Version {
         /// The version in the file.
         found: u64,

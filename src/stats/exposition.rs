@@ -283,7 +283,7 @@ fn add_derived(snapshot: &Snapshot, page: &mut Page) {
     let instance = order("instance").map_or_else(String::new, |instance| format!("{instance:016x}"));
     page.gauge(
         "ordain_info",
-        "Always 1; its labels say which program and which instance of the order (order_instance) this is.",
+        "Always 1. The labels identify the program and the cluster's instance (order_instance).",
         // Prometheus renames `instance`, which is its own label for a target, to `exported_instance`.
         &format!(",version=\"{}\",instance=\"{instance}\",order_instance=\"{instance}\"", word("version")),
         1.0,
@@ -301,7 +301,7 @@ fn add_derived(snapshot: &Snapshot, page: &mut Page) {
     }
     for share in snapshot.block("order").into_iter().flat_map(ReadBlock::shares) {
         let label = format!(",principal=\"{}\"", share.principal);
-        let help = "Requests in flight of the busiest principals.";
+        let help = "Requests in flight, for each of the busiest principals.";
         page.gauge("ordain_principal_under_way", help, &label, real(share.under_way));
         let help = "The busiest principals' shares of the flow control window, in requests.";
         page.gauge("ordain_principal_window", help, &label, real(share.part));
@@ -343,7 +343,7 @@ fn add_backlogs(snapshot: &Snapshot, page: &mut Page) {
 fn add_standstills(snapshot: &Snapshot, page: &mut Page) {
     for standstill in Standstill::read(|name, at| snapshot.block("order")?.metric(name)?.value(at)) {
         let help =
-            "How long a call to this service has waited while no replica has made progress. Only present after 10 s.";
+            "How long a call has waited for this service with no replica making progress. Reported only after 10 s.";
         let label = format!(",participant=\"{}\"", standstill.participant);
         page.gauge("ordain_standstill_seconds", help, &label, real(standstill.waited_s));
     }
@@ -358,7 +358,7 @@ fn add_troubles(snapshot: &Snapshot, now_ns: u64, page: &mut Page) {
         page.gauge("ordain_stats_file_age_seconds", help, "", real(now_ns.saturating_sub(stored)) / 1e9);
     }
     if let Some(second) = snapshot.block("order").and_then(|order| SecondProcess::read(order, now_ns)) {
-        let help = "1 while a second process, at this address, claims the id of a peer that is alive.";
+        let help = "1 while a duplicate process at this address claims the server id of a running peer.";
         let labels = format!(",peer=\"{}\",address=\"{}\"", second.id, second.address);
         page.gauge("ordain_second_process", help, &labels, 1.0);
     }

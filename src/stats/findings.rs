@@ -53,7 +53,7 @@ impl Finding {
         match self {
             Self::NotPermitted | Self::StateMissing => {
                 "if this cluster has run before, check that the disk of state_dir is mounted, and restart the server. \
-                 Only if you want to start over at order number 1, stop every server, run `ordain new-instance` for \
+                 If you really want to start over at order number 1, stop every server, run `ordain new-instance` for \
                  each, and start them"
             }
             Self::JournalMissing => {

@@ -59,7 +59,7 @@ fn fix(what: &FrontError) -> &'static str {
         FrontError::Foreign => {
             "pass the file that `ordain serve` keeps in its `state_dir`, such as d/state-1/server-1.stats"
         }
-        FrontError::Version { .. } => "read it with the `ordain` that wrote it",
+        FrontError::Version { .. } => "read it with the version of `ordain` that wrote it",
         FrontError::Truncated { .. } => {
             "the missing part cannot be recovered. The server itself may be healthy, so query it with `ordain status \
              --config FILE`"

@@ -106,7 +106,7 @@ pub fn wrong_cluster_time(majority_offset_ns: i64) -> Option<String> {
     let offset = clock_offset(majority_offset_ns.saturating_neg())?;
     // A positive offset means that cluster time is behind the wall clocks.
     let remedy = if majority_offset_ns > 0 {
-        "cluster time will catch up slowly, or immediately if you stop and start all servers together".to_owned()
+        "cluster time will catch up slowly. To correct it at once, stop and start all servers together".to_owned()
     } else {
         let takes = rough(majority_offset_ns.unsigned_abs().saturating_mul(2));
         format!(
@@ -146,8 +146,9 @@ pub fn rollback(from: u64) -> Option<String> {
     (from > 0).then(|| {
         format!(
             "the cluster was rolled back: a client has seen a transaction with order number {from} that the cluster no \
-             longer has. This means that order numbers are being assigned twice. Stop the Tx hosts, find out which \
-             disks were restored, and reconcile the participants. This alarm clears when the servers restart"
+             longer has. This means that order numbers are being assigned twice. Stop the clients, and find out which \
+             servers' disks were restored to an earlier state. Then check which lost transactions the participants \
+             have applied, and reconcile their data. This alarm clears when the servers restart"
         )
     })
 }

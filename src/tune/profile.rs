@@ -70,8 +70,8 @@ pub enum ProfileError {
     },
     /// A processor that this host does not have.
     #[error(
-        "profile {name}: processors = \"{wanted}\": this host has processors {there}; choose some of them and leave at \
-         least one for the system, or write \"auto\""
+        "profile {name}: processors = \"{wanted}\": this host has processors {there}. Choose some of them, and leave \
+         at least one for the system. Alternatively, write \"auto\""
     )]
     Processors {
         /// Which profile.

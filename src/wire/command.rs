@@ -96,7 +96,7 @@ enum_with_text! {
     #[non_exhaustive]
     pub enum Declined {
         /// It has no quorum or no room, or is not a member. Try again, or at another server.
-        NotNow = 1 => "the server cannot order at the moment",
+        NotNow = 1 => "the server cannot order requests at the moment",
         /// Not every member is known to support data.
         Unsupported = 2 => "a server in the cluster does not support registered participants",
         /// The participant is not registered.
@@ -115,7 +115,7 @@ enum_with_text! {
         Forbidden = 9 => "this principal does not have the required right; see read.allowed, act.allowed and \
                           admin.allowed",
         /// What follows the start of a new cursor is past retention, or exceeds the quota.
-        Gone = 10 => "the transactions after that number are past retention, or exceed the quota",
+        Gone = 10 => "the transactions after the requested starting point are past retention, or exceed the quota",
     }
     /// A description for error messages.
     pub const fn text;

@@ -124,8 +124,10 @@ impl fmt::Display for WireError {
             Self::Overrun { kind, length, left } => {
                 write!(f, "message {kind:#04x} claims {length} bytes, but the datagram has only {left} left")
             }
-            Self::Unknown { kind } => write!(f, "message type {kind:#04x} is not valid in this version and direction"),
-            Self::Aux { kind, aux } => write!(f, "message {kind:#04x} has aux {aux}, which must be 0"),
+            Self::Unknown { kind } => {
+                write!(f, "message type {kind:#04x} is unknown to this version, or was sent in the wrong direction")
+            }
+            Self::Aux { kind, aux } => write!(f, "message {kind:#04x} has {aux} in its aux field, which must be 0"),
             Self::Short { kind, need, got } => {
                 write!(f, "message {kind:#04x} has {got} bytes, but needs at least {need}")
             }
@@ -148,7 +150,11 @@ impl fmt::Display for WireError {
             }
             Self::ParticipantTwice { index, id } => write!(f, "participant {id} appears twice in entry {index}"),
             Self::Rows { first, second } => {
-                write!(f, "configuration: rows {first} and {second} are the same stream, or both open at one server")
+                write!(
+                    f,
+                    "the membership configuration is invalid: rows {first} and {second} either name the same stream, \
+                     or give one server two open streams"
+                )
             }
             Self::Name { kind, byte } => {
                 write!(f, "message {kind:#04x}: byte {byte:#04x} is invalid in a name; use only A-Z a-z 0-9 . _ -")

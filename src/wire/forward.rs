@@ -161,11 +161,11 @@ impl fmt::Display for ForwardError {
                 "the forward has {count} bytes, but its length must be {least} to {PAYLOAD_MAX}",
                 least = FORWARD_HEAD_LEN + TAG_LEN
             ),
-            Self::NotForward => write!(f, "not a forward: the first bytes do not match"),
+            Self::NotForward => write!(f, "not a forward: the message does not begin with a forward's magic bytes"),
             Self::Version(version) => write!(
                 f,
-                "the forward has version {version}, but this is version {VERSION}; use the same version in the Tx \
-                 host and the participant"
+                "the forward has version {version}, but this library reads version {VERSION}; use the same version in \
+                 the client and the participant"
             ),
             Self::Participant { me, told } => write!(f, "the forward is for participant {told}, not for {me}"),
             Self::Unknown(principal) => write!(
@@ -175,8 +175,8 @@ impl fmt::Display for ForwardError {
             ),
             Self::Tag(principal) => write!(
                 f,
-                "the forward from principal {principal} has a MAC that does not verify: it was altered, is from \
-                 another cluster, or is forged"
+                "the forward from principal {principal} failed authentication: it was altered, is from another \
+                 cluster, or is forged"
             ),
             Self::Malformed { principal, error } => write!(f, "a forward of principal {principal}: {error}"),
         }

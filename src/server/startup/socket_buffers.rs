@@ -29,9 +29,9 @@ impl fmt::Display for Shortage {
         let Self { wanted, receive, send } = self;
         write!(
             f,
-            "socket buffers: requested {wanted} bytes each, but got {receive} for receiving and {send} for sending, \
-             so bursts may be dropped. Run `sysctl -w net.core.rmem_max={wanted} net.core.wmem_max={wanted}`, give \
-             the process CAP_NET_ADMIN, or ask for less (engine.socket_buffer)"
+            "socket buffers: requested {wanted} bytes each, but got {receive} for receiving and {send} for sending, so \
+             bursts of datagrams may be dropped. Run `sysctl -w net.core.rmem_max={wanted} \
+             net.core.wmem_max={wanted}`. Alternatively, give the process CAP_NET_ADMIN, or lower engine.socket_buffer"
         )
     }
 }

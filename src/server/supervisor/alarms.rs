@@ -162,7 +162,9 @@ impl Alarms {
             (Change::Begun, Some(outage)) => {
                 stats.error("no_votes", &format!("server {} orders nothing: {}", self.id, outage.words()));
             }
-            (Change::Over(after), _) => info!("server {} orders again after {} s", self.id, seconds(after)),
+            (Change::Over(after), _) => {
+                info!("server {} is ordering again after {} s", self.id, seconds(after))
+            }
             _ => {}
         }
     }
@@ -198,7 +200,7 @@ impl Alarms {
             match (near.update(Some(warning.is_some()), now, WARNING_GRACE), warning) {
                 (Change::Begun, Some(text)) => {
                     stats.note(limit.name, &text);
-                    warn!("{text} on all servers, before requests are refused");
+                    warn!("{text} on all servers. Requests are refused once the limit is reached");
                 }
                 (Change::Over(_), _) => info!("{} are well below their limit again", limit.what),
                 _ => {}
@@ -252,7 +254,7 @@ impl Alarms {
         } else if self.hole.is_some() && archive.hole.is_none() && is_storing && archive.missing == 0 {
             // While this archive lacks something, a hole may only be in doubt, as when a peer restarts.
             self.hole = None;
-            info!("there is no longer a gap that affects all archives");
+            info!("the archives no longer have a gap in common");
         }
     }
 
@@ -262,8 +264,8 @@ impl Alarms {
             (Change::Begun, Some(text)) => stats.warn(
                 "backlog",
                 &format!(
-                    "{text}. While a backlog is full, new transactions for it are refused. If its reader is gone for \
-                     good, run `ordain participant remove`"
+                    "{text}. While a participant's backlog is full, its new transactions are refused. To remove an \
+                     abandoned cursor, run `ordain participant remove`"
                 ),
             ),
             (Change::Over(after), _) => info!("all backlogs are well below their quotas after {} s", seconds(after)),
@@ -322,8 +324,8 @@ impl Alarms {
             Change::Over(after) if is(SyncWait::EndedUnsynchronised) => {
                 let text = format!(
                     "cluster time started after a wait of {} s, although this host's clock is not known to be \
-                     synchronised. Check the host's time service. If there is none, set clock.sync_wait = 0s to start \
-                     at once",
+                     synchronised. Check the host's time service. If the host has no time service, set clock.sync_wait \
+                     = 0s to skip the wait",
                     seconds(after)
                 );
                 stats.warn("clock_not_synchronised", &text);
@@ -342,7 +344,7 @@ impl Alarms {
             Change::Nothing => {}
             Change::Begun => stats.warn("cluster_time_wrong", &warning.unwrap_or_default()),
             Change::Over(after) => {
-                info!("cluster time no longer disagrees with a majority of the wall clocks, after {} s", seconds(after))
+                info!("after {} s, cluster time no longer disagrees with most hosts' wall clocks", seconds(after))
             }
         }
 
@@ -350,7 +352,7 @@ impl Alarms {
         match self.timestamps.update(Some(warning.is_some()), now, WARNING_GRACE) {
             Change::Nothing => {}
             Change::Begun => stats.warn("timestamps_ahead", &warning.unwrap_or_default()),
-            Change::Over(after) => info!("cluster time has caught up with the timestamps after {} s", seconds(after)),
+            Change::Over(after) => info!("timestamps advance at normal speed again after {} s", seconds(after)),
         }
 
         let warning = wrong_wall_clock(self.id.id().into(), offset, majority_offset);
@@ -381,20 +383,24 @@ impl Alarms {
                 info!("late retries {} again after {} s", late_retries.words(), seconds(after))
             }
             Change::Over(after) => info!(
-                "retention is long enough again (at least twice a client's default timeout) after {} s",
+                "retention is long enough again after {} s: it now covers at least twice a client's default timeout",
                 seconds(after)
             ),
         }
         match self.unchecked.update(has_quorum.then_some(checked == 0), now, UNCHECKED_GRACE) {
             Change::Nothing => {}
             Change::Begun => {
-                let text = "retries are not checked, because one of the servers runs an older version or has not been \
-                    heard from yet. A retry that arrives after the original transaction has left retention is ordered \
-                    a second time. Upgrade or start that server";
+                let text = "retries are not checked against their retry tokens, because one server runs an older \
+                    version or has not been heard from yet. Upgrade or start that server. Until then, a retry is \
+                    ordered a second time if the original transaction is already past retention";
                 stats.warn("retries_unchecked", text);
             }
             Change::Over(after) => {
-                info!("retries are checked after {} s: all servers now run a version that checks them", seconds(after))
+                info!(
+                    "retries are checked from now on, because all servers run a version that supports retry tokens. \
+                     They were unchecked for {} s",
+                    seconds(after)
+                )
             }
         }
     }
@@ -521,9 +527,9 @@ impl Report {
         let limit = metrics.of_ingresses(|ingress| ingress.narrow_client_bytes.get());
         if limit > 0 {
             let text = format!(
-                "a client has asked for datagrams of at most {limit} bytes. Either its network path cannot carry \
-                 larger ones, or an overloaded host or network dropped them. If nothing was overloaded, raise the MTU \
-                 of that path, or lower `wire.payload`"
+                "a client has asked for datagrams of at most {limit} bytes. Larger datagrams did not reach the client, \
+                 because of either a small MTU or an overloaded host or network. If nothing was overloaded, raise the \
+                 MTU of the path to the client, or lower `wire.payload`"
             );
             self.warn_once(stats, "client_path", &text);
         }
@@ -603,9 +609,9 @@ fn awaiting_message(ids: &[String]) -> String {
 /// The periodic log message of a server that hears no member of the instance it belongs to.
 fn remembering_message(instance: Instance) -> String {
     format!(
-        "waiting for a member of instance {instance}, which this server belongs to. Start the other servers. If a \
-         majority crashed without a journal, that instance cannot continue; once a majority is running, this log will \
-         explain how to start a new instance"
+        "waiting for a member of instance {instance}, so that this server can rejoin the cluster. Start the other \
+         servers. If a majority of them crashed without a journal, the instance cannot continue. In that case, this \
+         log will explain how to start a new instance once a majority is running"
     )
 }
 
@@ -618,8 +624,8 @@ fn heir_message(instance: Instance, unheard: &[String]) -> String {
     };
     format!(
         "this server has recovered instance {instance} from disk, and is waiting for {whom}. Start any servers that \
-         are down. If a missing server is already running, check its log: either it found no saved state, or UDP \
-         traffic does not reach it"
+         are down. If a missing server is already running, check that server's log: either it found no saved state, or \
+         UDP traffic does not reach it"
     )
 }
 
@@ -660,18 +666,18 @@ fn drop_fixes(reasons: &str) -> String {
     let is_of = |reason: &str, part: &str| reason.split('=').next().is_some_and(|name| name.ends_with(part));
     let fix = |reason| match reason {
         _ if is_of(reason, "kernel_drops") => {
-            "kernel_drops: the receive buffers were full; enlarge them with `ordain tune apply shared --stage \
-             buffers` and engine.socket_buffer, or give this server more CPU time"
+            "kernel_drops: the receive buffers were full. To enlarge them, run `ordain tune apply shared --stage \
+             buffers` and raise engine.socket_buffer. Alternatively, give this server more CPU time"
         }
         _ if is_of(reason, "_tag") => {
-            "dropped_tag: authentication failed, so the sender has a different key; give it the right one"
+            "dropped_tag: authentication failed because the sender uses the wrong key; give the sender the right one"
         }
         _ if is_of(reason, "peer_dropped_kind") => {
             "peer_dropped_kind: a client is sending to the server-to-server port; point it at this server's client_port"
         }
         _ => {
-            "others: the sender runs another release, belongs to another instance, or is not part of Ordain; find it, \
-             and fix or stop it"
+            "others: the sender runs another release, belongs to another instance, or is not part of Ordain. Find the \
+             sender, and fix or stop it"
         }
     };
     let mut fixes: Vec<&str> = reasons.split(' ').map(fix).collect();
@@ -697,12 +703,13 @@ fn alone_message(id: ServerId, servers: usize, silent: &[u8]) -> String {
 fn clock_message(why: Option<Reason>) -> String {
     let fix = match why {
         Some(Reason::Jumped | Reason::Backwards) => {
-            "move this server to another host if its clock keeps jumping, or raise clock.drift_ppm on all servers"
+            "raise clock.drift_ppm on all servers, or move this server to another host if this host's clock keeps \
+             jumping"
         }
         Some(Reason::Uncertain) => {
             "check the round trip times between the servers (`ordain status --details`), or raise clock.trust_limit"
         }
-        _ => "check that the other servers are running, and that UDP gets through from all of their ports",
+        _ => "check that the other servers are running, and that UDP traffic from all their ports reaches this server",
     };
     format!(
         "cluster time is not trusted on this server: {}. The order is still correct, but detecting a failed server \
@@ -716,8 +723,8 @@ fn retention_message(covers: Span, late_retries: LateRetries, settings: &str) ->
     let verb = if late_retries == LateRetries::Refused { "is" } else { "may be" };
     format!(
         "retention covers only {} s, which is less than twice a client's default timeout ({} s). A retry that arrives \
-         after retention has expired {verb} refused with window_exceeded. Without a retry token, it may be ordered \
-         twice. Raise {settings} on all servers",
+         after retention has expired {verb} refused with window_exceeded. If that retry has no retry token, the \
+         transaction may instead be ordered twice. Raise {settings} on all servers",
         seconds(covers),
         RETENTION_LEAST.get() / Span::secs(1).get(),
     )
@@ -758,12 +765,12 @@ const fn fix(why: Refusal) -> &'static str {
              in the meantime"
         }
         Refusal::SessionsFull => {
-            "clients are opening too many sessions; have them reuse their sessions, or raise the limit they reached: \
-             ledger.sessions_per_key for one principal, ledger.sessions for all"
+            "clients are opening too many sessions. Make them reuse their sessions, or raise the limit that they \
+             reached: ledger.sessions_per_key for one principal, ledger.sessions for all"
         }
         Refusal::ParticipantsFull => {
-            "there are too many distinct participants; raise ledger.participants on all servers, or \
-             ledger.participants_share if one principal needs nearly all of them"
+            "too many different participant ids are in use. Raise ledger.participants on all servers. If one principal \
+             needs nearly all the ids, raise ledger.participants_share"
         }
         Refusal::WrongInstance => {
             "clients still expect an earlier instance of the cluster; their applications must accept the new instance \
@@ -771,9 +778,9 @@ const fn fix(why: Refusal) -> &'static str {
         }
         Refusal::Version => "clients use an incompatible version; use the client library from this release",
         Refusal::WindowExceeded => {
-            "requests arrived too late: they were already outside their session's window, or past retention. Look for \
-             a slow network or for clients with too many requests in flight, or raise ledger.retain_entries or \
-             archive.size. After a restore, these may also be retries of transactions that the restore lost"
+            "requests arrived too late for the server to tell whether they are duplicates. Look for a slow network, or \
+             for clients with too many requests in flight. To allow later retries, raise ledger.retain_entries or \
+             archive.size. After a restore, these requests may also be retries of transactions that the restore lost"
         }
         Refusal::SessionUnknown => {
             "clients used sessions that had expired (ledger.session_ttl); these clients will \
@@ -784,7 +791,7 @@ const fn fix(why: Refusal) -> &'static str {
             "a client is sending invalid requests, naming participants that write.allowed forbids, or using a feature \
              that an older server does not support; see the client's log for details"
         }
-        _ => "a client is violating the rules of its session; the client's log names the request",
+        _ => "a client is violating the rules of its session; see the client's log for the refused request",
     }
 }
 

@@ -74,7 +74,8 @@ impl LogLine {
             Event::NotNamed { instance, standing } => Self::new(Kept, RESTARTED, anew_message(instance, standing)),
             Event::GaveUp { why } => {
                 let text = format!(
-                    "this server is discarding its in-memory state and rejoining by state transfer: {}",
+                    "this server is discarding its in-memory state and rejoining by state transfer from another \
+                     server. Reason: {}",
                     reason_message(why)
                 );
                 Self::new(Warn, "gave_up", text)
@@ -286,7 +287,7 @@ fn of_wait(waited: Option<Waited>) -> String {
         let what = if silent {
             "nothing was received from it"
         } else {
-            "it held up a transaction, or could not hear any peer,"
+            "it either held up a transaction or could not hear any peer"
         };
         format!(" ({what} for {} us; the failure timeout is {} us)", us(waited), us(bound))
     })
@@ -315,28 +316,29 @@ fn set_aside_message(server: ServerId, epoch: Epoch, cause: Slow, responses: Opt
     });
     format!(
         "server {server} is excluded as slow: {}{times}. From epoch {epoch}, ordering does not wait for it, and its \
-         clients use the other servers. It still votes, and will come back by itself once it is fast enough",
+         clients use the other servers. The server still votes, and will be readmitted automatically once it is fast \
+         enough",
         cause.words()
     )
 }
 
 fn lost_message(instance: Instance, journal_dir: &Path) -> String {
     format!(
-        "instance {instance} is lost: too many servers have lost their state, so nothing is ordered any more. First \
-         check journal.dir on every server, and that its disk is mounted. This server looked for its state in {}. If a \
-         server's log says that it could not read its journal or saved state, fix the cause and restart that server. \
-         If that does not help, back up any server that has kept its state, with `ordain backup FILE --server N`. Then \
-         run `ordain restore` to continue the order from that backup or from a journal. To start again from order \
-         number 1 instead, stop all servers, run `ordain new-instance --config FILE --id N --yes {instance}` for each, \
-         and start them",
+        "instance {instance} is lost: too many servers have lost their state, so nothing is ordered any more. To \
+         recover: (1) On every server, check that journal.dir is correct and its disk is mounted. This server looked \
+         for its state in {}. (2) If a server's log says that it could not read its journal or saved state, fix the \
+         cause and restart that server. (3) If that does not help, run `ordain backup FILE --server N` for any server \
+         that has kept its state. Then run `ordain restore` to continue the order from that backup or from a journal. \
+         To start again from order number 1 instead, stop all servers, run `ordain new-instance --config FILE --id N \
+         --yes {instance}` for each, and start them",
         journal_dir.display()
     )
 }
 
 fn superseded_message(journal_dir: &Path) -> String {
     format!(
-        "the journal in {} is outdated: the other servers have seen a more recent run of this server that is not \
-         recorded in this journal. This server cannot vote until it has rejoined. If it cannot rejoin, {}",
+        "the journal in {} is outdated: the other servers know that this server has run more recently than the journal \
+         shows. This server cannot vote until it has rejoined. If it cannot rejoin, {}",
         journal_dir.display(),
         Finding::JournalOutdated.fix()
     )
@@ -344,9 +346,9 @@ fn superseded_message(journal_dir: &Path) -> String {
 
 fn trusts_message(waited: Span) -> String {
     format!(
-        "a bare majority of the servers is resuming after waiting {} s for one more server: either journal.patience \
-         has expired, or no other server still has its state. This is safe unless one of their journals was restored \
-         from a backup",
+        "a bare majority of the servers is resuming ordering. These servers waited {} s for one more server, until \
+         journal.patience expired or no other server with saved state was left. Resuming is safe unless one of their \
+         journals was restored from a backup",
         seconds(waited)
     )
 }
@@ -355,10 +357,10 @@ fn trusts_message(waited: Span) -> String {
 fn other_instance_message(remembered: Instance, living: Instance) -> String {
     format!(
         "this server belongs to instance {remembered}, but the other servers belong to {living}, so it cannot join. If \
-         they are another cluster with the same key, correct the addresses. If they were restored and this server was \
-         not, stop it, and run `ordain install-successor` with the file from their restore. Otherwise, discard this \
-         server's instance: stop the server, run `ordain new-instance --config FILE --id N --yes {remembered}`, and \
-         start it again"
+         they are another cluster with the same key, correct the addresses. If they were restored without this server, \
+         stop this server, and run `ordain install-successor` with the file from their restore. Otherwise, discard \
+         this server's instance: stop the server, run `ordain new-instance --config FILE --id N --yes {remembered}`, \
+         and start it again"
     )
 }
 
@@ -372,8 +374,8 @@ fn not_named_message(server: ServerId, incarnation: Incarnation, is_second: bool
         )
     } else {
         format!(
-            "server {server} was restarted (as {incarnation}): it copies the order from the other servers, and will \
-             then vote again"
+            "server {server} was restarted (as {incarnation}). It copies the order from the other servers to catch up, \
+             and will then vote again"
         )
     }
 }
@@ -418,29 +420,30 @@ fn in_force_message(limit: usize, value: u64) -> String {
 
 fn forgotten_message(count: u64) -> String {
     format!(
-        "{count} idle participants were forgotten (ledger.participant_ttl); their sequence numbers will restart at 1"
+        "{count} idle participants were forgotten because ledger.participant_ttl expired. Their sequence numbers will \
+         restart at 1"
     )
 }
 
 fn too_old_message(server: ServerId) -> String {
     format!(
         "server {server} is not allowed to join: its version does not support the quota on participant ids. Upgrade \
-         it, or first run all servers with ledger.participants_share = 100"
+         that server, or turn the quota off by setting ledger.participants_share = 100 on all servers"
     )
 }
 
 fn dropped_message(last: ordain_wire::data::cursor::CursorId) -> String {
     format!(
         "{last} was dropped by its --drop-after rule: the cursor did not advance while its backlog or the archives \
-         were full. Its reader may miss transactions, and must add the cursor again. `ordain participant list` shows \
-         the remaining cursors"
+         were full. The program that uses this cursor may miss transactions, and must add the cursor again. `ordain \
+         participant list` shows the remaining cursors"
     )
 }
 
 fn lacks_message(server: ServerId) -> String {
     format!(
-        "server {server} is not allowed to join: this cluster uses a feature that its version does not support. \
-         Upgrade it"
+        "server {server} is not allowed to join: its version does not support a feature that this cluster uses. \
+         Upgrade that server"
     )
 }
 
@@ -450,8 +453,8 @@ fn copy_failed_message(why: SnapshotReason) -> String {
 
 fn lacks_data_message(server: ServerId) -> String {
     format!(
-        "server {server} is not allowed to join: this cluster has transactions with payloads or registered \
-         participants, which its version does not support. Upgrade it"
+        "server {server} is not allowed to join: this cluster uses payloads or registered participants, and that \
+         server's version does not support them. Upgrade that server"
     )
 }
 
@@ -465,15 +468,15 @@ fn data_in_force_line(retain_data: usize, backlog: usize) -> LogLine {
 fn kept_out_message(by: ServerId) -> String {
     format!(
         "server {by} does not allow this process to join, because another process with the same server id is running. \
-         Give this host its own id. If the host belongs to another cluster, give it that cluster's key and \
+         Start this server with an id of its own. If it belongs to another cluster, give it that cluster's key and \
          configuration"
     )
 }
 
 fn catches_up_message(why: SnapshotReason, source: ServerId) -> String {
     format!(
-        "this server is far behind: {}. It copies the order from server {source}, and keeps its current state until \
-         the copy is complete",
+        "this server is far behind: {}. To catch up, it copies the order from server {source}, and keeps its current \
+         state until the copy is complete",
         reason_message(why)
     )
 }
@@ -485,13 +488,17 @@ fn reason_message(why: SnapshotReason) -> String {
             "the other servers continued without it, and removed it from the membership".to_owned()
         }
         SnapshotReason::Gone { stream, frame } => {
-            format!("it is missing frame {frame} of stream {stream}, which no other server still retains")
+            format!(
+                "it missed transactions that no other server can resend any more (frame {frame} of stream {stream})"
+            )
         }
         SnapshotReason::Outrun { epoch } => {
-            format!("the other servers are at epoch {epoch}, and no longer retain the epoch changes that it missed")
+            format!(
+                "the other servers are at epoch {epoch}, and no longer retain the epoch changes that this server missed"
+            )
         }
         SnapshotReason::NoRoom { epoch } => {
-            format!("the frames it needs for epoch {epoch} do not fit into its buffer")
+            format!("the messages that it needs to catch up to epoch {epoch} do not fit into its buffer")
         }
         SnapshotReason::Overtaken => "the snapshot that it copied was out of date before it could be used".to_owned(),
         SnapshotReason::Unanswered => "the server that was sending it a snapshot stopped responding".to_owned(),
@@ -500,16 +507,18 @@ fn reason_message(why: SnapshotReason) -> String {
             "the hypervisor reports that its virtual machine was restored from a snapshot".to_owned()
         }
         SnapshotReason::Restored { witness: Some(server) } => format!(
-            "server {server} has received messages that this process does not remember sending. This means that this \
-             virtual machine was restored from a snapshot or cloned"
+            "server {server} has received messages that this process does not remember sending. This server's virtual \
+             machine must have been restored from a snapshot or cloned"
         ),
         SnapshotReason::SetBack { witness } => format!(
-            "its journal is outdated: it is missing entries that server {witness} saw it acknowledge. If it cannot \
-             rejoin, {}",
+            "its journal is outdated: server {witness} saw this server acknowledge entries that are missing from the \
+             journal. If this server cannot rejoin, {}",
             Finding::JournalOutdated.fix()
         ),
         SnapshotReason::Unused => {
-            "its instance has too few servers left to continue, and never ordered a transaction".to_owned()
+            "its instance has too few servers left to continue. Nothing is lost, because that instance never ordered a \
+             transaction"
+                .to_owned()
         }
         SnapshotReason::NoMemory { bytes } => format!(
             "it needs {} MiB more memory to hold the other servers' state. Free some memory on this host, or lower \
@@ -545,17 +554,18 @@ fn path_message(server: ServerId, bytes: usize, configured: usize) -> (Level, St
 
 fn remembers_message(server: ServerId, instance: Instance) -> String {
     format!(
-        "server {server} belongs to instance {instance}, so it will not form a new one. After a restore, this means \
-         that the servers have different restores, or that one was not restored. Install the same restore on all \
-         servers with `ordain install-successor`. Otherwise, if instance {instance} is lost, stop server {server}, run \
-         `ordain new-instance --config FILE --id {server} --yes {instance}`, and start it"
+        "server {server} belongs to instance {instance}, so it will not form a new one. If you have just restored the \
+         cluster, either one server was left out or the servers have different restores. Install the same restore on \
+         all servers with `ordain install-successor`. If instance {instance} is lost and you want to start over, stop \
+         server {server}, run `ordain new-instance --config FILE --id {server} --yes {instance}`, and start it"
     )
 }
 
 fn anew_message(instance: Instance, standing: Incarnation) -> String {
     format!(
         "this server restarted and remembers nothing of instance {instance}, where its previous process ({standing}) \
-         was a member. It copies the order from the other servers, and will then answer requests"
+         was a member. To catch up, it copies the order from the other servers. It will answer requests once the copy \
+         is complete"
     )
 }
 

@@ -325,13 +325,13 @@ const ALL_STOP_UNSAVED: &str = "all servers stop now, but this server's state is
                                 only if a majority of the servers saved their state. Start all servers again, and \
                                 check `ordain status`";
 /// Logged when a server ends although the order needs it, if its state is on disk and if it is not.
-const LEFT_WHILE_NEEDED: &str = "this server is stopping although too few other servers are known to have the full \
-    order. Its state is on disk, but ordering may pause until this server is back. Start it again, and check `ordain \
-    status`";
-const AT_STAKE: &str = "this server is stopping although too few other servers are known to have the full order, and \
-                        its state is not on disk. If a majority of the servers has now lost its state, the order is \
-                        lost for good. Do not kill any server that is still running or paused. Start this server \
-                        again, and check `ordain status`";
+const LEFT_WHILE_NEEDED: &str = "this server is stopping although too few other servers are known to have all the \
+    ordered transactions. This server's state is on disk, but ordering may pause until this server is back. Start it \
+    again, and check `ordain status`";
+const AT_STAKE: &str = "this server is stopping although too few other servers are known to have all the ordered \
+    transactions. This server's state is not on disk. If a majority of the servers has now lost its state, the order \
+    is lost for good. Do not kill any server that is still running or paused. Start this server again, and check \
+    `ordain status`";
 /// Logged when the disk has no space for the stats file.
 const NO_STATS_FILE: &str = "the disk is too full for the stats file, so metrics are kept in memory only, and `ordain \
                              status` cannot read them. Free disk space, and restart this server";
@@ -346,9 +346,10 @@ fn engine_counters(engine: &WorkerReport) -> String {
 /// The log message for a server that was asked to stop but is still needed.
 fn needed_message(id: ServerId, stay: Span) -> String {
     format!(
-        "server {id} is delaying its stop: another server is down, unresponsive, behind or also stopping, so stopping \
-         now would halt ordering. This server will stop once enough other servers have the full order to form a \
-         majority, or in {} s. To stop it now, send a second signal or run `ordain stop --all`",
+        "server {id} is delaying its stop, because stopping now would halt ordering. Another server is down, \
+         unresponsive, behind or also stopping. This server will stop as soon as the up-to-date servers form a \
+         majority without it, or after {} s at the latest. To stop it now, send a second signal or run `ordain stop \
+         --all`",
         stay.get() / 1_000_000_000
     )
 }

@@ -81,7 +81,7 @@ impl History {
         if self.was_safe {
             Readiness::Ready
         } else {
-            Readiness::NotReady("no other server may be stopped yet; see `ordain status`")
+            Readiness::NotReady("this server has joined, but no other server may be stopped yet; see `ordain status`")
         }
     }
 }

@@ -37,8 +37,8 @@ impl FileRestorer {
         if !restored.is_empty() {
             let text = format!(
                 "{}: these files were removed or damaged, and have been rewritten: {}. If a disk was mounted over this \
-                 directory, restart this server. Exclude state_dir from any job that cleans up old files. If all \
-                 servers restart without the file `instance`, order numbers may start again from 1",
+                 directory, restart this server. Exclude state_dir from any job that cleans up old files, because \
+                 order numbers may start again from 1 if all servers restart without the file `instance`",
                 server.memory.dir().display(),
                 restored.join(", ")
             );

@@ -66,7 +66,7 @@ impl BootDoubt {
 /// If the kernel cannot be asked, the whole wait passes, in which a time service has its chance all the same.
 fn kernel_vouches() -> bool {
     clock::is_synchronised().unwrap_or_else(|cause| {
-        sandbox::note("adjtimex, so the clock is treated as not synchronised just after a boot", &cause);
+        sandbox::note("adjtimex (used after a boot to check whether the clock is synchronised)", &cause);
         false
     })
 }

@@ -43,7 +43,7 @@ pub enum Reason {
     #[error("a history of {0} entries is longer than the maximum that can be requested")]
     History(usize),
     /// An ordered line lacks its answer.
-    #[error("status is ordered, but order, ts or parts is missing")]
+    #[error("status is ordered, but the field `order`, `ts` or `parts` is missing")]
     Incomplete,
     /// The text is not a sequence of JSON objects.
     #[error("{0}")]

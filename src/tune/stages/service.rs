@@ -48,8 +48,8 @@ impl Checker<'_> {
             options.push(format!("--set engine.map={}", map.to_string().replace(' ', "")));
         }
         if self.processors.shares_cores {
-            let why = "the profile reserves a thread on every core, so other work runs on their SMT siblings; reserve \
-                fewer processors";
+            let why = "the profile reserves a hardware thread on every core, so other work must run on the SMT \
+                siblings of the server's threads; reserve fewer processors";
             self.note_impossible(STAGE, "whole cores", why);
         }
         let mut lines = Vec::new();

@@ -199,8 +199,8 @@ impl Workload {
 pub enum WorkloadError {
     /// The key lacks a right.
     #[error(
-        "`{list}` does not grant this key access to the load test's participants; create a key with `ordain keygen \
-         --client NAME {grants} FILE`, copy the configuration to all servers, and reload them"
+        "`{list}` does not grant this key access to the load test's participants. Create a key with `ordain keygen \
+         --client NAME {grants} FILE`. Then copy the updated configuration to all servers, and reload them"
     )]
     Forbidden {
         /// The list of rights.
@@ -213,8 +213,8 @@ pub enum WorkloadError {
     Unsupported(&'static str),
     /// No replica of the user's service listens.
     #[error(
-        "no replica of service {0} answers; check the id, and start a replica whose key has `--read {0} --act {0}`. \
-         If a replica is already running, its log says why it cannot reach the servers"
+        "no replica of service {0} answers. Check the service's id, and start a replica whose key was created with \
+         `--read {0} --act {0}`. If a replica is already running, its log says why it cannot reach the servers"
     )]
     Absent(NodeId),
     /// A subscriber got other data than the load has sent.

@@ -85,7 +85,13 @@ pub(super) fn check(checker: &mut Checker<'_>, index: &Index, path: &Path) -> Re
         let location = || format!("{}:{number}", path.display());
         let follows = sequences.continue_with(&record);
         if !follows {
-            let what = || format!("{}: number {} does not follow the record before it", location(), record.order);
+            let what = || {
+                format!(
+                    "{}: order number {} does not follow the record before it, so records are missing or out of order",
+                    location(),
+                    record.order
+                )
+            };
             checker.violation(Kind::SequenceHole, &[], what);
         }
         compare(checker, index, &record, tx, data, location);

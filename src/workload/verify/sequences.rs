@@ -181,9 +181,9 @@ fn check_gaps(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partici
             missing_total = missing_total.saturating_add(missing);
             let what = || {
                 format!(
-                    "participant {id}: {missing} missing between sequence numbers {earlier} and {later}. In that \
-                     range, {gaps} order numbers are missing, and {unanswered} unanswered requests may have involved \
-                     this participant"
+                    "participant {id}: {missing} missing between sequence numbers {earlier} and {later}. The traces \
+                     cannot explain this gap: {gaps} order numbers are missing in that range, and {unanswered} \
+                     unanswered requests may have involved this participant"
                 )
             };
             // Each missing transaction needs a missing order number, whoever has sent it.
@@ -250,8 +250,8 @@ fn check_length(
         let id = part.id;
         let seq = part.seq;
         format!(
-            "participant {id} at sequence number {seq}: {depth} history entries, expected min({asked_depth}, {seq} \
-            - 1){hint}"
+            "participant {id} at sequence number {seq}: the history has {depth} entries, but should have {wanted} (the \
+             requested depth was {asked_depth}){hint}"
         )
     };
     let omits_retained = next.is_some_and(|next| next >= index.retained_from);
@@ -310,10 +310,10 @@ fn check_entry(checker: &mut Checker<'_>, at: LineIndex, id: NodeId, seq: u64, s
     }
     checker.violation(Kind::HistoryWrong, &[at, truth], || {
         let placed = Known::of(lines, said.tx).and_then(|known| known.placed);
-        let own = placed.map_or(String::new(), |at| format!(" (whose own number is {})", lines.entry(at).order));
+        let own = placed.map_or(String::new(), |at| format!(" (whose own order number is {})", lines.entry(at).order));
         format!(
-            "participant {id} at sequence number {seq}: the history says number {}, {}{own}; the order says number {}, \
-             {}",
+            "participant {id} at sequence number {seq}: the history says order number {} and transaction {}{own}, but \
+             the traces show order number {} and transaction {}",
             said.order, said.tx, line.order, line.tx
         )
     });
@@ -339,24 +339,33 @@ impl Unplaced {
         let tx = self.earlier.tx;
         let id = self.part.id;
         let seq = self.seq;
-        let says = || format!("participant {id} at sequence number {seq}: the history says number {order}, {tx}");
+        let says = || {
+            format!(
+                "participant {id} at sequence number {seq}: the history says order number {order} and transaction {tx}"
+            )
+        };
         let lines = checker.lines;
         let known = Known::of(lines, tx);
         if order >= self.above || order == 0 {
             checker.violation(Kind::HistoryWrong, &[self.at], || {
-                format!("{}, which is not between 0 and the later number {}", says(), self.above)
+                format!(
+                    "{}, but the order number must be above 0 and below {}, the order number of the participant's next \
+                     transaction",
+                    says(),
+                    self.above
+                )
             });
         } else if let Some(line) = known.and_then(|known| known.placed) {
             checker.violation(Kind::HistoryWrong, &[self.at, line], || {
                 format!(
-                    "{}, but that transaction's own trace line has number {} and does not match this position",
+                    "{}, but that transaction's own trace line puts it elsewhere (order number {})",
                     says(),
                     lines.entry(line).order
                 )
             });
         } else if let Some(position) = index.position(lines, order) {
             checker.violation(Kind::HistoryWrong, &[self.at, index.order[position]], || {
-                format!("{}, but this number belongs to another transaction", says())
+                format!("{}, but this order number belongs to another transaction", says())
             });
         } else if let Some(line) = known.filter(|known| known.unanswered.is_none()).map(|known| known.any) {
             checker.violation(Kind::HistoryUnknown, &[self.at, line], || format!("{}, which was refused", says()));
@@ -371,7 +380,7 @@ impl Unplaced {
         } else {
             if known.is_none() && order >= index.from {
                 checker.violation_if_alone(Kind::HistoryUnknown, &[self.at], || {
-                    format!("{}, which no request in these traces sent", says())
+                    format!("{}, but no request in these traces sent that transaction", says())
                 });
             }
             self.check_agreement(checker, known.and_then(|known| known.unanswered), reported, &says());
@@ -390,7 +399,7 @@ impl Unplaced {
             let asked = checker.lines.ids(line);
             if !asked.is_empty() && !asked.contains(&self.part.id) {
                 checker.violation(Kind::HistoryWrong, &[self.at, line], || {
-                    format!("{says}, which did not involve this participant")
+                    format!("{says}, but that transaction did not involve this participant")
                 });
             }
         }
@@ -402,15 +411,18 @@ impl Unplaced {
         let (order_of_tx, tx_line) = *reported.by_tx.entry(tx).or_insert((order.get(), self.at));
         if entry_at_seq != self.earlier {
             checker.violation(Kind::HistoryWrong, &[self.at, seq_line], || {
-                format!("{says}; another history says number {}, {}", entry_at_seq.order, entry_at_seq.tx)
+                format!(
+                    "{says}, but another history says order number {} and transaction {}",
+                    entry_at_seq.order, entry_at_seq.tx
+                )
             });
         } else if tx_at_order != tx {
             checker.violation(Kind::HistoryWrong, &[self.at, order_line], || {
-                format!("{says}; another history: {tx_at_order}")
+                format!("{says}, but another history has transaction {tx_at_order} at this order number")
             });
         } else if order_of_tx != order.get() {
             checker.violation(Kind::HistoryWrong, &[self.at, tx_line], || {
-                format!("{says}; another history has this transaction at number {order_of_tx}")
+                format!("{says}, but another history has this transaction at order number {order_of_tx}")
             });
         }
     }

@@ -356,7 +356,7 @@ impl<'a> Lines<'a> {
         let mut reader = self.sources[usize::from(entry.trace)].reader(trace.path(), entry.offset);
         match reader.advance() {
             Ok(true) => reader.line().write_with(reader.extra(), &mut text),
-            _ => text.extend_from_slice(b"changed since it was read"),
+            _ => text.extend_from_slice(b"the file has changed since it was read"),
         }
         format!("{}:{number}: {}", trace.name, String::from_utf8_lossy(&text).trim_end())
     }

@@ -107,11 +107,14 @@ pub(super) fn check_same_number(checker: &mut Checker<'_>, first: LineIndex, aga
         || lines.seqs(first) != lines.seqs(again)
     {
         checker.violation(Kind::AnswerDiffers, &[first, again], || {
-            format!("number {} is reported with different timestamps, participants or sequences", one.order)
+            format!(
+                "order number {} is reported with different timestamps, participants or sequence numbers",
+                one.order
+            )
         });
     } else if lines.data(first) != lines.data(again) {
         checker.violation(Kind::DataDiffers, &[first, again], || {
-            format!("number {} was assigned to two different payloads", one.order)
+            format!("order number {} was assigned to two different payloads", one.order)
         });
     }
 }
@@ -138,8 +141,8 @@ pub(super) fn check_gaps(checker: &mut Checker<'_>, index: &Index) {
     let describe = |from: u64, to: u64| {
         let unanswered = index.may_be_placed;
         format!(
-            "{from}..{to} missing; {gaps} numbers are missing in total, but only {unanswered} unanswered requests \
-             could account for them"
+            "{from}..{to} missing. In total, {gaps} order numbers are missing, but only {unanswered} unanswered \
+             requests could account for them"
         )
     };
     if number(first) > index.from {
@@ -189,15 +192,16 @@ pub(super) fn check_timestamps(checker: &mut Checker<'_>, index: &Index) {
         if compare_timestamps(two.ts, one.ts).is_lt() {
             checker.violation(Kind::Timestamp, pair, || {
                 format!(
-                    "number {} has timestamp {earlier}, but number {} has the earlier timestamp {later}",
+                    "order number {} has timestamp {earlier}, but the later order number {} has the earlier timestamp \
+                     {later}",
                     one.order, two.order
                 )
             });
         } else if equal > SERVERS_MAX && !is_rounded {
             checker.violation(Kind::Timestamp, pair, || {
                 format!(
-                    "{equal} numbers up to {} share the timestamp {later}, but each server uses a timestamp only once, \
-                     and there are at most {SERVERS_MAX} servers",
+                    "{equal} transactions up to order number {} share the timestamp {later}. That is impossible: each \
+                     server uses a timestamp only once, and there are at most {SERVERS_MAX} servers",
                     two.order
                 )
             });
@@ -222,7 +226,8 @@ pub(super) fn check_real_time(checker: &mut Checker<'_>, index: &Index, options:
         {
             checker.violation(Kind::RealTime, &[*at, other], || {
                 format!(
-                    "number {} was known {} ns before number {} was sent, so the order contradicts real time",
+                    "the transaction with order number {} was answered {} ns before the one with the lower order \
+                     number {} was sent, so the order contradicts real time",
                     entry.order,
                     sent_ns - entry.done_ns,
                     lines.entry(other).order

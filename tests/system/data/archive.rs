@@ -191,7 +191,7 @@ fn a_hole_is_told_with_its_numbers_also_after_a_restart_until_its_files_are_back
     wait_status(&cluster, 1, |it| it["archive"]["hole"]["first"] == first_in(&files[1]));
     cluster.wait_log(1, &words);
     fs::rename(&moved, &files[1]).unwrap();
-    cluster.wait_log(1, "there is no longer a gap that affects all archives");
+    cluster.wait_log(1, "the archives no longer have a gap in common");
     wait_status(&cluster, 1, |it| it["archive"]["hole"].is_null());
 }
 

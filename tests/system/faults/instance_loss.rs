@@ -58,7 +58,7 @@ fn s38_all_memory_lost_is_said_and_numbers_start_again_only_when_told() {
     for id in 1..=3 {
         cluster.wait_log(id, &format!("instance {before} is lost"));
         cluster.wait_log(id, &format!("ordain new-instance --config FILE --id N --yes {before}"));
-        cluster.wait_log(id, "has kept its state, with `ordain backup");
+        cluster.wait_log(id, "`ordain backup FILE --server N` for any server that has kept its state");
         state(&cluster, id, "lost");
         assert_eq!(of(&cluster, id)["instance"], id_of.as_str());
         let refused = client.order(cluster.client_address(id), 4, 4, &[9], 0);

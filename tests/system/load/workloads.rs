@@ -283,7 +283,7 @@ fn load_names_a_service_that_is_absent_and_makes_no_call() {
     let cluster = Cluster::start_with(1, &SETTINGS);
     let Run { status, report, said } = run(load(&cluster), &format!("{BRIEF} --timeout 1s --service 7 --data-bytes 1"));
     assert_eq!((status, count(&report["offered"])), (Some(69), 0), "{said}");
-    assert!(said.contains("no replica of service 7 answers; check the id, and start a replica"), "{said}");
+    assert!(said.contains("no replica of service 7 answers. Check the service's id, and start a replica"), "{said}");
 }
 
 #[test]
