@@ -193,7 +193,8 @@ fn words(finding: &Finding) -> String {
         CheckOutcome::Short(..) | CheckOutcome::ByHand => {
             let reboot = if finding.reboot { " (needs a reboot)" } else { "" };
             let pad = "";
-            let (is, want) = (in_prose(is), in_prose(want));
+            let is = in_prose(is);
+            let want = in_prose(want);
             format!(
                 "{stage:<10}  to fix       {subject}: {is}; should be: {want}{reboot}\n{pad:25}{effect}\n{pad:25}{mend}"
             )
@@ -290,7 +291,8 @@ fn set_stages(host: &Host, profile: &Profile, wanted: &BTreeSet<String>, record:
                 CheckOutcome::Short(knob, value) => match record.change(host, stage, knob, value)? {
                     Ok(()) => {
                         tally.set += 1;
-                        let (is, want) = (in_prose(is), in_prose(want));
+                        let is = in_prose(is);
+                        let want = in_prose(want);
                         out::line(format_args!("{stage}: {subject} was {is}, is now {want}"))?;
                     }
                     Err(cause) if is_managed(subject, &cause) => {

@@ -62,7 +62,7 @@ fn too_much_data_is_refused_before_anything_is_sent() {
         );
         assert_eq!(
             error.to_string(),
-            "the payload has 64001 bytes, but a transaction carries at most 64000, which is the highest write.data_max"
+            "the payload has 64001 bytes, but a transaction carries at most 64000, and no setting can raise this limit"
         );
     }
     let nobody = client.send(tx(1), &[], b"x").unwrap_err();

@@ -235,8 +235,8 @@ impl fmt::Display for SendError {
             ),
             Self::DataTooLong { len, max } if *len > LONG_DATA_MAX => write!(
                 f,
-                "the payload has {len} bytes, but a transaction carries at most {max}, which is the highest \
-                 write.data_max"
+                "the payload has {len} bytes, but a transaction carries at most {max}, and no setting can raise \
+                 this limit"
             ),
             Self::DataTooLong { len, max } => write!(
                 f,

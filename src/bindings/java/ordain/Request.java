@@ -26,7 +26,7 @@ public record Request(UUID tx, long[] participants, byte[] data, int history, St
                 "length of retryToken", Objects.requireNonNull(retryToken, "retryToken").length(), 0, 64);
         if (Objects.requireNonNull(data, "data").length > Codec.DATA_MAX) {
             String text = "the payload has " + data.length + " bytes, but a transaction carries at most "
-                    + Codec.DATA_MAX + ", which is the highest write.data_max";
+                    + Codec.DATA_MAX + ", and no setting can raise this limit";
             throw new OrdainException(ErrorCode.DATA_TOO_LONG, text, false, false);
         }
     }
