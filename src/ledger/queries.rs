@@ -256,7 +256,8 @@ impl Ledger {
         let mut next = from;
         while next < from + most as u64 {
             let first_cell = mark.cell;
-            let Some((start, len)) = self.data.backlogs.read(backlog, &mut mark, &mut buf) else { break };
+            let Some(len) = self.data.backlogs.read(backlog, &mut mark, &mut buf) else { break };
+            let start = &buf[..len.min(TRANSACTION_MAX)];
             let encoded = Encoded::in_backlog(&self.data.backlogs, backlog, first_cell, start, len);
             if !take(Found::InBacklog(encoded), next == asked) {
                 break;

@@ -307,14 +307,9 @@ impl Backlogs {
         Mark::from_parts(seq, low)
     }
 
-    /// Copies the transaction at `mark` into `buf`, as far as it fits, and moves the mark past it. Returns the copy and
-    /// the transaction's length; `None` at the end.
-    pub(crate) fn read<'b>(
-        &self,
-        backlog: &Backlog,
-        mark: &mut Mark,
-        buf: &'b mut [u8; TRANSACTION_MAX],
-    ) -> Option<(&'b [u8], usize)> {
+    /// Copies the transaction at `mark` into `buf`, as far as it fits, and moves the mark past it. Returns the
+    /// transaction's length; `None` at the end.
+    pub(crate) fn read(&self, backlog: &Backlog, mark: &mut Mark, buf: &mut [u8; TRANSACTION_MAX]) -> Option<usize> {
         if mark.seq >= backlog.row.end.seq {
             return None;
         }
@@ -331,7 +326,7 @@ impl Backlogs {
             rest.copy_from_slice(&cells.next()?[..rest.len()]);
         }
         *mark = Mark::from_parts(mark.seq + 1, mark.cell + cells_of(len));
-        Some((bytes, len))
+        Some(len)
     }
 
     /// Fills `space` with the bytes from `offset` on of the transaction that begins at `first_cell`, which has so many.
