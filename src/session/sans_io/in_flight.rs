@@ -6,7 +6,7 @@
 //! **Invariants.** A slot is in the free list or holds a request; never both.
 //! **Not here**: when a request moves ([`Machine`](super::machine::Machine)).
 
-use ordain_types::prefetch::prefetch_bytes;
+use ordain_types::prefetch::{prefetch_bytes, prefetch_item};
 use ordain_types::{
     DATA_MAX, Instance, LocalTime, NodeId, OrderNo, RequestNo, SERVERS_MAX, ServerId, ServerSet, TxId, majority_of,
     mutate, prefetch,
@@ -173,7 +173,9 @@ pub(super) enum Expiry {
     NotExpired,
 }
 
+/// A request. It begins a cache line, or its last bytes could lie in one more line than [`Pool::warm`] loads.
 #[derive(Clone, Copy, Debug, Default)]
+#[repr(align(64))]
 pub(super) struct InFlight {
     pub(super) session: u32,
     pub(super) request: RequestNo,
@@ -545,12 +547,23 @@ impl Pool {
         (self.ages.0[index(slot)].after == next).then_some((next, flight))
     }
 
-    /// Prefetches a slot, unless it is [`NONE`].
+    /// Prefetches a slot with its links, unless it is [`NONE`].
     #[inline(always)]
     pub(super) fn warm(&self, slot: u32) {
         if let Some(flight) = self.flights.get(index(slot)) {
             prefetch(flight);
+            prefetch_item(&self.queues.0, index(slot));
+            prefetch_item(&self.ages.0, index(slot));
         }
+    }
+
+    /// Prefetches the request behind this one in its queue, and its data if that is equally long.
+    #[inline(always)]
+    pub(super) fn warm_next_to_send(&self, slot: u32) {
+        let Some(next) = self.queues.after(slot) else { return };
+        let len = usize::from(self.get(slot).data_len).min(DATA_MAX);
+        self.warm(next);
+        prefetch_bytes(&self.data, self.data_at(next, len), len);
     }
 
     /// Whether there is such a slot.

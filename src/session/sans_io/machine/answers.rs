@@ -142,6 +142,8 @@ impl Machine {
         // request, which is reported only after `record_run` has read its slot.
         loop {
             let head = view.head();
+            // Only a prefetch, for a later round or run.
+            self.pool.warm(self.sessions.slot_ahead(session, head.request));
             self.sessions.free_number(session, head.request, head.order);
             let Some((next_slot, flight)) = self.pool.next_in_run(run.last_slot) else { break };
             // `record_run` is called once, so all of a run must share these.
@@ -152,8 +154,6 @@ impl Machine {
                 is_alike && is_for_flight && next.head().order > head.order && is_usual(flight, next)
             };
             let Some(next) = rest.next_if(continues_run) else { break };
-            // Only a prefetch, for a later round.
-            self.pool.warm(self.sessions.slot_ahead(session, head.request));
             sink(Event::Done(self.completion(run.last_slot, End::Ordered(view))));
             self.pool.release(run.last_slot);
             run.last_slot = next_slot;

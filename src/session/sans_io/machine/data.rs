@@ -133,6 +133,7 @@ impl Machine {
     /// Writes a request with the data that this attempt has yet to send, or with the next piece of that. A piece is
     /// shortened to fit only if `may_cut`. Returns how many bytes of data it wrote.
     pub(super) fn put_send(&self, slot: u32, may_cut: bool, body: &mut BodyWriter<'_>) -> Result<usize, Full> {
+        self.pool.warm_next_to_send(slot);
         let data = self.pool.data(slot);
         let unsent = self.pool.get(slot).unsent_data();
         let mut rest = SendView::new(self.request(slot), data);
