@@ -285,7 +285,10 @@ fn another_version_names_both() {
     let path = dir.path().join("newer");
     rewrite(&path, &bytes);
     let error = Snapshot::read(&path).unwrap_err().to_string();
-    assert!(error.contains("version 2") && error.contains("reads version 1") && error.contains("that wrote it"), "{error}");
+    assert!(
+        error.contains("version 2") && error.contains("reads version 1") && error.contains("that wrote it"),
+        "{error}"
+    );
 }
 
 /// While new files are renamed over old ones as fast as it goes, every read gives one of them, whole.

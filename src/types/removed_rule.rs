@@ -317,7 +317,7 @@ pub enum RemovedRule {
     ReopenOnOldLag,
     /// R-REPAIR: a frame that arrives early is dropped if it is longer than a datagram (S353).
     #[doc(hidden)]
-    DropFragmentedFrames,
+    ShortSlots,
 }
 
 /// Which rule, if any, is removed in a server.

@@ -474,9 +474,9 @@ impl Stream {
             if number.get() - self.len().get() > self.early.reach() {
                 return Acceptance::NoRoom;
             }
-            mutate!(DropFragmentedFrames in self.mutation, if frame.bytes().len() > self.early.frame_max() =>
-                return Acceptance::NoRoom);
-            let is_buffered = self.early.put(number, frame.bytes());
+            let bytes = frame.bytes();
+            mutate!(ShortSlots in self.mutation, if bytes.len() > self.early.frame_max() => return Acceptance::NoRoom);
+            let is_buffered = self.early.put(number, bytes);
             return if is_buffered { Acceptance::Early } else { Acceptance::NoRoom };
         }
         let accepted = self.append(frame, arrival);

@@ -338,7 +338,7 @@ fn too_few_journals_are_named_and_pass_the_check() {
     assert!(lines.ends_with("\nthe order would survive a power cut of all servers\n"), "{lines}");
     assert!(lines.lines().count() == 5 && lines.lines().all(|line| line.len() <= 80), "{lines}");
     let (status, line) = said(&[with_journal(1, "synced", &[1]), with_journal(2, "off", &[1]), up(3, "member")]);
-    let why = "would not survive a power cut of all servers. Surviving one takes 2 of 3 journals, but there is no \
+    let why = "would not survive a power cut of all servers. At least 2 of 3 journals are needed, but there is no \
          up-to-date journal at servers 2, 3";
     assert!(status == Status::Done && line.ends_with(why), "{line}");
 }

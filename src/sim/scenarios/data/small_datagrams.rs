@@ -38,5 +38,5 @@ fn s353(removed: Option<RemovedRule>) -> u64 {
 #[test]
 fn s353_frames_that_came_in_fragments_are_buffered_like_any_other() {
     assert_eq!(s353(None), 0);
-    assert_eq!(s353(Some(RemovedRule::DropFragmentedFrames)), u64::from(REQUESTS) - 1);
+    assert_eq!(s353(Some(RemovedRule::ShortSlots)), u64::from(REQUESTS) - 1);
 }
