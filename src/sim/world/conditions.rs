@@ -161,7 +161,10 @@ impl World {
     /// The operator goes on, if no server is missing: restarts the next one, or edits the file once more.
     pub(super) fn change_settings(&mut self) {
         let next = self.conditions.file.as_ref().map_or(usize::MAX, |file| file.next);
-        let all_there = next < self.servers.len() && self.checks.ordered() > 0 && self.all_back();
+        // The restarts should meet a cluster that has a history, but some workloads end without ordering anything.
+        let has_workload_ended = self.healed_at.is_some() && self.workload.open == 0;
+        let has_waited = self.checks.ordered() > 0 || has_workload_ended;
+        let all_there = next < self.servers.len() && has_waited && self.all_back();
         if all_there
             && self.can_spare(next)
             && let Some(file) = &mut self.conditions.file
