@@ -95,9 +95,9 @@ impl<F: Folder> Standby<F> {
             return given;
         };
         notices.warn(format_args!(
-            "{}: the restore ends at number {number}, because the follower was still fetching transactions that \
-             participants need. The restore includes everything that the follower has acknowledged. A higher --to \
-             would keep more of the order, but participants would miss transactions",
+            "{}: the restore ends at number {number}, and includes everything that the follower has acknowledged. The \
+             directory also holds later transactions, but the follower had not finished fetching older ones that \
+             participants need. If you restore further with --to, participants will miss those older transactions",
             self.folder.path().display()
         ));
         Request { to: Some(Point::Number(number)), ..given }
@@ -138,8 +138,9 @@ impl<F: Folder> Standby<F> {
             )),
             // A disk that has turned read-only must not prevent the failover.
             Err(cause) if cause.kind() == io::ErrorKind::ReadOnlyFilesystem => notices.warn(format_args!(
-                "{dir} is read-only, so it cannot be marked as ended. Never start its follower again: its \
-                 acknowledgements would let the first site keep ordering transactions"
+                "{dir} is read-only, so it cannot be marked as ended. Never start its follower again. Without that \
+                 mark, the follower would keep acknowledging transactions, which would let the first site keep \
+                 ordering alongside the restored cluster"
             )),
             Err(cause) => {
                 let failed = Error::io(format_args!("nothing was restored: cannot mark {dir} as ended"), cause);

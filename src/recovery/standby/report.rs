@@ -109,8 +109,8 @@ impl fmt::Display for Event {
             ),
             Self::Unavailable(numbers) => write!(
                 f,
-                "cursors may need numbers {numbers}, which the servers no longer have; a restore from this directory \
-                 will be missing those transactions too"
+                "the servers no longer have numbers {numbers}, so the standby cannot copy them. A restore from this \
+                 directory will be missing those transactions, which some cursors may still need"
             ),
             Self::Lag { reach, lag } => {
                 match reach {
@@ -183,9 +183,9 @@ pub enum Stop {
     )]
     OtherKey,
     #[error(
-        "this directory was restored, but the follower cannot see the first site: the key file no longer has that \
-         site's cluster key. Configure a key file that has the old key. If all the old hosts are retired, stop the \
-         follower instead"
+        "the follower cannot see the first site, because the key file no longer has that site's cluster key. This \
+         directory was restored, so the follower's only job is to warn you if that site comes back. Configure a key \
+         file that has the old key. If all the old hosts are retired, stop the follower instead"
     )]
     CannotWatch,
     #[error("the standby cannot start: {0}")]
@@ -199,8 +199,8 @@ pub enum Stop {
     #[error("a server runs a release without backups; upgrade the first site")]
     Unsupported,
     #[error(
-        "--size {} is too small: a backup may use at most 3/8 of that size, but a backup of this cluster takes more \
-         than {}. Raise --size",
+        "--size {} is too small for this cluster's backup. The backup exceeds {}, the most that one backup may use \
+         (3/8 of --size). Raise --size",
         size(*.size_bytes),
         size(*.backup_max)
     )]

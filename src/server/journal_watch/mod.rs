@@ -140,7 +140,7 @@ impl JournalWatch {
         let thread = self.thread.take_if(|thread| thread.error().is_some());
         if let Some(error) = thread.as_ref().and_then(Monitor::error) {
             let no_vote = if self.servers == 1 { NO_VOTE_ALONE } else { NO_VOTE };
-            let cost = if self.is_on { &format!("{no_vote}: {FIX_DISK}; {FIX_JOURNAL}") } else { NO_HEIR };
+            let cost = if self.is_on { &format!("{no_vote}. To recover, {FIX_DISK}; {FIX_JOURNAL}") } else { NO_HEIR };
             stats.error("journal_failed", &format!("{error}. {cost}"));
         }
     }
@@ -162,7 +162,7 @@ impl JournalWatch {
                 "journal_stalled",
                 &format!(
                     "the journal in {} takes more than a second to sync to disk. That delays this server's votes, and \
-                     also delays ordering{unless}: {FIX_DISK}",
+                     also delays ordering{unless}. To recover, {FIX_DISK}",
                     self.dir.display()
                 ),
             ),
@@ -198,8 +198,9 @@ fn save_bytes(order: &Order, table_bytes: u64) -> u64 {
 const NO_VOTE: &str = "This server does not vote any more, so ordering depends on the other servers forming a \
      majority. As long as they have a majority, this server still serves clients";
 const NO_VOTE_ALONE: &str = "This server does not vote any more, and it is the only server, so nothing is ordered";
-const NO_HEIR: &str = "The outdated state from this server's last stop is still on disk, so this server cannot help \
-                       the cluster to resume ordering after a restart. Restart this server once the disk is fixed";
+const NO_HEIR: &str = "The disk still holds the state from this server's last stop, which is now outdated. If the \
+                       cluster restarts, this server cannot help it to resume ordering. Restart this server once the \
+                       disk is fixed";
 
 /// The log message of a bare majority of restarted servers (R-ONE-MORE).
 fn one_more_message(missing: ServerSet, waited: Span, patience: Option<Span>) -> String {
@@ -211,11 +212,12 @@ fn one_more_message(missing: ServerSet, waited: Span, patience: Option<Span>) ->
     };
     let otherwise = patience.map_or("There is no time limit (journal.patience = never)".to_owned(), |patience| {
         let left = seconds(Span::new(patience.get().saturating_sub(waited.get())));
-        format!("Otherwise, ordering resumes without that confirmation in {left} s (journal.patience)")
+        format!("Otherwise, ordering resumes without that server in {left} s (journal.patience)")
     });
     format!(
-        "only a bare majority of the servers is back. Ordering is waiting for {whom} to confirm that no server has \
-         restarted from an old copy of its journal. Start that server. {otherwise}"
+        "only a bare majority of the servers is back. Ordering is waiting for {whom} as a precaution: if a running \
+         server had restarted from an old copy of its journal, the missing server could reveal that. Start the missing \
+         server. {otherwise}"
     )
 }
 
@@ -242,8 +244,8 @@ mod tests {
     #[test]
     fn the_wait_for_one_more_names_the_servers_the_time_left_and_the_setting() {
         let text = one_more_message(ServerSet::from_bits(0b100), Span::secs(1), Some(Span::secs(30)));
-        assert!(text.contains("waiting for server 3 to") && text.ends_with("in 29.0 s (journal.patience)"), "{text}");
+        assert!(text.contains("waiting for server 3 as") && text.ends_with("in 29.0 s (journal.patience)"), "{text}");
         let text = one_more_message(ServerSet::from_bits(0b11000), Span::secs(1), None);
-        assert!(text.contains("one of servers 4, 5 to") && text.ends_with("(journal.patience = never)"), "{text}");
+        assert!(text.contains("one of servers 4, 5 as") && text.ends_with("(journal.patience = never)"), "{text}");
     }
 }

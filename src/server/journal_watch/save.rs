@@ -276,5 +276,6 @@ impl<F: FnMut(&[u8], &[u8])> Outbox<Waiter> for Saver<F> {
     }
 }
 
-const TAIL_LOST: &str = "The journal's last records are not synced, but this server had not voted on them yet";
+const TAIL_LOST: &str = "The journal's last records are not synced. That is safe, because this server had not voted on \
+    them yet";
 const NOT_SAVED: &str = "this server's state is not saved, so this stop counts as a crash";

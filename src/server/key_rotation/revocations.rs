@@ -66,9 +66,9 @@ impl Revocations {
         revocations.follow(ring);
         let warning = (!missing.is_empty()).then(|| {
             format!(
-                "{}: out of date, because it is missing {}. This server remembers the revocations, and keeps those \
-                 keys revoked. Copy the newest key file here, and reload. To accept those keys again, run `ordain key \
-                 reload --force`",
+                "{}: out of date, because it is missing {}. Those keys stay revoked, because this server keeps its own \
+                 record of revocations. Copy the newest key file here, and reload. If you want to accept those keys \
+                 again instead, run `ordain key reload --force`",
                 config.key_path().display(),
                 missing.join(", and ")
             )

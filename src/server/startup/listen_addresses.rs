@@ -138,7 +138,9 @@ fn find(server: &Server, peers: &[Option<SocketAddr>]) -> Result<Vec<OwnAddress>
     if own.len() > ADDRESSES_MAX {
         let omitted: Vec<_> = own.drain(ADDRESSES_MAX..).map(|own| own.address).collect();
         warn!(
-            "server {id} does not listen on {}: its name {host} must resolve to at most {ADDRESSES_MAX} addresses",
+            "server {id}: its name {host} resolves to too many addresses. A server listens on at most {ADDRESSES_MAX} \
+             addresses, so this one does not listen on {}. Remove the extra addresses from the name's DNS or \
+             /etc/hosts entry",
             listed(&omitted)
         );
     }

@@ -401,7 +401,10 @@ fn sockets(plan: &mut Plan<'_>, peers: &[Option<SocketAddr>]) -> Result<Sockets,
             }
             // The first address is bound already, and the server can do without this one.
             Err(StartError::Socket(error)) if !plan.own.is_empty() => {
-                tracing::warn!("server {} listens only on its other addresses: {error}", plan.id);
+                tracing::warn!(
+                    "server {} cannot listen on one of its addresses, and uses only the others: {error}",
+                    plan.id
+                );
             }
             Err(error) => return Err(error),
         }

@@ -132,7 +132,8 @@ fn lack_of_room(size: u64, capacity: u64, servers: usize, dir: &Path) -> Option<
     let reason = if capacity < size {
         ""
     } else if servers > 1 && capacity / 2 < size {
-        ". If another server loses its archive, this server's archive can grow up to twice its size"
+        ". That is not enough, because the archive can grow up to twice its size if another server loses its own \
+         archive"
     } else {
         return None;
     };

@@ -126,7 +126,7 @@ fn objection_message(plan: &Plan<'_>, objection: Finding) -> String {
         1 => "It will not start a new order",
         _ => "It can join the other servers' existing order, but will not start a new one",
     };
-    format!("{}: this server found {what}. {outlook}: {fix}", dir.display())
+    format!("{}: this server found {what}. {outlook}. What to do: {fix}", dir.display())
 }
 
 fn finding(problem: &JournalError) -> Option<Finding> {
@@ -359,7 +359,7 @@ impl<'a> Recovery<'a> {
         }
         if let Some(aside) = aside {
             text += &format!(
-                ". It was moved to {}; delete that directory once the cluster is ordering again",
+                ". The rejected journal was moved to {}; delete that directory once the cluster is ordering again",
                 aside.display()
             );
         }
@@ -368,7 +368,7 @@ impl<'a> Recovery<'a> {
             _ => ". This server starts without that state, and will rejoin if the other servers still have the order",
         };
         if let Some(finding) = finding(problem) {
-            text += &format!(". Unless that journal is gone for good, {}", finding.fix());
+            text += &format!(". If this server's latest journal can still be recovered, {}", finding.fix());
         }
         text
     }

@@ -527,9 +527,9 @@ impl Report {
         let limit = metrics.of_ingresses(|ingress| ingress.narrow_client_bytes.get());
         if limit > 0 {
             let text = format!(
-                "a client has asked for datagrams of at most {limit} bytes. Larger datagrams did not reach the client, \
-                 because of either a small MTU or an overloaded host or network. If nothing was overloaded, raise the \
-                 MTU of the path to the client, or lower `wire.payload`"
+                "a client has asked for datagrams of at most {limit} bytes. Larger datagrams did not reach it. Either \
+                 the path's MTU is too small, or a host or the network was overloaded. If nothing was overloaded, \
+                 raise the MTU of the path to the client, or lower `wire.payload`"
             );
             self.warn_once(stats, "client_path", &text);
         }
@@ -722,9 +722,9 @@ fn clock_message(why: Option<Reason>) -> String {
 fn retention_message(covers: Span, late_retries: LateRetries, settings: &str) -> String {
     let verb = if late_retries == LateRetries::Refused { "is" } else { "may be" };
     format!(
-        "retention covers only {} s, which is less than twice a client's default timeout ({} s). A retry that arrives \
-         after retention has expired {verb} refused with window_exceeded. If that retry has no retry token, the \
-         transaction may instead be ordered twice. Raise {settings} on all servers",
+        "retention covers only {} s, but should cover at least {} s (twice a client's default timeout). A retry that \
+         arrives after retention has expired {verb} refused with window_exceeded. Worse, a late retry without a retry \
+         token may cause its transaction to be ordered twice. Raise {settings} on all servers",
         seconds(covers),
         RETENTION_LEAST.get() / Span::secs(1).get(),
     )

@@ -346,9 +346,9 @@ fn superseded_message(journal_dir: &Path) -> String {
 
 fn trusts_message(waited: Span) -> String {
     format!(
-        "a bare majority of the servers is resuming ordering. These servers waited {} s for one more server, until \
-         journal.patience expired or no other server with saved state was left. Resuming is safe unless one of their \
-         journals was restored from a backup",
+        "a bare majority of the servers is resuming ordering, after waiting {} s for one more server. Either \
+         journal.patience has expired, or no other server has saved state. Resuming is safe unless one of the running \
+         servers had its journal restored from a backup",
         seconds(waited)
     )
 }
@@ -538,26 +538,27 @@ fn path_message(server: ServerId, bytes: usize, configured: usize) -> (Level, St
     }
     let fix = if bytes < PAYLOAD_MIN {
         format!(
-            "raise the MTU of that path, because it is too small for even the lowest `wire.payload` ({PAYLOAD_MIN} \
-             bytes)"
+            "raise the MTU of that path. You cannot lower `wire.payload` far enough, because its minimum is \
+             {PAYLOAD_MIN} bytes"
         )
     } else {
         format!("raise the MTU of that path, or set payload = {bytes} under [wire] in the servers' ordain.toml")
     };
     let text = format!(
         "the path to server {server} carries datagrams of {bytes} bytes at most, but `wire.payload` is {configured}, \
-         so larger datagrams are dropped. Ordering continues with smaller datagrams, at the cost of more CPU time. To \
-         fix this, {fix}"
+         so full-size datagrams are dropped. This server has switched to smaller datagrams, so ordering continues, but \
+         uses more CPU time. To fix this, {fix}"
     );
     (Level::Warn, text)
 }
 
 fn remembers_message(server: ServerId, instance: Instance) -> String {
     format!(
-        "server {server} belongs to instance {instance}, so it will not form a new one. If you have just restored the \
-         cluster, either one server was left out or the servers have different restores. Install the same restore on \
-         all servers with `ordain install-successor`. If instance {instance} is lost and you want to start over, stop \
-         server {server}, run `ordain new-instance --config FILE --id {server} --yes {instance}`, and start it"
+        "server {server} belongs to instance {instance}, so it refuses to form a new instance with this server. \
+         If you have just restored the cluster, either one server was left out or the servers have different restores. \
+         Install the same restore on all servers with `ordain install-successor`. If instance {instance} is lost and \
+         you want to start over, stop server {server}, run `ordain new-instance --config FILE --id {server} --yes \
+         {instance}`, and start it"
     )
 }
 

@@ -64,7 +64,7 @@ fn a_bare_majority_waits_for_one_more_until_its_patience_ends() {
             cluster.spawn(id, &["journal.patience=never"]);
         }
         for id in 1..=2 {
-            cluster.wait_log(id, "waiting for server 3 to confirm");
+            cluster.wait_log(id, "waiting for server 3 as a precaution");
         }
         assert!((1..=2).all(|id| !cluster.log(id).contains("ready: instance")));
         for id in 1..=2 {
