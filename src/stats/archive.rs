@@ -28,7 +28,7 @@ impl Hole {
     pub fn warning(&self) -> String {
         let Self { first, last, missing } = *self;
         let earlier = missing.saturating_sub(last.saturating_sub(first).saturating_add(1));
-        let others = if earlier > 0 { format!(", and {earlier} earlier ones") } else { String::new() };
+        let others = if earlier > 0 { format!(", as well as {earlier} earlier order numbers") } else { String::new() };
         format!(
             "all archives are missing order numbers {first} to {last}{others}. A restore from an older backup cannot \
              get past this gap. Take a new backup, or copy archive files that contain these transactions into \
@@ -187,15 +187,16 @@ impl Archive {
     /// What follows "the archive of server 1", if an operator should act.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
-        const FIX: &str = "find the oldest cursor with `ordain participant list`, and let its reader catch up or \
-            remove the cursor. Alternatively, raise archive.size and make sure that the disk has the space";
+        const FIX: &str = "find the oldest cursor with `ordain participant list`. To free the space, let that \
+            cursor's reader catch up, or remove the cursor. Alternatively, raise archive.size and make sure that the \
+            disk has the space";
         let needed = size(self.needed_bytes);
         let limit = size(self.limit_bytes);
         Some(match self.concern()? {
             Concern::LacksNeeded => {
-                "is missing transactions that a cursor needs, and no other archive has them. Turn the archives on \
-                 again if they are off, or copy the missing files into archive.dir. If the files are lost, remove the \
-                 cursor (the server's log says which one)"
+                "is missing transactions that a cursor needs, and no other archive has them. If the archives are off, \
+                 turn them on again. Otherwise, copy the missing files into archive.dir. If those files are lost, \
+                 remove the cursor, which is named in the server's log"
                     .to_owned()
             }
             Concern::Failed => "has failed: see the server's log for the error".to_owned(),

@@ -277,8 +277,9 @@ impl Lag {
         if lag.archived {
             let state = if full { "is backlogged" } else { "will soon be backlogged" };
             return Some(format!(
-                "{cursor} {state}, with {transactions} unacknowledged transactions{more}. Most servers' archives \
-                 cannot store any more transactions. Check the archives, or let the cursor's reader catch up"
+                "{cursor} {state}, because most servers' archives cannot store any more transactions. It has \
+                 {transactions} unacknowledged transactions{more}. Check the archives, or let the cursor's reader \
+                 catch up"
             ));
         }
 
@@ -303,9 +304,9 @@ impl Lag {
 #[must_use]
 pub fn lacks_memory(server: &str, bytes: u64) -> String {
     format!(
-        "{server} is not serving clients, because it needs {} more memory. Either it is copying another server's \
-         state, or the cluster's limits are higher than its own settings. Free that much memory on its host, and the \
-         server will resume automatically",
+        "{server} is not serving clients, because it needs {} more memory. Free that much memory on its host, and the \
+         server will resume automatically. The extra memory is needed either to copy another server's state, or \
+         because the cluster's limits are higher than this server's settings",
         size(bytes)
     )
 }

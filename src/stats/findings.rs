@@ -36,7 +36,7 @@ impl Finding {
     pub const fn what(self) -> &'static str {
         match self {
             Self::NotPermitted => {
-                "an empty state directory, and no permission to start a new order (bootstrap = manual)"
+                "an empty state directory, with no permission to start a new order (bootstrap = manual)"
             }
             Self::StateMissing => "an empty state directory instead of the one used before",
             Self::JournalMissing => "the journal missing",
@@ -53,8 +53,8 @@ impl Finding {
         match self {
             Self::NotPermitted | Self::StateMissing => {
                 "if this cluster has run before, check that the disk of state_dir is mounted, and restart the server. \
-                 If you really want to start over at order number 1, stop every server, run `ordain new-instance` for \
-                 each, and start them"
+                 Only if you really want to start over at order number 1: stop all servers, run `ordain new-instance` \
+                 for each, and start them again"
             }
             Self::JournalMissing => {
                 "check that journal.dir is correct and that the same disk is mounted there as before, and restart the \
@@ -74,9 +74,10 @@ impl Finding {
     #[must_use]
     pub const fn afterwards(self) -> Option<&'static str> {
         match self {
-            Self::StateMissing | Self::JournalMissing | Self::JournalForeign => {
-                Some("if a disk is not mounted, mount it and restart its server, one server at a time")
-            }
+            Self::StateMissing | Self::JournalMissing | Self::JournalForeign => Some(
+                "check that the right disk is mounted. If it is not, mount it and restart the server. Restart only \
+                 one server at a time",
+            ),
             Self::JournalOutdated | Self::JournalDamaged => Some("check the disk, and see the log"),
             Self::NotPermitted | Self::JournalUnusable => None,
         }

@@ -110,8 +110,8 @@ pub fn wrong_cluster_time(majority_offset_ns: i64) -> Option<String> {
     } else {
         let takes = rough(majority_offset_ns.unsigned_abs().saturating_mul(2));
         format!(
-            "run `ordain stop --all`, and start all servers again. Timestamps will then advance at half speed, and \
-             match the wall clocks after {takes}"
+            "reset cluster time: run `ordain stop --all`, and start all servers again. Timestamps never go backwards, \
+             so they will then advance at half speed for {takes}, until they match the wall clocks"
         )
     };
     Some(format!("cluster time is {offset} most hosts' wall clocks: check those clocks. If they are right, {remedy}"))
@@ -122,7 +122,8 @@ pub fn wrong_cluster_time(majority_offset_ns: i64) -> Option<String> {
 pub fn timestamps_ahead(lead_ns: u64) -> Option<String> {
     (lead_ns > CLOCK_OFFSET_MAX.get()).then(|| {
         format!(
-            "timestamps are {} ahead of cluster time, and will advance at half speed for another {}",
+            "timestamps are {} ahead of cluster time. To let it catch up, they will advance at half speed for another \
+             {}",
             rough(lead_ns),
             rough(lead_ns.saturating_mul(2))
         )

@@ -48,7 +48,7 @@ pub mod interval_log {
             source: io::Error,
         },
         /// A line is neither a comment nor a row.
-        #[error("{}: no comment or row at byte {offset}: is this a complete HdrHistogram log?", path.display())]
+        #[error("{}: invalid line at byte {offset}: is this a complete HdrHistogram log?", path.display())]
         Line {
             /// Which file.
             path: PathBuf,

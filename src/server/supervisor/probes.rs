@@ -81,7 +81,10 @@ impl History {
         if self.was_safe {
             Readiness::Ready
         } else {
-            Readiness::NotReady("this server has joined, but no other server may be stopped yet; see `ordain status`")
+            Readiness::NotReady(
+                "this server has joined, but will report ready only once it is safe to stop another server; see \
+                 `ordain status`",
+            )
         }
     }
 }

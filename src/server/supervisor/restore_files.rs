@@ -36,9 +36,9 @@ impl FileRestorer {
         let failure = restore(server, &mut restored).err();
         if !restored.is_empty() {
             let text = format!(
-                "{}: these files were removed or damaged, and have been rewritten: {}. If a disk was mounted over this \
-                 directory, restart this server. Exclude state_dir from any job that cleans up old files, because \
-                 order numbers may start again from 1 if all servers restart without the file `instance`",
+                "{}: these files were removed or damaged, and have been rewritten: {}. If a disk was mounted over \
+                 this directory, restart this server. If a cleanup job deleted the files, exclude state_dir from that \
+                 job. If all servers restart without the file `instance`, order numbers may start again from 1",
                 server.memory.dir().display(),
                 restored.join(", ")
             );

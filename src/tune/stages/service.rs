@@ -48,8 +48,8 @@ impl Checker<'_> {
             options.push(format!("--set engine.map={}", map.to_string().replace(' ', "")));
         }
         if self.processors.shares_cores {
-            let why = "the profile reserves a hardware thread on every core, so other work must run on the SMT \
-                siblings of the server's threads; reserve fewer processors";
+            let why = "the profile reserves a hardware thread on every core, so the server has to share its cores \
+                with other work; reserve fewer processors";
             self.note_impossible(STAGE, "whole cores", why);
         }
         let mut lines = Vec::new();

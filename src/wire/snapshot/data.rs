@@ -188,7 +188,7 @@ impl Field for (CursorRow, Cap) {
         let [moved_at, oldest, full_since] = r.fields::<Timestamp, 3>(name)?;
         let [is_full, is_set] = r.fields::<bool, 2>(name)?;
         if !is_full && full_since != Timestamp::default() {
-            return Err(r.not_zero("the full-since time of a backlog that is not full"));
+            return Err(r.not_zero("the backlog is not full, so its `full_since` field"));
         }
         Ok((CursorRow { moved_at, oldest, ..row }, Cap { is_set, full_since: is_full.then_some(full_since) }))
     }

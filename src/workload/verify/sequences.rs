@@ -182,8 +182,9 @@ fn check_gaps(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partici
             let what = || {
                 format!(
                     "participant {id}: {missing} missing between sequence numbers {earlier} and {later}. The traces \
-                     cannot explain this gap: {gaps} order numbers are missing in that range, and {unanswered} \
-                     unanswered requests may have involved this participant"
+                     have too few unanswered requests or missing order numbers to explain this gap (unanswered \
+                     requests that may involve this participant: {unanswered}; order numbers missing in that range: \
+                     {gaps})"
                 )
             };
             // Each missing transaction needs a missing order number, whoever has sent it.
@@ -310,10 +311,12 @@ fn check_entry(checker: &mut Checker<'_>, at: LineIndex, id: NodeId, seq: u64, s
     }
     checker.violation(Kind::HistoryWrong, &[at, truth], || {
         let placed = Known::of(lines, said.tx).and_then(|known| known.placed);
-        let own = placed.map_or(String::new(), |at| format!(" (whose own order number is {})", lines.entry(at).order));
+        let own = placed.map_or(String::new(), |at| {
+            format!(". In the traces, the history's transaction has order number {}", lines.entry(at).order)
+        });
         format!(
-            "participant {id} at sequence number {seq}: the history says order number {} and transaction {}{own}, but \
-             the traces show order number {} and transaction {}",
+            "participant {id} at sequence number {seq}: the history says order number {} and transaction {}, but the \
+             traces show order number {} and transaction {}{own}",
             said.order, said.tx, line.order, line.tx
         )
     });
@@ -349,8 +352,8 @@ impl Unplaced {
         if order >= self.above || order == 0 {
             checker.violation(Kind::HistoryWrong, &[self.at], || {
                 format!(
-                    "{}, but the order number must be above 0 and below {}, the order number of the participant's next \
-                     transaction",
+                    "{}, but the order number must be above 0, and must be lower than that of the participant's next \
+                     transaction ({})",
                     says(),
                     self.above
                 )

@@ -141,8 +141,8 @@ pub(super) fn check_gaps(checker: &mut Checker<'_>, index: &Index) {
     let describe = |from: u64, to: u64| {
         let unanswered = index.may_be_placed;
         format!(
-            "{from}..{to} missing. In total, {gaps} order numbers are missing, but only {unanswered} unanswered \
-             requests could account for them"
+            "{from}..{to} missing. Unanswered requests cannot explain this: there are only {unanswered} of them, for \
+             {gaps} missing order numbers in total"
         )
     };
     if number(first) > index.from {
@@ -226,8 +226,8 @@ pub(super) fn check_real_time(checker: &mut Checker<'_>, index: &Index, options:
         {
             checker.violation(Kind::RealTime, &[*at, other], || {
                 format!(
-                    "the transaction with order number {} was answered {} ns before the one with the lower order \
-                     number {} was sent, so the order contradicts real time",
+                    "the order contradicts real time. Order number {} had already been answered when, {} ns later, \
+                     another transaction was sent. Yet that transaction got the lower order number {}",
                     entry.order,
                     sent_ns - entry.done_ns,
                     lines.entry(other).order

@@ -327,8 +327,8 @@ fn a_restart_of_all_is_the_way_back_from_a_time_that_is_ahead() {
     cluster.run("stop --all").printed();
     cluster.assert_all_end();
     spawn_all_with(&mut cluster, &[]);
-    let warning =
-        "timestamps are 2.0 hours ahead of cluster time, and will advance at half speed for another 4.0 hours";
+    let warning = "timestamps are 2.0 hours ahead of cluster time. To let it catch up, they will advance at half \
+        speed for another 4.0 hours";
     let line = wait_for_warning(&cluster, warning);
     assert!(!line.contains("wall clock"), "{line}");
     cluster.wait_log(1, warning);
