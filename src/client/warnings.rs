@@ -62,8 +62,8 @@ impl Warnings {
         }
         self.next_gap_at = now.plus(WARN_EVERY);
         self.say(format_args!(
-            "the servers cannot tell yet whether transaction {tx} was ordered. They must search the archives for it, \
-             but the available archives are missing some of the transactions since its retry token was issued. Check \
+            "the servers cannot tell yet whether transaction {tx} was ordered. It could be in a gap in the archives: \
+             the available archives are missing some of the transactions since its retry token was issued. Check \
              `ordain status` for a server that is down or an archive that has failed, and retry with the same id and \
              token"
         ));

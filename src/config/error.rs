@@ -42,7 +42,7 @@ pub enum ConfigFault {
     #[error("{}: no such configuration file; create one with `ordain init DIR`", .0.display())]
     Missing(PathBuf),
     /// The system refused to read it.
-    #[error("{}: cannot be read: {source}; the file must be readable by the user who runs ordain", .path.display())]
+    #[error("{}: cannot be read: {source}", .path.display())]
     Read {
         /// The file.
         path: PathBuf,

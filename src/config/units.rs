@@ -90,9 +90,9 @@ impl fmt::Display for Flaw {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoNumber => f.write_str("this is not a number"),
-            Self::Comma => {
-                f.write_str("a comma could separate thousands or be a decimal point: write 1000 or 1_000, 0.5 or 1.5")
-            }
+            Self::Comma => f.write_str(
+                "a comma is ambiguous in a number: write thousands like 1000 or 1_000, and decimals like 1.5",
+            ),
             Self::NoUnit(number) => write!(f, "the unit is missing: write {number}s or {number}ms"),
             Self::Unit(unit) => write!(f, "the unit `{unit}` is not valid here"),
             Self::Ambiguous(unit, which) => write!(f, "the unit `{unit}` is ambiguous: write {which}"),

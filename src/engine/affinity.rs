@@ -57,7 +57,7 @@ impl fmt::Display for Placement {
             None => write!(f, "any processor")?,
             Some((cpu, true)) => write!(f, "processor {cpu}")?,
             Some((cpu, false)) => {
-                write!(f, "any processor (not allowed on {cpu}: see `taskset -p` and the unit's CPUAffinity=)")?;
+                write!(f, "any processor (pinning is not allowed on {cpu}; see `taskset -p` and CPUAffinity=)")?;
             }
         }
         match &self.fifo {
@@ -65,7 +65,8 @@ impl fmt::Display for Placement {
             Some((priority, Ok(()))) => write!(f, ", fifo priority {priority}"),
             Some((priority, Err(cause))) => write!(
                 f,
-                ", normal priority (fifo {priority} refused: {cause}; it needs CAP_SYS_NICE or LimitRTPRIO={priority})"
+                ", normal priority (fifo {priority} refused: {cause}; real-time priority needs CAP_SYS_NICE or \
+                 LimitRTPRIO={priority})"
             ),
         }
     }

@@ -171,10 +171,10 @@ pub fn lock() {
         }
         Err(errno) => std::io::Error::from(errno),
     };
-    let fix = "allow it with `ulimit -l unlimited`, or LimitMEMLOCK=infinity in a unit";
+    let fix = "to allow locking, set `ulimit -l unlimited`, or LimitMEMLOCK=infinity in the systemd unit";
     // The first line has the headings.
     if std::fs::read_to_string("/proc/swaps").is_ok_and(|swaps| swaps.lines().count() <= 1) {
-        tracing::info!("memory is not locked ({cause}), but this host has no swap; {fix}");
+        tracing::info!("memory is not locked ({cause}), which matters little because this host has no swap; {fix}");
     } else {
         tracing::warn!("memory is not locked ({cause}), so this server may be swapped out and stall; {fix}");
     }
@@ -187,7 +187,7 @@ pub fn lock_again() {
         return;
     }
     if let Err(cause) = mlockall(*flags) {
-        tracing::warn!("newly allocated memory is not locked ({cause}); allow it with `ulimit -l unlimited`");
+        tracing::warn!("newly allocated memory is not locked ({cause}); to allow locking, set `ulimit -l unlimited`");
     }
 }
 

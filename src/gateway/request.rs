@@ -223,8 +223,8 @@ impl Read {
         let ack = body.ack.map(|text| bookmark("ack", &text)).transpose()?;
         if ack.is_some_and(|ack| ack.position().seq > after.position().seq) {
             // The code is that of the libraries, but the status must not suggest that the cluster has lost anything.
-            let detail = "`ack` is beyond `after`; set both `after` and `ack` to the last bookmark that you have \
-                committed";
+            let detail = "the bookmark in `ack` is later than the one in `after`; set both `after` and `ack` to the \
+                last bookmark that you have committed";
             return Err(Problem::from(Error::new(Code::PastTheEnd, detail)).with_status(StatusCode::BAD_REQUEST));
         }
         let limit = body.limit.as_ref().map_or(Some(READ_MAX), integer);

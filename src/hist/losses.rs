@@ -16,8 +16,8 @@ const INCOMPLETE: &str = "incomplete";
 const UNFINISHED: &str = "unfinished";
 
 /// What is said of a log with [`Losses::is_unfinished`].
-pub const UNFINISHED_NOTE: &str = "unfinished (the load test was killed or is still running, or the log is \
-     truncated), so more requests may have been lost";
+pub const UNFINISHED_NOTE: &str = "unfinished (the load test was killed or is still running, or the log is truncated), \
+    so the count of lost requests may be too low";
 
 /// What a row, or several, lost. A request counts in the row in which it ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

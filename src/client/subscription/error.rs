@@ -145,11 +145,11 @@ fn write_servers(f: &mut fmt::Formatter<'_>, count: usize) -> fmt::Result {
 fn write_other_instance(f: &mut fmt::Formatter<'_>, expected: Instance, running: Instance) -> fmt::Result {
     write!(
         f,
-        "the position belongs to instance {expected}, but the cluster runs instance {running}. The cluster cannot \
-         confirm that both instances have the same transaction at that position. First check the addresses. If the \
-         cluster was restored, roll the participant and its effects back to an earlier bookmark that the cluster \
-         accepts (`ordain status --details` shows where the restore cut the order). If the cluster started a new \
-         order, the participant must start again from an empty state"
+        "the position belongs to instance {expected}, but the cluster runs instance {running}. The position may mean a \
+         different transaction there. First check the addresses, in case this is the wrong cluster. If the cluster was \
+         restored, roll the participant and its effects back to an earlier bookmark that the cluster accepts (`ordain \
+         status --details` shows where the restore cut the order). If the cluster started a new order, the participant \
+         must start again from an empty state"
     )
 }
 
@@ -175,7 +175,7 @@ fn write_withheld(f: &mut fmt::Formatter<'_>, name: &str, position: Option<Order
         ),
         None => write!(
             f,
-            "this option waits for a standby, but the cluster has no cursor {name}. After a failover, remove the \
+            "it waits for the standby {name}, but the cluster has no cursor of that name. After a failover, remove the \
              option. Otherwise check the name in `ordain participant list`, and start the standby's follower, which \
              adds the cursor"
         ),
@@ -188,9 +188,9 @@ impl fmt::Display for SubscriptionError {
             Self::OtherInstance { expected, running } => write_other_instance(f, *expected, *running),
             Self::BeyondCut { position, cut, running } => write!(
                 f,
-                "the cluster was restored as instance {running} from {cut}, and the transaction with sequence number \
-                 {position} came after that point. Roll the participant back to that point or earlier, and subscribe \
-                 from there"
+                "the cluster was restored as instance {running} from {cut}. The restore discarded everything after \
+                 that point, including this participant's sequence number {position}. Roll the participant back to \
+                 that point or earlier, and subscribe from there"
             ),
             Self::RolledBack { position, seen, .. } => write!(
                 f,
@@ -255,9 +255,8 @@ impl fmt::Display for SubscriptionError {
             Self::Withheld { standby, position, waited } => write_withheld(f, standby.name(), *position, *waited),
             Self::StandbyForbidden(cursor) => write!(
                 f,
-                "the option `behind` needs to read the position of {cursor}, but this key may not. Servers before \
-                 0.1.5 show that cursor only to a principal with `all` in `read.allowed`; upgrade the servers, or \
-                 grant that right"
+                "this key may not read {cursor}, which the option `behind` needs. Servers before 0.1.5 show that \
+                 cursor only to a principal with `all` in `read.allowed`; upgrade the servers, or grant that right"
             ),
             Self::Unconfirmed { seq } => write!(
                 f,

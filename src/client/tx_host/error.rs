@@ -169,8 +169,8 @@ impl fmt::Display for OrderError {
             }
             Self::Unreachable => write!(
                 f,
-                "no server answered in time. Either none is running, none is reachable at its address and client port \
-                 (7101 by default, not the peer port), or the key does not match theirs"
+                "no server answered in time. Either the servers are down or unreachable, or the key does not match \
+                 theirs. Check that each address has the server's client port (7101 by default, not the peer port)"
             ),
             Self::NoSession(said) if said.lacks_majority() => write!(f, "{said}"),
             Self::NoSession(said) => {
@@ -211,8 +211,9 @@ impl fmt::Display for OrderError {
             ),
             Self::ParticipantsFull => write!(
                 f,
-                "either there are too many participant ids, or a registered participant is backlogged. Check `ordain \
-                 participant list`. If no participant is backlogged, raise ledger.participants"
+                "either there are too many participant ids, or a registered participant is backlogged. If `ordain \
+                 participant list` shows a backlogged participant, let it catch up. Otherwise raise \
+                 ledger.participants to allow more ids"
             ),
             Self::RequestDiffers => {
                 write!(f, "the request number was used for another transaction: create a new client")

@@ -208,9 +208,9 @@ fn explain_small_quota(f: &mut fmt::Formatter<'_>, participant: Option<NodeId>, 
     write!(
         f,
         "the quota of {owner} is too small for a payload of {len} bytes, because a transaction may fill at most half \
-         of the quota. Send a smaller payload, or run `ordain participant add {argument} --quota {quota_kib}KiB` to \
-         allow any size (add --cursor NAME if the cursors have names). If no quota is set, raise ledger.backlog on \
-         all servers"
+         of the quota. Send a smaller payload, or raise the quota. `ordain participant add {argument} --quota \
+         {quota_kib}KiB` allows payloads of any size (add --cursor NAME if the cursors have names). If you have not \
+         set a quota, raise ledger.backlog on all servers instead"
     )
 }
 
@@ -246,10 +246,10 @@ impl fmt::Display for SendError {
             ),
             Self::TooLongButUndecided { len, max } => write!(
                 f,
-                "the payload of {len} bytes is above this cluster's write.data_max of {max} bytes. The transaction \
-                 may still have been ordered, because it was also sent to a server that is silent or has restarted, \
-                 and that server may have had a higher limit. For now, neither commit nor abort the transaction. Once \
-                 all servers are up, ask its participants whether they have it"
+                "one server refused the payload of {len} bytes, which is above its write.data_max of {max} bytes. The \
+                 transaction may still have been ordered by a server with a higher limit, because it was also sent to \
+                 a server that is silent or has restarted. For now, neither commit nor abort the transaction. Once all \
+                 servers are up, ask its participants whether they have it"
             ),
             Self::QuotaTooSmall { participant, len } => explain_small_quota(f, *participant, *len),
             Self::DataUnsupported => write!(
@@ -269,9 +269,9 @@ impl fmt::Display for SendError {
             ),
             Self::BeyondCut { cut, running } => write!(
                 f,
-                "the cluster was restored as instance {running} from {cut}, and this transaction was not ordered \
-                 before that point. All transactions after that point are lost, so undo them at the participants. Then \
-                 send this transaction with a new client, a new token and the same id"
+                "the cluster was restored as instance {running} from {cut}. This transaction is not in the restored \
+                 order. All transactions after the cut are lost, so undo them at the participants. Then resend this \
+                 transaction with a new client, a new token and the same id"
             ),
             Self::RolledBack { seen, .. } => write!(
                 f,

@@ -85,7 +85,8 @@ pub enum InstanceFileError {
     },
     /// The server is already running.
     #[error(
-        "{}: locked by another process, so server {id} is running on this host; stop that process first",
+        "{}: another process has locked this file, which means that server {id} is running on this host; stop that \
+         process first",
         .path.display()
     )]
     Running {

@@ -95,8 +95,8 @@ fn explain(error: io::Error, path: &Path, fix: impl FnOnce(&Path, &Metadata, &st
     let me = name(geteuid().as_raw());
     let what = if obstacle == path { "it".to_owned() } else { obstacle.display().to_string() };
     let text = format!(
-        "permission denied: {what} has owner {} and mode {:04o}, and this process runs as {me}. Use sudo, or if {me} \
-         is the right user, run `{}` as root",
+        "permission denied: {what} has owner {} and mode {:04o}, and this process runs as {me}. Use sudo. Or, if {me} \
+         should have access, run `{}` as root",
         name(found.uid()),
         found.mode() & 0o7777,
         fix(obstacle, &found, &me)

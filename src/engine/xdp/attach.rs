@@ -116,8 +116,8 @@ impl Device {
         }
         if device::strips_vlan_tags(name) {
             tracing::info!(
-                "af_xdp: {name} strips VLAN tags, so datagrams to this address are accepted from all of its VLANs; if \
-                 the device has VLANs, run `ethtool -K {name} rxvlan off`"
+                "af_xdp: {name} strips VLAN tags, so this server cannot tell VLANs apart and accepts datagrams from \
+                 all of them. If the device has VLANs, keep the tags by running `ethtool -K {name} rxvlan off`"
             );
         }
         Ok(link.mtu)

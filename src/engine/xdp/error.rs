@@ -31,8 +31,8 @@ impl XdpError {
             ),
             libc::EAFNOSUPPORT => Self::new(
                 "the kernel or the systemd unit does not allow AF_XDP",
-                "for a systemd unit, run `ordain tune apply dedicated --stage af_xdp`; the kernel needs \
-                 CONFIG_XDP_SOCKETS",
+                "check that the kernel has CONFIG_XDP_SOCKETS. To allow AF_XDP in the unit, run `ordain tune apply \
+                 dedicated --stage af_xdp`",
             ),
             libc::ENOBUFS => Self::new(
                 format!("this user may lock only {} bytes of memory", huge_pages::lock_limit()),
@@ -71,13 +71,13 @@ impl XdpError {
             };
             let also = if mtu > 1_500 { format!(" (and {lower_mtu})") } else { String::new() };
             let reason = format!(
-                "the {driver} driver needs half of its queues for XDP, but {device} already uses {queues} of \
-                 {queues_max}"
+                "the {driver} driver needs half of its queues free for XDP, but {device} uses {queues} of {queues_max} \
+                 for normal traffic"
             );
             Self::new(reason, format!("{fix}{also}, or {USE_IO_URING}"))
         } else if mtu > 1_500 {
             let reason = format!("the driver of {device} does not support native XDP at its MTU of {mtu}");
-            Self::new(reason, format!("{lower_mtu}; or {USE_IO_URING}"))
+            Self::new(reason, format!("lower the MTU (1500 suits many drivers), or {USE_IO_URING}"))
         } else {
             Self::new(
                 format!("the driver of {device} does not support native XDP"),

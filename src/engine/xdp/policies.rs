@@ -102,7 +102,10 @@ impl Policies {
         match &covered[..] {
             same if same == self.logged => {}
             [] => tracing::info!("af_xdp: no IPsec policy or routing rule covers this server's datagrams any more"),
-            some => tracing::info!("af_xdp: the network stack {}", some.join(", and ")),
+            some => tracing::info!(
+                "af_xdp: some traffic cannot bypass the kernel: the network stack {}",
+                some.join(", and ")
+            ),
         }
         self.logged = covered;
     }
