@@ -91,8 +91,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         && let Some(why) = no_room(&reports)
     {
         return Err(Error::no(format!(
-            "nothing was stopped, because the order could be lost: {why}. To stop the servers anyway, send each \
-             server SIGTERM twice"
+            "nothing was stopped: {why}. A stop now could lose the order. To stop the servers anyway, send each server \
+             SIGTERM twice"
         )));
     }
     for warning in warnings(fate, &reports, own).into_iter().chain(advice_at_stop(&reports)) {
@@ -260,8 +260,8 @@ fn warnings(fate: Fate, seen: &[Report], own: Option<Instance>) -> Vec<String> {
              you power off"
         }
         Fate::Unknown | Fate::NoRoom => {
-            "the order is kept only if a majority has it on disk. Too few servers have confirmed that they will save \
-             their state"
+            "this stop may lose the order: too few servers have confirmed that they will save their state, and the \
+             order is kept only if a majority has it on disk"
         }
         Fate::Ends => {
             "the order ends with this stop: most servers keep their state in memory only. Positions that clients have \
@@ -283,7 +283,7 @@ const fn when_to_begin_anew(fate: Fate) -> &'static str {
         }
         Fate::Ends | Fate::NoOrder => {
             "to continue from a journal or a backup, see `ordain restore --help`. To start over at order number 1 \
-             instead, before restarting the servers"
+             instead, leave the servers stopped. Then"
         }
     }
 }
@@ -362,7 +362,8 @@ fn obstacle(seen: &[Report], own: Option<Instance>, addresses: &[SocketAddr]) ->
     // Some server names an instance (`stranger` has it if it counts as foreign), but the cluster's own is unknown.
     if own.is_none() && seen.iter().any(|server| server.stranger.is_some() || server.instance.is_some()) {
         return Some(format!(
-            "no majority of the servers reports the same instance. Specify the cluster's instance with --instance: {}",
+            "no majority of the servers reports the same instance. Use --instance to say which instance to stop. Here \
+             is each server's state: {}",
             describe_all()
         ));
     }
@@ -408,7 +409,7 @@ mod tests {
             (["off", "off", "older"], Fate::Kept, "server 3: running an older version"),
             (["off", "older", "older"], Fate::Ends, "servers 2, 3: running an older version"),
             (["off", "older", "down"], Fate::Unknown, "server 2: running an older version"),
-            (["synced", "failed", "learner"], Fate::Unknown, "the order is kept only if"),
+            (["synced", "failed", "learner"], Fate::Unknown, "this stop may lose the order"),
             (["off", "off", "full"], Fate::Kept, "not enough disk space to save the state when stopping server 3"),
             (["off", "full", "down"], Fate::Unknown, "not enough disk space"),
             (["off", "full", "full"], Fate::NoRoom, "not enough disk space"),

@@ -73,7 +73,8 @@ impl fmt::Display for SessionRefusals {
         if self.lacks_majority() {
             write!(
                 f,
-                "; if you know the cluster's instance, pass it (--instance). An answer from one server is then enough"
+                ". If you know the cluster's instance, pass it (--instance), so that the client needs an answer from \
+                 only one server"
             )?;
         }
         Ok(())

@@ -140,8 +140,9 @@ impl fmt::Display for RegistryError {
             Self::NoCursor(id) => write!(f, "there is no {id}; `ordain participant list` shows all cursors"),
             Self::Gone(after) => write!(
                 f,
-                "the transactions after number {after} are past retention, or exceed the quota. Ask for a larger \
-                 quota, or add the cursor without a start position and copy another replica's state"
+                "the cursor cannot start after number {after}, because the transactions that follow are past retention \
+                 or exceed the quota. Ask for a larger quota. If that does not help, add the cursor without a start \
+                 position, and copy another replica's state"
             ),
             Self::StartAhead(after) => {
                 write!(f, "the sequence has not reached number {after}; check the cursor's start position")

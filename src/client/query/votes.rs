@@ -41,11 +41,9 @@ impl fmt::Display for NoVotes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let largest = u32::MAX - FIRST_SEQUENCE.get();
         match self {
-            Self::IdTooLarge => write!(
-                f,
-                "the service's id is too large: only participant ids up to {largest} have a vote sequence. Give the \
-                 service an id in that range"
-            ),
+            Self::IdTooLarge => {
+                write!(f, "voting requires a service id of at most {largest}, so give the service a smaller id")
+            }
             Self::IdInUse | Self::IdWasUsed => write!(
                 f,
                 "the id of the service's vote sequence (its own id plus {FIRST_SEQUENCE}) is already in use as a \

@@ -119,7 +119,8 @@ impl Verdicts {
         if self.together.is_empty() {
             if is_later && self.given.is_none() {
                 return Err(format!(
-                    "participant {participant} is named after this one, so give a verdict before you wait for its verdict"
+                    "participant {participant} comes after this shard in the call's list of participants, so this \
+                     shard must give a verdict before it waits for that participant's verdict"
                 ));
             }
             return Ok(());
@@ -133,7 +134,8 @@ impl Verdicts {
         // A verdict leaves only with its shard's vote, so two shards cannot wait for each other.
         if is_later {
             return Err(format!(
-                "a shard reads only the verdicts of earlier ones; name participant {participant} before {} in the call",
+                "a shard can read verdicts only from participants that are listed before it; name participant \
+                 {participant} before {} in the call",
                 self.own
             ));
         }

@@ -97,11 +97,11 @@ impl ServeError {
 }
 
 const REBUILD: &str = "restart this replica from a fresh copy of another replica's store";
-const TRUST: &str = "If it is this replica that has the correct data, do this instead: (1) stop the other replicas; \
+const TRUST: &str = "If this replica is right and the others are wrong, do this instead: (1) stop the other replicas; \
     (2) start this one with `trust_through` set to the last order number; (3) rebuild the others from its store";
 
 fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference) -> fmt::Result {
-    f.write_str("this replica differs from its service, so it is stopping: ")?;
+    f.write_str("this replica is stopping because it differs from its service: ")?;
     match how {
         Difference::Raised(reason) => write!(
             f,
@@ -117,17 +117,16 @@ fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference
         }
         Difference::OtherVerdicts => write!(
             f,
-            "up to transaction {order}, it has read other verdicts than the replica that voted first. The cause is in \
-             the shard that gives those verdicts: either one of its replicas has diverged, or a call failed there \
-             after giving its verdict. Repair that shard first. Then {REBUILD}. {TRUST}"
+            "it has read other verdicts than the replica that voted first, at or before transaction {order}. The fault \
+             is in the shard that gave those verdicts. Either a replica of that shard has diverged, or a call failed \
+             there after giving its verdict. Repair that shard first. Then {REBUILD}. {TRUST}"
         ),
         Difference::OtherResultsOrDeclines => write!(
             f,
-            "its results or declines up to transaction {order} differ from those of the replica that voted first. A \
-             reworded decline can cause this. If you only changed a decline's text, the data is intact. In that case, \
-             deploy the new text to all replicas, and start this one with `trust_through` set to {order}, or to the \
-             last order number that used the old text. If you changed no text, make the function deterministic, and \
-             {REBUILD}. {TRUST}"
+            "its results or declines up to transaction {order} differ from those of the replica that voted first. If \
+             the only change is a reworded decline message, the data is intact. In that case, deploy the new text to \
+             all replicas, and start this one with `trust_through` set to {order}, or to the last order number that \
+             used the old text. If you reworded nothing, make the function deterministic, and {REBUILD}. {TRUST}"
         ),
         Difference::OtherResults => write!(
             f,
@@ -140,7 +139,7 @@ fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference
 impl fmt::Display for ServeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Store(error) => write!(f, "this replica is stopping because of a local fault: {error}"),
+            Self::Store(error) => write!(f, "this replica cannot continue: {error}"),
             Self::Subscription(SubscriptionError::Gone { next, oldest }) => write!(
                 f,
                 "this replica needs transaction {next} of its sequence, but the oldest transaction that the servers \

@@ -195,8 +195,8 @@ impl Peers {
         self.has_warned_of_move = true;
         settings.warn(format_args!(
             "{cursor} is advancing, but does not vote. That is fine for a subscriber. If it is a replica that runs \
-             release 0.1.2, upgrade it. That release applies a duplicate call a second time and the other replicas do \
-             not, so their data would diverge"
+             release 0.1.2, upgrade it. That release applies duplicate calls, which newer replicas skip, so a \
+             duplicate would make the replicas diverge"
         ));
     }
 

@@ -44,7 +44,10 @@ impl Presence {
         let watched = Arc::clone(&activity);
         let thread = IoThread::start("ordain-presence", move |woken| {
             if let Err(error) = watch(&settings, &watched, &unsettled, woken) {
-                settings.warn(format_args!("callers may think that this replica is down during long calls: {error}"));
+                settings.warn(format_args!(
+                    "the heartbeat thread has failed ({error}). During a long call, callers may \
+                     therefore think that this replica is down"
+                ));
             }
         })?;
         Ok(Self { activity, _thread: Some(thread) })

@@ -177,8 +177,9 @@ impl Start {
             Ok(true) | Err(SubscriptionError::Gone { .. }) => {}
             Err(error @ (SubscriptionError::BeyondCut { .. } | SubscriptionError::RolledBack { .. })) => {
                 settings.warn(format_args!(
-                    "the cluster has lost transaction {}, a vote that decided one of the calls in this replica's \
-                     store. The calls themselves are not lost. Start the replica from an older copy of the store",
+                    "this replica's store depends on a vote that the cluster has lost (order number {}). The cluster \
+                     still has the calls. Start the replica from an older copy of the store, so that it applies those \
+                     calls again",
                     votes.bookmark().landmark.order
                 ));
                 return Err(error.into());
@@ -213,7 +214,7 @@ impl Start {
         };
         let now = clock::monotonic();
         if self.warnings.is_due(now.since(self.begun_at)) {
-            settings.warn(format_args!("the replica is waiting until {} is added: {obstacle}", settings.cursor));
+            settings.warn(format_args!("waiting, because {} cannot be added yet: {obstacle}", settings.cursor));
         }
         Ok(Next::Later(Step::Join(now.plus(JOIN_EVERY))))
     }

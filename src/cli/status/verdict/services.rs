@@ -51,10 +51,10 @@ fn stopped_replicas(servers: &[Report]) -> Option<String> {
         return None;
     }
     Some(format!(
-        "{}: its log says why. An overruled replica accepted a call that another replica declined, so compare the code \
-         of the two replicas. If the replica has stopped, fix the cause and restart it. If its data differs, first \
-         replace its database with a copy from a healthy replica. To retire the replica instead, run `ordain \
-         participant remove ID --cursor NAME`",
+        "{}. Its log says which, and why. If it has stopped, fix the cause and restart it. If its data is wrong, \
+         replace its database with a copy from a healthy replica before the restart. If it was overruled, it accepted \
+         a call that another replica declined, so compare the code of the two replicas. To retire the replica instead, \
+         run `ordain participant remove ID --cursor NAME`",
         stopped.join(", and ")
     ))
 }

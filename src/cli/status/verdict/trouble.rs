@@ -132,8 +132,8 @@ fn of_no_quorum(id: u64, server: &Report, all: &[Report]) -> String {
     let advice = network_or_host(id);
     if has_other_build {
         return format!(
-            "server {id} runs a different build and cannot reach a majority: upgrade it if the other servers' logs say \
-             that it is not allowed to join. Otherwise, {advice}"
+            "server {id} runs a different build and cannot reach a majority. If the other servers' logs say that it is \
+             not allowed to join, upgrade it. Otherwise, {advice}"
         );
     }
     format!("server {id} cannot reach a majority: {advice}")
@@ -151,7 +151,7 @@ fn of_unheard(id: u64, server: &Report, all: &[Report]) -> Option<String> {
 }
 
 fn network_or_host(id: u64) -> String {
-    format!("check the network between them, and whether server {id} gets enough CPU time")
+    format!("check the network between the servers, and whether server {id} gets enough CPU time")
 }
 
 fn of_absent(id: u64, server: &Report, all: &[Report]) -> String {
@@ -171,7 +171,7 @@ fn of_absent(id: u64, server: &Report, all: &[Report]) -> String {
     let fix = match absence {
         Absence::Frozen => "resume it with SIGCONT",
         Absence::Stale => {
-            "the server does not answer queries either. Check whether its host is overloaded or its container is paused"
+            "it does not answer queries either, so check whether its host is overloaded or its container is paused"
         }
         _ if absence.has_ended() => "start it again",
         _ => "check its host and the network, and start it again if it has died",

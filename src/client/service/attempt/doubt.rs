@@ -44,7 +44,10 @@ impl Turn<'_> {
             },
         };
         if !fails_again {
-            let text = format!("the function failed once, but not when it ran again: {reason}");
+            let text = format!(
+                "the function failed ({reason}), but a second run of the same call did not fail. That \
+                 points to a local fault, so check this replica's host and database"
+            );
             return Err(ServeError::Store(text.into()));
         }
         mutate!(TestWrite => { self.attempt.local_result = LocalResult::Doubt(reason); return Ok(()) });

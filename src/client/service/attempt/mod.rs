@@ -591,9 +591,9 @@ impl Turn<'_> {
             return Ok(Repeat::Rejected);
         };
         self.settings.warn(format_args!(
-            "transaction {} repeats the id of transaction {}, but is applied again. This keeps the replicas \
-             identical, because {cursor} does not vote and would apply the duplicate anyway. Upgrade or remove that \
-             replica, or use retry tokens",
+            "transaction {} repeats the id of transaction {}. The replica with {cursor} does not vote, so it will \
+             apply this duplicate. To stay identical, this replica applies the duplicate too. To prevent duplicates, \
+             upgrade or remove that replica, or use retry tokens",
             self.call.order, original.order
         ));
         Ok(Repeat::MustApply)

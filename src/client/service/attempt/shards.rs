@@ -129,9 +129,9 @@ impl Turn<'_> {
         let others: Vec<_> = self.call.parts().map(|(id, _)| id).filter(|id| *id != self.settings.service).collect();
         if !others.is_empty() {
             self.settings.warn(format_args!(
-                "transaction {} {what}. This replica therefore differs from the replica that voted first, but \
-                 continues because of `trust_through`. The participants {} keep what they have committed, so correct \
-                 their data with a compensating call",
+                "transaction {} {what}. The replica that voted first got another outcome. This replica continues only \
+                 because `trust_through` is set. The participants {} keep what they committed after that first vote, \
+                 so correct their data with a compensating call",
                 self.call.order,
                 listed(&others)
             ));
@@ -293,8 +293,8 @@ impl Turn<'_> {
     #[cold]
     fn may_be_split(&self, evidence: &str) -> ServeError {
         ServeError::Together(format!(
-            "this replica commits transaction {} {}, but {evidence}. The transaction may have taken effect at only \
-             some shards. Check each shard's data, and {ADVICE}",
+            "transaction {} may have taken effect at only some shards. This replica is configured to commit it {}, but \
+             {evidence}. Check each shard's data, and {ADVICE}",
             self.attempt.number.order,
             describe_commit_mode(&self.attempt.shards)
         ))

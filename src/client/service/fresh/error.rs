@@ -30,8 +30,8 @@ impl fmt::Display for FreshError {
             Self::OtherHistory(error) => {
                 write!(
                     f,
-                    "this database does not match the cluster's history of the service, so read from another \
-                     replica: {error}"
+                    "this database does not match the cluster's history of the service. Read from another replica. \
+                     Cause of the mismatch: {error}"
                 )
             }
             Self::Forbidden(id) => write!(

@@ -120,7 +120,9 @@ impl Replica {
     pub(super) fn turn(&mut self, program: &mut dyn Program) -> Result<usize, ServeError> {
         if self.has_stopped || self.batch.is_open {
             return Err(ServeError::Store(
-                "the replica has already stopped; roll back any open transaction, and open the service again".into(),
+                "an earlier error or interruption ended its run; roll back any open transaction, and open the service \
+                 again"
+                    .into(),
             ));
         }
         self.has_work = false;
@@ -222,8 +224,8 @@ impl Replica {
             }
             Started::WithoutVotes(why) => {
                 self.settings.warn(format_args!(
-                    "running without votes: {why}. Divergence between replicas may go undetected, and a late retry is \
-                     only recognized as a duplicate if it carries its retry token"
+                    "running without votes, because {why}. Without votes, replicas may diverge unnoticed, and a late \
+                     retry is recognized as a duplicate only if it carries its retry token"
                 ));
                 self.audit = Audit::after(applied);
                 self.batch_max = BATCH_MAX;
@@ -559,8 +561,8 @@ impl Replica {
             return error;
         }
         // A rollback does not say which calls are lost. The next start judges the store by its last commit.
-        let advice =
-            "the cluster was rolled back during a batch; roll back any open transaction, and restart the replica";
+        let advice = "the cluster was rolled back during a batch of calls. Abort any open transaction in the replica's \
+             database, and restart the replica";
         ServeError::Store(advice.into())
     }
 

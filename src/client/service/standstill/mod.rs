@@ -121,7 +121,8 @@ impl Standstill {
                 && next < *seq
             {
                 faults.push(format!(
-                    "service {service} is still at its call {next}, but the stalled transaction is its call {seq}"
+                    "service {service} has not reached this transaction yet (it is still at its call {next}, and this \
+                     is its call {seq})"
                 ));
             }
         }
