@@ -63,9 +63,9 @@ const ON_DISK: &str = "This server's state is still on disk. If a majority of th
 #[derive(Debug, thiserror::Error)]
 enum Refused {
     #[error(
-        "server {id} belongs to instance {held}; nothing was changed. {on_disk}If a majority of the servers have lost \
-         this instance, confirm with --yes {held}. Before you stop a server that still has transactions, save its \
-         transactions with `ordain backup FILE --server N`"
+        "server {id} belongs to instance {held}, which this command would discard; nothing was changed. \
+         {on_disk}Only if a majority of the servers have lost this instance, confirm with --yes {held}. If a \
+         running server still has transactions, save them before you stop it, with `ordain backup FILE --server N`"
     )]
     Unconfirmed { id: ServerId, held: String, on_disk: &'static str },
     #[error(

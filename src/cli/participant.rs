@@ -313,9 +313,9 @@ fn fail(service: NodeId, seq: ParticipantSeq, reason: &str, at: &At) -> Result<(
     out::line(format_args!("call {seq} of participant {service} is now marked as failed; restart any hung replicas"))?;
     if failed == CallFailed::UnlessTried {
         out::line(format_args!(
-            "The call may still succeed: an earlier call that spans several shards is undecided, so a replica that \
-             runs calls speculatively may already have run both calls. That replica's vote would override this \
-             command. To check the result, restart the replicas and run this command again."
+            "The call may still succeed, because a replica may already have run it speculatively while waiting for \
+             an earlier multi-shard call to be decided. That replica's vote would override this command. To check \
+             the result, restart the replicas and run this command again."
         ))?;
     }
     Ok(())

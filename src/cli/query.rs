@@ -348,8 +348,8 @@ fn check_first_page(lookup: Lookup, from: Option<u64>, page: &Page, records: usi
         note_begin(page.from, what);
         if matches!(lookup, Lookup::Order(_)) {
             out::note(
-                "ordain: backlogs may still contain older transactions; `ordain backup` and `ordain journal export` \
-                 include those transactions",
+                "ordain: participants' backlogs may still contain older transactions, which this command does not \
+                 show. To get them, use `ordain backup` or `ordain journal export`",
             );
         }
     }

@@ -80,8 +80,8 @@ fn reload(server: &LocalServer, ring: &Keyring, force: bool) -> Result<(), Error
     let name = &server.name;
     let Some(pid) = server.pid else {
         return Err(Error::unreachable(format!(
-            "{name} runs on this host, but its process id is not in any stats file, so its keys were not reloaded. Run \
-             this command again with --pid"
+            "{name} runs on this host, but its process id is not in any stats file. Its keys were therefore not \
+             reloaded. Run this command again with --pid"
         )));
     };
     let answer = hand_over(pid, ring, force).map_err(|cause| unanswered(name, &cause))?;
@@ -95,8 +95,8 @@ fn unanswered(name: &str, cause: &io::Error) -> Error {
         ErrorKind::PermissionDenied => Error::permission(format!("{name}: {cause}")),
         ErrorKind::ConnectionRefused => Error::unreachable(format!(
             "{name} is not accepting reload requests: it is starting, has exited, or runs in another network \
-             namespace. If it runs an older release, wait until `ordain status --check` succeeds, and then restart it \
-             instead"
+             namespace. It may also run an older release that cannot reload this way. In that case, wait until \
+             `ordain status --check` succeeds, and then restart it instead"
         )),
         ErrorKind::WouldBlock | ErrorKind::TimedOut => Error::unreachable(format!(
             "{name} did not answer in time, but may still load the keys; check its disk, and run `ordain status`"

@@ -102,8 +102,8 @@ fn table(shape: Shape, requests: f64, config: &Config) -> Option<String> {
     let capacity = config.settings().ledger.participants;
     (10.0 * ids > float(capacity as u64)).then(|| {
         format!(
-            "up to {} of the {} participant ids that the servers can store (ledger.participants) will remain in use \
-             after this load test. Lower --participant-space to use fewer",
+            "up to {} participant ids will remain in use after this load test, and the servers can store only {} \
+             (ledger.participants). Lower --participant-space to use fewer",
             grouped(ids.round()),
             grouped(capacity)
         )

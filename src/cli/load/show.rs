@@ -354,7 +354,10 @@ fn silence(report: &Report) -> Option<String> {
     Some(match report.ordered + placed {
         0 => format!("nothing was ordered, and {unanswered} requests timed out{never_sent}; {said}"),
         _ => {
-            format!("{unanswered} of {} requests timed out, and count as the slowest; {said}", grouped(report.offered))
+            format!(
+                "{unanswered} of {} requests timed out (the percentiles count them as the slowest); {said}",
+                grouped(report.offered)
+            )
         }
     })
 }
@@ -363,8 +366,8 @@ fn silence(report: &Report) -> Option<String> {
 fn remedy(refusal: &str) -> Option<&'static str> {
     if refusal == HELD_BACK {
         return Some(
-            "not sent because of backpressure from the servers, or because large answers filled the socket buffer. A \
-             cluster outage or a pause of this host can cause this. If there was neither, lower --rate",
+            "not sent, because the servers applied backpressure or large answers filled the socket buffer. Unless \
+             the cluster had an outage or this host paused during the run, lower --rate",
         );
     }
     if let Some(cause) = Cause::from_name(refusal) {

@@ -153,13 +153,18 @@ impl Targets {
             let what = if latency.p99().ns().is_some() {
                 "p99"
             } else {
-                "there are too few requests for p99, so the maximum latency is used instead. The maximum latency"
+                "the maximum latency (used instead of p99 in a run with so few requests)"
             };
             return Some(format!("{what} is {}, above the target of {}", readable(measured), human(target)));
         }
         let took = report.seconds;
         let planned = seconds(duration);
-        (took > 1.05 * planned + slack_s).then(|| format!("the cluster took {took:.3} s to answer {planned} s of load"))
+        (took > 1.05 * planned + slack_s).then(|| {
+            format!(
+                "the cluster fell behind, and took {took:.3} s to answer \
+             {planned} s of load"
+            )
+        })
     }
 }
 

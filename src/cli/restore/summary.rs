@@ -41,7 +41,7 @@ impl Summary<'_> {
         if let Some(time) = self.plan.first_lost_at {
             sides.push(format!("the first one lost is number {} at {}", ledger.last_order().next(), rfc3339(time)));
         }
-        (!sides.is_empty()).then(|| format!("in cluster time, {}", sides.join(" and ")))
+        (!sides.is_empty()).then(|| format!("{} (cluster time)", sides.join(" and ")))
     }
 
     fn kept(&self) -> String {
@@ -58,7 +58,7 @@ impl Summary<'_> {
         let known = self.plan.recovered.registrations_as_of()?;
         Some(format!(
             "registrations were last recorded after number {known}; if you ran `ordain participant add` or `remove` \
-             after that, run the command again"
+             since then, repeat those commands after the restore"
         ))
     }
 
@@ -75,7 +75,7 @@ impl Summary<'_> {
         if needed.is_empty() {
             return Some(format!("numbers {held}; no cursor needs them"));
         }
-        Some(format!("numbers {held}; the successor gets at least {needed}, which its cursors need"))
+        Some(format!("numbers {held}; cursors still need {needed}, so the successor gets at least those"))
     }
 
     fn lost(&self) -> String {
@@ -86,10 +86,10 @@ impl Summary<'_> {
             format!("everything that the parent ordered after number {}", self.plan.recovered.ledger().last_order());
         let undecided = self.plan.recovered.undecided();
         if undecided > 0 {
-            loss += &format!("; the sources hold {undecided} transactions that have no order number yet");
+            loss += &format!(". The sources also hold {undecided} transactions that have no order number yet");
         }
         if self.plan.recovered.has_majority() {
-            loss += ". If none of these journals is an old copy, add --lossless to restore without loss";
+            loss += ". To lose nothing, add --lossless, but only if none of the source journals is an old copy";
         }
         loss
     }

@@ -169,8 +169,8 @@ fn too_rare(campaign: &Campaign, tally: &Tally) -> Option<String> {
     let corrected = least(CORRECTED_MIN);
     (tally.provisional < provisional || tally.corrected < corrected).then(|| {
         format!(
-            "only {} provisional answers and {} corrected ones: a run of {} schedules should produce at least \
-             {provisional} and {corrected}, respectively",
+            "too little coverage: {} provisional answers (expected at least {provisional}) and {} corrected ones \
+             (expected at least {corrected}) in {} schedules",
             tally.provisional, tally.corrected, campaign.schedules
         )
     })

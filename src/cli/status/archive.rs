@@ -47,9 +47,9 @@ pub(crate) fn trouble(servers: &[Report]) -> Option<String> {
                 format!("only the archive of {}", named(whole))
             };
             Some(format!(
-                "{holders} is known to have all the transactions that cursors still need: do not erase any server. \
-                 Wait for the cursors to catch up, or check that the other archives are running, intact and large \
-                 enough"
+                "{holders} is known to have all the transactions that cursors still need. To avoid losing those \
+                 transactions, do not erase any server. Wait for the cursors to catch up, or check that the other \
+                 archives are running, intact and large enough"
             ))
         }
         ArchiveRedundancy::Scarce | ArchiveRedundancy::Fetching => {
@@ -102,8 +102,8 @@ fn too_few_are_on(servers: &[Report]) -> Option<String> {
         return None;
     }
     Some(format!(
-        "the archives will not keep transactions for cursors until a majority of the servers has an archive. Set \
-         archive.size at {}",
+        "the archives will not keep transactions for cursors, because too few servers have an archive (a majority \
+         is needed). Set archive.size at {}",
         named(off)
     ))
 }

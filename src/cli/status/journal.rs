@@ -105,7 +105,7 @@ pub(super) fn heirs(servers: &[Report]) -> Option<String> {
     let start = format!("the state was recovered from disk by {}", named(heirs().filter_map(|heir| heir.id)));
     let awaited = if missing.is_empty() { "the others".to_owned() } else { named(missing) };
     let then = end_of_wait(servers, first)?;
-    Some(format!("{start}, and the cluster is waiting for {awaited}; {then}"))
+    Some(format!("{start}, and the cluster is waiting for {awaited}. {then}"))
 }
 
 /// When the heirs will go on without the missing servers, in words. `heir` is one of them.
@@ -116,24 +116,33 @@ fn end_of_wait(servers: &[Report], heir: &Report) -> Option<String> {
     let shortest_wait = servers.iter().filter_map(of_live).filter_map(wait_left_ms).min_by(f64::total_cmp);
     let words = match shortest_wait {
         Some(0.0) => {
-            "the majority will now continue on its own, unless its journals turn out to be out of date".to_owned()
+            "The wait is ending now: the majority will continue on its own, unless its journals prove to be out of \
+             date"
+                .to_owned()
         }
         Some(left) if left.is_finite() => {
-            format!("the majority will continue on its own in {} (journal.patience)", long(left))
+            format!(
+                "If no other server joins, the majority will continue on its own in {} (journal.patience)",
+                long(left)
+            )
         }
-        Some(_) => "the majority will never continue on its own (journal.patience = never). If a host is gone for \
-             good, restart the other servers with a shorter journal.patience"
+        Some(_) => "Because journal.patience = never, the majority will never continue on its own. If a host is \
+             gone for good, restart the other servers with a shorter journal.patience"
             .to_owned(),
         None if voters < needed => {
             let stateless: Vec<u64> =
                 servers.iter().filter(|server| has_no_state(server)).filter_map(|server| server.id).collect();
             let none =
                 if stateless.is_empty() { String::new() } else { format!(" ({} found no state)", named(stateless)) };
-            format!("ordering cannot continue until {needed} of {} servers have their state{none}", servers.len())
+            format!("Ordering cannot continue until {needed} of {} servers have their state{none}", servers.len())
         }
         None => match heir.journal.as_ref()?.patience_ms {
-            Some(patience) => format!("a bare majority will continue after {} (journal.patience)", long(patience)),
-            None => "a bare majority is not enough (journal.patience = never)".to_owned(),
+            Some(patience) => format!(
+                "If only a bare majority of the servers is present, ordering continues after \
+                 a wait of {} (journal.patience)",
+                long(patience)
+            ),
+            None => "Because journal.patience = never, ordering needs one server more than a bare majority".to_owned(),
         },
     };
     Some(words)

@@ -78,7 +78,9 @@ fn load_says_what_else_it_uses_up() {
     assert!(!said.contains("late retry"), "the archive answers it: {said}");
     let (_, _, said) = load(&cluster, &[&wide[..], &["--set", "archive.size=0"]].concat());
     assert!(
-        said.contains("up to 1,000 of the 5,000 participant ids") && said.contains("transaction for only 0.1 s"),
+        said.contains("up to 1,000 participant ids")
+            && said.contains("can store only 5,000")
+            && said.contains("transaction for only 0.1 s"),
         "{said}"
     );
 }

@@ -204,10 +204,7 @@ fn a_server_that_proc_hides_is_not_called_dead() {
     wait_status(&cluster, 3, |server| server["frozen"] == true && server["paused"] == true);
     for (unshare, first) in hidden {
         let (code, said) = as_nobody(&cluster, unshare, first, "state-3/server-3.stats");
-        assert!(
-            code == 0 && said.starts_with("server 3 of 3: has a stats file that is out of date"),
-            "{first}: {said}"
-        );
+        assert!(code == 0 && said.starts_with("server 3 of 3: is not updating its stats file"), "{first}: {said}");
         assert_harmless(&said);
     }
 }

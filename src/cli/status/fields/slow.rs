@@ -65,17 +65,17 @@ impl SlowServer {
         let state = if self.set_aside { "is excluded as slow" } else { "is slow" };
         let response = self.response_us.map_or_else(String::new, |us| format!(" (it responds in {:.1} ms)", us / 1e3));
         let follows = match self.cost {
-            None => "it still keeps up with voting",
+            None => "It still keeps up with voting",
             Some(GivenUp::Speed) => {
-                "it cannot keep up, so the cluster is slowing down to let this server keep voting (see slow.keep)"
+                "It cannot keep up, so the cluster is slowing down to let this server keep voting (see slow.keep)"
             }
             Some(GivenUp::SpareVote) => {
-                "it cannot keep up. The cluster cannot tolerate another failure: do not stop another server (see \
-                 slow.keep)"
+                "It cannot keep up with voting, so the cluster cannot tolerate another failure: do not stop another \
+                 server (see slow.keep)"
             }
         };
         // The network is blamed for lack of evidence against the host, which is no proof.
         let doubt = if self.is_host() { "" } else { ". If the network to that server is healthy, check its host" };
-        format!("server {id} {state}: {}{response}, and {follows}{doubt}", self.slow.words())
+        format!("server {id} {state}: {}{response}. {follows}{doubt}", self.slow.words())
     }
 }

@@ -77,16 +77,16 @@ impl Absence {
     /// In a few words, after the server's name.
     pub(crate) const fn words(self) -> &'static str {
         match self {
-            Self::Frozen => "is frozen, because its process is paused",
-            Self::Stale => "has a stats file that is out of date (possibly just a disk problem)",
+            Self::Frozen => "is frozen (its process is paused)",
+            Self::Stale => "is not updating its stats file (its process or its disk may be stalled)",
             Self::Stopped => "was stopped",
             Self::Left => "was stopped, and has not rejoined",
             Self::Defect => "crashed with an internal error",
             Self::Killed => "was killed",
             Self::Down => "is down (its client port is closed, or a firewall rejects the request)",
-            Self::Starting => "is starting, and is still reading or allocating its journal",
+            Self::Starting => "is starting (still reading or allocating its journal)",
             Self::Older => "runs an older version, which does not report its status",
-            Self::NotAsked => "was not queried, because the cluster key is missing or unusable",
+            Self::NotAsked => "was not queried (this host has no usable cluster key)",
             Self::Foreign => "answers for another instance",
             Self::Silent => "does not answer",
         }
@@ -132,10 +132,10 @@ pub(crate) fn foreign(server: &Report) -> Option<String> {
     let named = server.stranger.as_ref()?;
     if let (Some(parent), Some(cut)) = (of_order(server, "parent"), of_order(server, "parent_cut")) {
         return Some(format!(
-            "server {id} holds instance {named}, a restore of {parent:016x} after number {cut}. The other servers do \
-             not have that restore. Servers from different restores cannot work together. Choose one restore, and \
-             install it on the remaining servers with `ordain install-successor`. If the address of server {id} points \
-             to another cluster, correct the address instead"
+            "server {id} holds instance {named}, which the other servers do not have. That instance is a restore of \
+             {parent:016x} after number {cut}. Servers from different restores cannot work together. Choose one \
+             restore, and install it on the remaining servers with `ordain install-successor`. If the address of \
+             server {id} points to another cluster, correct the address instead"
         ));
     }
     let words = instance::foreign(id, named);

@@ -143,7 +143,7 @@ impl ClusterHealth {
         if !unprotected.is_empty() {
             let line = format!(
                 "orders transactions, but no server may be stopped: insurance.mode is off at {}, so ordering would \
-                 wait forever for a silent server",
+                 wait forever for a server that stops responding",
                 journal::named(unprotected)
             );
             return Self { status: Status::No, line };

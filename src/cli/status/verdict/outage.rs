@@ -65,10 +65,10 @@ fn of_lost(servers: &[Report]) -> Option<String> {
     };
     Some(if servers.iter().filter(|server| is_lost(server) || is_gone(server)).count() >= majority_of(servers.len()) {
         format!(
-            "the state of instance {instance} is lost. {install}Check on every server that journal.dir is correct and \
-             that its disk is mounted (the logs show the path). If both are fine, save each server's data before you \
-             stop that server. Then see `ordain restore --help` to recover, or `ordain new-instance --help` to start \
-             over at order number 1"
+            "the state of instance {instance} is lost. {install}Check on every server that journal.dir is correct \
+             and that its disk is mounted (the logs show the path). If both are fine, you need to recover or start \
+             over. Save each server's data before you stop that server. Then see `ordain restore --help` to \
+             recover, or `ordain new-instance --help` to start over at order number 1"
         )
     } else {
         format!(
@@ -94,19 +94,19 @@ fn too_few_fix(servers: &[Report]) -> &'static str {
     let are_gone = servers.iter().all(is_gone);
     // A stats file may be older than the journal beside it, so only a start shows what the disks hold.
     if are_gone && servers.iter().filter(|server| server.journal.is_some()).count() >= majority_of(servers.len()) {
-        "start the servers. After a clean stop, or with the journal on, they continue the order. If too few servers \
-         still have their state, the logs will explain how to start a new order"
+        "To resume, start the servers. After a clean stop, or with the journal on, they continue the order. If too \
+         few servers still have their state, the logs will explain how to start a new order"
     } else if are_gone {
-        "if this cluster has run before, its state was lost when the servers stopped. Restore a backup, or run `ordain \
-         new-instance` for each server to start over at order number 1. Then start the servers"
+        "If this cluster has run before, its state was lost when the servers stopped. Restore a backup, or run \
+         `ordain new-instance` for each server to start over at order number 1. Then start the servers"
     } else if servers.iter().any(|server| Absence::of(server) == Absence::Starting) {
-        "wait for the servers that are starting, and start any that are down"
+        "Wait for the servers that are starting, and start any that are down"
     } else if ended >= majority_of(servers.len()) {
-        "start the servers that are down, and do not stop any running server. If too few servers still have their \
+        "Do not stop any running server, and start the servers that are down. If too few servers still have their \
          state, the logs will explain how to start a new order"
     } else {
-        "check their hosts and the network, resume any paused servers, and start any that have died. Also check the \
-         logs of the running servers for datagrams that failed authentication"
+        "For the other servers, check their hosts and the network. Resume any that are paused, and start any that \
+         have died. Also check the logs of the running servers for datagrams that failed authentication"
     }
 }
 
@@ -121,7 +121,7 @@ fn of_disks(servers: &[Report], absent: &str) -> Option<String> {
         return None;
     }
     if !absent.is_empty() {
-        parts.push(format!("{absent}: start the servers that are down"));
+        parts.push(format!("{absent}, so start the servers that are down"));
     } else if votes.is_none() {
         parts.push("if this persists, check whether UDP gets through between the servers".to_owned());
     }
@@ -150,7 +150,7 @@ pub(super) fn why_not(servers: &[Report]) -> String {
     let mut found: Vec<String> = super::findings::unresolved(servers).collect();
     if !found.is_empty() {
         if !absent.is_empty() {
-            found.push(format!("{absent}: ordering may resume once those servers are running"));
+            found.push(format!("{absent}. Ordering may resume once the servers that are down are running again"));
         }
         if of_lost(servers).is_some() {
             found.push(GONE_FOR_GOOD.to_owned());
@@ -179,7 +179,7 @@ pub(super) fn why_not(servers: &[Report]) -> String {
     if live < needed {
         let run = if live == 1 { "is" } else { "are" };
         return format!(
-            "{absent}; {needed} of {} servers are needed, but {live} {run} running: {}",
+            "{absent}. At least {needed} of {} servers are needed, but {live} {run} running. {}",
             servers.len(),
             too_few_fix(servers)
         );
@@ -190,13 +190,13 @@ pub(super) fn why_not(servers: &[Report]) -> String {
     if let Some(id) = servers.iter().find(|server| is_copying(server)).and_then(|server| server.id) {
         let others = if absent.is_empty() { String::new() } else { format!("{absent}; ") };
         return format!(
-            "{others}server {id} is still receiving a state transfer: do not stop any server, and check the network \
-             between the servers if this persists"
+            "{others}server {id} is still receiving a state transfer. Until it has finished, do not stop any \
+             server. If this persists, check the network between the servers"
         );
     }
     if servers.iter().any(|server| outage_of(server) == Some(Outage::Unready)) {
-        let unready = "no server has saved its instance id and obtained the cluster time yet. A server needs both \
-            before it can order transactions. Read the servers' logs if this persists";
+        let unready = "no server is ready yet. To become ready, a server must save its instance id and obtain the \
+             cluster time. Read the servers' logs if this persists";
         return super::clocks::awaited(servers).unwrap_or_else(|| unready.to_owned());
     }
     if absent.is_empty() {
@@ -206,7 +206,7 @@ pub(super) fn why_not(servers: &[Report]) -> String {
         );
     }
     format!(
-        "{absent}; the {live} running servers cannot order transactions on their own: start the others. If all servers \
-         are running, check whether UDP gets through between them"
+        "{absent}, and the {live} running servers cannot order transactions on their own. To resume, start the \
+         others. If those are already running, check whether UDP gets through between them"
     )
 }

@@ -69,7 +69,7 @@ fn members_that_all_refuse_requests_do_not_order() {
     };
     let (status, line) = said(&[1, 2, 3].map(unready));
     assert!(
-        status == Status::Unreachable && line.starts_with("does not order transactions: no server has saved"),
+        status == Status::Unreachable && line.starts_with("does not order transactions: no server is ready yet"),
         "{line}"
     );
 }
@@ -125,7 +125,7 @@ fn a_missing_server_is_named_with_the_remedy() {
     assert!(status == Status::No && line.contains("server 3 was killed: start it again"), "{line}");
     let (status, line) = said(&[up(1, "no_quorum"), killed(2), killed(3)]);
     assert!(
-        status == Status::Unreachable && line.contains("server 2 was killed, server 3 was killed; 2 of 3"),
+        status == Status::Unreachable && line.contains("server 2 was killed, server 3 was killed. At least 2 of 3"),
         "{line}"
     );
 }
@@ -425,15 +425,15 @@ fn heirs_say_whom_they_wait_for_and_how_long() {
     for (servers, words) in [
         (
             vec![heir(1, None, limit), down(2), down(3)],
-            "waiting for servers 2, 3; ordering cannot continue until 2 of 3 servers have their state",
+            "waiting for servers 2, 3. Ordering cannot continue until 2 of 3 servers have their state",
         ),
         (
             vec![heir(1, None, limit), heir(2, Some(12e3), limit), down(3)],
-            "server 3; the majority will continue on its own in 18.0 s",
+            "server 3. If no other server joins, the majority will continue on its own in 18.0 s",
         ),
         (
             vec![heir(1, Some(1.0), None), heir(2, Some(1.0), None), down(3)],
-            "server 3; the majority will never continue on its own",
+            "server 3. Because journal.patience = never, the majority will never continue on its own",
         ),
         (
             (1..=3).map(|id| heir(id, None, limit)).collect(),
@@ -441,7 +441,7 @@ fn heirs_say_whom_they_wait_for_and_how_long() {
         ),
         (
             vec![heir(1, None, limit), Report::unavailable(2, 3, "no_answer"), Report::unavailable(3, 3, "no_answer")],
-            "servers 2, 3;",
+            "servers 2, 3.",
         ),
     ] {
         let (status, line) = said(&servers);
