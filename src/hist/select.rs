@@ -170,7 +170,7 @@ impl Source {
         let tags = if tags == [UNTAGGED] { "no tags".to_owned() } else { format!("the tags {}", tags.join(", ")) };
         let start = seconds(start);
         let end = seconds(end);
-        super::plot::plain(&format!("{path} has rows from {start:.3}s to {end:.3}s ({clock}), and {tags}"))
+        super::plot::plain(&format!("{path} has rows from {start:.3}s to {end:.3}s ({clock}), with {tags}"))
     }
 }
 

@@ -83,8 +83,8 @@ pub enum JournalError {
     )]
     Servers { dir: PathBuf, found: usize, configured: usize },
     #[error(
-        "the state in {} needs {} MiB more memory than this server has, because the state was written with higher \
-         limits. Free some memory, and start this server again",
+        "the state in {} needs {} MiB more memory than this server has. The state was written when the configured \
+         limits were higher. Free some memory, and start this server again",
         .dir.display(), .bytes.div_ceil(1 << 20)
     )]
     NoMemory { dir: PathBuf, bytes: usize },
@@ -117,7 +117,9 @@ fn fix(cause: &io::Error) -> &'static str {
         }
         io::ErrorKind::FileTooLarge => "raise `ulimit -f`, or under systemd the unit's LimitFSIZE=",
         io::ErrorKind::NotADirectory => "the path must be a directory, and must not contain symbolic links",
-        io::ErrorKind::NotFound => "exclude journal.dir from any job that cleans up old files",
+        io::ErrorKind::NotFound => {
+            "it may have been deleted, so exclude journal.dir from any job that cleans up old files"
+        }
         _ => "check the disk and the kernel's log",
     }
 }

@@ -82,8 +82,8 @@ impl Source<'_> {
     fn record_acks(&self, late_acks: &LateAcks, chunks: &mut [Vec<u8>]) -> Result<(), QueryError> {
         let Ok(states) = Registry::from(self.reader()?).cursors_with_votes() else {
             self.notices.warn(format_args!(
-                "server {} does not list its cursors. A restore from this backup will also need the archive, for any \
-                 transactions that cursors acknowledged while the backup was running",
+                "server {} does not list its cursors, so this backup may be missing transactions that cursors \
+                 acknowledged while it ran. A restore from this backup will also need the archive",
                 self.server
             ));
             return Ok(());

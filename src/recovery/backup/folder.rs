@@ -105,8 +105,8 @@ impl Pruning {
                 // The new order may have begun by accident, so one backup of an abandoned order stays beyond `keep`.
                 Kind::Abandoned if !has_kept_abandoned => {
                     notices.note(format_args!(
-                        "{} is also kept, because it is the last backup of an earlier order, which the cluster's \
-                         current order does not continue",
+                        "{} is also kept, in case the cluster started a new order by accident. It is the last backup \
+                         of an earlier order",
                         old.display()
                     ));
                     has_kept_abandoned = true;

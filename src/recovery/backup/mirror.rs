@@ -281,8 +281,8 @@ impl Mirror<'_> {
         if held.len() < count && bytes_max < u64::MAX {
             let others = count - held.len();
             self.notices.note(format_args!(
-                "{others} files in the destination belong to instances with no known link to the source. Those files \
-                 do not count toward --size, and will not be deleted"
+                "{others} files in the destination seem to come from another cluster (their instances have no known \
+                 link to the source). Those files do not count toward --size, and will not be deleted"
             ));
         }
 

@@ -148,9 +148,9 @@ impl<'a> Install<'a> {
         for (server, _) in servers.iter().filter(|(server, step)| *step == Step::Retire && listed.contains(server.id)) {
             let id = server.id;
             self.site.notices.note(format_args!(
-                "the successor has a different server {id}, at {}, so the old server in {} is retired",
-                self.site.config.server(id).host,
-                server.holding.state_dir.display()
+                "the old server in {} is retired, because the successor has a different server {id}, at {}",
+                server.holding.state_dir.display(),
+                self.site.config.server(id).host
             ));
         }
     }
@@ -264,9 +264,9 @@ impl<'a> Install<'a> {
         };
         let held = Vec::from_iter(server.unconfirmed(&known).iter().map(ToString::to_string)).join(",");
         Err(misused(format!(
-            "server {} belongs to instance {held}, which is not the parent (the instance being restored). If an \
-             earlier restore created {held} and you want to keep it, do not restore again. Install {held} on the \
-             remaining servers, and start them. To discard that instance and all its transactions, add --yes {held}",
+            "server {} belongs to instance {held}, but you are restoring a different instance. An earlier restore may \
+             have created {held}. To keep it, do not restore again: install it on the remaining servers, and start \
+             them. To discard that instance and all its transactions, add --yes {held}",
             server.id
         )))
     }
@@ -301,8 +301,8 @@ impl<'a> Install<'a> {
         let names = Vec::from_iter(revoked.lacking_in(&self.site.ring));
         if !names.is_empty() {
             self.site.notices.warn(format_args!(
-                "{} is missing the revocations of {}. The servers keep those keys revoked; copy the newest key file \
-                 here, or repeat `ordain key revoke`",
+                "{} is missing the revocations of {}. The servers will still reject those keys. To bring the file up \
+                 to date, copy the newest key file here, or repeat `ordain key revoke`",
                 config.key_path().display(),
                 names.join(", ")
             ));

@@ -219,7 +219,7 @@ impl Restore<'_> {
         } else {
             format!("To finish that restore, go back to a configuration with {} servers", state.servers())
         };
-        let other = format!("another restore was interrupted: {}", begun(instance, cut));
+        let other = format!("another restore was interrupted ({})", begun(instance, cut));
         Err(misused(format!("{other}. {finish}. To discard it instead, add --yes {instance}")))
     }
 
@@ -315,9 +315,10 @@ pub fn check_is_no_successor(out: &Path, restore: Option<&Restore<'_>>) -> Resul
     let out = out.display();
     Err(misused(match last_in_sources {
         Some(last) if last > cut => format!(
-            "{out} exists, and is OUT OF DATE: it ends at number {cut}, but the sources reach {last}. If any server \
-             has already installed this file, install it on the others too. If not, never install it: delete the \
-             file, or choose another name for --out"
+            "{out} exists, and is OUT OF DATE: it ends at number {cut}, but the sources reach {last}. If no server \
+             has installed this file yet, never install it: delete the file, or choose another name for --out. If a \
+             server has already installed it, install it on the others too, because all servers must start from the \
+             same file"
         ),
         _ => format!(
             "{out} already exists, and is a complete successor's file: {}. If you are repeating the restore that \

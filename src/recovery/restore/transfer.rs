@@ -137,8 +137,8 @@ impl InheritedArchives {
             ));
         } else if needed_bytes > limit {
             notices.warn(format_args!(
-                "cursors need {} of archive files, so the archive of server {id} will stay full until their readers \
-                 catch up; raise archive.size",
+                "cursors need {} of archive files, which is more than archive.size. The archive of server {id} will \
+                 stay full until the cursors' readers catch up; raise archive.size",
                 size(needed_bytes)
             ));
         }

@@ -164,8 +164,9 @@ impl<S: Storage> Evidence<'_, S> {
         let instance = self.header.instance;
         if holding.has_vote_in(instance) {
             return Err(refused(format!(
-                "server {id} has the state of the successor, instance {instance}, but --retire is only for servers of \
-                 its parent. To decommission this host, replace it as the manual describes, and erase its disks"
+                "server {id} already has the state of the successor (instance {instance}). --retire is only for \
+                 servers of the old instance. To decommission this host, replace it as the manual describes, and \
+                 erase its disks"
             )));
         }
         // The parent's state may lie in another directory, and would then be taken for retired.
@@ -282,7 +283,8 @@ impl<S: Storage> Evidence<'_, S> {
         mutate!(ExpireSuccessorFile => let is_expired = false);
         if is_expired {
             return Some(format!(
-                "the file was written at {}, and instance {instance} may have ordered transactions since then",
+                "the file is too old: it was written at {}, and instance {instance} may have ordered transactions \
+                 since then",
                 rfc3339(written)
             ));
         }
@@ -311,10 +313,10 @@ impl<S: Storage> Evidence<'_, S> {
         let instance = self.header.instance;
         match objection {
             Objection::MayHaveVoted(sign) => refused(format!(
-                "{sign}. If a majority of the servers still has the state of instance {instance}, start those \
-                 servers, and repeat this command. If not, restore again from the newest surviving data of instance \
-                 {instance} or of its parent. To restore again with this file as a backup: `ordain restore {file} \
-                 --yes {instance} --out NEW_FILE`"
+                "{sign}. Server {id} can safely get the state only from the other servers. If a majority of the \
+                 servers still has the state of instance {instance}, start those servers, and repeat this command. If \
+                 not, restore again from the newest surviving data of that instance or of its parent. If nothing newer \
+                 survives, use this file as a backup: `ordain restore {file} --yes {instance} --out NEW_FILE`"
             )),
             Objection::Unknown(failure) => refused(format!(
                 "{failure}. That file is needed to check whether server {id} has installed instance {instance} \
@@ -329,15 +331,15 @@ impl<S: Storage> Evidence<'_, S> {
         for Running { at, instance, .. } in self.running.iter().filter(|server| server.instance != self.header.instance)
         {
             let runs = if *instance == self.header.parent {
-                "of the parent is running again"
+                "of the parent (the instance that was restored) is running again"
             } else if self.confirmed.contains(instance) {
                 "of an instance that you are discarding is running"
             } else {
                 continue;
             };
             return Err(refused(format!(
-                "a server {runs} at {at}. Stop it. If instance {instance} has ordered transactions since the restore, \
-                 restore again"
+                "a server {runs} at {at}. Stop it. If its instance, {instance}, has ordered transactions since the \
+                 restore, the successor does not have them, so restore again"
             )));
         }
         Ok(())

@@ -60,7 +60,8 @@ impl LeftBehind {
                 // A warning is enough: the install replaces this instance only if the operator names it with `--yes`.
                 Err(problem) => {
                     notices.warn(format_args!(
-                        "{problem}. It holds instance {instance}, which may have ordered more transactions"
+                        "{problem}. That journal belongs to instance {instance}, and may have transactions that this \
+                         restore would lose"
                     ));
                     continue;
                 }
@@ -82,25 +83,26 @@ impl LeftBehind {
             None => return Ok(()),
             Some(LaterJournal::Parent(dir)) => (
                 dir,
-                ", so the parent has run since the sources were written. Restore again, from the current journals",
+                ". This shows that the parent has run since the sources were written. Restore again, from the current \
+                 journals",
                 "with it as a source",
             ),
             Some(LaterJournal::OtherRestore(dir)) => (
                 dir,
-                ": another restore of the parent has already ordered transactions. Restore from the journals of that \
-                 other successor, or without --lossless",
+                ". The parent was also restored another time, and that successor has already ordered transactions. \
+                 Restore from the journals of that other successor, or restore without --lossless",
                 "from it alone",
             ),
         };
         mutate!(HeedLaterJournal => return Ok(()));
         let newer = format!(
-            "the journal in {} goes beyond the cut (the last order number that this restore keeps)",
+            "the journal in {} goes beyond the cut, so it may have transactions that this restore would lose",
             dir.display()
         );
         if is_lossless {
             return Err(refused(format!("{newer}{refusal}")));
         }
-        notices.warn(format_args!("{newer}; a restore {better} may lose fewer transactions"));
+        notices.warn(format_args!("{newer}. A restore {better} may lose fewer transactions"));
         Ok(())
     }
 }

@@ -146,11 +146,11 @@ fn check_parent<S: Storage>(
 }
 
 fn check_confirmed(parent: Instance, confirmed: &[Instance], serves_all_servers: bool) -> Result<(), Error> {
-    const WITH_OUT: &str =
-        "All servers must start from one restore: use --out FILE without --id, and install that file on each host";
+    const WITH_OUT: &str = "All servers must start from one restore, so run it only once, with --out FILE and \
+        without --id. Then install that file on each host";
     if !confirmed.contains(&parent) {
-        let ask = "no server of the parent answers, but an unreachable server may still be running. Once you are sure \
-             that all of the parent's servers are stopped for good, add --yes";
+        let ask = "you must confirm that the old cluster has stopped. None of its servers answers, but one could be \
+            running and unreachable. Once you are sure that they are all stopped for good, add --yes";
         let also = if serves_all_servers { String::new() } else { format!(". {WITH_OUT}") };
         return Err(misused(format!("{ask} {parent}{also}")));
     }
@@ -167,12 +167,12 @@ fn check_majority(recovered: &RecoveredState) -> Result<(), Error> {
     let servers = recovered.servers();
     let found = match recovered.voters().len() {
         enough if enough >= majority_of(servers) => {
-            "another source shows that these journals are old copies".to_owned()
+            "another source shows that the journals you gave are old copies".to_owned()
         }
         found => format!("the sources include only {found}"),
     };
     Err(refused(format!(
-        "--lossless needs the last journals of {} of the parent's {servers} servers to be intact, but {found}. Give \
+        "--lossless needs the last journals of {} of the {servers} old servers to be intact, but {found}. Give \
          more state directories, or restore without --lossless",
         majority_of(servers)
     )))
@@ -204,16 +204,15 @@ fn check_later_archive<F: Files>(
     let Some((dir, last)) = inherited.beyond() else { return Ok(()) };
     mutate!(HeedLaterArchive => return Ok(()));
     let newer = format!(
-        "the archive in {} goes beyond the cut, to number {last} (the cut is the last order number that this restore \
-         keeps)",
+        "the archive in {} goes beyond the cut, to number {last}, so it has transactions that this restore would lose",
         dir.display()
     );
     if is_lossless {
         let fix = "Restore from the current journals. If you do not have them, add that archive as a source, and \
             restore without --lossless";
-        return Err(refused(format!("{newer}, so the journals are old copies. {fix}")));
+        return Err(refused(format!("{newer}. This shows that the journals are old copies. {fix}")));
     }
-    notices.warn(format_args!("{newer}; a restore with that archive as a source may lose fewer transactions"));
+    notices.warn(format_args!("{newer}. A restore with that archive as a source may lose fewer transactions"));
     Ok(())
 }
 

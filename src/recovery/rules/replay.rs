@@ -142,7 +142,7 @@ fn check_start<F: Files>(
         && to.is_some_and(|to| to.is_before(start.order, start.ts))
     {
         let why = format!(
-            "--to is earlier than {start}, where the newest backup or journal ends. A restore can only replay \
+            "the newest backup or journal is already past --to: it ends with {start}. A restore can only replay \
              forward, so give an older backup"
         );
         return Err(refused(why));

@@ -120,8 +120,8 @@ fn time_and_tags_choose_the_rows_of_every_command() {
 #[test]
 fn empty_choice_is_refused_with_what_there_is() {
     let folder = load_and_server();
-    let there = "server has rows from 0.000s to 10.000s (2024-02-29T23:59:55 to 2024-03-01T00:00:05 UTC), and the tags \
-        ring, order";
+    let there = "server has rows from 0.000s to 10.000s (2024-02-29T23:59:55 to 2024-03-01T00:00:05 UTC), with the \
+        tags ring, order";
     for command in ["show", "plot", "merge -o out"] {
         folder.refused(&format!("hist {command} --tag order,oder server"), &["--tag oder: no row has this tag", there]);
         folder.refused(&format!("hist {command} --from 1m server"), &["no row has its midpoint between", there]);
