@@ -79,9 +79,12 @@ fn call(request: &Request, tx: TxId, ids: &[NodeId], data: &[u8]) -> Result<Vec<
     // With one participant it is clear who has declined.
     let declined_by = sent.as_ref().ok().and_then(|sent| sent.declined_by).filter(|_| ids.len() > 1);
     sent.map_err(CallError::Send).and_then(|sent| sent.into_result()).map_err(|error| match error {
-        _ if is_interrupted() => {
-            Error::unreachable(with_retry("interrupted, but the transaction may still be applied", request, tx, token))
-        }
+        _ if is_interrupted() => Error::unreachable(with_retry(
+            "interrupted, but the transaction may still be applied. To get its result without applying it twice, run",
+            request,
+            tx,
+            token,
+        )),
         CallError::Send(error) => explained(error, request, tx, Some(token)),
         CallError::Outcome(OutcomeError::Declined(text)) if let Some(shard) = declined_by => {
             Error::no(format!("the call was declined: {text} (by participant {shard})"))

@@ -177,8 +177,8 @@ fn servers_to_check(config: &Config, hosts: Hosts) -> Result<ServerSet, Error> {
         return Ok(ServerSet::of(ServerId::default()));
     }
     out::warning(format_args!(
-        "ordain: warning: {path}: none of the servers has an address of this host, so no server can start here. Only \
-         the file itself was checked. {}",
+        "ordain: warning: {path}: the file lists no server with an address of this host, so no server can start here. \
+         Only the file was checked, not the host. {}",
         translation_advice(config)
     ));
     Ok(ServerSet::EMPTY)

@@ -52,13 +52,14 @@ pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<Status, Error> {
     if retained_from.get() > 1 {
         let kept = older.len();
         out::note(format_args!(
-            "ordain: order numbers below {retained_from} are past retention, and are exported only if they are still \
-             in a backlog ({kept} found)"
+            "ordain: order numbers below {retained_from} are past retention. Of those transactions, the export \
+             includes only the ones that are still in a backlog ({kept} found)"
         ));
     }
     if let count @ 1.. = recovered.undecided() {
         out::note(format_args!(
-            "ordain: {count} later transactions were not exported, because no source records their order numbers"
+            "ordain: {count} transactions at the end were not exported, because these files do not show which order \
+             numbers they got, if any"
         ));
     }
     for line in older.values() {

@@ -262,7 +262,7 @@ impl Report {
                 "",
                 checkpoint.filter(|checkpoint| checkpoint.entries_after > 0).map(|checkpoint| {
                     let most = checkpoint.last_order.saturating_add(checkpoint.entries_after);
-                    format!("the last order number is at most {most} (retries and session ends are entries too)")
+                    format!("the last order number is at most {most} (not every entry is a new transaction)")
                 }),
             ),
             ("read", Some(format!("{bytes} bytes (records: {records}, blocks: {blocks})"))),

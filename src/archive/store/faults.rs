@@ -203,9 +203,10 @@ impl<F: Files> Store<F> {
         }
         if let Some(fork) = forks.first() {
             self.log.notes.push(format!(
-                "{} files belong to another history, which was discarded by a rollback of the cluster. The files have \
-                 order {}, but the cluster has order {}. The files were renamed to end in .lost. They will be deleted \
-                 first, so copy them elsewhere if you need them. To see their contents, run `ordain journal export`",
+                "{} files belong to another history, which a rollback of the cluster discarded. The timestamps differ: \
+                 the files have order {}, but the cluster has order {}. The files were renamed to end in .lost. When \
+                 the archive needs space, it deletes these files first, so copy them elsewhere if you want to keep \
+                 them. To see their contents, run `ordain journal export`",
                 forks.len(),
                 fork.theirs,
                 fork.ours

@@ -268,10 +268,10 @@ impl<F: Files> Store<F> {
         }
         self.log.next_undecided_note_at = self.view.now.plus(NOTE_EVERY);
         self.log.notes.push(format!(
-            "this archive has a gap after order number {}, and participant {participant} may have expired during the \
-             gap. This server therefore cannot look up the participant's earlier transactions, and sends clients to \
-             other servers for them. If every archive has the same gap, read those transactions by order number \
-             instead",
+            "this server cannot look up the older transactions of participant {participant}, and sends clients to \
+             other servers for them. This archive has a gap after order number {}. The participant may have expired \
+             during that gap, which would have restarted its sequence numbers. If every archive has the same gap, read \
+             those transactions by order number instead",
             file.last
         ));
     }

@@ -136,8 +136,8 @@ impl Follow<'_> {
             by_key.push(Cluster { payload_max, ..Cluster::new(Vec::new(), &Identity::derive(key, LOCAL)?) });
         }
         let status = format!(
-            "{} was restored as instance {successor}. This process no longer follows the first site, and only watches \
-             for that site to come back",
+            "{} was restored as instance {successor}. This process has stopped copying transactions from the first \
+             site. It now only watches that site, and reports an error if the old cluster comes back",
             self.dir.display()
         );
         tracing::info!("{status}");

@@ -85,7 +85,9 @@ fn print_branch(branch: &Branch) -> Result<(), Error> {
 pub(crate) fn export(mut archives: Archives, json: bool) -> Result<Status, Error> {
     let (branches, mut flaws) = survey(&mut archives)?;
     if let Some(fork) = flaws.iter().find(|flaw| matches!(flaw, Flaw::Forked { .. })) {
-        return Err(Error::no(format!("{fork}. Export the files of one history at a time")));
+        return Err(Error::no(format!(
+            "{fork}. The two histories cannot be exported together. Export the files of one history at a time"
+        )));
     }
     if branches.len() > 1 {
         out::warning(

@@ -89,8 +89,8 @@ impl Servers {
         let is_in_time = launch::wait_for(START_STOP_TIMEOUT, is_over);
         if !is_in_time {
             out::note(
-                "ordain: warning: the archives are still waiting for the disk. Until the archives are ready, the \
-                 cluster has capacity for fewer services",
+                "ordain: warning: the disk is slow, so the servers' archives are not ready yet. You can use the \
+                 cluster now, but it supports fewer services until they are ready",
             );
         }
         Ok(())

@@ -33,8 +33,8 @@ fn restored(cluster: &Cluster, given: Instance, running: Instance) -> Option<Err
     let successor = seen.iter().find(|server| of_order(server, "parent") == Some(given.get()))?;
     let cut = of_order(successor, "parent_cut")?;
     Some(Error::no(format!(
-        "--instance {given}: the cluster was restored, and instance {running} continues instance {given} after order \
-         number {cut}"
+        "--instance {given}: this instance was replaced when the cluster was restored. The new instance {running} \
+         continues instance {given} after order number {cut}"
     )))
 }
 

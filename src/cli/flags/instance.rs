@@ -44,9 +44,9 @@ pub(crate) fn differs(given: Instance, running: Instance) -> Error {
 pub(crate) fn foreign(server: impl std::fmt::Display, named: impl std::fmt::Display) -> String {
     format!(
         "the address of server {server} answers for instance {named}, but most of this cluster's servers run a \
-         different instance. If that server belongs to another cluster, leave it running, correct the address, and \
-         give the other cluster its own key. If that server is still running the instance that `ordain restore` \
-         replaced, stop the server and run `ordain install-successor` on its host"
+         different instance. There are two likely causes. (1) The server belongs to another cluster: leave it running, \
+         correct the address, and give the other cluster its own key. (2) The server missed an `ordain restore`: stop \
+         the server, and run `ordain install-successor` on its host"
     )
 }
 

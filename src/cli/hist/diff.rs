@@ -154,8 +154,8 @@ impl Loads {
         if let Some(tag) = self.vanished_tags.first() {
             let which = tag.as_ref().map_or_else(|| "without a tag".to_owned(), |tag| format!("with the tag {tag}"));
             return Some(format!(
-                "the requests {which} are in every earlier run, but missing from a later one; if that is intended, \
-                 choose the other tags with --tag"
+                "the requests {which} are in every earlier run, but missing from a later one; if that is intended, use \
+                 --tag to compare only the tags that all runs have"
             ));
         }
         self.has_new_flaw.then(|| {
@@ -300,7 +300,8 @@ impl Comparison {
         let are_apart = before.max(after) > RATES_APART * before.min(after);
         (are_apart && !self.loads.are_all_recorded).then(|| {
             format!(
-                "the runs had different rates, {}/s before and {}/s after, so their loads may differ",
+                "the runs had different rates, {}/s before and {}/s after, so a change in latency may be due to the \
+                 load",
                 grouped(before.round()),
                 grouped(after.round())
             )

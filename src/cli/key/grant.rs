@@ -213,8 +213,9 @@ impl Edit {
                 path,
                 key,
                 &format!(
-                    "is `{list}`, so editing it could take rights away from other principals; first set it to \
-                    `none`, or to the principals that need the right"
+                    "is `{list}`. Replacing that with a list of names could take rights away from other principals. \
+                     Set it yourself, to `none` or to the principals that need the right, and then run this command \
+                     again"
                 ),
             ));
         }

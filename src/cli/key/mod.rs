@@ -222,8 +222,8 @@ fn resolve_name(
     if is_principal {
         if is_monitor {
             out::note(format_args!(
-                "ordain: warning: a monitor with the same name keeps its key; to revoke the monitor's key too, use its \
-                 full name, {monitor}"
+                "ordain: warning: a principal and a monitor both have this name, and this command revokes only the \
+                 principal's key. To revoke the monitor's key too, run it again with the name {monitor}"
             ));
         }
         return Ok(name.to_owned());

@@ -109,8 +109,8 @@ pub(crate) fn uuid(py: Python<'_>, tx: TxId) -> PyResult<Bound<'_, PyAny>> {
 pub(crate) fn options(py: Python<'_>, timeout: f64, in_flight_max: usize) -> PyResult<Options> {
     if !(0.001..=3_600.0).contains(&timeout) || in_flight_max == 0 {
         let text = format_args!(
-            "timeout {timeout} or in_flight_max {in_flight_max} is out of range; give a timeout of 0.001 to 3600 \
-                 s, and an in_flight_max of at least 1"
+            "an option is out of range (timeout {timeout}, in_flight_max {in_flight_max}). The timeout must be 0.001 \
+             to 3600 s, and in_flight_max must be at least 1"
         );
         return Err(exception(py, &Error::argument(text)));
     }

@@ -115,8 +115,8 @@ pub(super) trait Dialect {
 
     /// Begins a trial in a transaction that has no calls yet.
     fn begin_trial(&mut self, _host: &mut dyn Host) -> Sql<TrialStart> {
-        let reason =
-            "the database is neither SQLite nor PostgreSQL 12 or later, so a rollback may not undo all effects";
+        let reason = "speculation needs a rollback that undoes all effects, which the library can rely on only in \
+            SQLite and in PostgreSQL 12 or later";
         Ok(TrialStart::Unsupported(reason.to_owned()))
     }
 

@@ -30,8 +30,9 @@ impl Reason {
     fn text(&self) -> Option<String> {
         Some(match self {
             Self::Unseen => {
-                "the library cannot see all the statements that the calls run; run statements through the `execute` \
-                 method of psycopg 3, or through PostgreSQL's own JDBC driver"
+                "sharing requires a check of their SQL, and the library cannot see all the statements. To make the \
+                 statements visible, run them through the `execute` method of psycopg 3, or through PostgreSQL's own \
+                 JDBC driver"
                     .to_owned()
             }
             Self::Statement(word) => format!("a statement with `{word}` may do more than change rows"),

@@ -175,8 +175,8 @@ impl Dialect for Sqlite {
             }
             if !self.enforces_keys && (definition.contains("ONDELETE") || definition.contains("ONUPDATE")) {
                 hazards.push(format!(
-                    "this connection ignores the foreign keys of `{name}`; give all replicas the same PRAGMA \
-                     foreign_keys"
+                    "this connection ignores the foreign keys of `{name}`, because PRAGMA foreign_keys is off. A \
+                     replica that has it on may end up with different rows, so use the same value on all replicas"
                 ));
             }
             if rolls_back(&definition) {

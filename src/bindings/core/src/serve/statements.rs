@@ -13,8 +13,9 @@ const STATEFUL_WORDS: [&str; 9] =
 /// a query that is given as text.
 const STATEFUL_PREFIXES: [&str; 4] = ["pg_", "lo_", "txid_", "query_to_"];
 
-const SETS_UNKNOWN_SETTING: &str = "set_config with a computed name may change a setting until this replica restarts; \
-     pass true as the last argument to make the change transaction-scoped";
+const SETS_UNKNOWN_SETTING: &str = "set_config with a computed name changes a setting that the library cannot identify \
+    and reset, so the change may leak into later calls. Pass true as the last argument to make the change \
+    transaction-scoped";
 const READS_UNSET_SETTING: &str = "current_setting(NAME, true) is not deterministic: it returns '' once a call has set \
      NAME, but NULL after a restart. Use nullif(current_setting(NAME, true), '')";
 const DRAWS_FOR_ROWS: &str = "random() in a statement that reads a table, as in ORDER BY random(), is not \

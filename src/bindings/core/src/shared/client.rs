@@ -94,8 +94,8 @@ impl Failures {
         let named = named.join(", ");
         let more = if count > NAMED_MAX { ", ..." } else { "" };
         warnings::push(&format!(
-            "the client was closed, and {count} transactions were abandoned or had failed ({named}{more}); the first \
-             error: {first}"
+            "the client was closed, and {count} transactions were abandoned or had failed ({named}{more}). The first \
+             error was: {first}"
         ));
     }
 }

@@ -66,11 +66,14 @@ const NOT_UNDONE: &str = "SELECT format(warning, oid::regclass) FROM (SELECT oid
        WHEN relkind = 'r' AND relpersistence = 'u' \
          THEN 'a crash empties the unlogged table `%s`, so replicas may differ; use ALTER TABLE ... SET LOGGED' \
        WHEN relkind = 'r' AND relnamespace = pg_my_temp_schema() AND pg_relation_size(oid) > 0 \
-         THEN 'a restart loses what calls write to the temporary table `%s`, so only read it, or begin with it empty' \
-       WHEN relkind = 'f' THEN 'the foreign table `%s` is not part of this replica, so no call should use it' \
+         THEN 'the temporary table `%s` already has rows, and a restart would lose any changes that calls make to \
+             them. Either never write to the table in a call, or start the replica with the table empty' \
+       WHEN relkind = 'f' THEN 'the foreign table `%s` keeps its data outside this database, so replicas may differ if \
+           a call uses it. Do not use it in calls' \
        WHEN relkind <> 'S' OR relpersistence = 't' THEN NULL \
        WHEN NOT (has_sequence_privilege(oid, 'SELECT') AND has_sequence_privilege(oid, 'UPDATE')) \
-         THEN 'numbers from sequence `%s` cannot be undone, so grant this replica SELECT and UPDATE on it' \
+         THEN 'this replica lacks the privileges to reset sequence `%s` after a rollback, so replicas may differ. \
+             Grant the replica SELECT and UPDATE on the sequence' \
      END AS warning FROM pg_class WHERE oid >= 16384) AS found WHERE warning IS NOT NULL";
 
 /// New tables in an earlier schema of the path would hide the bookmark, and every call would be applied again.
@@ -475,7 +478,8 @@ impl Dialect for Postgres {
         hazards.extend(self.session.settings.hazard());
         if let Some(zone) = host.value("SHOW timezone")?.filter(|zone| !zone.ends_with("UTC") && zone != "GMT") {
             hazards.push(format!(
-                "this connection's time zone is {zone}; give all replicas the same time zone, preferably UTC"
+                "this connection's time zone is {zone}. Replicas in different time zones may compute different \
+                 results, so give all replicas the same time zone, preferably UTC"
             ));
         }
         hazards.extend(self.hazards_of_calls.iter().map(|warning| warning.to_string()));

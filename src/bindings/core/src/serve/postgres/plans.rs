@@ -250,8 +250,9 @@ impl Plans {
             let has_changed = |[earlier, old_type, _]: &[String; 3]| earlier == column && old_type != new_type;
             if self.types_cached_by_other_roles.iter().any(has_changed) {
                 return Err(Exception::found(format_args!(
-                    "function `{function}` keeps the old type of `{column}` cached on this connection; restart the \
-                     replica. To avoid such restarts, make the replica's role the owner of the function"
+                    "a column's type has changed, but function `{function}` keeps the old type of `{column}` in a \
+                     cache. Restart the replica to clear that cache. To avoid such restarts, make the replica's role \
+                     the owner of the function"
                 )));
             }
         }

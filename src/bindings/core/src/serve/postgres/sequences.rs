@@ -235,8 +235,9 @@ impl Sequence {
     fn add_to(&self, shared: &mut BTreeSet<String>) {
         shared.insert(self.name.clone());
         warnings::push(&format!(
-            "sequence `{}` was used for rows inserted outside your function, so the sequence is not reset and replicas \
-             may differ. Insert rows only through calls",
+            "sequence `{}` was used for rows inserted outside your function. The replica therefore cannot reset the \
+             sequence after a rollback, and replicas may get different values from it. Insert rows only through \
+             calls",
             self.name
         ));
     }

@@ -137,8 +137,9 @@ impl Settings {
     pub(super) fn hazard(&self) -> Option<String> {
         (self.invented.len() == INVENTED_MAX).then(|| {
             format!(
-                "only {INVENTED_MAX} custom settings can be reset after a call, and your calls have reached that \
-                limit; use SET LOCAL for custom settings"
+                "your calls have used {INVENTED_MAX} custom settings, which is the most that the library can reset \
+                 after a call. Any further setting may leak into later calls. To prevent that, set custom settings \
+                 with SET LOCAL"
             )
         })
     }
