@@ -83,7 +83,7 @@ struct Row {
     id: StreamId,
     frames: Vec<Frame>,
     entries: Vec<Stamped>,
-    /// The largest promise that any server has sent for it.
+    /// The largest promise that any server has sent for it, in a header or as a frame's last timestamp.
     promised: u64,
     /// How many of its entries are in the common order.
     placed: usize,

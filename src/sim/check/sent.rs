@@ -69,6 +69,8 @@ impl Checks {
                     let original = self.rows[row_index].frames.get(index(frame.number().get()));
                     let is_unaltered = original.is_some_and(|original| *original.bytes == *frame.bytes());
                     hold!(is_unaltered, "I2", "server {} sent frame {} otherwise", server + 1, frame.number());
+                    // R-TAKE. No header need promise as much: a frame that is too long to go beside one travels alone.
+                    self.promise(frame.stream(), frame.number(), frame.last_ts())?;
                 }
                 _ => {}
             }
