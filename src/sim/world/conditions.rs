@@ -118,6 +118,10 @@ impl Conditions {
         self.file.is_some()
     }
 
+    pub(super) fn is_file_edited(&self) -> bool {
+        self.file.as_ref().is_some_and(|file| file.edits > 0)
+    }
+
     /// A server starts and reads the file.
     pub(super) fn configure(&self, settings: &mut Settings) {
         if self.has_quota {

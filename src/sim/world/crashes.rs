@@ -154,7 +154,8 @@ impl World {
             ..self.settings.clone()
         };
         // All servers need the same settings to form an instance.
-        if self.checks.ordered() > 0 {
+        let has_formed = self.checks.ordered() > 0 || self.conditions.is_file_edited();
+        if has_formed {
             self.conditions.configure(&mut settings);
         }
         if self.checks.has_required_long_data {
