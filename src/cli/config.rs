@@ -158,8 +158,9 @@ fn servers_to_check(config: &Config, hosts: Hosts) -> Result<ServerSet, Error> {
     let running = preflight::running_here(config);
     if let Some(id) = (running - listed).into_iter().next() {
         return Err(Error::usage(format!(
-            "{path}: server {id} runs on this host, but is not listed in the file. A restart cannot change the number \
-             of servers. Restore the previous list of servers, or resize the cluster with `ordain restore --lossless`"
+            "{path}: server {id} runs on this host, but is not listed in the file. Put the previous list of servers \
+             back. You cannot change the number of servers by editing the file and restarting; to resize the cluster, \
+             use `ordain restore --lossless`"
         )));
     }
     let present = running | hosts.here;

@@ -76,8 +76,8 @@ impl Reason {
             Self::Starting => "just started",
             Self::Gathering => "too few clock readings agree so far",
             Self::Uncertain => {
-                "the clock error may exceed the limit, because readings of the other servers' clocks are missing or \
-                 imprecise"
+                "readings of the other servers' clocks are missing or imprecise, so the clock error may exceed the \
+                 limit"
             }
             Self::Jumped => {
                 "this host's clock jumped relative to most other servers, or drifts more than clock.drift_ppm allows"

@@ -76,7 +76,10 @@ impl Outage {
             Self::CatchingUp => "far behind, and receiving a state transfer".to_owned(),
             Self::NoMajority => "waiting for a majority of the servers".to_owned(),
             Self::NoVotes(servers) => {
-                format!("too few servers can vote, because of {}: {FIX_DISK}; {FIX_JOURNAL}", disks(servers))
+                format!(
+                    "too few servers can vote, because of {}. To recover, {FIX_DISK}; {FIX_JOURNAL}",
+                    disks(servers)
+                )
             }
             Self::Changing(servers) if servers.is_empty() => {
                 "an epoch change is stuck: keep all servers running, and check their disks and the network".to_owned()

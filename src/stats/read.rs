@@ -37,7 +37,7 @@ pub enum ReadError {
         cause: io::Error,
     },
     /// It is not a stats file, or not intact.
-    #[error("{path}: {what}: {fix}", path = path.display(), fix = fix(what))]
+    #[error("{path}: {what}; {fix}", path = path.display(), fix = fix(what))]
     Front {
         /// The file.
         path: PathBuf,
@@ -65,7 +65,8 @@ fn fix(what: &FrontError) -> &'static str {
              --config FILE`"
         }
         FrontError::Damaged(_) => {
-            "the file was modified. The server itself may be healthy, so query it with `ordain status --config FILE`"
+            "something has modified the file. The server itself may be healthy, so query it with `ordain status \
+             --config FILE`"
         }
     }
 }

@@ -60,8 +60,8 @@ fn show_archive(Mirrored { copied, deleted, bytes, flaws }: &Mirrored, to: &Path
     let flaws: Vec<String> = flaws.iter().map(ToString::to_string).collect();
     Err(Error::no(format!(
         "{to} is incomplete: {}. A restore cannot go past a gap. To fill the gap, copy another server's archive into \
-         the same directory. Alternatively, take a new backup, so that a restore can start after the gap. Then move \
-         the files from before the gap to another directory",
+         the same directory. If no server has the missing transactions, take a new backup, which lets a restore start \
+         after the gap, and then move the files from before the gap to another directory",
         flaws.join("; ")
     )))
 }

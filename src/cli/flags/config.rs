@@ -19,7 +19,9 @@ const VARIABLE: &str = "ORDAIN_CONFIG";
 
 /// No configuration was named, and none is installed. `main` adds what else the running command accepts.
 #[derive(Debug, thiserror::Error)]
-#[error("no configuration: {INSTALLED} does not exist; name the file with --config <FILE>, or set {VARIABLE}")]
+#[error(
+    "no configuration: {INSTALLED} does not exist. Name a configuration file with --config <FILE>, or set {VARIABLE}"
+)]
 pub(crate) struct NoConfig;
 
 /// The configuration that the user gave, or else that of [`VARIABLE`], or else the [`INSTALLED`] one.

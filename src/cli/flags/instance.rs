@@ -43,10 +43,10 @@ pub(crate) fn differs(given: Instance, running: Instance) -> Error {
 /// Describes a server of another instance, and the fix.
 pub(crate) fn foreign(server: impl std::fmt::Display, named: impl std::fmt::Display) -> String {
     format!(
-        "the address of server {server} answers for instance {named}, but most of this cluster's servers run a \
-         different instance. There are two likely causes. (1) The server belongs to another cluster: leave it running, \
-         correct the address, and give the other cluster its own key. (2) The server missed an `ordain restore`: stop \
-         the server, and run `ordain install-successor` on its host"
+        "the address of server {server} answers for instance {named}, which is not the instance that most of this \
+         cluster's servers run. If the server at that address belongs to another cluster, leave it running, correct \
+         the address, and give the other cluster its own key. If it missed an `ordain restore`, stop the server, and \
+         run `ordain install-successor` on its host"
     )
 }
 

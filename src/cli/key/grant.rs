@@ -156,7 +156,8 @@ impl Grants {
             edit.set_right(path, right, &row, name, ids)?;
         }
         if is_any_given && !open_lists.is_empty() {
-            edit.warnings.push(format!("{name} may have more rights than you gave it: {}", open_lists.join(", ")));
+            edit.warnings
+                .push(format!("{name} may have more rights than you gave it, since {}", open_lists.join(", ")));
         }
         if !has_fixed_rights && !has_any_right(&Config::parse(path, &edit.after, &[])?, name) {
             edit.warnings.push(format!(

@@ -94,7 +94,7 @@ pub(super) fn bad_disks(servers: &[Report]) -> Option<String> {
         servers.iter().filter_map(|server| lost_vote(server).or_else(|| late_vote(server))).collect();
     let has_failed = servers.iter().filter_map(of_live).any(|journal| journal.state == "failed");
     let then = if has_failed { format!("; {FIX_JOURNAL}") } else { String::new() };
-    (!all.is_empty()).then(|| format!("{}: {FIX_DISK}{then}", all.join(", and ")))
+    (!all.is_empty()).then(|| format!("{}. To recover, {FIX_DISK}{then}", all.join(", and ")))
 }
 
 /// Whom the heirs wait for, if there are any, and what `journal.patience` will do.

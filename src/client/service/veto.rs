@@ -55,8 +55,9 @@ impl fmt::Display for FailCallError {
             ),
             Self::Awaits(shard) => write!(
                 f,
-                "this service has voted on that call, and is waiting for participant {shard}. Fail the call at that \
-                 participant instead, using that participant's sequence number for the call"
+                "the call cannot be failed here, because this service has already voted on it and is waiting for \
+                 participant {shard}. Fail the call at participant {shard} instead, using the sequence number that \
+                 the call has there"
             ),
             Self::NoVotes => f.write_str(
                 "no replica of that participant votes, so failing the call would have no effect; check the id, and \

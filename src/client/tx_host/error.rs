@@ -193,9 +193,9 @@ impl fmt::Display for OrderError {
             ),
             Self::WindowExceeded => write!(
                 f,
-                "the servers can no longer tell whether the transaction was ordered. Either its first attempt is past \
-                 retention, or this key may not write to its participants. Check whether the participants have \
-                 received the transaction"
+                "the servers can no longer tell whether the transaction was ordered. Either it was first sent too \
+                 long ago (past retention), or this key may not write to its participants. To find out whether it was \
+                 ordered, check whether the participants have received it"
             ),
             Self::SessionUnknown => {
                 write!(

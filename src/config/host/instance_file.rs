@@ -35,9 +35,9 @@ const LOCK_TIMEOUT: Span = Span::secs(2);
 #[derive(Debug, thiserror::Error)]
 pub enum InstanceFileError {
     /// The file is damaged.
-    #[error("{}: the file is damaged ({what}), so this server's instance is unknown. Restore the file from a copy. If \
-        all servers have lost their state, run `ordain new-instance --config FILE --id N --yes ID` with the instance \
-        id that the other servers report", .path.display())]
+    #[error("{}: the file is damaged ({what}), so this server's instance is unknown. Restore the file from a copy. \
+        Alternatively, if all servers have lost their state, start a new order with `ordain new-instance --config \
+        FILE --id N --yes ID`, where ID is the instance id that the other servers report", .path.display())]
     Damaged {
         /// The file.
         path: PathBuf,

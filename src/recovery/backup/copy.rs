@@ -107,7 +107,10 @@ fn copy_needed_files(own: Held, state_dir: &Path, to: &Path, notices: Notices) -
         Err(error) if error.is_disk_failure() => return Err(error),
         // This host may lack the memory, and the journal is still worth having. A restore judges again.
         Err(error) => {
-            notices.warn(format_args!("{error}. Cursors may need archived transactions, so copy archive.dir too"));
+            notices.warn(format_args!(
+                "{error}. It is therefore unknown whether cursors need archived transactions. To be safe, copy \
+                 archive.dir too"
+            ));
             return Ok(());
         }
     };

@@ -44,7 +44,11 @@ impl fmt::Display for Flaw {
             }
             Self::Forked { instance, fork, files } => {
                 let files = list_of(files.iter().copied());
-                write!(f, "instance {instance} was rolled back: {fork}. The second history is older, and is in {files}")
+                write!(
+                    f,
+                    "instance {instance} was rolled back, so it has two histories: {fork}. The second history is \
+                     older, and is in {files}"
+                )
             }
             Self::Spliced { instance, order } => write!(
                 f,

@@ -343,8 +343,8 @@ impl Mirror<'_> {
             match list_of(held.keys().copied().filter(is_of_other_branch)).as_str() {
                 "" => format!("{flaw}. Move the files of the history that you do not want {destination}"),
                 own => format!(
-                    "instance {instance} was rolled back: {fork}. The source has the second history. To keep the \
-                     source's history, move {own} {destination}"
+                    "instance {instance} was rolled back, so it has two histories: {fork}. The source has the second \
+                     history. To keep the source's history, move {own} {destination}"
                 ),
             }
         };

@@ -193,8 +193,9 @@ fn check_branches(cluster: &[Backup], newest: &Backup, notices: Notices) -> Resu
         if newest.lineage.anchors.iter().any(|anchor| anchor.contradicts(other.last)) {
             if is_written_later {
                 let why = format!(
-                    "the backups come from two different histories: {found}. The second backup was written later, so \
-                     it is unclear which history is current. Name the file that you want"
+                    "the backups come from two different histories: {found}. The first backup has the later \
+                     transaction, but the second backup was written later, so it is unclear which history is current. \
+                     Name the file that you want"
                 );
                 return Err(refused(why));
             }
@@ -202,8 +203,9 @@ fn check_branches(cluster: &[Backup], newest: &Backup, notices: Notices) -> Resu
                 .warn(format_args!("the backups come from two different histories: {found}. Using the first backup"));
         } else if is_written_later && other.last.order < newest.last.order {
             notices.warn(format_args!(
-                "{found}. The second backup was written later, but has fewer transactions. Using the first backup. If \
-                 the cluster was rolled back, name the second backup instead"
+                "{found}. The second backup was written later, but has fewer transactions. The first backup is \
+                 therefore used. If the cluster was rolled back, the second backup is the current one, so name it \
+                 instead"
             ));
         }
     }

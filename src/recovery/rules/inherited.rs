@@ -198,8 +198,8 @@ impl<F: Files> InheritedArchives<F> {
         let place = self.overlooked_rival().map(|dir| format!(" in {}", dir.display())).unwrap_or_default();
         let files = list_of(files.iter().copied());
         Some(format!(
-            "the archive{place} shows that the instance was rolled back: {fork}. The second history is newer, and is \
-             in {files}"
+            "the archive{place} shows that the instance was rolled back, so it has two histories: {fork}. The second \
+             history is newer, and is in {files}"
         ))
     }
 

@@ -146,9 +146,9 @@ fn refusal(problem: &JournalError) -> StartError {
     let fix = finding(problem).map_or("", Finding::fix);
     let text = match problem {
         JournalError::Damaged { .. } | JournalError::Outdated { .. } => format!(
-            "{problem}. No other server has a copy of the order, and continuing from this state could assign an order \
-             number twice. To fix this, {fix}. To continue from the surviving data, see `ordain restore --help`. To \
-             start a new order, run `ordain new-instance`, which keeps the journal's files"
+            "{problem}. Continuing from this state could assign an order number twice, and no other server has a copy \
+             of the order. To fix this, {fix}. If that is not possible, either continue from the surviving data (see \
+             `ordain restore --help`), or start a new order with `ordain new-instance`, which keeps the journal's files"
         ),
         JournalError::OtherInstance { .. } => {
             format!("{problem}: {fix}. To discard the order in this journal, move its `segments` directory elsewhere")

@@ -676,8 +676,8 @@ fn drop_fixes(reasons: &str) -> String {
             "peer_dropped_kind: a client is sending to the server-to-server port; point it at this server's client_port"
         }
         _ => {
-            "others: the sender runs another release, belongs to another instance, or is not part of Ordain. Find the \
-             sender, and fix or stop it"
+            "unusable datagrams: the sender runs another release, belongs to another instance, or is not part of \
+             Ordain. Find the sender, and fix or stop it"
         }
     };
     let mut fixes: Vec<&str> = reasons.split(' ').map(fix).collect();
@@ -703,8 +703,7 @@ fn alone_message(id: ServerId, servers: usize, silent: &[u8]) -> String {
 fn clock_message(why: Option<Reason>) -> String {
     let fix = match why {
         Some(Reason::Jumped | Reason::Backwards) => {
-            "raise clock.drift_ppm on all servers, or move this server to another host if this host's clock keeps \
-             jumping"
+            "raise clock.drift_ppm on all servers. If the clock keeps jumping, move this server to another host"
         }
         Some(Reason::Uncertain) => {
             "check the round trip times between the servers (`ordain status --details`), or raise clock.trust_limit"
@@ -712,8 +711,8 @@ fn clock_message(why: Option<Reason>) -> String {
         _ => "check that the other servers are running, and that UDP traffic from all their ports reaches this server",
     };
     format!(
-        "cluster time is not trusted on this server: {}. The order is still correct, but detecting a failed server \
-         takes twice as long. To fix this, {fix}",
+        "cluster time is not trusted on this server: {}. To fix this, {fix}. Until then, the order is still correct, \
+         but detecting a failed server takes twice as long",
         why.map_or("the reason is not known", Reason::words)
     )
 }
@@ -861,7 +860,7 @@ mod tests {
         let text = drop_fixes("client_dropped_tag=5 kernel_drops=40 peer_dropped_tag=2");
         assert!(text.contains("tune apply") && text.matches("right one").count() == 1, "{text}");
         assert!(!text.contains("another release"), "{text}");
-        assert!(drop_fixes("peer_dropped_magic=9").starts_with("others: "));
+        assert!(drop_fixes("peer_dropped_magic=9").starts_with("unusable datagrams: "));
         let text = drop_fixes("peer_dropped_kind=9");
         assert!(text.contains("client_port") && !text.contains("another release"), "{text}");
     }

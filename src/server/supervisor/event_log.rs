@@ -287,7 +287,7 @@ fn of_wait(waited: Option<Waited>) -> String {
         let what = if silent {
             "nothing was received from it"
         } else {
-            "it either held up a transaction or could not hear any peer"
+            "it was either holding up a transaction or unable to hear any peer,"
         };
         format!(" ({what} for {} us; the failure timeout is {} us)", us(waited), us(bound))
     })

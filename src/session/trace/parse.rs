@@ -62,7 +62,7 @@ pub enum ReadError {
         source: io::Error,
     },
     /// A line of it is not a trace line.
-    #[error("{}:{line}: {reason}; check that this is a complete trace from `ordain load`", path.display())]
+    #[error("{}:{line}: {reason}. The file must be a complete trace from `ordain load`", path.display())]
     Line {
         /// Which file.
         path: PathBuf,
@@ -225,7 +225,7 @@ impl<'a> Reader<'a> {
         };
         self.extra = self.line.read(text, self.with_histories).map_err(|reason| {
             if text.contains("}\r{") {
-                Reason::Text("lines end with a carriage return alone: save it with line feeds")
+                Reason::Text("lines end with a carriage return alone; save it with line feeds")
             } else if text.contains("},{\"session\"") || text.contains("}, {\"session\"") {
                 Reason::Text(ONE_LINE)
             } else {
@@ -264,7 +264,7 @@ impl<'a> Reader<'a> {
             let reason = Reason::Text(if is_array {
                 ONE_LINE
             } else {
-                "no line ending within 4 MiB; a trace never has lines that long"
+                "no line ending within 4 MiB, and a trace never has lines that long"
             });
             return Err(self.error(reason));
         }

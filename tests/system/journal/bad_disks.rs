@@ -157,7 +157,8 @@ fn status_metrics_log_and_systemd_agree_that_two_failed_journals_stop_the_order(
         fs::rename(journal_dir(&cluster, id), cluster.file(format!("gone-{id}"))).unwrap();
     }
     shows(&mut manager, "ordain_orders{server=\"1\"} 0");
-    let verdict = format!("orders nothing: too few servers can vote, because of the disks of servers 2, 3: {FIX}");
+    let verdict =
+        format!("orders nothing: too few servers can vote, because of the disks of servers 2, 3. To recover, {FIX}");
     manager.wait(&format!("STATUS={verdict}"));
     for id in cluster.ids() {
         cluster.wait_log(id, &verdict);

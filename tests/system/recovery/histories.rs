@@ -33,7 +33,7 @@ fn every_command_refuses_two_branches_until_a_backup_shows_which_is_meant() {
     stop_and_copy(&mut site, 0, "");
     site.roll_back();
     site.send(50);
-    let both = "and the other has number 11 at";
+    let both = "whereas the second has number 11 at";
     stop_and_copy(&mut site, 1, both);
     site.expect("journal check copies/archive", 0, "numbers 1 to 30");
     // The other branch is only in this host's archive.

@@ -67,8 +67,8 @@ public final class Reader implements AutoCloseable {
         Objects.requireNonNull(query, "query");
         CompletableFuture<T> result = new CompletableFuture<>();
         handle.async(result, () -> result.complete(query.apply(this)), timeoutNs, () -> {
-            String text = "no answer within the timeout, part of which was spent waiting behind other calls on "
-                    + "this object; check the servers, their addresses and the key";
+            String text = "no answer within the timeout. This call spent part of that time waiting behind other "
+                    + "calls on this object; check the servers, their addresses and the key";
             result.completeExceptionally(
                     new CompletionException(new OrdainException(ErrorCode.UNREACHABLE, text, false, true)));
         });

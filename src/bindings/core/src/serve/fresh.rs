@@ -191,9 +191,9 @@ impl SqlWait {
 
     fn on_bookmark(&mut self, text: &str) -> Result<()> {
         if text.starts_with(OPEN) {
-            let text = "this connection sees a call that is half applied. Use a separate connection to the database of \
-                a running replica: not the replica's own connection, and not one that reads uncommitted rows. Also \
-                check that your function does not commit during a call";
+            let text = "this connection sees a call that is half applied. Read through a separate connection to the \
+                database of a running replica. Do not use the replica's own connection, or one that reads uncommitted \
+                rows. Also check that your function does not commit during a call";
             return Err(Error::new(Code::Store, text));
         }
         let bookmark = text.parse().map_err(|error| Error::new(Code::Store, error))?;

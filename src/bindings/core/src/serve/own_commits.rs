@@ -39,10 +39,13 @@ impl Reason {
             Self::Code(place) => format!("the calls may run {place}, which may do more than change rows"),
             Self::TemporaryTable => "the connection has a temporary table or sequence; use a permanent one".to_owned(),
             Self::Constraint(name) => format!(
-                "the constraint `{name}` has the same name as a deferred constraint, or is in a schema that this \
-                 replica may not use. Rename the constraint, or grant USAGE on the schema"
+                "either the constraint `{name}` has the same name as a deferred constraint, or this replica may not \
+                 use its schema. In the first case, rename the constraint. In the second, grant USAGE on the schema"
             ),
-            Self::NoRerun(why) => format!("the schema has deferred constraints, and {why}"),
+            Self::NoRerun(why) => format!(
+                "the schema has deferred constraints, so calls that share a commit may have to be rolled back and run \
+                 again. That is not possible here, because {why}"
+            ),
             Self::DeferredKey => {
                 "SQLite checks a deferred foreign key only at commit time; use an immediate foreign key".to_owned()
             }
@@ -66,7 +69,9 @@ impl OwnCommits {
         }
         let is_new = self.reported.insert(discriminant(reason));
         if is_new && let Some(text) = reason.text() {
-            warnings::push(&format!("some calls run more slowly because they cannot share a commit: {text}"));
+            warnings::push(&format!(
+                "some calls run more slowly because they cannot share a commit with other calls. The cause: {text}"
+            ));
         }
     }
 }

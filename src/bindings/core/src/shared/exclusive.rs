@@ -70,8 +70,8 @@ impl Limits {
         if clock::monotonic() < self.until {
             return None;
         }
-        let text = "no answer within the timeout, part of which was spent waiting behind other calls on this object; check \
-             the servers, their addresses and the key";
+        let text = "no answer within the timeout. This call spent part of that time waiting behind other calls on \
+            this object; check the servers, their addresses and the key";
         let mut late = Error::new(Code::Unreachable, text);
         late.retry = true;
         Some(late)

@@ -158,7 +158,7 @@ def timed_out() -> OrdainError:
 
 def unanswered(*, was_behind: bool) -> OrdainError:
     """For a call of a reader or registry whose time ran out."""
-    behind = ", part of which was spent waiting behind other calls on this object" if was_behind else ""
+    behind = ". This call spent part of that time waiting behind other calls on this object" if was_behind else ""
     text = (
         f"no answer within the timeout{behind}; a change may still take effect; "
         "check the servers, their addresses and the key"

@@ -256,8 +256,8 @@ impl Postgres {
     fn why_no_rerun(&self, host: &mut dyn Host) -> Sql<Option<String>> {
         if let Some(name) = self.shared_sequences.first() {
             return Ok(Some(format!(
-                "sequence `{name}` cannot be reset, because it was used for rows inserted outside your function; \
-                 insert rows only through calls"
+                "sequence `{name}` cannot be reset: it was used for rows inserted outside your function. Insert rows \
+                 only through calls"
             )));
         }
         if self.batch.has_plain_sequences {
@@ -266,7 +266,7 @@ impl Postgres {
         let unsettable = self.sequences.find_unsettable(host)?;
         Ok(unsettable.map(|name| {
             format!(
-                "sequence `{name}` cannot be reset; grant this replica SELECT and UPDATE on it, and USAGE on its schema"
+                "sequence `{name}` cannot be reset. Grant this replica SELECT and UPDATE on it, and USAGE on its schema"
             )
         }))
     }
