@@ -1,4 +1,4 @@
-//! Data in frames that are longer than a datagram, and so travel in fragments (S353).
+//! Data in frames that are longer than `wire.payload`, and so travel in fragments (S353).
 use ordain_protocol::ledger::DataLimits;
 use ordain_protocol::mutations::RemovedRule;
 use ordain_types::DATA_MAX;
@@ -30,7 +30,8 @@ fn s353(removed: Option<RemovedRule>) -> u64 {
         ask(&mut sim, A, 10 + request);
     }
     let datagrams = sim.take(A, B);
-    assert!(datagrams.len() >= 2 * REQUESTS as usize, "each frame has several fragments");
+    let bytes: usize = datagrams.iter().map(|datagram| datagram.body.len()).sum();
+    assert!(bytes > REQUESTS as usize * DATA_MAX, "A has sent only {bytes} bytes");
     sim.deliver_all(datagrams.iter().rev());
     sim.replicas[B].counters().frame_no_room - before
 }
