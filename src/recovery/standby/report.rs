@@ -95,8 +95,9 @@ impl fmt::Display for Event {
             ),
             Self::QuotaStays(cursor) => write!(
                 f,
-                "the servers have no archive, so an earlier --quota still limits how much they keep for the standby. \
-                 Change the quota with `ordain participant add all --cursor {} --quota SIZE`",
+                "an earlier --quota still limits how much the servers keep for the standby. That limit cannot be \
+                 removed, because the servers have no archive. To change it, run \
+                 `ordain participant add all --cursor {} --quota SIZE`",
                 cursor.name()
             ),
             Self::Ready { cursor, acked } => {

@@ -192,8 +192,8 @@ impl Keeper {
             }
             Saved::Beside(beside) => Err(format!(
                 "{dir} now contains a newer journal or another server's journal. That journal was left in place for \
-                 the next start; check what is mounted there. This server's state (instance {instance} up to number \
-                 {last_order}) was instead written to {}",
+                 the next start, and this server's state (instance {instance} up to number {last_order}) was instead \
+                 written to {}. Check which disk is mounted at {dir}",
                 beside.display()
             )),
         }

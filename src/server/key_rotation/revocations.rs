@@ -147,8 +147,8 @@ impl Revocations {
                 self.is_failing = true;
                 let path = self.path.display();
                 return Some(format!(
-                    "{path}: {cause}. If the server restarts before this file is written, it will know only the \
-                     revocations in its key file"
+                    "{path}: {cause}. The server could not save its record of revoked keys to this file, and will try \
+                     again. If it restarts before that succeeds, it will know only the revocations in its key file"
                 ));
             }
             _ => {}
@@ -274,8 +274,10 @@ fn read(path: &Path) -> io::Result<String> {
 }
 
 fn unusable(path: &Path, cause: &io::Error) -> KeyError {
-    let fix = "copy it from another server, or remove it after making sure that the key file here has every revocation";
-    KeyError::Io { path: path.to_owned(), source: io::Error::new(cause.kind(), format!("{cause}; {fix}")) }
+    let fix = "This file is the server's record of revoked keys, and it cannot be read. To replace the file, copy it \
+               from another server. Alternatively, make sure that this host's key file has every revocation, and then \
+               remove the unreadable file";
+    KeyError::Io { path: path.to_owned(), source: io::Error::new(cause.kind(), format!("{cause}. {fix}")) }
 }
 
 fn write(path: &Path, lines: &str) -> io::Result<()> {

@@ -63,7 +63,7 @@ impl Files {
         };
         let entries = template::entries(&hosts.iter().map(ToString::to_string).collect::<Vec<_>>(), base_port);
         let entries = entries.ok_or_else(|| {
-            system("the base port")(io::Error::other("the port is too high to leave enough ports for all servers"))
+            system("the base port")(io::Error::other("too high, so the servers' ports would exceed 65535"))
         })?;
         let name = format!("ordain-{purpose}-{}-", std::process::id());
         let dir = tempfile::Builder::new().prefix(&name).permissions(Permissions::from_mode(0o700)).tempdir();

@@ -95,15 +95,15 @@ fn retry_of(error: &StartError) -> Option<Retry> {
             what: format!("udp {address} is in use, perhaps by a server that has just stopped"),
         }),
         StartError::Socket(SocketError::NotHere { .. }) | StartError::Address { .. } if is_managed() => {
-            Some(network(NETWORK_TIMEOUT, format!("{error}. However, the network may just not be up yet")))
+            Some(network(NETWORK_TIMEOUT, format!("the network may not be up yet. Last error: {error}")))
         }
         StartError::Elsewhere { is_name: true, is_anothers, .. } => {
             let timeout = if *is_anothers { ANOTHERS_NAME_TIMEOUT } else { NETWORK_TIMEOUT };
-            Some(network(timeout, format!("{error}. However, the name may just still point to an old address")))
+            Some(network(timeout, format!("a host name may not be up to date yet. Last error: {error}")))
         }
         StartError::Elsewhere { is_anothers, .. } if is_managed() => {
             let timeout = if *is_anothers { ANOTHERS_ADDRESS_TIMEOUT } else { NETWORK_TIMEOUT };
-            Some(network(timeout, format!("{error}. However, the network may just not be up yet")))
+            Some(network(timeout, format!("the network may not be up yet. Last error: {error}")))
         }
         _ => None,
     }
@@ -141,7 +141,7 @@ pub(crate) fn with_retries<T>(
         }
         if waited >= log_after {
             log_after = Span::new(waited.get() + LOG_EVERY.get());
-            tracing::info!("{}, so this server is waiting and retrying", retry.what);
+            tracing::info!("this server cannot start yet, and is waiting and retrying: {}", retry.what);
         }
         std::thread::park_timeout(retry.interval);
     }
