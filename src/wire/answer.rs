@@ -395,8 +395,8 @@ impl fmt::Display for AnswersDiffer {
         let Self { held, held_total, got, got_total } = self;
         write!(
             f,
-            "request {} got conflicting answers: first order number {} in {held_total} parts, then order number {} in \
-             {got_total} parts",
+            "request {} got conflicting answers: the first has order number {} (participant count {held_total}), and \
+             the second has order number {} (participant count {got_total})",
             held.request, held.order, got.order
         )
     }

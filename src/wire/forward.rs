@@ -158,27 +158,29 @@ impl fmt::Display for ForwardError {
         match self {
             Self::Length(count) => write!(
                 f,
-                "the forward has {count} bytes, but its length must be {least} to {PAYLOAD_MAX}",
+                "the forwarded message has {count} bytes, but must have {least} to {PAYLOAD_MAX}",
                 least = FORWARD_HEAD_LEN + TAG_LEN
             ),
-            Self::NotForward => write!(f, "not a forward: the message does not begin with a forward's magic bytes"),
+            Self::NotForward => write!(f, "this is not a forwarded message: its magic bytes are wrong"),
             Self::Version(version) => write!(
                 f,
-                "the forward has version {version}, but this library reads version {VERSION}; use the same version in \
-                 the client and the participant"
+                "the forwarded message has version {version}, but this library reads version {VERSION}; use the same \
+                 version in the client and the participant"
             ),
-            Self::Participant { me, told } => write!(f, "the forward is for participant {told}, not for {me}"),
-            Self::Unknown(principal) => write!(
-                f,
-                "the forward is from principal {principal}, whose key is not known \
-                here"
-            ),
+            Self::Participant { me, told } => {
+                write!(f, "the forwarded message is for participant {told}, not for {me}")
+            }
+            Self::Unknown(principal) => {
+                write!(f, "the forwarded message is from principal {principal}, whose key is not known here")
+            }
             Self::Tag(principal) => write!(
                 f,
-                "the forward from principal {principal} failed authentication: it was altered, is from another \
-                 cluster, or is forged"
+                "the forwarded message from principal {principal} failed authentication: it was altered, is from \
+                 another cluster, or is forged"
             ),
-            Self::Malformed { principal, error } => write!(f, "a forward of principal {principal}: {error}"),
+            Self::Malformed { principal, error } => {
+                write!(f, "the forwarded message from principal {principal} is malformed: {error}")
+            }
         }
     }
 }

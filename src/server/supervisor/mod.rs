@@ -299,8 +299,8 @@ impl Progress {
                 if !self.logged_unsaved {
                     self.logged_unsaved = true;
                     error!(
-                        "{cause}; this server accepts no requests until it has written the instance file. It \
-                        retries every second"
+                        "this server accepts no requests until it has written the instance file, and retries every \
+                         second. The write failed: {cause}"
                     );
                 }
                 server.figures.note("instance_file", &cause.to_string());

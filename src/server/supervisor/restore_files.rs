@@ -48,7 +48,7 @@ impl FileRestorer {
         let was_failing = std::mem::replace(&mut self.is_failing, failure.is_some());
         if let Some(cause) = failure {
             let text = format!(
-                "cannot rewrite a removed or damaged file yet: {cause}. This server keeps running, and will retry"
+                "this server cannot rewrite a removed or damaged file yet, but keeps running and will retry: {cause}"
             );
             if !was_failing {
                 error!("{text}");

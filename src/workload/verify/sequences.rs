@@ -181,10 +181,10 @@ fn check_gaps(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partici
             missing_total = missing_total.saturating_add(missing);
             let what = || {
                 format!(
-                    "participant {id}: {missing} missing between sequence numbers {earlier} and {later}. The traces \
-                     have too few unanswered requests or missing order numbers to explain this gap (unanswered \
-                     requests that may involve this participant: {unanswered}; order numbers missing in that range: \
-                     {gaps})"
+                    "participant {id}: {missing} missing between sequence numbers {earlier} and {later}. Each would \
+                     need both an unanswered request and a missing order number, and the traces have too few \
+                     (unanswered requests that may involve this participant: {unanswered}; order numbers missing in \
+                     that range: {gaps})"
                 )
             };
             // Each missing transaction needs a missing order number, whoever has sent it.

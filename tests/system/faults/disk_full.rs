@@ -48,7 +48,10 @@ fn a_server_that_cannot_store_its_instance_takes_no_request_until_there_is_room(
         }
         spawn_on_full_disk(&mut cluster);
         cluster.wait_log(3, "metrics are kept in memory only");
-        cluster.wait_log(3, "free some disk space; this server accepts no requests until");
+        cluster.wait_log(3, "this server accepts no requests until");
+        let log = cluster.log(3);
+        let explains = |line: &str| line.contains("accepts no requests until") && line.contains("free some disk space");
+        assert!(log.lines().any(explains), "{log}");
         let mut client = RawClient::connect(&cluster, "local", cluster.client_address(1));
         assert!(matches!(client.order(cluster.client_address(1), 1, 1, &[9], 0), Reply::Ordered { .. }));
         let said = client.order(cluster.client_address(3), 2, 2, &[9], 0);
