@@ -98,7 +98,8 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     if let Err(cause) = principals::record(&config, name) {
         let list = principals::path(&config);
         out::note(format_args!(
-            "ordain: warning: {}: {cause}; add {name} to that file, so that `ordain status` can show the name",
+            "ordain: warning: the key was created, but its name could not be recorded in {}: {cause}. Add {name} \
+             to that file, so that `ordain status` can show the name",
             list.display()
         ));
     }

@@ -381,7 +381,8 @@ pub(super) fn list(states: &[BacklogState], form: Form) -> Result<(), Error> {
         }
         _ if lags.is_empty() => {
             out::note(
-                "ordain: no participant that this key may read is registered; see `ordain participant add --help`",
+                "ordain: no participants are registered, or this key may not read any of them; see `ordain \
+                 participant add --help`",
             );
         }
         Form::Cursors => out::text(table(&lags))?,

@@ -110,7 +110,9 @@ impl Source {
     pub(crate) fn cluster(path: &Path, set: &[String]) -> Result<Self, Error> {
         let source = Self::quietly(path, set)?;
         if let Self::Cluster(_, Err(error)) = &source {
-            out::note(format_args!("ordain: {error}; only the servers on this host are shown"));
+            out::note(format_args!(
+                "ordain: showing only the servers on this host, because the others cannot be queried: {error}"
+            ));
         }
         Ok(source)
     }

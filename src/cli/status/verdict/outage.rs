@@ -72,8 +72,8 @@ fn of_lost(servers: &[Report]) -> Option<String> {
         )
     } else {
         format!(
-            "server {id} has lost its instance, but most other servers report no such loss: do not stop any server, \
-             and read the servers' logs"
+            "server {id} has lost its instance, but a majority of the servers may still have it. Do not stop any \
+             server. Read the servers' logs to find the cause"
         )
     })
 }
