@@ -199,9 +199,10 @@ impl fmt::Display for SubscriptionError {
             ),
             Self::Gone { next, oldest } => write!(
                 f,
-                "transaction {next} of the sequence is past retention (the oldest available is {oldest}). Restore the \
-                 participant from a newer copy. To prevent this, register the participant (`ordain participant add`), \
-                 so that the servers keep its unacknowledged transactions"
+                "the subscription cannot continue, because transaction {next} of the sequence is past retention (the \
+                 oldest available is {oldest}). Restore the participant from a newer copy. To prevent this in future, \
+                 register the participant (`ordain participant add`), so that the servers keep its unacknowledged \
+                 transactions"
             ),
             Self::PastTheEnd { position, last } => write!(
                 f,

@@ -241,8 +241,8 @@ impl fmt::Display for SendError {
             Self::DataTooLong { len, max } => write!(
                 f,
                 "the payload has {len} bytes, but in this cluster a transaction carries at most {max}. To send more, \
-                 raise write.data_max on all servers, up to {LONG_DATA_MAX}. All servers must run release 0.1.5 or \
-                 later"
+                 raise write.data_max on all servers, up to {LONG_DATA_MAX}. To use that setting, all servers must run \
+                 release 0.1.5 or later"
             ),
             Self::TooLongButUndecided { len, max } => write!(
                 f,

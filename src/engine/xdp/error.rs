@@ -62,14 +62,14 @@ impl XdpError {
     /// The driver has refused the program, while the device uses `queues` of `queues_max`.
     pub(super) fn refused(device: &str, driver: &str, mtu: u32, queues: u32, queues_max: u32) -> Self {
         let half = queues_max / 2;
-        let lower_mtu = "many drivers need a lower MTU, such as 1500";
+        let lower_mtu = "if that is not enough, lower the MTU to 1500";
         if matches!(driver, "ena" | "gve") && queues > half {
             let fix = match (driver, half) {
                 (_, 0) => "give the virtual machine at least two queues".to_owned(),
                 ("ena", _) => format!("run `ethtool -L {device} combined {half}`"),
                 _ => format!("run `ethtool -L {device} rx {half} tx {half}`"),
             };
-            let also = if mtu > 1_500 { format!(" (and {lower_mtu})") } else { String::new() };
+            let also = if mtu > 1_500 { format!(" ({lower_mtu})") } else { String::new() };
             let reason = format!(
                 "the {driver} driver needs half of its queues free for XDP, but {device} uses {queues} of {queues_max} \
                  for normal traffic"
@@ -112,7 +112,7 @@ mod tests {
     #[test]
     fn each_kind_of_device_has_its_own_fix() {
         for (driver, mtu, queues, fix) in [
-            ("ena", 9_001, (8, 8), "`ethtool -L e0 combined 4` (and many drivers need a lower MTU"),
+            ("ena", 9_001, (8, 8), "`ethtool -L e0 combined 4` (if that is not enough, lower the MTU"),
             ("ena", 9_001, (4, 8), "at its MTU of 9001"),
             ("gve", 1_460, (4, 5), "`ethtool -L e0 rx 2 tx 2`, or"),
             ("gve", 1_460, (1, 1), "at least two queues"),

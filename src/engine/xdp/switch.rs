@@ -173,8 +173,8 @@ fn warn_of_failed_attach(name: &str, device: u32, cause: &io::Error) {
     let error = not_attached(name, link.map_or(0, |link| link.mtu), cause);
     let pause = (LOOK_EVERY * LOOKS_TO_ATTACH).as_secs();
     tracing::warn!(
-        "{error}. Meanwhile, datagrams arrive through the network stack, and this server tries to reattach its XDP \
-         program every {pause} s"
+        "this server cannot reattach its XDP program, so datagrams arrive through the network stack. The server \
+         tries again every {pause} s. The cause: {error}"
     );
 }
 
