@@ -61,8 +61,8 @@ pub enum JournalError {
     #[error("the journal in {} is damaged: {damage}", .dir.display())]
     Damaged { dir: PathBuf, damage: Damage },
     #[error(
-        "{} cannot be read: {cause}; {}. If the file stays unreadable, and you are sure that the journal was not \
-         restored from an old copy, delete this file",
+        "{} cannot be read: {cause}; {}. The server uses this file to detect an outdated journal. If the file stays \
+         unreadable, and you are sure that the journal was not restored from an old copy, delete this file",
         .path.display(), fix(.cause)
     )]
     UnreadLineage { path: PathBuf, cause: io::Error },

@@ -137,7 +137,8 @@ impl Entry {
             Some((name, times @ 1..)) if self.times_revoked(name) == 0 => {
                 self.revoke(name, times).map_err(|error| error.to_string())
             }
-            _ => Err("expected `revoked = NAME TIMES`, with a unique NAME and TIMES of 1 or more; copy the file again"
+            _ => Err("expected `revoked = NAME TIMES`, where TIMES is 1 or more and NAME is not listed twice; copy \
+                      the file again"
                 .into()),
         }
     }

@@ -75,7 +75,8 @@ pub fn run(
     if to.symlink_metadata().is_ok() {
         return Err(Error::usage(format!(
             "{}: already exists, and was not changed. If an earlier run of this command created it, that copy is \
-             complete. If the server has run since then, copy its journal again into a new directory",
+             complete, but does not include what the server has written since. For a current copy, name a new \
+             directory",
             to.display()
         )));
     }

@@ -350,7 +350,8 @@ impl<'a> Install<'a> {
         }
         server.commit(&Remembered { instance, vacant: 0 })?;
         if step != Step::Retire {
-            let will_not = |why| Error::no(format!("server {id} has instance {instance}, but will not start: {why}"));
+            let will_not =
+                |why| Error::no(format!("instance {instance} is installed, but server {id} will not start: {why}"));
             preflight::check_files(config, id).map_err(will_not)?;
         }
         Ok(Installed { id, step, was_there, moved: moved.into_iter().map(|(_, to)| to).collect() })

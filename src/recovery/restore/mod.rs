@@ -129,8 +129,9 @@ impl Restore<'_> {
         }
         let instance = header.instance;
         Err(misused(format!(
-            "one of the sources is a successor's file. Install it with `ordain install-successor`. If you want to use \
-             the file as a backup instead, and instance {instance} has ended, add --yes {instance}"
+            "one of the sources is a successor's file, the output of an earlier restore. To finish that restore, \
+             install the file with `ordain install-successor`. If you want to use the file as a backup instead, and \
+             instance {instance} has ended, add --yes {instance}"
         )))
     }
 

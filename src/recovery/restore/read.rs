@@ -265,7 +265,10 @@ fn report_problems(path: &Path, holding: &Holding, notices: Notices) -> Result<(
     let is_of_disk =
         |problem: &JournalError| matches!(problem, JournalError::Io { cause, .. } if is_disk_failure(cause));
     if let Some(problem) = holding.unread.iter().find(|problem| is_of_disk(problem)) {
-        return Err(refused(format!("{shown} may hold a newer journal: {problem}. Try again, or omit that source")));
+        return Err(refused(format!(
+            "{shown} may hold a newer journal, but a disk error prevents checking: {problem}. Try again, or omit that \
+             source"
+        )));
     }
     for problem in holding.problems() {
         notices.warn(format_args!("{shown}: {problem}"));

@@ -74,9 +74,9 @@ impl Receipts {
         }
         if failures.len() == elsewhere.len() {
             notices.note(format_args!(
-                "this installation could be recorded only in the state directory, because the other copies of the \
-                 record could not be written ({}). The record guards against an unsafe second installation. If the \
-                 state directory is ever lost, do not install this successor's file on this server again",
+                "the installation continues, but is recorded only in the state directory ({}). If that directory is \
+                 ever lost, do not install this successor's file on this server again. A second installation is \
+                 unsafe, and without the record Ordain may not detect it",
                 failures.join("; ")
             ));
         }

@@ -133,7 +133,7 @@ impl InheritedArchives {
         let needed_bytes = bytes_of(&cover(&self.pieces, self.needed()));
         if limit == 0 {
             notices.warn(format_args!(
-                "server {id} has no archive (archive.size), so it keeps only the transactions that fit in memory"
+                "server {id} has no archive (archive.size is 0), so it keeps only the transactions that fit in memory"
             ));
         } else if needed_bytes > limit {
             notices.warn(format_args!(

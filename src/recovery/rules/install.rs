@@ -140,8 +140,8 @@ impl<S: Storage> Evidence<'_, S> {
             }
             if self.answer_of(id).is_some() {
                 return Err(refused(format!(
-                    "server {id} of instance {instance} is already running at its address, with a different state_dir \
-                     or on another host"
+                    "server {id} of instance {instance} is already running at its address. The running server uses a \
+                     different state_dir than this command, or is on another host"
                 )));
             }
             match self.step_alone(target) {
@@ -338,8 +338,8 @@ impl<S: Storage> Evidence<'_, S> {
                 continue;
             };
             return Err(refused(format!(
-                "a server {runs} at {at}. Stop it. If its instance, {instance}, has ordered transactions since the \
-                 restore, the successor does not have them, so restore again"
+                "a server {runs} at {at}. Stop it. If instance {instance} has ordered transactions since the restore, \
+                 restore again, because the successor does not have them"
             )));
         }
         Ok(())

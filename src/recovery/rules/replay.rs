@@ -150,8 +150,8 @@ fn check_start<F: Files>(
     let is_related = archives.files().iter().any(|file| lineage.shared_with(file.name.instance).is_some());
     if !archives.is_empty() && !is_related {
         let why = format!(
-            "the archive has no file of instance {} or of its ancestors; check whether it belongs to another cluster \
-             or to a successor",
+            "the archive has no file of instance {} or of its ancestors; check whether the archive belongs to another \
+             cluster or to a successor",
             lineage.instance
         );
         return Err(refused(why));

@@ -126,7 +126,8 @@ impl<S: Storage> Candidate<S> {
             warn(
                 notices,
                 &path,
-                "this is an old copy: the file `lineage` shows that its server has had a newer journal",
+                "this is an old copy of the journal: its server has since written a newer one, according to the \
+                 server's `lineage` file",
             );
         } else if age == Age::Unknown {
             warn(
