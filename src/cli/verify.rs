@@ -232,9 +232,7 @@ fn limits(report: &Report, others: Others) -> String {
                 format!("that sequences have no gaps: other clients' transactions may fill the gaps ({count})")
             }
             Kind::HistoryLength => {
-                format!(
-                    "whether the short histories ({count}) were shortened by the servers' retention (see --retained)"
-                )
+                format!("whether the servers' retention limit explains the short histories ({count}); see --retained")
             }
             _ => {
                 format!("who sent the transactions that appear in histories but not in these traces ({count} entries)")
@@ -299,7 +297,7 @@ fn verdict(report: &Report, others: Others) -> String {
     if report.verified() && !report.unchecked.is_empty() {
         return match is_proved(report, others) {
             true => "order verified for these requests; requests from other clients are not checked\n".to_owned(),
-            false => "order not verified in full: all possible checks passed\n".to_owned(),
+            false => "order not verified in full: some checks were not possible; all the others passed\n".to_owned(),
         };
     }
     if report.seems_incomplete

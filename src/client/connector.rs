@@ -223,7 +223,7 @@ impl Connector {
     #[must_use]
     pub fn names(&self) -> Names {
         for missing in &self.missing {
-            self.warnings.say(format_args!("{missing}; using the other servers"));
+            self.warnings.say(format_args!("{missing}. Continuing with the other servers"));
         }
         Names::new(self.hosts.iter().cloned(), self.has_threads)
     }

@@ -117,7 +117,7 @@ impl fmt::Display for GateError {
             Self::FarAhead { me, seq, released, window } => write!(
                 f,
                 "participant {me}: place {seq} is more than {window} places ahead of the last released place, \
-                 {released}; fetch the missing places, then offer place {seq} again"
+                 {released}; fetch the places in between, then pass place {seq} to the gate again"
             ),
             Self::PastRetention { me, needed, from } => write!(
                 f,

@@ -368,7 +368,8 @@ impl Registry {
             }
         };
         // `show` fetches the cursor's state. It warns only if `id` has no name, and the participant's cursors all do.
-        let advice_if_unnamed = "this adds an unnamed cursor, which must be acknowledged too";
+        let advice_if_unnamed = "no cursor name was given, so this adds an unnamed cursor as well. The servers will \
+                                 keep each transaction until the unnamed cursor has acknowledged it too";
         let shown = self.show(id, advice_if_unnamed)?;
         let is_granted = |state: &BacklogState| {
             bytes.is_none_or(|bytes| has_quota(state, bytes))

@@ -102,7 +102,10 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
     match server.state {
         Some("learner") => Some(format!("server {id} is catching up: it should rejoin shortly; if not, read its log")),
         Some("draining") => Some(format!("server {id} is being stopped")),
-        Some("lost") => Some(format!("server {id} has lost its instance: its log says what to do")),
+        Some("lost") => Some(format!(
+            "server {id} is not taking part, because it believes that a majority of the servers has lost its state. \
+             Its log says what to do"
+        )),
         _ if is_copying(server) => Some(format!(
             "server {id} is far behind and is receiving a state transfer: do not stop another server until it has \
                  finished"
@@ -121,8 +124,8 @@ fn of_older(id: u64, all: &[Report]) -> Option<String> {
         return None;
     }
     Some(format!(
-        "server {id} runs an older version and may not be a member: do not stop another server, and read the logs if \
-         this persists"
+        "server {id} runs an older version, which does not report its status, so it is not known to be a member of \
+         the cluster. Do not stop another server. If this persists, read the servers' logs"
     ))
 }
 
