@@ -237,7 +237,7 @@ impl Report {
                 "INCOMPLETE: the journal has no complete checkpoint, so nothing can be recovered from it".to_owned()
             }
             (None, Some(_)) if self.outdated => {
-                "OUTDATED: the file `lineage` shows that this server has had a newer journal than this one".to_owned()
+                "OUTDATED: this is an old copy of the journal; the server has since written a newer one".to_owned()
             }
             (None, Some(_)) if self.in_use => "intact, as far as it could be read".to_owned(),
             (None, Some(_)) => "intact".to_owned(),

@@ -214,7 +214,10 @@ impl Process<'_> {
 impl Host for Process<'_> {
     fn header(&self, instance: Instance) -> Header {
         let revoked = self.site.revoked(&[], &[]).unwrap_or_else(|problem| {
-            tracing::warn!("{problem}. Backups will record only the key revocations that are listed in the key file");
+            tracing::warn!(
+                "backups continue, but may miss some key revocations. They record only those in the key file, because \
+                 a server's own list of revoked keys cannot be read: {problem}"
+            );
             Revoked::of_keys(&self.site.ring)
         });
         self.site.header(instance, Instance::NONE, &revoked)

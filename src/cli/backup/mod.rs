@@ -159,8 +159,8 @@ fn back_up(args: &Args) -> Result<(), Error> {
     let site = site::of(config)?;
     let revoked = site.revoked(&[], &[]).unwrap_or_else(|problem| {
         out::warning(format_args!(
-            "ordain: warning: {problem}. The backup will record only the key revocations that are listed in the key \
-             file"
+            "ordain: warning: the backup continues, but may miss some key revocations. It records only those in the \
+             key file, because a server's own list of revoked keys cannot be read: {problem}"
         ));
         Revoked::of_keys(&site.ring)
     });

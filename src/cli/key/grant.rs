@@ -74,7 +74,9 @@ pub(crate) fn doubts(config: &Config) -> Vec<String> {
             ));
         }
         let unknown = acl::entries(value).filter_map(acl::name_in).filter(is_unknown);
-        doubts.extend(unknown.map(|name| format!("{key}: no key was made for {name}; check the spelling")));
+        doubts.extend(
+            unknown.map(|name| format!("{key} lists {name}, but no key was made for {name}; check the spelling")),
+        );
     }
     doubts
 }

@@ -85,8 +85,9 @@ fn refuse_hidden_bookmark(host: &mut dyn Host, participant: u32) -> Sql<()> {
         return Ok(());
     }
     Err(Exception::found(format_args!(
-        "schema `{schema}` has this participant's bookmark, but is not first in the search_path. Put the schema first. \
-         If the schema belongs to another replica, remove it from the search_path instead"
+        "schema `{schema}` has this participant's bookmark, but is not first in the search_path. The replica would \
+         create a new bookmark in the first schema, and apply every call again. If `{schema}` belongs to this replica, \
+         put it first in the search_path. If it belongs to another replica, remove it from the search_path"
     )))
 }
 
