@@ -651,7 +651,7 @@ fn a_file_that_is_cut_short_is_missed_without_a_reader() {
     files.delete(&middle).unwrap();
     files.create(&middle).unwrap();
     assert_eq!(server.status().keeping, Keeping::Lost);
-    let warning = "participant 0 cannot catch up: its cursor needs some of the transactions numbered 21 to 40";
+    let warning = "participant 0 cannot catch up. It still needs some of the transactions numbered 21 to 40";
     assert!(server.has_noted(warning));
 }
 

@@ -165,7 +165,7 @@ fn each_worker_gets_a_whole_core() {
         let boot = mock.read("etc/default/grub.d/50-ordain-tune.cfg");
         assert!(unit.contains(&format!("engine.map={map}\"")), "{processors}: {unit}");
         assert!(boot.contains(&format!("domain,{isolated} ")), "{processors}: {boot}");
-        assert_eq!(mock.tune("check --stage service", 0).contains("siblings"), processors == "4-7");
+        assert_eq!(mock.tune("check --stage service", 0).contains("share its cores"), processors == "4-7");
     }
 }
 

@@ -65,7 +65,8 @@ impl SlowServer {
         let state = if self.set_aside { "is excluded as slow" } else { "is slow" };
         let response = self.response_us.map_or_else(String::new, |us| format!(" (it responds in {:.1} ms)", us / 1e3));
         let follows = match self.cost {
-            None => "The other servers do not wait for it, but it is up and still votes",
+            None if self.set_aside => "The other servers do not wait for it, but it is up and still votes",
+            None => "It still keeps up with voting",
             Some(GivenUp::Speed) => {
                 "It cannot keep up, so the cluster is slowing down to let this server keep voting (see slow.keep)"
             }

@@ -86,7 +86,8 @@ fn the_way_back_from_a_time_that_is_ahead_begins_with_the_upgrade() {
         report
     };
     let (status, line) = said(&[1, 2, 3].map(ahead));
-    assert!(status == Status::Done && line.ends_with("after 4.0 hours, but first upgrade server 3"), "{line}");
+    let end = "4.0 hours, until they match the wall clocks. For the reset to work, first upgrade server 3";
+    assert!(status == Status::Done && line.ends_with(end), "{line}");
 }
 
 #[test]
