@@ -181,7 +181,8 @@ fn a_subscriber_is_told_why_it_is_withheld() {
         }
     };
     let missing = cluster.call(why);
-    assert!(missing.contains("no cursor site-b. After a failover, remove the option"), "{missing}");
+    assert!(missing.contains("site-b, but the cluster has no cursor of that name. After a failover"), "{missing}");
+    assert!(missing.contains("remove the option"), "{missing}");
     add_standby(&mut cluster, 2);
     let stalled = cluster.call(why);
     assert!(stalled.contains("the standby site-b has only reached order number 2"), "{stalled}");
