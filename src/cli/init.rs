@@ -26,8 +26,8 @@ const EXAMPLES: &str = "Examples:
   ordain init d --hosts 10.0.0.1,10.0.0.2,10.0.0.3   one server on each host, ports 7100 and 7101
   ordain init /etc/ordain --production --hosts a,b,c   the same, with the settings for production
 
-The journal lets the order survive a power cut of all servers, but each answer waits for a disk sync. It is on by \
-default with --hosts, unless all hosts are loopback addresses.";
+With the journal on, ordered transactions survive even if all servers lose power, but each answer waits for a disk \
+sync. The journal is on by default with --hosts, unless all hosts are loopback addresses.";
 
 /// What `ordain init` takes.
 #[derive(Debug, clap::Args)]
@@ -62,10 +62,10 @@ pub struct Args {
 #[derive(Debug, thiserror::Error)]
 enum InitError {
     #[error(
-        "a cluster must have 1, 3, 5 or 7 servers, not {got}; it keeps running as long as a majority of them is up"
+        "a cluster must have 1, 3, 5 or 7 servers, not {got}; it keeps running as long as a majority of them are up"
     )]
     Servers { got: usize },
-    #[error("--hosts: '{host}' is not allowed: {why}use IP addresses or host names, separated by commas")]
+    #[error("--hosts: '{host}' is not a valid host: {why}use IP addresses or host names, separated by commas")]
     Host { host: String, why: Wrong },
     #[error(
         "--hosts: {loopback} is a loopback address, which the server at {other} cannot reach; list each host by an \
@@ -146,33 +146,34 @@ fn settings_for(args: &Args, hosts: &[String], has_journal: bool) -> Result<Vec<
 
 fn say_what_follows(args: &Args, config: &Path, has_journal: bool) {
     out::note(if has_journal {
-        "The journal is on: the order survives a power cut of all servers, and each answer waits for a disk sync."
+        "The journal is on: transactions survive even if all servers lose power, but each answer waits for a disk sync."
     } else {
-        "The journal is off: the order survives a clean stop of all servers, but not a power cut of a majority. See \
-         [journal] in ordain.toml."
+        "The journal is off: transactions survive a clean shutdown, but can be lost if a majority of the servers lose \
+         power. See [journal] in ordain.toml."
     });
     out::note(
-        "The archive is on: each server keeps up to seven days of the order on disk. See [archive] in ordain.toml.",
+        "The archive is on: each server keeps up to seven days of transactions on disk. See [archive] in ordain.toml.",
     );
     if args.production {
         out::note(format_args!(
-            "Clients have no rights yet. Create a key for each client and grant its rights with: ordain keygen \
+            "Clients have no rights yet. To create a key for a client and grant it rights, run: ordain keygen \
              --config {} --client NAME --write IDS --read IDS --act IDS FILE",
             out::quoted(&config)
         ));
         out::note(format_args!(
-            "Before you first start server N, run this once on its host (never from a startup script): ordain \
-             new-instance --config {} --id N",
+            "Before a server's first start, run this once on its host, where N is the server's id. Never run it from a \
+             startup script: ordain new-instance --config {} --id N",
             out::quoted(&config)
         ));
     }
     match args.hosts {
-        None => {
-            out::note(format_args!("Start each server N with: ordain serve --config {} --id N", out::quoted(&config)))
-        }
+        None => out::note(format_args!(
+            "Start each server with this command, where N is the server's id: ordain serve --config {} --id N",
+            out::quoted(&config)
+        )),
         Some(_) if args.dir == Path::new("/etc/ordain") => out::note(
-            "Copy both files to every host (the key must have mode 600), and start server N on host N with: systemctl \
-             enable --now ordain@N",
+            "Copy both files to every host (the key must have mode 600). Then run this on each host, where N is the id \
+             of its server: systemctl enable --now ordain@N",
         ),
         Some(_) => out::note(format_args!(
             "Copy both files to every host (the key must have mode 600), and run this on each host: ordain serve \
@@ -184,7 +185,7 @@ fn say_what_follows(args: &Args, config: &Path, has_journal: bool) {
         let config = out::quoted(&config);
         let id = NodeId::FIRST_TEST;
         out::note(format_args!(
-            "Then send a transaction to a participant id reserved for tests: ordain order --config {config} \
+            "To check the cluster, send a transaction to a test participant: ordain order --config {config} \
              --participants {id}"
         ));
     }

@@ -29,15 +29,18 @@ const EXAMPLES: &str = "Examples:
   ordain hist diff a.hlog b.hlog
   ordain hist diff --before old-*.hlog --after new-*.hlog
 
-Two logs can show a difference, but telling it apart from noise takes at least 5 runs on each side. Alternate the \
-runs (old, new, old, new, ...), so that other changes on the machine affect both sides equally. If nothing has \
-changed, the chance of a false alarm is at most 1 in 200. Host hiccups are shown, but do not affect the result.
+You can compare just two logs, but you need at least 5 runs on each side to tell a real change from noise. Alternate \
+the runs (old, new, old, new, ...), so that other activity on the machine affects both sides equally. If nothing has \
+changed, the chance of a false alarm is at most 1 in 200. Pauses of the load generator's host are shown as host \
+hiccups, but do not affect the result.
 
-The exit status is 1 if the later runs are slower, or if any of them has a lost request or an unfinished log. It is \
-also 1 if the runs cannot be compared, for one of these reasons:
-  - Their rates or workloads differ, or one of them used `--rate max`.
-  - Only the later runs were interrupted or had a problem, such as a server that did not answer.
-  - A tag that is in all earlier runs is missing from a later run.";
+The exit status is 1 if the later runs (--after) are slower than the earlier runs (--before). It is also 1 in these \
+cases:
+  - A later run lost a request, or its log is unfinished.
+  - The runs used different rates or workloads, or a run used `--rate max`.
+  - A later run was interrupted, unless every earlier run was interrupted too.
+  - A later run had a problem, such as a server that did not answer, unless every earlier run had a problem too.
+  - A tag that appears in every earlier run is missing from a later run.";
 
 /// If logs do not record their loads, a note is given where one side's requests per second exceed the other's by this
 /// factor.
@@ -146,7 +149,7 @@ impl Loads {
             ));
         }
         if self.has_search {
-            return Some("a run with --rate max chooses its own rates; compare runs at a fixed rate".to_owned());
+            return Some("runs with --rate max cannot be compared; repeat them at a fixed rate".to_owned());
         }
         if self.has_new_interruption {
             return Some("a later run was interrupted; repeat that run".to_owned());
@@ -154,8 +157,8 @@ impl Loads {
         if let Some(tag) = self.vanished_tags.first() {
             let which = tag.as_ref().map_or_else(|| "without a tag".to_owned(), |tag| format!("with the tag {tag}"));
             return Some(format!(
-                "the requests {which} are in every earlier run, but missing from a later one; if that is intended, use \
-                 --tag to compare only the tags that all runs have"
+                "a later run has few or no requests {which}, unlike the earlier runs; if you expected that, use --tag \
+                 to compare only the other tags"
             ));
         }
         self.has_new_flaw.then(|| {
@@ -205,8 +208,8 @@ impl Side {
     /// The rest of a sentence about its runs.
     fn lost_text(&self) -> String {
         match self.losses.total() {
-            0 if self.losses.is_complete => "lost none".to_owned(),
-            0 if self.losses.is_unfinished => "may have lost some".to_owned(),
+            0 if self.losses.is_complete => "lost no requests".to_owned(),
+            0 if self.losses.is_unfinished => "may have lost requests".to_owned(),
             0 => "did not record lost requests".to_owned(),
             lost => format!("lost {} of {} requests ({})", grouped(lost), grouped(self.requests()), self.losses),
         }
@@ -390,14 +393,14 @@ impl Comparison {
         }
         for LeftOut { tag, point, runs, .. } in &self.left_out {
             notes.push(format!(
-                "{} is not shown: it needs {} requests per run, and {runs} of the runs had fewer",
+                "{} is not shown, because {runs} of the runs had fewer than {} requests",
                 name(tag.as_deref(), point),
                 grouped(requests_needed(point))
             ));
         }
         if self.before.losses.total() > 0 && !self.has_later_losses() {
             notes.push(format!(
-                "the earlier runs {}; the later ones {}",
+                "the earlier runs {}; the later runs {}",
                 self.before.lost_text(),
                 self.after.lost_text()
             ));
@@ -413,7 +416,7 @@ impl Comparison {
     fn conclusion(&self) -> String {
         if self.has_later_losses() {
             return format!(
-                "failed: the later runs {}; the earlier ones {}",
+                "failed: the later runs {}; the earlier runs {}",
                 self.after.lost_text(),
                 self.before.lost_text()
             );
@@ -438,8 +441,8 @@ impl Comparison {
             }
             Conclusion::Same => "no difference beyond the noise between runs, among the answered requests".to_owned(),
             Conclusion::CannotTell => format!(
-                "cannot tell: too few runs to tell a change from noise ({} before, {} after); give at least \
-                 {RUNS_MIN} logs each to --before and --after",
+                "cannot tell: too few runs to separate a change from noise ({} before, {} after); pass at least \
+                 {RUNS_MIN} logs to --before and {RUNS_MIN} to --after",
                 self.before.runs, self.after.runs
             ),
         }

@@ -34,20 +34,24 @@ To combine several logs, merge them: percentiles cannot be averaged.
 HdrHistogram logs from other programs work too, unless they contain floating-point values. The format does not record \
 a unit, so use --unit if the values are not nanoseconds.
 
-The log of a load test records its rate and workload, and notes such as declined calls or a server that did not \
-answer. The tag `host_hiccups` records pauses of the load generator's host, rather than requests.
+The log of a load test records the test's rate and workload. It also notes events such as declined calls or a server \
+that did not answer. The tag `host_hiccups` measures pauses of the load generator's host, not requests.
 
-A server's log has one tag for each stage of a request. `ring` and `answer` are the queueing times between the \
-server's threads, on the way in and on the way out. `majority` is the time until a majority of the servers has the \
-request; it is high if the links or disks are generally slow. `promise` is the time from then until every server has \
-promised to order nothing before the request; it is high if one server is slow. `order` covers both of these stages, \
-plus the work on earlier requests.
+A server's log has one tag for each stage of a request:
+  - `ring` is the time in the queue to the thread that orders requests.
+  - `majority` is the wait until a majority of the servers have the request. Slow links or disks increase it.
+  - `promise` is the further wait until no server can order anything before the request. One slow server increases \
+it.
+  - `order` covers `majority` and `promise`, plus the time spent behind earlier requests.
+  - `answer` is the time in the queue to the thread that sends the answer.
 
-Only the logs of load tests count lost requests. Each is counted in the second in which it failed. So an unanswered \
-request appears after its --timeout, or at the end of the log (or at --to) if it was waiting throughout the last \
-second. If the load test was killed or is still running, or if its log was truncated, the requests that were in \
-flight are missing. Such a log is reported as `unfinished`, and losses_counted is false in JSON. Stopping a load test \
-with Ctrl-C leaves a finished log.";
+A request is lost if it is refused or never answered. Only the logs of load tests count lost requests. A request is \
+counted when it fails, so an unanswered request appears when its --timeout expires. If the log (or the part before \
+--to) ends sooner, requests that waited through the whole last second count as unanswered.
+
+A log is reported as `unfinished` if the load test was killed or is still running, or if the file was truncated. Such \
+a log does not include the requests that were in flight, so `losses_counted` is false in the JSON output. If you stop \
+a load test with Ctrl-C, it finishes its log normally.";
 
 /// What `ordain hist` takes.
 #[derive(Debug, clap::Args)]
@@ -63,7 +67,7 @@ enum Command {
     Show(show::Args),
     /// Compare runs before and after a change, and fail if the later runs lost requests or are significantly slower
     Diff(diff::Args),
-    /// Merge logs that were written at the same time into one
+    /// Merge several logs that cover the same period
     Merge(Merge),
     /// Plot the latency distribution, and latency over time
     Plot(Plot),
@@ -73,9 +77,9 @@ enum Command {
 #[command(after_help = "Example:
   ordain hist merge a.hlog b.hlog -o both.hlog
 
-Rows of the same second and the same tag are merged into one.")]
+Rows that cover the same second and have the same tag are merged into one row.")]
 struct Merge {
-    /// Interval logs
+    /// The histogram logs (.hlog files) to read
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     /// The file to write the merged log to
@@ -91,16 +95,17 @@ struct Merge {
   ordain hist plot run.hlog d/state-*/server-?.hlog -o run.svg
   ordain hist plot --separate --tag promise d/state-*/server-?.hlog -o servers.svg
 
-The log of each load test is one curve. Server logs that cover the same time are merged into one curve, which shows \
-the stage `order` unless you choose others with --tag. Markers show when servers started, went silent or came back. \
-Lost requests appear in a red band above the latencies, and periods without any answer are grey. A separate panel \
-shows pauses of the load generator's host. A failover marker does not tell you whether the server or the network was \
-at fault.
+Each load test is drawn as one curve. Server logs that cover the same period are merged into one curve. That curve \
+shows the `order` stage, unless you choose other stages with --tag.
 
-Logs that overlap in time share a time axis; all others start at 0. Times such as 10s in --from and --to refer to \
-this axis.")]
+Markers show when servers started, went silent or came back. A failover marker does not tell you whether the server \
+or the network was at fault. Lost requests appear in a red band above the latencies, and periods without any answer \
+are grey. A separate panel shows pauses of the load generator's host.
+
+Logs that overlap in time share a time axis. A log that overlaps no other log starts at 0. In --from and --to, a \
+relative time such as 10s refers to the plot's time axis.")]
 struct Plot {
-    /// Interval logs
+    /// The histogram logs (.hlog files) to read
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     /// The SVG file to write [default: standard output]

@@ -29,7 +29,7 @@ pub(super) struct Part {
     /// Use only rows with one of these tags, such as `order` in a server's log; `-` means rows without a tag
     #[arg(long, value_name = "TAG,..", value_delimiter = ',')]
     tag: Vec<String>,
-    /// The unit of the values in other programs' logs, which their format does not state [default: ns]
+    /// The unit of the values in logs from other programs; the log format does not record a unit [default: ns]
     #[arg(long, value_name = "ns|us|ms", value_parser = unit)]
     unit: Option<Unit>,
 }
@@ -47,7 +47,7 @@ impl Part {
         selection.apply(&mut sources, &zeros).map_err(Error::usage)?;
         for (source, zero) in sources.iter().zip(&zeros) {
             if !source.log.series.is_empty() && !source.has_chosen() {
-                out::note(format_args!("ordain: no rows of this log match the selection: {}", source.contents(*zero)));
+                out::note(format_args!("ordain: your filters exclude every row of a log: {}", source.contents(*zero)));
             }
         }
         Ok((sources, zeros))
@@ -63,7 +63,7 @@ impl Part {
                     count => format!(" and {count} more"),
                 };
                 Some(format!(
-                    "{}{more}: no unit is stated, so nanoseconds are assumed; for microseconds, give --unit us",
+                    "{}{more}: no unit is stated, so nanoseconds are assumed; for microseconds, use --unit us",
                     first.path.display()
                 ))
             }
@@ -83,7 +83,7 @@ pub(super) fn check_distinct<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -
         let Ok(file) = path.metadata() else { continue };
         let is_new = seen.insert((file.dev(), file.ino()));
         if file.is_file() && !is_new {
-            return Err(Error::usage(format!("{}: given twice; the duplicate is ignored", path.display())));
+            return Err(Error::usage(format!("{}: given twice; list each log only once", path.display())));
         }
     }
     Ok(())
@@ -150,8 +150,8 @@ fn read(path: &Path, unit: Option<Unit>) -> Result<Source, Error> {
     }
     if source.assumed_base.is_some() {
         note(
-            "the first rows have no header, so their time of day is unknown. They are assumed to come just before the \
-             other rows",
+            "the first rows have no header, so their time of day is unknown; assuming that they were written just \
+             before the other rows",
         );
     }
     if source.log.is_cut {

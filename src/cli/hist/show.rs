@@ -23,15 +23,19 @@ const EXAMPLES: &str = "Examples:
   ordain hist show --from 10s --to 20s run.hlog
   ordain hist show --tag order --from 14:03 --to 14:05 d/state-1/server-1.hlog
 
-Times such as 10s in --from and --to count from the start of each log, as shown by --rows. Refused and unanswered \
-requests count as slower than any answer, and a percentile that falls among them is shown as `lost`. The columns for \
-these requests appear only if some may have been lost. In JSON, `offered_latency_us` includes lost requests. \
-`latency_us` and `mean_us` cover only the answered requests, so losing requests can make them look better.";
+In --from and --to, a relative time such as 10s counts from the start of each log. Use --rows to see these times.
+
+Refused and unanswered requests are lost, and count as slower than any answered request. A percentile that falls \
+among them is shown as `lost`. The `refused` and `unanswered` columns appear only if a log has lost requests or is \
+unfinished.
+
+In the JSON output, `offered_latency_us` includes the lost requests. `latency_us` and `mean_us` cover only the \
+answered requests, so these two fields can look better when requests are lost.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
 pub(super) struct Args {
-    /// Interval logs
+    /// The histogram logs (.hlog files) to read
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
     /// Also show each interval (row) of the log
