@@ -28,11 +28,11 @@ const EXAMPLES: &str = "Examples:
   ordain participant ack 7 340 --config d/ordain.toml
   ordain participant remove 7 --config d/ordain.toml
 
-The servers keep every transaction that names a registered participant until the participant acknowledges it. They \
-keep this backlog in memory, and the overflow in their archives. Once the archives are full, or the backlog has \
+The servers keep every transaction that names a registered participant until the participant acknowledges it. This \
+backlog is kept in memory, and spills over into the archives on disk. Once the archives are full, or the backlog has \
 reached its quota, transactions that name that participant are refused as `backlogged`. Other transactions are not \
-affected. The key needs `act.allowed` to acknowledge, and `admin.allowed` to add or remove; both follow \
-`read.allowed` by default.
+affected. To run `ack`, your key needs the `act.allowed` permission. To run `add` or `remove`, it needs \
+`admin.allowed`. Both permissions default to `read.allowed`.
 
 Exit status: 0 success, or nothing to change; 1 the servers refused, or the participant is not registered; 2 usage \
 error; 69 timed out (the change may have taken effect, and is safe to repeat); 77 permission denied.";
@@ -43,16 +43,18 @@ const ADD: &str = "Examples:
   ordain participant add 7 --cursor replica-2 --drop-after 30s --config d/ordain.toml
   ordain participant add all --cursor audit --after 0 --config d/ordain.toml
 
-Add a participant before its first transaction. If you add it later, its backlog begins with its latest retained \
-transactions, up to half of the space that the backlog may use. All backlogs together must fit in `ledger.backlog`.
+Add a participant before its first transaction. If you add it later, its backlog starts with the most recent of its \
+transactions that the servers still have. Those transactions may fill up to half of the backlog. All backlogs together \
+must fit in `ledger.backlog`.
 
 In a backlog, a transaction takes 35 bytes, plus 12 bytes per participant. A payload adds its own size and 8 bytes. \
 The total is stored in 64-byte cells that hold 60 bytes each. So a transaction with two participants and a 256-byte \
 payload takes 384 bytes.
 
-A cursor records how far one reader has acknowledged. Give each replica a named cursor: the servers keep a \
-transaction until every cursor has passed it. Without --cursor, the command adds an unnamed cursor, which must be \
-acknowledged too. A participant's cursors share one quota; to change it, pass any of their names to --cursor.";
+A cursor records how far one reader has acknowledged. Give each replica a named cursor: the servers keep a transaction \
+until every cursor has passed it. Without --cursor, the command adds an unnamed cursor, which must be acknowledged \
+too. All of a participant's cursors share one quota. To change the quota, pass --quota, and name any one of the \
+cursors with --cursor.";
 
 const ACK: &str = "Example:
   ordain participant ack 7 340 --config d/ordain.toml
@@ -63,18 +65,20 @@ servers may delete acknowledged transactions once they are past retention.";
 const FAIL: &str = "Example:
   ordain participant fail 7 341 --reason 'the report is too large' --config d/ordain.toml
 
-The call then has no effect at any replica, nor at the shards that commit it together with this service. Its caller \
-gets the reason. Restart any hung replicas, and they will skip the call.
+A failed call has no effect on any replica of the service, or on any shard that commits together with the service. The \
+caller receives the text of --reason as an error. After running the command, restart any hung replicas, and they will \
+skip the call.
 
-A replica logs the number of a call that hangs. To find a call that crashes the replicas, let them restart a few \
-times, and then add 1 to `acknowledged` in `ordain participant list`. A call that has succeeded cannot be failed. The \
-key must be allowed to read the service, and to act for it. The command is safe to repeat.
+If the call hangs, the replicas log its number. If the call crashes the replicas, let them restart a few times, and \
+then run `ordain participant list`. The call's number is the value in the `acknowledged` column plus 1. You cannot \
+fail a call that has already succeeded. Your key must be allowed to read the service, and to act for it. The command \
+is safe to repeat.
 
 If the call is a retry with an earlier call's id, only the retry fails, and the earlier call keeps its effects.
 
-If the call has sent a verdict to shards that commit separately, the failure replaces that verdict. Those shards keep \
-any changes that they have already made. Any of their replicas that reach the call later will stop, and will need a \
-copy of a peer's database.";
+Take care if the service has already sent its decision on the call (its verdict) to shards that commit separately. The \
+failure replaces the verdict, but those shards keep any changes that they have already made. If one of their replicas \
+reaches the call later, it stops, and you must rebuild it from a copy of a peer's database.";
 
 const LIST: &str = "Example:
   ordain participant list --config d/ordain.toml --json
@@ -88,9 +92,9 @@ one of the service's replicas.
   cursor        the cursor's name
   drop_after_s  the value of --drop-after, or null
   acked, last   the last sequence number acknowledged, and the last one ordered
-  transactions  the number of transactions in its backlog
-  bytes         the size of its backlog
-  quota_bytes   its quota
+  transactions  the number of transactions in the backlog
+  bytes         the size of the backlog
+  quota_bytes   the backlog's quota
   share         the share of the quota that is used (0.5 is half)
   full          whether the next transaction may be refused
   age_s         the age of the oldest transaction, by this host's clock, or null
@@ -99,8 +103,9 @@ one of the service's replicas.
 const REMOVE: &str = "Example:
   ordain participant remove 7 --config d/ordain.toml
 
-The participant's sequence numbers continue, but the servers no longer keep a backlog for it. Its transactions may be \
-deleted once they are past retention, even if the participant has not applied them.";
+Once a participant is unregistered, the servers no longer keep a backlog for it. They may delete its transactions once \
+those are past retention, even if it has not applied them. New transactions for the participant still get sequence \
+numbers as before.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = EXAMPLES)]
@@ -111,20 +116,20 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Register a participant or add a cursor, or change its quota
+    /// Register a participant, add a cursor, or change a participant's quota
     #[command(after_help = ADD)]
     Add {
         #[command(flatten)]
         which: Which,
-        /// The maximum size of the participant's backlog, such as 4MiB, or `none` for no quota [default: unchanged; a
-        /// new participant has none, or a sixteenth of ledger.backlog if there are no archives]
+        /// The maximum size of the participant's backlog, such as 4MiB, or `none` for no quota. A new participant has
+        /// no quota if the servers have archives. Otherwise it gets 1/16 of ledger.backlog [default: unchanged]
         #[arg(long, value_name = "SIZE", value_parser = quota)]
         quota: Option<u64>,
         /// Start a new cursor after this sequence number [default: at the slowest cursor]
         #[arg(long, value_name = "SEQ", requires = "cursor", value_parser = |text: &str| number(text, 0..=u64::MAX))]
         after: Option<u64>,
-        /// Drop the cursor if it is stuck for this long while its full backlog blocks other cursors, or `never`
-        /// [default: unchanged; never for a new cursor]
+        /// Let the servers drop this cursor once it has been stuck for this long. They drop it only if the backlog runs
+        /// out of space. Pass `never` to turn this off [default: `never` for a new cursor, otherwise unchanged]
         #[arg(long, value_name = "TIME", requires = "cursor", value_parser = drop_after)]
         drop_after: Option<Span>,
         #[command(flatten)]
@@ -156,13 +161,13 @@ enum Command {
         #[command(flatten)]
         at: At,
     },
-    /// Show how far each registered participant and replica is behind, and what a stalled service is waiting for
+    /// Show the lag of each registered participant and replica, and what a stalled service is waiting for
     #[command(after_help = LIST)]
     List {
         /// Print one JSON object per line
         #[arg(long)]
         json: bool,
-        /// Also show each replica's helper cursors: votes.NAME and stopped.NAME
+        /// Also show each replica's internal cursors, which are named votes.NAME and stopped.NAME
         #[arg(long)]
         votes: bool,
         #[command(flatten)]
@@ -262,8 +267,8 @@ pub(super) fn run(args: &Args) -> Result<ExitCode, Error> {
             let state = registry.add_cursor(id, options)?;
             if after.is_some_and(|after| after != state.acked) {
                 out::note(
-                    "ordain: the cursor exists already, and keeps its position. To move the cursor back, remove it \
-                     and add it again",
+                    "ordain: --after was ignored, because the cursor already exists. To move the cursor back, remove \
+                     it and add it again",
                 );
             }
             show(&state)?;
@@ -313,9 +318,9 @@ fn fail(service: NodeId, seq: ParticipantSeq, reason: &str, at: &At) -> Result<(
     out::line(format_args!("call {seq} of participant {service} is now marked as failed; restart any hung replicas"))?;
     if failed == CallFailed::UnlessTried {
         out::line(format_args!(
-            "The call may still succeed, because a replica may already have run it speculatively while waiting for \
-             an earlier multi-shard call to be decided. That replica's vote would override this command. To check \
-             the result, restart the replicas and run this command again."
+            "The call may still succeed. An earlier multi-shard call is not decided yet, and a replica may have run \
+             both calls speculatively. If so, that replica's vote overrides this command. To check the result, \
+             restart the replicas and run this command again."
         ))?;
     }
     Ok(())
@@ -332,7 +337,7 @@ fn require_name(registry: &mut Registry, id: CursorId) -> Result<(), Error> {
         return Ok(());
     }
     let names = names.join(", ");
-    Err(Error::no(format!("{id} has only named cursors, which share its quota; pass --cursor with one of: {names}")))
+    Err(Error::no(format!("{id} has no unnamed cursor; pass --cursor with one of: {names}")))
 }
 
 /// If `id` has no name, the names of all cursors of its participant. The unnamed cursor's is empty.
@@ -355,7 +360,7 @@ fn show(state: &BacklogState) -> Result<(), Error> {
         format!("; {bytes} of {quota} are in use")
     };
     Ok(out::line(format_args!(
-        "{cursor} is registered: its transactions are kept from sequence number {from} on{usage}"
+        "{cursor} is registered: its transactions are kept from sequence number {from} onward{usage}"
     ))?)
 }
 
@@ -381,7 +386,7 @@ pub(super) fn list(states: &[BacklogState], form: Form) -> Result<(), Error> {
         }
         _ if lags.is_empty() => {
             out::note(
-                "ordain: no participants are registered, or this key may not read any of them; see `ordain \
+                "ordain: no participants are registered, or this key is not allowed to read any of them; see `ordain \
                  participant add --help`",
             );
         }
@@ -431,8 +436,8 @@ impl From<FailCallError> for Error {
             FailCallError::Other(
                 ServeError::Vote(SendError::Forbidden) | ServeError::Subscription(SubscriptionError::Forbidden),
             ) => Self::permission(
-                "this key may not fail the call. That requires both `read.allowed` and `act.allowed` for the service; \
-                 use a replica's key, or the cluster key",
+                "this key is not allowed to mark the call as failed. The key needs both `read.allowed` and \
+                 `act.allowed` for the service. Use a replica's key or the cluster key",
             ),
             FailCallError::Timeout => Self::unreachable(error),
             _ => Self::no(error),

@@ -33,8 +33,8 @@ const EXAMPLES: &str = "Examples:
   ordain query stream --follow --config d/ordain.toml --server 2 --json
 
 A transaction's payload is printed last, quoted and escaped. With --json, `data` is the payload in base64, and \
-`sender` is the id of the principal that sent it. Both are omitted if there is no payload. `ts` is larger than 2^53, \
-so parse it as a 64-bit integer; JavaScript and jq before 1.7 round it.
+`sender` is the id of the principal (the client identity) that sent the transaction. Both fields are omitted if there \
+is no payload. `ts` is larger than 2^53, so parse it as a 64-bit integer; JavaScript and jq before 1.7 round it.
 
 One server may be slightly ahead of another, but their answers never contradict each other.
 
@@ -51,7 +51,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// Print the place and the data of one transaction
+    /// Print one transaction's position in the order, and its payload
     #[command(after_help = "Example:\n  ordain query tx 000102030405060708090a0b0c0d0e0f --config d/ordain.toml")]
     Tx {
         /// The transaction's id
@@ -91,16 +91,18 @@ enum What {
 
 #[derive(Debug, clap::Args)]
 struct Limit {
-    /// Begin at a time, such as 2026-12-26T14:03:20 in UTC or 2026-12-26T15:03:20+01:00, or this long ago, such as 15min
+    /// Begin at this time, such as 2026-12-26T14:03:20 (UTC) or 2026-12-26T15:03:20+01:00. A duration, such as 15min,
+    /// means that long ago
     #[arg(long, value_name = "TIME", value_parser = since, conflicts_with = "from")]
     since: Option<Timestamp>,
     /// The maximum number of records to print [default: all]
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     limit: Option<u64>,
-    /// Keep printing new records until you interrupt it, --limit is reached, or no server answers for --timeout
+    /// Keep printing new records as they arrive. The command stops when it reaches --limit, or if no server answers
+    /// within --timeout
     #[arg(long)]
     follow: bool,
-    /// With --follow, print a transaction only once the standby of this name has stored it
+    /// With --follow, print a transaction only after the named standby site has stored it
     #[arg(long, value_name = "NAME", requires = "follow")]
     behind: Option<String>,
 }
@@ -129,7 +131,7 @@ fn first(text: &str) -> Result<u64, String> {
 
 fn since(text: &str) -> Result<Timestamp, String> {
     let ago = || Some(Timestamp::new(clock::realtime().get().saturating_sub(units::read(text, Measure::Time).ok()?)));
-    date(text).or_else(ago).ok_or_else(|| format!("give {DATE}, or how long ago, such as 15min"))
+    date(text).or_else(ago).ok_or_else(|| format!("give {DATE}, or a duration such as 15min"))
 }
 
 /// Runs the query and prints the records.
@@ -160,9 +162,8 @@ fn one(tx: TxId, at: &At) -> Result<(), Error> {
     let (mut reader, _) = at.reader()?;
     let (batch, _) = reader.read(Lookup::Tx(tx), 1)?;
     if batch.is_empty() {
-        let text = format!(
-            "transaction {tx}: no record of it was found. Either it has not been ordered, or it is past retention"
-        );
+        let text =
+            format!("found no record of transaction {tx}. Either it has not been ordered, or it is past retention");
         return Err(Error::no(text));
     }
     print(&batch, at.json)
@@ -283,7 +284,7 @@ impl<'a> Listing<'a> {
             }
             if feed.silence() >= self.at.timeout {
                 let from = self.next.map(|next| format!(" --from {next} and")).unwrap_or_default();
-                let why = format!("{}. The servers may also have too many subscribers", QueryError::Unreachable);
+                let why = format!("{}. Another possible cause is too many subscribers", QueryError::Unreachable);
                 let text = format!("{why}. Continue with{from} a longer --timeout");
 
                 return Err(Error::unreachable(text));
@@ -340,7 +341,7 @@ fn check_first_page(lookup: Lookup, from: Option<u64>, page: &Page, records: usi
     {
         let from = page.from;
         return Err(Error::no(format!(
-            "--from {asked}: past retention. The oldest retained record of {subject} has {what} {from}; use --from \
+            "--from {asked} is past retention. The oldest retained record of {subject} has {what} {from}; use --from \
              {from}"
         )));
     }
@@ -348,8 +349,8 @@ fn check_first_page(lookup: Lookup, from: Option<u64>, page: &Page, records: usi
         note_begin(page.from, what);
         if matches!(lookup, Lookup::Order(_)) {
             out::note(
-                "ordain: participants' backlogs may still contain older transactions, which this command does not \
-                 show. To get them, use `ordain backup` or `ordain journal export`",
+                "ordain: some of those older transactions may still be in participants' backlogs, but this command \
+                 does not show them. To get them, use `ordain backup` or `ordain journal export`",
             );
         }
     }
@@ -363,7 +364,7 @@ fn check_first_page(lookup: Lookup, from: Option<u64>, page: &Page, records: usi
         (_, Some(asked)) if asked > page.next => {
             let last = page.next - 1;
             Err(Error::no(format!(
-                "--from {asked}: {subject} has only reached {what} {last}; the next is {}",
+                "--from {asked}: {subject} has only reached {what} {last}, so the next is {}",
                 page.next
             )))
         }
