@@ -24,20 +24,24 @@ const EXAMPLES: &str = "Examples:
 An instance is one sequence of transactions, numbered from 1, with a unique id. After `ordain init --production`, run \
 this command once for each server, before its first start.
 
-Run it again only to discard the current instance on purpose, or if a majority of the servers has lost its state; \
-every server's log then says that the instance is lost. You do not need it after a clean stop, or after a crash with \
-the journal on: the servers continue the order when they are started.
+After that, you need this command only to discard the current instance, or when a majority of the servers have lost \
+their state. In the second case, every server logs that the instance is lost. You do not need the command after a \
+clean stop, or after a crash with the journal on. Just start the servers, and they continue the order.
 
-A new instance starts empty. To continue from a surviving server or a backup instead, see `ordain restore --help`. If \
-a server was not restarted, first save its state with `ordain backup FILE --server N`. Then stop all servers, run this \
-command for each with --yes and the id of the lost instance, and start them. Order numbers restart from 1, and clients \
-are notified.
+A new instance starts empty. Order numbers restart from 1, and clients are notified. To continue from a surviving \
+server or a backup instead, see `ordain restore --help`.
 
---vacant leaves out servers whose hosts are permanently gone. Give every server the same list. By using it, you \
-confirm that these hosts have no state that you need. The vacant servers can join later.
+To replace a lost instance:
+  1. If a server is still running with its state, save that state with `ordain backup FILE --server N`.
+  2. Stop all servers.
+  3. Run this command for each server, with --yes and the id of the lost instance.
+  4. Start the servers.
 
-The server's journal, or the state that it saved at a clean stop, is moved to a directory aside-TIME in journal.dir. \
-Nothing is deleted. Without --yes, the command asks for confirmation if it runs in a terminal.
+Use --vacant to leave out servers whose hosts are permanently gone, and give every server the same list. Do this only \
+if you need no state from those hosts. The servers that you leave out can join later.
+
+Nothing is deleted. The command moves the server's journal or saved state to a directory named aside-TIME in \
+journal.dir. If you run the command in a terminal without --yes, it asks for confirmation.
 
 Exit status: 0 success; 1 the server is still running; 2 you did not confirm, or a file belongs to another server; 77 \
 permission denied.";
@@ -56,16 +60,16 @@ pub struct Args {
 }
 
 /// The warning that precedes the confirmation if the journal could continue the instance.
-const ON_DISK: &str = "This server's state is still on disk. If a majority of the servers still have their state, \
-     start those servers instead to continue the existing order. ";
+const ON_DISK: &str = "This server's state is still on disk. If a majority of the servers have their state, \
+     you do not need a new instance: start those servers, and they continue the existing order. ";
 
 /// Why nothing was forgotten.
 #[derive(Debug, thiserror::Error)]
 enum Refused {
     #[error(
-        "server {id} belongs to instance {held}, which this command would discard; nothing was changed. \
-         {on_disk}Only if a majority of the servers have lost this instance, confirm with --yes {held}. If a \
-         running server still has transactions, save them before you stop it, with `ordain backup FILE --server N`"
+        "nothing was changed, because this command would discard instance {held} on server {id}. {on_disk}Continue \
+         only if a majority of the servers have lost this instance. If a running server still has transactions, run \
+         `ordain backup FILE --server N` before you stop it. Then confirm with --yes {held}"
     )]
     Unconfirmed { id: ServerId, held: String, on_disk: &'static str },
     #[error(
@@ -190,12 +194,13 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
         out::line(format_args!("server {id} is ready to form a new cluster{without}"))?;
         if let Some(named) = args.confirmed.yes.first() {
             out::note(format_args!(
-                "ordain: this host has no record of instance {named}; if server {id} ran elsewhere, run this command there"
+                "ordain: instance {named} was not discarded, because this host has no record of it. If server {id} ran \
+                 on another host, run this command there"
             ));
         }
     } else {
         out::line(format_args!(
-            "server {id} has forgotten instance {held}, and is ready to form a new cluster{without}"
+            "server {id} has discarded instance {held}, and is ready to form a new cluster{without}"
         ))?;
     }
     Ok(Status::Done.into())

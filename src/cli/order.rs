@@ -32,7 +32,8 @@ const EXAMPLES: &str = "Examples:
 
 If a request times out after it was sent, the transaction may or may not have been ordered. The error then shows a \
 retry command that includes --tx and --retry-token. That command never creates a duplicate: if the transaction was \
-already ordered, you get its original position. The servers refuse a retry that comes too late for them to check.
+already ordered, you get its original position. If you retry so late that the servers can no longer check for a \
+duplicate, they refuse the request.
 
 If you reuse --tx without --retry-token, a late retry can be ordered twice, because the servers eventually forget old \
 transaction ids.
@@ -49,16 +50,16 @@ pub struct Args {
     /// How many earlier transactions to list for each participant
     #[arg(long, value_name = "DEPTH", default_value_t = 4, value_parser = |text: &str| number(text, 0..=16_u8))]
     history: u8,
-    /// Also wait up to --timeout for each participant's outcome (its reply), and print it. NUMBER selects one of
-    /// several outcomes [default: 0]
+    /// Also wait up to --timeout for each participant's outcome (its reply), and print it. If a participant publishes
+    /// several outcomes for one transaction, NUMBER selects which to print [default: 0]
     #[arg(long, value_name = "NUMBER", num_args = 0..=1, default_missing_value = "0")]
     outcome: Option<u8>,
     /// Print a provisional position as soon as there is one, and then the final position. The servers give provisional
     /// positions only with insurance.mode = deadline
     #[arg(long)]
     provisional: bool,
-    /// Print one line of JSON, as `ordain verify` reads it. With --provisional, a provisional position gets its own
-    /// line first
+    /// Print the result as one line of JSON, in the format that `ordain verify` reads. With --provisional, any
+    /// provisional position is printed first, on a separate line
     #[arg(long)]
     json: bool,
 }
@@ -73,12 +74,13 @@ pub(crate) struct Request {
     /// The transaction's id, as 32 hexadecimal digits or a UUID [default: a random id]
     #[arg(long, value_name = "HEX32", value_parser = tx_id)]
     pub(crate) tx: Option<TxId>,
-    /// Prevent a retry of --tx from being ordered twice. Use the token that the first attempt printed. If you have
-    /// none, write INSTANCE-NUMBER: the instance id, and any order number from before the first attempt
+    /// Prevent a retry of --tx from being ordered twice. Use the token that the first attempt printed. If you do not
+    /// have that token, build one in the form INSTANCE-NUMBER from the instance id and any order number that was
+    /// assigned before the first attempt
     #[arg(long, value_name = "TOKEN", requires = "tx")]
     pub(crate) retry_token: Option<RetryToken>,
-    /// The ids of up to 64 participants, from 0 to 4294967295, such as 1,2,3 or 1-3. Ids from 4200000001 on are
-    /// reserved for tests
+    /// The ids of up to 64 participants, such as 1,2,3 or 1-3. Ids range from 0 to 4294967295, but 4200000001 and above
+    /// are reserved for tests
     #[arg(long, value_name = "ID,...", num_args = 1.., required = true, value_parser = participants_of)]
     participants: Vec<Ids>,
     /// The transaction's payload, up to the servers' write.data_max (at most 64,000 bytes). Participants receive it
@@ -118,11 +120,13 @@ fn participants_of(text: &str) -> Result<Ids, String> {
 fn participants(ids: &[u32]) -> Result<Vec<NodeId>, Error> {
     if ids.len() > PARTICIPANTS_MAX {
         let count = ids.len();
-        return Err(Error::usage(format!("--participants: {count} ids; a transaction has {PARTICIPANTS_MAX} at most")));
+        return Err(Error::usage(format!(
+            "--participants: {count} ids were given, but a transaction can have {PARTICIPANTS_MAX} at most"
+        )));
     }
     let twice = (1..ids.len()).find(|at| ids[..*at].contains(&ids[*at]));
     if let Some(at) = twice {
-        return Err(Error::usage(format!("--participants: {} is named twice; name each once", ids[at])));
+        return Err(Error::usage(format!("--participants: {} is named twice; remove the duplicate", ids[at])));
     }
     Ok(ids.iter().copied().map(NodeId::new).collect())
 }
@@ -332,9 +336,9 @@ fn flag_of_other_instance(args: &Request, running: Instance) -> Option<Error> {
     }
     let token = args.retry_token?;
     Some(Error::no(format!(
-        "--retry-token belongs to instance {}, but the cluster runs instance {running}. Check the token. If the token \
-         is correct, the cluster has been restored or has started a new order since the token was issued. Retry \
-         without --retry-token only if the participants do not have the transaction",
+        "--retry-token belongs to instance {}, but the cluster runs instance {running}. Either the token is wrong, \
+         or the cluster was restored or reset after the token was issued. Check whether the participants have the \
+         transaction, and retry without --retry-token only if they do not",
         token.instance()
     )))
 }

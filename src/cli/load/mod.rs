@@ -255,7 +255,7 @@ fn plan(args: &Args, shape: Shape) -> Result<(Plan, Connector, Option<Config>), 
         check_server(&cluster, server)?;
     }
     if args.duration == Span::default() {
-        return Err(Error::usage("--duration: the time must be above zero, such as 10s"));
+        return Err(Error::usage("--duration must be greater than zero, for example 10s"));
     }
     let run = seed();
     let plan = Plan {

@@ -279,7 +279,8 @@ pub fn warnings(report: &Report) -> Vec<String> {
     warnings.extend(late_sends(report));
     if report.duplicates + report.contradictions > 0 {
         warnings.push(format!(
-            "the order is broken: {} requests got two order numbers, and {} order numbers went to two requests",
+            "the order is broken: {} requests were given more than one order number, and {} order numbers were used \
+             more than once",
             report.duplicates, report.contradictions
         ));
     }
@@ -305,8 +306,8 @@ fn late_sends(report: &Report) -> Option<String> {
         )
     } else {
         format!(
-            "the generator itself was late: {share}. The row `from send to answer` excludes this lag. Lower --rate, \
-             or give the generator its own CPU core on a host that does not pause"
+            "the generator itself was late: {share}. For the latency without this lag, see the row `from send to \
+             answer`. Lower --rate, or run the generator on a dedicated CPU core of a quiet host"
         )
     })
 }
@@ -366,8 +367,8 @@ fn silence(report: &Report) -> Option<String> {
 fn remedy(refusal: &str) -> Option<&'static str> {
     if refusal == HELD_BACK {
         return Some(
-            "not sent, because the servers applied backpressure or large answers filled the socket buffer. Unless \
-             the cluster had an outage or this host paused during the run, lower --rate",
+            "not sent, because the servers applied backpressure or large answers filled the socket buffer. Lower \
+             --rate, unless the cause was a cluster outage or a pause of this host",
         );
     }
     if let Some(cause) = Cause::from_name(refusal) {
@@ -382,10 +383,10 @@ fn remedy(refusal: &str) -> Option<&'static str> {
                 "raise write.data_max on all servers, lower --data-bytes, or use smaller payloads in --data-from"
             }
             Cause::QuotaTooSmall(_) | Cause::OrderQuotaTooSmall => {
-                "a large payload may use at most half of a quota; raise the quota with `ordain participant add \
-                 --quota`, or send smaller payloads"
+                "one transaction would fill more than half of a backlog quota; raise the quota with `ordain \
+                 participant add --quota`, or send smaller payloads"
             }
-            Cause::DataUnsupported => "upgrade all servers, or give --data-bytes 0",
+            Cause::DataUnsupported => "upgrade all servers, or use --data-bytes 0",
             Cause::OutOfTurn => "with --in-order, a failed request also fails all later requests in flight",
             Cause::InOrderUnsupported => "upgrade all servers, or leave out --in-order",
             _ => return None,

@@ -134,7 +134,7 @@ impl Targets {
             format!(". Last step, at {}/s: {}", grouped(step.rate), step.missed.as_deref().unwrap_or("passed"))
         });
         let long =
-            if result.steps.iter().any(|step| step.passed) { " for long enough; give a longer --duration" } else { "" };
+            if result.steps.iter().any(|step| step.passed) { " for long enough; increase --duration" } else { "" };
         Some(format!("no rate met the targets ({targets}){long}{}", last.unwrap_or_default()))
     }
 
@@ -159,12 +159,8 @@ impl Targets {
         }
         let took = report.seconds;
         let planned = seconds(duration);
-        (took > 1.05 * planned + slack_s).then(|| {
-            format!(
-                "the cluster fell behind, and took {took:.3} s to answer \
-             {planned} s of load"
-            )
-        })
+        (took > 1.05 * planned + slack_s)
+            .then(|| format!("the cluster fell behind: it took {took:.3} s to finish a {planned} s test"))
     }
 }
 
