@@ -23,10 +23,14 @@ const EXAMPLES: &str = "Examples:
   ordain journal check d/archive-1
   ordain journal check /var/lib/ordain/journal --json
 
-A torn tail is a final write that a crash interrupted. No vote depended on it, so the journal is still intact. A \
-damaged journal has lost data that was already synced. An old copy of a journal looks intact, unless it is in a state \
-directory whose `lineage` file shows that it is outdated. For an archive or a copy of one, `check` verifies every \
-byte, and also that no order number is missing and that the files of each instance belong to the same history.
+A journal is reported as damaged if it has lost data that was already synced. A torn tail (a final write that a crash \
+interrupted) is not damage, because that write was never synced.
+
+`check` can tell that a journal is an outdated copy only from the `lineage` file in its state directory. Without that \
+file, an outdated copy is reported as intact.
+
+For an archive, `check` verifies every byte. It also verifies that no order number is missing, and that the files do \
+not contain conflicting histories.
 
 Exit status: 0 intact; 1 damaged, outdated, conflicting histories, no journal, or no complete checkpoint; 2 usage \
 error or unreadable input; 77 permission denied.";
@@ -46,17 +50,16 @@ enum Command {
     /// Verify a journal, a backup or an archive, and show its contents (read-only)
     #[command(after_help = EXAMPLES)]
     Check {
-        /// A journal directory, a state directory, a journal that was moved aside, a backup, or an archive or one of its
-        /// files. Use - for standard input
+        /// The journal directory, state directory, backup, archive or archive file to check. Use - for standard input
         dir: PathBuf,
         /// Print one JSON object
         #[arg(long)]
         json: bool,
     },
-    /// Print the transactions, backlogs and registrations of a journal or a backup, or those of an archive (read-only)
+    /// Print the contents of a journal, a backup or an archive, such as its transactions (read-only)
     #[command(after_help = export::HELP)]
     Export {
-        /// Journal directories, state directories, journals that were moved aside, or backups; alternatively, archives.
+        /// The journals, state directories, backups or archives to read. Archives cannot be mixed with the other kinds.
         /// Use - for standard input
         #[arg(value_name = "SOURCE", required = true)]
         sources: Vec<PathBuf>,
@@ -148,8 +151,8 @@ fn check_journal(dir: &Path, json: bool) -> Result<Status, Error> {
     } else if report.files == 0 {
         let missing = if dir.exists() { "" } else { ": that path does not exist" };
         return Err(Error::no(format!(
-            "there is no journal in {}, and no archive file either{missing}. Specify a server's journal.dir, \
-             archive.dir or state directory. If journaling is off, a journal exists only after a clean stop",
+            "there is no journal in {}, and no archive{missing}. Specify a server's journal.dir, archive.dir or state \
+             directory. If journaling is off, a server writes a journal only when it stops cleanly",
             report.dir
         )));
     } else {
@@ -267,7 +270,7 @@ impl Report {
             ),
             ("read", Some(format!("{bytes} bytes (records: {records}, blocks: {blocks})"))),
             ("allocated", Some(format!("{allocated_bytes} bytes (files: {files})"))),
-            ("torn tail", (*torn > 0).then(|| format!("{torn} bytes that were never synced to disk and are ignored"))),
+            ("torn tail", (*torn > 0).then(|| format!("{torn} bytes, ignored because they were never synced to disk"))),
             ("result", Some(verdict)),
         ];
         rows.into_iter().filter_map(|(name, value)| Some(format!("{name:<12}{}\n", value?))).collect()

@@ -23,13 +23,14 @@ const EXAMPLES: &str = "Examples:
   ordain keygen --client tx-host-1 --participant 12 --config d/ordain.toml 12.key
   ordain keygen --monitor nagios --config d/ordain.toml nagios.key
 
-The first example creates a cluster key, from which all other keys are derived. The second key is for a Tx host (a \
-client that sends transactions), and authenticates that host only. The third key is for participant 12, which uses it \
-to verify what that Tx host forwards. The fourth is for `ordain status --key` and `ordain top --key`, and can do \
-nothing else.
+The first example creates a cluster key, from which all other keys are derived. The second creates a key for a Tx host \
+(a client that sends transactions). The third creates the key that participant 12 uses to verify transactions \
+forwarded by that Tx host. The fourth creates a monitoring key, which works only with `ordain status --key` and \
+`ordain top --key`.
 
---write, --read, --act and --admin each replace the principal's entry in the matching access list of the \
-configuration, and reload the servers on this host. A participant needs --read and --act.";
+--write, --read, --act and --admin set the client's rights. Each flag replaces the client's entry in the matching \
+access list in the configuration file. The command then reloads the servers on this host. A participant needs both \
+--read and --act.";
 
 /// What `ordain keygen` takes.
 #[derive(Debug, clap::Args)]
@@ -46,7 +47,7 @@ pub struct Args {
     /// 0-9 . _ -
     #[arg(long, value_name = "NAME", group = "derived", conflicts_with = "participant", value_parser = monitor)]
     monitor: Option<String>,
-    /// With --client: create the key with which this participant verifies what that client forwards to it
+    /// With --client: create the key that this participant uses to verify transactions forwarded by that client
     #[arg(long, value_name = "ID", requires = "client")]
     participant: Option<u32>,
     /// The configuration with the cluster key [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]

@@ -238,8 +238,8 @@ pub fn main() -> ExitCode {
             if error.cause::<NoConfig>().is_some() {
                 let (name, takes_key) = command(std::env::args_os().skip(1));
                 let or = if takes_key {
-                    ". To work without one, give --servers <HOST:PORT,...> and --key <FILE>, or set ORDAIN_SERVERS \
-                     and ORDAIN_KEY"
+                    ". To connect without a configuration file, pass --servers <HOST:PORT,...> and --key <FILE>, or \
+                     set ORDAIN_SERVERS and ORDAIN_KEY"
                 } else {
                     ""
                 };

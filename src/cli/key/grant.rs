@@ -216,8 +216,8 @@ impl Edit {
                 path,
                 key,
                 &format!(
-                    "is `{list}`. Replacing that with a list of names could take rights away from other principals. \
-                     Set it yourself, to `none` or to the principals that need the right, and then run this command \
+                    "is `{list}`, and changing it automatically could take rights away from other principals. Edit the \
+                     file, and set {key} to the principals that need the right, or to `none`. Then run this command \
                      again"
                 ),
             ));

@@ -40,18 +40,23 @@ const HELP: &str = "Examples:
   ordain key revoke billing-7 --config d/ordain.toml
   ssh host-1 ordain status --json | ordain key switch --config d/ordain.toml --stdin
 
-Each step rewrites the key file of this host, and keeps the previous one as FILE.previous. After each step, copy the \
-file to the other hosts and reload the servers. Give clients and participants new keys between `switch` and `end`.
+Each step rewrites this host's key file, and saves the previous version as FILE.previous. After each step, copy the \
+key file to the other hosts and reload the servers. Give clients and participants new keys between `switch` and `end`.
 
-`end` is refused until the time --quiet-for has passed since an old key was last used, and since each server was last \
-reloaded or started. A refused step changes nothing. The command exits with 2 if the step is out of sequence, with 1 \
-if it is too early, and with 69 if a server does not respond. To undo a step, put FILE.previous back, copy it and \
-reload. Undoing `end` or `revoke` needs `reload --force`.
+`end` succeeds only if no old key was used during the --quiet-for period. Starting or reloading a server restarts that \
+period.
 
-When a server joins with an empty disk, it compares its keys with those of its peers. This detects a removed cluster \
-key, and up to eight revoked principals whose names the server already knows. If one server has at least eight fewer \
-revocations than another, `ordain status --check` cannot compare their lists, and assumes that the first server is \
-merely behind.";
+A refused step changes nothing. The exit status is 2 if the step is out of sequence, 1 if it is too early for the \
+step, and 69 if a server does not respond.
+
+To undo a step, restore the key file from FILE.previous, copy it to the other hosts, and reload the servers. To undo \
+`end` or `revoke`, you must reload with `ordain key reload --force`.
+
+Make sure that every host has the current key file, because Ordain cannot always detect an outdated file. A server \
+that joins with an empty disk learns from its peers whether a cluster key was removed. But it learns of at most eight \
+revoked principals, and only if it already knows their names. `ordain status --check` cannot compare two servers' \
+revocation lists if one list is shorter by eight or more entries. It then assumes that the shorter list is just out of \
+date.";
 
 /// What `ordain key` takes.
 #[derive(Debug, clap::Args)]
@@ -83,7 +88,7 @@ enum Step {
     End {
         #[command(flatten)]
         which: Which,
-        /// Require that no server has seen an old key for this long. Choose a time longer than any client stays idle
+        /// How long the old keys must have been unused. Choose a period longer than the longest idle time of any client
         #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = span)]
         quiet_for: Span,
         /// Read the servers' key status from `ordain status --json` on standard input, if this host cannot reach them
@@ -100,7 +105,7 @@ enum Step {
         name: String,
         #[command(flatten)]
         which: Which,
-        /// Revoke the name even if no key is known to have been made for it
+        /// Revoke the key even if there is no record of that name
         #[arg(long)]
         force: bool,
     },
@@ -222,8 +227,8 @@ fn resolve_name(
     if is_principal {
         if is_monitor {
             out::note(format_args!(
-                "ordain: warning: a principal and a monitor both have this name, and this command revokes only the \
-                 principal's key. To revoke the monitor's key too, run it again with the name {monitor}"
+                "ordain: warning: this command revokes only the key of principal {name}, but a monitor has the same \
+                 name. To revoke the monitor's key too, run the command again with the name {monitor}"
             ));
         }
         return Ok(name.to_owned());
@@ -239,8 +244,8 @@ fn unknown_name(name: &str, names: &[String], config: &Config) -> Error {
     let bare = names.iter().map(|known| known.strip_prefix(MONITOR).unwrap_or(known));
     let near = nearest(name, bare).map(|near| format!(" (did you mean {near}?)")).unwrap_or_default();
     Error::usage(format!(
-        "nothing was revoked: {} does not list {name}, and no server reports that name{near}; check the spelling. If \
-         the key was created on another host, use --force",
+        "nothing was revoked, because the name {name} is unknown{near}. It is not listed in {}, and no server reports \
+         it. Check the spelling. If the key was created on another host, use --force",
         principals::path(config).display()
     ))
 }

@@ -36,8 +36,8 @@ pub(super) fn to_end(witness: &Witness<'_>, new: KeyId, quiet: Span) -> Result<(
     let quiet_ms = quiet.get() / 1_000_000;
     if let Some(users) = old_users(&servers, quiet_ms) {
         return Err(Error::no(format!(
-            "old keys were used by {users}; give those clients new keys and wait {} s, or lock those clients out with \
-             --force",
+            "old keys were used by {users}. Give those clients new keys, wait {} s, and try again. To remove the old \
+             key now and lock those clients out, use --force",
             quiet_ms.div_ceil(1_000)
         )));
     }
@@ -45,8 +45,8 @@ pub(super) fn to_end(witness: &Witness<'_>, new: KeyId, quiet: Span) -> Result<(
     // The server that has watched for the shortest time decides. One that does not say (`None`) sorts first.
     match watched.min() {
         Some((None, id)) => Err(Error::unreachable(format!(
-            "server {id} does not report how long it has been watching for old keys; run this command on its host, or \
-             skip the check with --force"
+            "cannot tell whether old keys are still in use, because server {id} does not report how long it has been \
+             tracking them. Run this command on that server's host, or skip the check with --force"
         ))),
         Some((Some(ms), id)) if ms < quiet_ms => Err(Error::no(format!(
             "server {id} was started or reloaded {} s ago, so it cannot tell whether an old key was used before then. \
@@ -70,8 +70,8 @@ fn all_servers(witness: &Witness<'_>, verb: &str, is_ready: impl Fn(&Keys) -> bo
         if is_asked && servers.iter().all(|server| server.told_by.is_none() && server.stranger.is_none()) {
             return Err(Error::unreachable(
                 "server 1 did not report its keys, and no other server can be reached from this host. If the servers \
-                 are running, pipe `ordain status --json` from one of their hosts or pods into this command, and add \
-                 --stdin. If the servers are not running, start them",
+                 are stopped, start them. If they are running, run `ordain status --json` on one of their hosts or \
+                 pods, pipe its output into this command, and add --stdin",
             ));
         }
         let checked = (1..).zip(&servers).try_for_each(|(id, server)| check_server(id, server, verb, &is_ready));

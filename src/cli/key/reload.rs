@@ -80,8 +80,8 @@ fn reload(server: &LocalServer, ring: &Keyring, force: bool) -> Result<(), Error
     let name = &server.name;
     let Some(pid) = server.pid else {
         return Err(Error::unreachable(format!(
-            "{name} runs on this host, but its process id is not in any stats file. Its keys were therefore not \
-             reloaded. Run this command again with --pid"
+            "the keys were not reloaded: {name} runs on this host, but its process id is not in any stats file. Find \
+             the process id, and pass it to `ordain key reload --pid`"
         )));
     };
     let answer = hand_over(pid, ring, force).map_err(|cause| unanswered(name, &cause))?;
@@ -94,9 +94,9 @@ fn unanswered(name: &str, cause: &io::Error) -> Error {
     match cause.kind() {
         ErrorKind::PermissionDenied => Error::permission(format!("{name}: {cause}")),
         ErrorKind::ConnectionRefused => Error::unreachable(format!(
-            "{name} is not accepting reload requests: it is starting, has exited, or runs in another network \
-             namespace. It may also run an older release that cannot reload this way. In that case, wait until \
-             `ordain status --check` succeeds, and then restart it instead"
+            "{name} is not accepting reload requests. It may still be starting, have exited, or be in another network \
+             namespace. If the server runs an older release that does not support this command, restart it instead, \
+             but only after `ordain status --check` succeeds"
         )),
         ErrorKind::WouldBlock | ErrorKind::TimedOut => Error::unreachable(format!(
             "{name} did not answer in time, but may still load the keys; check its disk, and run `ordain status`"
