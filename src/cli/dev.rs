@@ -32,11 +32,14 @@ const EXAMPLES: &str = "Examples:
 The command prints the connection details as soon as the cluster is ready, and runs until Ctrl-C or SIGTERM. It then \
 removes its files, so every run starts with an empty cluster and a new key. A server that you kill stays down.
 
-It also runs an HTTP gateway, on port 7080 if that is free. With --json, the gateway takes any free port.
+The command also runs an HTTP gateway on port 7080. If that port is in use, or if you pass --json, the gateway picks \
+a free port.
 
-The cluster has an archive of 256 MiB, and capacity for 300 services. To run `ordain status`, use the --config path \
-that is printed. In a test fixture, pass --json --exit-with-stdin, read one line of output, and close standard input \
-when the test ends.";
+The cluster has a 256 MiB archive, and capacity for 300 services. To check the cluster, run `ordain status` with the \
+printed --config path.
+
+In a test fixture, pass --json --exit-with-stdin, read one line of output, and close standard input when the test \
+ends.";
 
 /// An archive and long data as after `ordain init`, and room for 300 services that share one key, as those of a test suite do.
 const SETTINGS: [(&str, &str); 4] = [

@@ -22,16 +22,19 @@ pub(super) const HELP: &str = "Examples:
   ordain journal export d/archive-1 --json > order.jsonl
   ordain journal export d/state-1 d/state-2 monday.backup > /dev/null      # shows which source is the newest
 
-Prints the transactions of the newest source, in the format of `ordain query stream`: first those that remain only in \
-backlogs, then all retained ones. The registrations follow, in the format of `ordain participant list --votes`. A \
-summary of each source, and any read errors, go to standard error.
+Given journals or backups, the command exports the newest of them. It prints the transactions in the format of \
+`ordain query stream`, including those that are past retention but still in a participant's backlog (not yet \
+acknowledged). It then lists the registered participants, in the format of `ordain participant list --votes`. If a \
+journal is damaged, the command reads from the newest intact checkpoint until it reaches the damage.
 
-A damaged journal is read from its newest intact checkpoint up to the next damaged spot. From archives, every \
-transaction of each instance is printed once, including those that a restore discarded, with a warning about order \
-numbers that are missing from all archives.
+Given archives, the command prints every transaction once for each instance of the cluster, even transactions that a \
+restore discarded. It warns about order numbers that none of the archives contains.
 
-Exit status: 0 success; 1 a source is damaged, order numbers are missing, the files come from two different \
-histories, or no source contains a saved state; 2 usage error or unreadable file; 77 permission denied.";
+Read errors and a summary of each source go to standard error.
+
+Exit status: 0 success; 1 a problem with the data; 2 usage error or unreadable file; 77 permission denied. Status 1 \
+means that a source is damaged, order numbers are missing, the files come from two different histories, or no source \
+contains a saved state.";
 
 pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<Status, Error> {
     let (archives, others) = Archives::among(paths, Depth::EveryByte, out::NOTICES)?;
@@ -52,14 +55,14 @@ pub(super) fn run(paths: &[PathBuf], json: bool) -> Result<Status, Error> {
     if retained_from.get() > 1 {
         let kept = older.len();
         out::note(format_args!(
-            "ordain: order numbers below {retained_from} are past retention. Of those transactions, the export \
-             includes only the ones that are still in a backlog ({kept} found)"
+            "ordain: the export omits transactions below order number {retained_from}, which are past retention, \
+             except for {kept} that a registered participant has not yet acknowledged"
         ));
     }
     if let count @ 1.. = recovered.undecided() {
         out::note(format_args!(
-            "ordain: {count} transactions at the end were not exported, because these files do not show which order \
-             numbers they got, if any"
+            "ordain: the export omits {count} transactions that were still in progress, because these files do not \
+             show whether or where they were ordered"
         ));
     }
     for line in older.values() {
@@ -112,7 +115,7 @@ fn read_all(
         }
         if page.next <= page.from {
             return Err(Error::no(format!(
-                "transaction {} of a backlog is invalid; export from another journal or backup",
+                "the export stopped at an invalid transaction (number {}); export from another journal or backup",
                 page.next
             )));
         }

@@ -23,12 +23,12 @@ const EXAMPLES: &str = "Examples:
   ordain gateway --config d/ordain.toml --key shop.key --secret-file shop.secret
   ordain gateway --servers db-1,db-2,db-3 --key shop.key --secret-file shop.secret --listen 127.0.0.1:8000
 
-The gateway acts as the principal of --key, so give each application its own gateway. It is stateless, so several \
-gateways with the same key name can run behind one load balancer. It describes its routes at /openapi.json, and also \
-serves /live, /ready and /metrics.
+The gateway sends every request as the client that --key identifies, so give each application its own gateway. \
+Gateways are stateless, so you can run several for the same client behind one load balancer. A gateway describes its \
+routes at /openapi.json, and also serves /live, /ready and /metrics.
 
-Unless you pass --instance, the gateway keeps working after the cluster is restored or starts a new order. On SIGTERM, \
-it ends the reads that are waiting for new transactions, and completes all other requests.";
+Unless you pass --instance, the gateway keeps working after the cluster is restored or starts over with an empty \
+order. On SIGTERM, the gateway finishes the requests in progress, but does not let reads wait for new transactions.";
 
 /// Where a gateway listens by default.
 pub(crate) const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), PORT);
@@ -42,8 +42,8 @@ pub(crate) const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr:
 pub(crate) struct Args {
     #[command(flatten)]
     target: Target,
-    /// The file with the secret that callers send as `Authorization: Bearer SECRET`. During a rotation, the file may
-    /// contain a second secret on another line. It is read at startup, and needs the same permissions as a key file
+    /// The file with the secret that callers send as `Authorization: Bearer SECRET`. To rotate the secret, add the new
+    /// one on a second line. The file is read only at startup, and needs the same permissions as a key file
     #[arg(long, value_name = "FILE")]
     secret_file: PathBuf,
     /// The address to listen on. The gateway has no TLS, so use a proxy for any address other than loopback

@@ -79,7 +79,7 @@ impl Crash {
         }
         let restarted = clock::monotonic();
         let pid = servers.spawn(VICTIM)?;
-        out::note(format_args!("server {VICTIM} restarted, and is copying the state from the other servers"));
+        out::note(format_args!("server {VICTIM} restarted, and is catching up from the other servers"));
         let deadline = restarted.plus(START_STOP_TIMEOUT);
         while crash.back.is_none() && clock::monotonic() < deadline {
             if is_back(&config, pid) {
@@ -121,10 +121,10 @@ impl Cost {
             |ms| format!("{ms:.1} ms from the restart until server {killed} served requests again"),
         );
         format!(
-            "\ncrash of server {killed} (pauses right after the crash, measured from when requests were sent)\n  \
+            "\ncrash of server {killed} (a pause is the longest time that clients waited with no request answered)\n  \
              pause       {stall_ms:.1} ms for requests sent to the other servers\n  \
              pause       {stall_killed_ms:.1} ms for requests sent to server {killed} and retried elsewhere\n  \
-             timeout     {d_ms:.1} ms before the cluster continues without a silent server (from measured delays)\n  \
+             timeout     {d_ms:.1} ms until a silent server is suspected (adapts to network delays by default)\n  \
              recovery    {back}\n  \
              CPU time    not measured for server {killed}, because it restarted\n"
         )

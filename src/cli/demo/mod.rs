@@ -58,7 +58,7 @@ pub struct Args {
     /// How long to measure
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
     duration: Span,
-    /// Kill one server half-way, restart it later, and report how long answers paused
+    /// Kill one server halfway through the run, restart it, and report the pause that clients saw
     #[arg(long)]
     crash: bool,
     /// Override a setting of the servers; may be given several times
@@ -204,8 +204,8 @@ fn proof(checked: &Checked, report: &Report) -> String {
     format!(
         "\nchecked       {ordered} answers: {measured} from the measured run and {warmup} from the warm-up\n\
          order numbers {first} to {last}: no duplicates, {missing}\n\
-         participants  {participants} (such as shards), and each sees its transactions in the global order\n\
-         histories     {history_entries} references to earlier transactions, all consistent with that order\n\
+         participants  {participants} (shards), each of which sees its transactions in the global order\n\
+         histories     {history_entries} links from a transaction to earlier ones, all in the global order\n\
          order verified\n"
     )
 }

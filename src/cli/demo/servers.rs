@@ -54,7 +54,7 @@ impl Servers {
         stop: &Interrupt,
     ) -> Result<Self, Error> {
         if base_port.is_some_and(|port| port.checked_add(template::PORTS * u16::from(n) - 1).is_none()) {
-            return Err(Error::usage("there are too few ports above the base port; choose a lower --base-port"));
+            return Err(Error::usage("the servers would need ports above 65535; choose a lower --base-port"));
         }
         let hosts = vec![Ipv4Addr::LOCALHOST; usize::from(n)];
         let settings = [&[("ledger.profile", "laptop")], in_file].concat();
@@ -89,8 +89,8 @@ impl Servers {
         let is_in_time = launch::wait_for(START_STOP_TIMEOUT, is_over);
         if !is_in_time {
             out::note(
-                "ordain: warning: the disk is slow, so the servers' archives are not ready yet. You can use the \
-                 cluster now, but it supports fewer services until they are ready",
+                "ordain: warning: the servers' archives are not ready yet, because the disk is slow. You can use the \
+                 cluster now, but it has capacity for fewer services until the archives are ready",
             );
         }
         Ok(())
@@ -125,13 +125,13 @@ impl Servers {
             servers.terminate_all(START_STOP_TIMEOUT);
         }
         if let Some(id) = servers.running().first() {
-            return Err(Error::no(format!("server {id} did not shut down when asked to")));
+            return Err(Error::no(format!("server {id} did not shut down after SIGTERM")));
         }
         let mut clean = true;
         for id in servers.ids() {
             let Some(status) = servers.ended(id).filter(|status| !status.success()) else { continue };
             clean = false;
-            out::note(format_args!("ordain: server {id} exited with {status}. The last lines of its log:"));
+            out::note(format_args!("ordain: server {id} failed ({status}). The last lines of its log:"));
             let log = servers.log(id);
             let skipped = log.lines().count().saturating_sub(10);
             for line in log.lines().skip(skipped) {

@@ -33,7 +33,7 @@ pub(crate) fn locate(given: Option<&Path>) -> Result<PathBuf, Error> {
     match (given, variable(VARIABLE).map(PathBuf::from)) {
         (Some(path), _) => Ok(path.to_owned()),
         (None, Some(path)) if is_missing(&path) => {
-            Err(Error::usage(format!("{VARIABLE}={}: there is no such file; correct or unset it", path.display())))
+            Err(Error::usage(format!("{VARIABLE}={}: there is no such file; fix or unset {VARIABLE}", path.display())))
         }
         (None, Some(path)) => Ok(path),
         (None, None) if is_missing(INSTALLED.as_ref()) => Err(Error::usage(NoConfig)),
@@ -93,8 +93,8 @@ impl From<Faults> for Error {
 pub(crate) fn warn_if_open(config: &Config) {
     if config.settings().cluster.auth == Auth::None {
         out::warning(format_args!(
-            "ordain: warning: {}: auth = \"none\": anyone who can reach a server's port can send transactions and \
-             forge the order; remove this setting unless you trust the whole network",
+            "ordain: warning: {} sets auth = \"none\", so anyone who can reach a server's port can send transactions \
+             and forge the order. Remove this setting unless you trust the whole network",
             config.path().display()
         ));
     }

@@ -20,8 +20,8 @@ const REST_WAIT: Span = Span::millis(20);
 /// The flag that names the cluster's instance.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct Expected {
-    /// The instance id to expect, as `ordain status --details` shows it. With it, one server's answer is enough;
-    /// without it, a majority of the servers must agree on the id
+    /// The cluster's instance id, as shown by `ordain status --details`. With this flag, an answer from one server is
+    /// enough. By default, a majority of the servers must agree on the id
     #[arg(long, value_name = "ID", value_parser = parse)]
     pub(crate) instance: Option<Instance>,
 }
@@ -33,8 +33,8 @@ fn restored(cluster: &Cluster, given: Instance, running: Instance) -> Option<Err
     let successor = seen.iter().find(|server| of_order(server, "parent") == Some(given.get()))?;
     let cut = of_order(successor, "parent_cut")?;
     Some(Error::no(format!(
-        "--instance {given}: this instance was replaced when the cluster was restored. The new instance {running} \
-         continues instance {given} after order number {cut}"
+        "--instance {given}: the cluster was restored, and now runs instance {running}. The restore kept instance \
+         {given} up to order number {cut}"
     )))
 }
 

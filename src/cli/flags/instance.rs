@@ -10,7 +10,7 @@ use crate::out;
 /// The flag `--yes`, which means the same for every command.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Confirmed {
-    /// Confirm that the instances with these ids have ended permanently: no server will run them again
+    /// Confirm that the instances with these ids are gone for good, and that no server will run them again
     #[arg(long, value_name = "ID,...", value_delimiter = ',', value_parser = parse)]
     pub(crate) yes: Vec<Instance>,
 }
@@ -35,17 +35,17 @@ pub(crate) fn parse(text: &str) -> Result<Instance, String> {
 /// The error for `--instance` if the cluster runs another.
 pub(crate) fn differs(given: Instance, running: Instance) -> Error {
     Error::no(format!(
-        "--instance {given}: a majority of the servers runs instance {running}. Check the id and the addresses. If \
-         both are right, the cluster has started a new order or was restored"
+        "--instance {given}: the cluster runs instance {running} instead. Check the id and the server addresses. If \
+         both are right, the cluster has been restored, or has started over with an empty order"
     ))
 }
 
 /// Describes a server of another instance, and the fix.
 pub(crate) fn foreign(server: impl std::fmt::Display, named: impl std::fmt::Display) -> String {
     format!(
-        "the address of server {server} answers for instance {named}, which is not the instance that most of this \
-         cluster's servers run. If the server at that address belongs to another cluster, leave it running, correct \
-         the address, and give the other cluster its own key. If it missed an `ordain restore`, stop the server, and \
+        "server {server} reports instance {named}, but most of this cluster's servers run a different instance. If \
+         the address of server {server} points to another cluster, correct the address and give that cluster its own \
+         key. Do not stop that cluster's server. If server {server} missed an `ordain restore`, stop the server and \
          run `ordain install-successor` on its host"
     )
 }
@@ -67,9 +67,9 @@ pub(crate) fn remembered(config: &Config) -> Option<Instance> {
 /// Says that this host remembers another instance than the majority's.
 pub(crate) fn disagreement(here: Instance, majority: Instance) -> String {
     format!(
-        "a majority of the servers reports instance {majority}, but the server on this host last belonged to {here}. \
-         Either the cluster has started a new order since then, or another cluster with the same key has taken over \
-         the addresses"
+        "the cluster reports instance {majority}, but the server on this host last belonged to {here}. Either the \
+         cluster has started over with an empty order since then, or another cluster with the same key is now using \
+         these addresses"
     )
 }
 

@@ -39,7 +39,7 @@ use crate::out;
 /// The flags that select a cluster.
 #[derive(Debug, clap::Args)]
 pub struct Target {
-    /// The configuration file. Without --key, the command uses its cluster key, and acts as the principal `local`
+    /// The configuration file. Unless you pass --key, the command uses the cluster key and acts as the client `local`
     /// [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE", conflicts_with = "servers")]
     pub config: Option<PathBuf>,
@@ -62,7 +62,7 @@ pub struct OneServer {
     /// The configuration file [default: $ORDAIN_CONFIG, or /etc/ordain/ordain.toml]
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// The server's id, from 1 [default: the server that has an address of this host]
+    /// The server's id, starting at 1 [default: the server whose address belongs to this host]
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=7_u8))]
     pub(crate) id: Option<u8>,
     /// Override a setting; may be given several times
@@ -152,8 +152,8 @@ fn warn_if_others_are_exported(config: &Path, hosts: &[(String, u16)]) {
     let is_same = listed_hosts(SERVERS_VARIABLE, &[list]).is_ok_and(|exported| exported == hosts);
     if !is_same {
         out::note(format_args!(
-            "ordain: warning: {} takes precedence over {SERVERS_VARIABLE}, which lists different servers; to use the \
-             servers in the variable, pass --servers \"${SERVERS_VARIABLE}\"",
+            "ordain: warning: {} takes precedence over {SERVERS_VARIABLE}, which lists different servers. To connect \
+             to those servers instead, pass --servers \"${SERVERS_VARIABLE}\"",
             config.display()
         ));
     }
@@ -354,7 +354,7 @@ pub fn tx_id(text: &str) -> Result<TxId, String> {
 }
 
 /// How a time is written.
-pub(crate) const DATE: &str = "a date and a time, such as 2026-12-26T14:03:20 in UTC or 2026-12-26T15:03:20+01:00";
+pub(crate) const DATE: &str = "a date and time such as 2026-12-26T14:03:20 (UTC) or 2026-12-26T15:03:20+01:00";
 
 /// Reads a date with an optional time, or a timestamp in nanoseconds. A time of day alone gives `None`.
 pub(crate) fn date(text: &str) -> Option<Timestamp> {
