@@ -23,19 +23,20 @@ const HELP: &str = "Examples:
   ordain install-successor successor --retire
   ssh new-host ordain backup - | ordain install-successor - --retire
 
-Run this on each host, with the file that `ordain restore --out` has written, and then start the server. If there is a \
-directory FILE.needed, copy that too: it holds the archive files that cursors need. Old journals are moved to \
-aside-TIME in journal.dir; nothing is deleted.
+This command installs a successor: the new instance that `ordain restore` creates to continue the old order. Copy the \
+file that `ordain restore --out` wrote to each host, run this command there, and then start the server. If the restore \
+also wrote a directory FILE.needed, copy it along with the file. That directory holds the archived transactions that \
+subscribers have not acknowledged yet. Old journals are moved to aside-TIME in journal.dir; nothing is deleted.
 
 On a host that you are decommissioning, add --retire, so that its server can never continue the old order. This works \
 with the old configuration, at any time, and without a network. If you no longer have the successor's file, any backup \
 of the successor will do. A server is also retired if the new configuration no longer lists it, or has given its id to \
 another host.
 
-You can safely interrupt and repeat the command. Once the successor has started, a server that does not have its state \
-fetches it from the other servers, which must be running. Before the successor has started, the file is valid for an \
-hour, and can be installed once for each server. Each installation is recorded in the state directory, beside the \
-configuration, and in FILE.installed.
+You can safely interrupt and repeat the command. Until the successor starts, the file is valid for an hour, and can be \
+installed once for each server. The command records each installation in three places: in the state directory, beside \
+the configuration, and in FILE.installed. After the successor has started, a server that is missing the successor's \
+state fetches it from the other servers, so those servers must be running.
 
 Exit status: 0 the server is ready to start, or retired; 1 a server is still running, or installing could assign an \
 order number twice; 2 usage error, or not confirmed; 77 permission denied.";
@@ -49,7 +50,7 @@ pub(crate) struct Args {
     server: OneServer,
     #[command(flatten)]
     confirmed: Confirmed,
-    /// Decommission this host: its server does not join the successor, and can never rejoin the parent
+    /// Decommission this host. Its server will not join the successor, and can never rejoin the old instance
     #[arg(long)]
     retire: bool,
 }
@@ -94,7 +95,7 @@ pub(super) fn lines(installed: &[Installed], instance: Instance) -> String {
     for Installed { id, step, was_there, moved } in installed {
         text += &match step {
             Step::Keep if *was_there => {
-                format!("server {id} belongs to instance {instance} already, and is left as it is")
+                format!("server {id} already belongs to instance {instance}, so it was left as it is")
             }
             Step::Keep | Step::First => format!("server {id} is ready to start in instance {instance}"),
             Step::Fetch => {

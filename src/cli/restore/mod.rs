@@ -33,51 +33,55 @@ With servers on several hosts, restore once, copy the file, and install it on ea
   ordain restore monday.backup --yes 00c0ffee00c0ffee --out successor
   ordain install-successor successor --id 2
 
-A restore creates a successor: a new instance that continues the order of the old one, its parent. The last order \
-number that it keeps is called the cut, and is the last number in the newest source. If you also give a copy of an \
-archive, the cut moves to the archive's end, or to --to. If a source is a directory of backups, the command also reads \
-the archive copies in that directory and directly under it, and --to refers to the history of this cluster's newest \
-backup. So a second restore does not bring back what the first one discarded. To recover those discarded transactions, \
-give the parent's backup and the archive instead of the directory. If the servers have begun a new order, and you want \
-the last backup of the previous order, name that instance first in --yes. `ordain backup --help` says which backups \
-count as this cluster's.
+A restore creates a new instance, called the successor, that continues the order of the old instance, called the \
+parent. The last order number that the restore keeps is called the cut. By default, the cut is the last number in the \
+newest source. If you also give a copy of an archive, the cut moves to the end of that archive, or to the point that \
+you choose with --to.
+
+If a source is a directory of backups, the command also reads the archive copies in that directory and in its \
+immediate subdirectories. The command then follows the history of this cluster's newest backup, and --to selects a \
+point in that history. (`ordain backup --help` says which backups count as this cluster's.) A second restore therefore \
+does not bring back the transactions that the first restore discarded. To recover them, give the parent's backup and \
+the archive instead of the directory. If the servers have started over with a new order, you can still restore the \
+last backup of the previous order: put that backup's instance id first in --yes.
 
 Journals in a source's aside-TIME directories are read too. If a journal or an archive on this host goes beyond the \
 cut, the command reports it. Without --out, the command also copies the newest archive files from the sources to the \
 successor, as many as fit into archive.size and on the disk.
 
-The successor has the servers that the configuration lists, however many the parent had. It keeps order numbers, \
-sequences, remembered ids, registrations, backlogs and revocations, and gets the archive files that its cursors need. \
-A client that has seen a number beyond the cut gets an error that names the cut.
+The successor consists of the servers in the configuration, so it can have more or fewer servers than the parent. It \
+keeps the parent's order numbers, shard sequence numbers, recent transaction ids, participant registrations, backlogs \
+and revocations. It also gets the archive files that subscribers have yet to acknowledge. A client that has seen a \
+number beyond the cut gets an error that names the cut.
 
 All servers of the parent must be stopped, and must stay stopped. If one of those servers is still running, first save \
 its state: `ordain backup FILE --server N`. Old journals are moved to aside-TIME in journal.dir; nothing is deleted. \
 If the command is interrupted, run it again. If the restore had already finished, the second run changes nothing, says \
 why, and exits with 2. The runbook is docs/operate/recovery.md.
 
-To fail over to a standby, stop its follower, and give its directory as the source. The restore marks that directory \
-as ended, so that the follower never acknowledges again, and leaves the follower's cursor out of the successor. To \
-rehearse that instead, add --drill.
+To fail over to a standby, stop its follower (`ordain backup --follow`), and give the standby's directory as the \
+source. The restore marks that directory as ended, so that the follower can never acknowledge another transaction. The \
+successor does not inherit the follower's cursor. To rehearse a failover without changing the directory, add --drill.
 
 If the only source is a successor's file, the command acts like `ordain install-successor`, unless --yes names that \
 successor.
 
-Exit status: 0 success; 1 a server is still running, or the sources do not suffice; 2 usage error, or not confirmed; \
-77 permission denied.";
+Exit status: 0 success; 1 a server is still running, or the sources are not enough for this restore; 2 usage error, or \
+not confirmed; 77 permission denied.";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub(super) struct Args {
-    /// What to restore from: backups, directories of backups, state directories or journals (the newest is used), plus
-    /// any copies of archives; - is standard input
+    /// Backups, directories of backups, state directories or journals; the newest one is restored. You can also add
+    /// copies of archives. Use - for standard input
     #[arg(value_name = "SOURCE", required = true)]
     sources: Vec<PathBuf>,
     #[command(flatten)]
     server: OneServer,
     #[command(flatten)]
     confirmed: Confirmed,
-    /// Fail if any transaction would be lost. With this flag, you confirm that the sources are the latest journals of a
-    /// majority of the servers
+    /// Fail if any transaction would be lost. With this flag, you confirm that the sources include journals from a
+    /// majority of the servers, and that none of those journals is an old copy
     #[arg(long)]
     lossless: bool,
     /// Restore up to this order number, or up to the last transaction at or before this time (UTC unless it has an
@@ -155,8 +159,10 @@ fn begin(restore: &Restore<'_>, plan: Plan) -> Result<(), Error> {
         None => "the successor's file".to_owned(),
     };
     let command = restore.install_command(out);
-    let next =
-        format!("next, within an hour, copy {what} to the host of each server N, and run there: {command} --id N");
+    let next = format!(
+        "next, within an hour, copy {what} to each server's host, and run this command there with the server's id as \
+         N: {command} --id N"
+    );
     Ok(out::result_beside(out, format_args!("{begun}\n{next}"))?)
 }
 

@@ -57,8 +57,8 @@ impl Summary<'_> {
     fn cursors(&self) -> Option<String> {
         let known = self.plan.recovered.registrations_as_of()?;
         Some(format!(
-            "registrations were last recorded after number {known}; if you ran `ordain participant add` or `remove` \
-             since then, repeat those commands after the restore"
+            "participant registrations are restored as of number {known}; if you ran `ordain participant add` or \
+             `remove` since then, repeat those commands after the restore"
         ))
     }
 
@@ -75,7 +75,7 @@ impl Summary<'_> {
         if needed.is_empty() {
             return Some(format!("numbers {held}; no cursor needs them"));
         }
-        Some(format!("numbers {held}; cursors still need {needed}, so the successor gets at least those"))
+        Some(format!("numbers {held}; the successor gets at least {needed}, which cursors still need"))
     }
 
     fn lost(&self) -> String {
@@ -89,7 +89,7 @@ impl Summary<'_> {
             loss += &format!(". The sources also hold {undecided} transactions that have no order number yet");
         }
         if self.plan.recovered.has_majority() {
-            loss += ". To lose nothing, add --lossless, but only if none of the source journals is an old copy";
+            loss += ". If you are sure that no source journal is an old copy, add --lossless to lose nothing";
         }
         loss
     }

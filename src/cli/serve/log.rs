@@ -110,7 +110,7 @@ fn write(from: &Receiver<Message>, lost: &AtomicU64, mut out: impl Write, is_jou
                 // Relaxed: only a counter; pairs with the add in `lose`.
                 let unreported = lost.swap(0, Ordering::Relaxed);
                 if unreported > 0 {
-                    let notice = format!("{unreported} lines of the log were lost: the log's reader did not keep up\n");
+                    let notice = format!("{unreported} log lines were lost because stderr was blocked or unwritable\n");
                     let reported = put(Level::WARN, notice.into());
                     if reported.is_err() {
                         // No line may follow a gap that was not reported, so this one is lost too.
@@ -170,7 +170,7 @@ mod tests {
         lines.write_all(b"four\n").unwrap();
         lines.finish();
         let held = String::from_utf8(disk.0.lock().unwrap().1.clone()).unwrap();
-        assert_eq!(held, "one\n2 lines of the log were lost: the log's reader did not keep up\nfour\n");
+        assert_eq!(held, "one\n2 log lines were lost because stderr was blocked or unwritable\nfour\n");
     }
 
     /// The writer blocks, like a paused terminal.
@@ -193,6 +193,6 @@ mod tests {
             thread::yield_now();
         }
         assert_eq!(accounted(), 2 * LINES_MAX);
-        assert!(String::from_utf8(disk.0.lock().unwrap().1.clone()).unwrap().contains(" lines of the log were lost"));
+        assert!(String::from_utf8(disk.0.lock().unwrap().1.clone()).unwrap().contains(" log lines were lost"));
     }
 }

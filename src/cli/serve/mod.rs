@@ -40,10 +40,10 @@ const EXAMPLES: &str = "Examples:
 With ORDAIN_HOLD=true in the environment, the command does not start a server, and only waits for SIGTERM. Use this \
 to keep a container alive while `ordain restore` works on its volume.
 
-Exit status: 0 stopped gracefully; 1 another process is using the state directory, or the server failed while \
-running; 2 usage or configuration error; 77 permission denied; 69 a temporary failure, such as a busy port or too \
-little free memory, or the server stopped with requests unanswered or its state unsaved. Restarting can help after 1 \
-and 69, but never after 2 and 77.";
+Exit status: 0 stopped gracefully; 1 another process is using the state directory, or the server failed while running; \
+2 usage or configuration error; 77 permission denied; 69 a temporary failure, such as a busy port or too little free \
+memory. The status is also 69 if the server stopped without answering all requests or without saving its state. A \
+restart can help after status 1 or 69, but not after 2 or 77.";
 
 /// What `ordain serve` takes.
 #[derive(Debug, clap::Args)]
@@ -122,7 +122,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     // Relaxed: only a count of signals; pairs with the handler's add.
     let is_stopped = || signals.load(Ordering::Relaxed) > 0;
     if is_held()? {
-        out::note(format_args!("ordain: {HOLD} is set, so no server runs; this process only waits for SIGTERM"));
+        out::note(format_args!("ordain: {HOLD} is set, so the server will not start; waiting for SIGTERM"));
         while !is_stopped() {
             std::thread::park_timeout(std::time::Duration::from_millis(50));
         }

@@ -29,16 +29,16 @@ const EXAMPLES: &str = "Examples:
   ordain sim --schedules 10000 --faults production --keep-going
 
 A schedule is one simulated run of a cluster, determined by its seed. The second example replays one schedule exactly. \
-In the third, servers give provisional answers, and later confirm or correct them. \
-The fourth measures how often schedules fail: if none of N does, the rate is below 3 in N, with 95 % confidence.
+In the third, servers give provisional answers, and later confirm or correct them. The fourth measures how often \
+schedules fail. If all N schedules pass, the failure rate is below 3 in N, with 95 % confidence.
 
 The values of --faults:
   none   Nothing fails, but clocks are inaccurate.
   loss   Datagrams are lost, duplicated, delayed and reordered. Links fail in
          one direction, the network partitions, servers pause, and clocks step
          back.
-  crash  Like loss, without link failures and pauses. A minority of the servers
-         may be killed, and stays down.
+  crash  Like loss, but without link failures or pauses. A minority of the
+         servers may be killed and never restarted.
   all    Like loss, and each schedule adds its own subset of these faults:
          - Servers are killed and restart without state, pause repeatedly, or
            are asked to stop at any moment. A minority may stay broken.
@@ -46,8 +46,8 @@ The values of --faults:
          - The failure timeout is too short, so that live servers are suspected,
            and several lead an epoch change at once.
          - Clients overload the servers.
-         - Servers fall behind the retained frames, through long pauses,
-           flapping or lossy links, or many epochs.
+         - Servers fall too far behind to catch up by retransmission. The causes
+           are long pauses, flapping or lossy links, and many epoch changes.
          - Servers with journals lose power, singly or all at once. Their disks
            freeze, fail, or return to an earlier state.
          - Servers are far apart, or act as older releases.
@@ -56,10 +56,10 @@ The values of --faults:
   far    Like all, but always with round trips of 0.02 to 200 ms.
   production
          Every schedule has encryption, journals, payloads, archives and cursors.
-         Besides packet loss, crashes and power cuts, archives are small, full,
-         unreadable or damaged, retries come late, and an operator replaces the
-         hosts. Some schedules have an older release, a minority that stays
-         broken, or restores.
+         Packets are lost, and servers crash or lose power. Archives are small,
+         full, unreadable or damaged. Retries come late, and an operator replaces
+         the hosts. Some schedules include restores or an older release, and in
+         some a minority of the servers never recovers.
   services
          Replicas of a sharded bank crash, raise exceptions and diverge, while
          callers make mistakes, servers fail, and an operator aborts calls and
@@ -68,20 +68,23 @@ The values of --faults:
          occurred too rarely.
   standby
          A standby's follower crashes, loses power and is cut off, while servers
-         fail and cursors change. Its directory is restored again and again.
-         Schedules end with a failover and the first site's return, or with a
-         rollback or a restore there. As with services, a run also fails
-         if any of these faults occurred too rarely.
+         fail and cursors change. The standby's directory is restored repeatedly.
+         Some schedules end with a failover, after which the primary site comes
+         back. Others end with a rollback or a restore at the primary site.
+         As with services, a run also fails if any of these faults occurred too
+         rarely.
 
-With any value, some schedules have payloads, registered participants and subscribers.
+Whichever value you choose, some schedules have payloads, registered participants and subscribers.
 
-With --keep-going and --json, the field rate has schedules, violations, text (such as 'below 3 in 10000') and groups. \
-Each group has an invariant, its count, and the violation and replay of its earliest schedule. \
-A panic is a violation too, and 100 panics end the run.
+With --keep-going and --json, the output includes a `rate` object with the fields `schedules`, `violations`, `text` \
+(such as 'below 3 in 10000') and `groups`. There is one group for each violated invariant. A group counts the \
+violations, describes the earliest one, and gives a command to replay it. A panic also counts as a violation, and the \
+run stops after 100 panics.
 
-The exit status is 1 if an invariant was violated; the seed and a command to replay it are printed. It is also 1 if a \
-run of 1,000 schedules or more tested too little: too few provisional or corrected answers (with --mode deadline and \
---faults all), or too few of any fault (with --faults production).";
+The exit status is 1 if an invariant was violated. The output then includes the seed and a command to replay the \
+schedule. A run of 1,000 schedules or more also exits with 1 if its coverage was too low. With --faults production, \
+that means that one of the faults occurred too rarely. With --mode deadline and --faults all, it means that too few \
+answers were provisional or corrected.";
 
 /// What `ordain sim` takes.
 #[derive(Debug, clap::Args)]
@@ -90,21 +93,20 @@ pub struct Args {
     /// How many servers: 1, 3, 5 or 7
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = servers)]
     servers: usize,
-    /// How many schedules (simulated runs) to run [default: 1000; with --mode deadline 20000, so that enough answers
-    /// need correcting]
+    /// How many schedules (simulated runs) to run [default: 1000, or 20000 with --mode deadline]
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     schedules: Option<u64>,
     /// The seed that all schedules are derived from; the first uses it unchanged [default: $ORDAIN_SEED, or a new one]
     #[arg(long, value_name = "S", value_parser = |text: &str| number(text, 0..=u64::MAX))]
     seed: Option<u64>,
-    /// Which faults to inject; see the list below [default: loss; with --mode deadline all]
+    /// Which faults to inject; see the list below [default: loss, or all with --mode deadline]
     #[arg(long, value_enum)]
     faults: Option<Faults>,
-    /// How to handle a silent server: exclude it by an epoch change (quorum), or answer provisionally in time
-    /// (deadline)
+    /// What the servers do when a peer stops responding: wait until they have excluded it (quorum), or give provisional
+    /// answers without waiting for the exclusion (deadline)
     #[arg(long, value_enum, default_value_t = Mode::Quorum)]
     mode: Mode,
-    /// Continue after a violation, and finally print the violations grouped by invariant, and their rate
+    /// Continue after a violation. At the end, print the failure rate and the violations of each invariant
     #[arg(long)]
     keep_going: bool,
     /// Print one JSON object
@@ -194,10 +196,10 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
     keep_freed_memory();
     let faults = match args.faults.unwrap_or(default_faults) {
         Faults::Services if args.mode == Mode::Deadline => {
-            return Err(Error::usage("services act only on final answers; leave out --mode deadline"));
+            return Err(Error::usage("--faults services does not support --mode deadline; leave out --mode"));
         }
         Faults::Standby if args.mode == Mode::Deadline => {
-            return Err(Error::usage("a standby gets only final answers; leave out --mode deadline"));
+            return Err(Error::usage("--faults standby does not support --mode deadline; leave out --mode"));
         }
         Faults::Services => return clusters::run(Kind::Services, seed, schedules, args.servers, after, args.json),
         Faults::Standby => return clusters::run(Kind::Standby, seed, schedules, args.servers, after, args.json),
@@ -606,11 +608,11 @@ fn text(summary: &Summary, campaign: &Campaign) -> String {
          calls         {calls:>12}   by clients: {places} ordered, {without_place} not ordered, {undecided} undecided\n\
          failovers     {failovers:>12}   by clients; {client_restarts} client restarts, {operator_calls} registry and \
          reader calls\n\
-         payloads      {entries_with_data:>12}   {registrations} participant changes, {acks} acks, {backlogged} \
-         backlogged\n\
-         long payloads {entries_with_long_data:>12}   in {with_long_data} schedules; {long_data_cut} cuts and \
-         {snapshots_amid_pieces} snapshots in the middle of a payload\n\
-         cursors       {cursors:>12}   with names; {cursor_acks} acks, {cursors_dropped} dropped by their rules\n\
+         payloads      {entries_with_data:>12}   ordered; {registrations} participant changes, {acks} acks, \
+         {backlogged} entries refused by a full backlog\n\
+         long payloads {entries_with_long_data:>12}   in {with_long_data} schedules; {long_data_cut} interrupted partway, \
+         {snapshots_amid_pieces} snapshots loaded in the middle of a payload\n\
+         cursors       {cursors:>12}   added; {cursor_acks} acks, {cursors_dropped} dropped automatically\n\
          archives      {with_archives:>12}   schedules; {archive_faults} faults, {late_retries} late retries answered\n\
          archive gaps  {archive_holes:>12}   archives with gaps; {archives_unreadable} unreadable, {archives_full} \
          full, {archives_short} short, {hosts_replaced} on replaced hosts\n\
@@ -623,7 +625,7 @@ fn text(summary: &Summary, campaign: &Campaign) -> String {
          crashes       {crashes:>12}   {drains} graceful stops, {epochs} epochs, {clock_jumps} clock steps\n\
          power cuts    {power_cuts:>12}   {power_cuts_of_all} cluster-wide; {stops_of_all} full shutdowns, \
          {disk_failures} failed disks, {journals_spoilt} damaged journals\n\
-         slow syncs    {slow_syncs:>12}   lasting up to seconds, in {with_slow_disks} schedules\n\
+         slow syncs    {slow_syncs:>12}   of up to several seconds, in {with_slow_disks} schedules\n\
          disks         {disks_missing:>12}   missing; {disks_unreadable} unreadable, {disks_swapped} swapped, \
          {disks_back} returned later\n\
          restores      {restores:>12}   from journals or backups; {rollbacks} rollbacks of all disks\n\
@@ -632,7 +634,7 @@ fn text(summary: &Summary, campaign: &Campaign) -> String {
          exclusions    {set_asides:>12}   times a server saw a peer excluded as slow\n\
          recovery      {p50:>9.1} ms   median from the last fault to the last answer; p99 {p99:.1} ms, max {max:.1} \
          ms\n\
-         {early}steps         {steps:>12}   checked one by one\n\
+         {early}steps         {steps:>12}   each checked for violations\n\
          {verdict}\n",
         campaign.faults.name()
     )
