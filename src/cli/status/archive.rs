@@ -64,7 +64,7 @@ pub(crate) fn advice_at_stop(servers: &[Report]) -> Option<String> {
     let whole = ids(servers, |archive| archive.keeping == Keeping::Whole);
     let holders = if whole.is_empty() { "all servers".to_owned() } else { named(whole) };
     Some(format!(
-        "cursors still need {} of the archive: keep archive.dir of {holders}, as well as the saved state",
+        "cursors still need {} of archived transactions, so keep archive.dir on {holders} along with the saved state",
         size(needed)
     ))
 }
@@ -102,8 +102,8 @@ fn too_few_are_on(servers: &[Report]) -> Option<String> {
         return None;
     }
     Some(format!(
-        "the archives will not keep transactions for cursors, because too few servers have an archive (a majority \
-         is needed). Set archive.size at {}",
+        "the archives will not keep transactions for cursors, because archiving is off on a majority of the servers. \
+         Set archive.size on {}",
         named(off)
     ))
 }

@@ -157,7 +157,7 @@ pub(super) fn details(server: &Report) -> Vec<String> {
     let Some(data) = &server.data else { return Vec::new() };
     let Some(backlogs) = &server.backlogs else { return Vec::new() };
     let Some((retain_data, backlog)) = data.limit_bytes.zip(backlogs.limit_bytes) else {
-        let unused = "none so far, and no participant has been registered".to_owned();
+        let unused = "none so far (and no registered participants)".to_owned();
         return [unused].into_iter().chain(offers(server)).chain(shortage(server)).collect();
     };
     let count = backlogs.registered;

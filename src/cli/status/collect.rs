@@ -189,12 +189,12 @@ impl Source {
         }
         if seen.servers.iter().any(|server| server.not_told == Some("no_key")) {
             return Some(Error::no(
-                "no server has a stats file on this host, and no server can be queried. See the previous message for \
-                 the reason",
+                "no status is available. This host has no stats files, and the servers cannot be queried (the previous \
+                 message says why)",
             ));
         }
         if let Some(refusal) = refused_sends::warning(&seen.servers) {
-            return Some(Error::no(format!("no server of {} answers, and {refusal}", config.path().display())));
+            return Some(Error::no(format!("no server listed in {} answers, and {refusal}", config.path().display())));
         }
         let range = file_range(config);
         // A closed port is reported at once, so a silent server may still be running.
@@ -205,8 +205,9 @@ impl Source {
             ""
         };
         Some(Error::no(format!(
-            "no server of {} answers, and none has run on this host (no stats file at {}). Start a server with \
-             `ordain serve`. If one was started with --set state_dir=..., pass the same option to this command{others}",
+            "no server listed in {} answers, and this host has no stats files (looked for {}). Start a server with \
+             `ordain serve`. If you started a server with --set state_dir=..., pass the same option to this \
+             command{others}",
             config.path().display(),
             range
         )))

@@ -52,7 +52,7 @@ pub(crate) fn no_room(servers: &[Report]) -> Option<String> {
     let mib = shortfall.div_ceil(1 << 20);
     (shortfall > 0).then(|| {
         format!(
-            "not enough disk space to save the state when stopping {}: free at least {mib} MiB in journal.dir",
+            "not enough disk space for {} to save the state at shutdown: free at least {mib} MiB in journal.dir",
             named(ids)
         )
     })
@@ -69,12 +69,12 @@ pub(super) fn lost_vote(server: &Report) -> Option<String> {
     let id = server.id?;
     let journal = of_live(server)?;
     let why = match journal.state {
-        "failed" => "its journal has failed; see its log for the reason".to_owned(),
+        "failed" => "its journal has failed; the server's log says why".to_owned(),
         "stalled" => format!("a sync has taken {} so far", long(journal.unsynced_ms)),
         // Before it is a member, it has no vote to lose.
         "rewriting" if has_no_state(server) => return None,
         "rewriting" if server.epoch.is_some() && !matches!(server.state, Some("learner" | "lost")) => {
-            "it must write a complete checkpoint first".to_owned()
+            "the server must first write a complete checkpoint".to_owned()
         }
         _ => return None,
     };
@@ -102,7 +102,7 @@ pub(super) fn heirs(servers: &[Report]) -> Option<String> {
     let heirs = || servers.iter().filter(|server| is_heir(server));
     let first = heirs().next()?;
     let missing: Vec<u64> = servers.iter().filter(|server| !is_live(server)).filter_map(|server| server.id).collect();
-    let start = format!("the state was recovered from disk by {}", named(heirs().filter_map(|heir| heir.id)));
+    let start = format!("{} recovered the state from disk", named(heirs().filter_map(|heir| heir.id)));
     let awaited = if missing.is_empty() { "the others".to_owned() } else { named(missing) };
     let then = end_of_wait(servers, first)?;
     Some(format!("{start}, and the cluster is waiting for {awaited}. {then}"))
@@ -116,8 +116,8 @@ fn end_of_wait(servers: &[Report], heir: &Report) -> Option<String> {
     let shortest_wait = servers.iter().filter_map(of_live).filter_map(wait_left_ms).min_by(f64::total_cmp);
     let words = match shortest_wait {
         Some(0.0) => {
-            "The wait is ending now: the majority will continue on its own, unless its journals prove to be out of \
-             date"
+            "The servers that are up are about to stop waiting and resume ordering, unless their journals turn out to \
+             be stale"
                 .to_owned()
         }
         Some(left) if left.is_finite() => {
@@ -132,17 +132,20 @@ fn end_of_wait(servers: &[Report], heir: &Report) -> Option<String> {
         None if voters < needed => {
             let stateless: Vec<u64> =
                 servers.iter().filter(|server| has_no_state(server)).filter_map(|server| server.id).collect();
-            let none =
-                if stateless.is_empty() { String::new() } else { format!(" ({} found no state)", named(stateless)) };
-            format!("Ordering cannot continue until {needed} of {} servers have their state{none}", servers.len())
+            let none = if stateless.is_empty() {
+                String::new()
+            } else {
+                format!(" ({} found no saved state)", named(stateless))
+            };
+            format!("Ordering cannot continue until {needed} of {} servers have recovered{none}", servers.len())
         }
         None => match heir.journal.as_ref()?.patience_ms {
             Some(patience) => format!(
-                "If only a bare majority of the servers is present, ordering continues after \
-                 a wait of {} (journal.patience)",
+                "If only a bare majority of the servers comes back, those servers will wait {} (journal.patience) \
+                 before they resume ordering",
                 long(patience)
             ),
-            None => "Because journal.patience = never, ordering needs one server more than a bare majority".to_owned(),
+            None => "Ordering will not resume with only a bare majority, because journal.patience = never".to_owned(),
         },
     };
     Some(words)
@@ -174,14 +177,15 @@ fn power_cut(server: &Report, all: &[Report]) -> Option<String> {
     }
     if !in_memory.is_empty() {
         return Some(format!(
-            "the order would not survive a power cut of all servers: journal.dir is in memory at {}; move it to a disk",
+            "the order would not survive a power cut of all servers: journal.dir is in memory on {}. Move that \
+             directory to a disk",
             named(in_memory)
         ));
     }
     let lacking = named((1..=server.servers?).filter(|id| !durable.contains(id)));
     Some(format!(
         "the order would not survive a power cut of all servers. At least {needed} of {servers} journals are needed, \
-         but there is no up-to-date journal at {lacking}"
+         but there is no up-to-date journal on {lacking}"
     ))
 }
 
@@ -257,7 +261,7 @@ pub(crate) fn details(server: &Report) -> Vec<String> {
     lines.extend(bad_disks(alone));
     lines.extend(journal.recovered.map(|last| format!("recovered from disk at startup, up to order number {last}")));
     if is_heir(server) {
-        lines.push("restarted from its journal, and waiting to rejoin".to_owned());
+        lines.push("the server has restarted from its journal and is waiting to rejoin".to_owned());
     }
     lines
 }
@@ -334,7 +338,8 @@ mod tests {
     #[test]
     fn too_little_room_to_save_is_reported() {
         let warning = no_room(&[asked(0, |_, house| house.save_lacks_bytes.set(3 << 20))]).unwrap();
-        assert!(warning.ends_with("stopping server 1: free at least 3 MiB in journal.dir"), "{warning}");
+        let end = "for server 1 to save the state at shutdown: free at least 3 MiB in journal.dir";
+        assert!(warning.ends_with(end), "{warning}");
     }
 
     #[test]

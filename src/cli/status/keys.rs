@@ -48,8 +48,8 @@ pub(super) fn may_read_status(key: &Path, name: &str) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::permission(format!(
-        "{}: the key of principal {name} cannot read status; create a monitor key with `ordain keygen --monitor NAME \
-         FILE`, or pass only --config FILE",
+        "{}: this is a client key (for {name}), so it cannot read status. Create a monitor key with `ordain keygen \
+         --monitor NAME FILE`, or pass only --config FILE to use the cluster key",
         key.display()
     )))
 }

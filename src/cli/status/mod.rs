@@ -64,10 +64,10 @@ table shows the eight that have used the most of their quotas.
       still warn that a limit is near, that the journals would not survive a
       power cut, or that a participant is near its quota or backlogged.
   1   The cluster is ordering transactions, but has a problem, which the line
-      names. Problems include a full backlog for a reader of the entire order, a
-      stopped replica, and a stalled service (a call has waited 10 s, and no
-      replica has made progress). Add --ignore-services to check only whether a
-      server may be stopped.
+      names. For example, a replica has stopped, a service is stalled, or a
+      reader of the entire order has a full backlog. A service is stalled if a
+      call has waited 10 s and no replica has made progress. Add
+      --ignore-services to check only whether a server may be stopped.
   69  The cluster is not ordering transactions, or too few servers answer to
       tell.
   77  This user may not read the key or the stats files.
@@ -81,30 +81,29 @@ and null means unknown.
                  change); draining (shutting down); no_quorum (cannot reach a
                  majority); or lost (too many servers lost their state, see
                  `ordain restore --help`)
-  running        null if the server did not answer, and its process is not
-                 visible from this host
+  running        whether the server is running; null if it did not answer and
+                 its process is not visible from this host
   ended          how the server exited; drained means gracefully. For a server
-                 that does not answer, its peers report whether it has left
-                 without rejoining
+                 that does not answer, this field comes from its peers
   frozen         the process exists, but it did not answer and its stats file is
                  over 1 s old; paused means that it is suspended, as by SIGSTOP
   unwritten_ms   the time since a queried server last wrote its stats file
-  denied         the file that this user may not read, if there is no other
-                 source
-  stranger       set if the server at this address belongs to another instance;
-                 this is that instance, and no other details are shown
+  denied         the key or stats file that this user may not read, if the
+                 status is unavailable for that reason
+  stranger       the instance id of the server at this address, if that server
+                 belongs to another instance. No other details are then shown
   second_process the id and address of a process that uses the id of a live peer
   slow           the servers that this server considers slow. set_aside:
                  ordering does not wait for the slow server; cause: network or
                  host; response_us: its response time; given_up: what the
-                 cluster loses if it cannot keep up, either speed (ordering
-                 waits for it) or spare_vote (do not stop another server)
-  limits         used and limit for participant_ids and sessions, and for the
-                 principal that uses the most (principal_ids,
-                 principal_sessions)
-  safe_to_stop   all servers are members and none is suspected. If one is
-                 stopped, the others keep ordering and have every transaction
-                 that cursors need
+                 cluster loses if that server cannot keep up, either speed
+                 (ordering waits) or spare_vote (do not stop another server)
+  limits         the usage (used) and limit of participant_ids and sessions.
+                 principal_ids and principal_sessions give the same figures for
+                 the principal that uses the most
+  safe_to_stop   whether this server may be stopped. If true, all servers are
+                 members and none is suspected. The others would keep ordering,
+                 and would still have every transaction that cursors need
   d_ns           the failure timeout, D. d_parts: two network hops, the
                  retransmission timeout (eta_ns, counted twice), the reordering
                  window (omega_ns), the relay delay, and this server's worst
@@ -132,8 +131,8 @@ and null means unknown.
                  target_ns: the target lag; shares: the busiest principals
   retention      how many seconds of records (records_s) and transaction ids
                  (ids_s) are retained, or null if none has been dropped yet.
-                 retries_checked: an older retry is never ordered twice, but is
-                 answered from an archive or refused
+                 retries_checked: a retry that arrives later than that is
+                 answered from an archive or refused, and never ordered twice
   data           payloads. in_force: the cluster has had a payload or a
                  registered participant, so older releases cannot join;
                  retained_bytes out of limit_bytes; offers: each server's
@@ -154,7 +153,7 @@ and null means unknown.
                  counts of files; lost: transactions deleted before the size or
                  age limit was reached; hole: the newest gap that all archives
                  share (first, last), and the total missing in such gaps;
-                 stall_s: how long no archive has kept up
+                 stall_s: how long all archives have been stalled
   journal        state: off, synced, rewriting (no complete checkpoint yet),
                  stalled (a sync is taking over 1 s), or failed (until a
                  restart). survives_power_cut: whether the order would survive a
@@ -183,8 +182,8 @@ and null means unknown.
                  network device provides them, or why not
   eps_ns         the clock error bound. For a peer, it is the sum of both
                  servers' errors, or null if either clock is not trusted. For
-                 the server, it is the largest such sum, which is added to D
-                 once, or null if its clock is not trusted
+                 this server, it is the largest such sum, or null if its clock
+                 is not trusted. The server adds this bound to D once
   peers          heard: ms since the peer was last heard, or null if never;
                  one_way_fault: the peer is heard, but has not heard this server
                  for 1 s; delay_us: the one-way delay, if both servers trust

@@ -45,10 +45,10 @@ impl Retention {
     /// Its line in a server's page.
     pub(crate) fn words(&self) -> String {
         let covers =
-            |seconds: Option<f64>| seconds.map_or_else(|| "the entire order".to_owned(), |s| format!("{s:.1} s"));
+            |seconds: Option<f64>| seconds.map_or_else(|| "the full history".to_owned(), |s| format!("{s:.1} s"));
         let checked = if self.retries_checked { self.late_retries.words() } else { "are not checked" };
         format!(
-            "records cover {}, transaction ids cover {}; late retries {checked}",
+            "memory holds {} of records and {} of transaction ids; late retries {checked}",
             covers(self.records_s),
             covers(self.ids_s)
         )

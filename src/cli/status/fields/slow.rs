@@ -65,13 +65,13 @@ impl SlowServer {
         let state = if self.set_aside { "is excluded as slow" } else { "is slow" };
         let response = self.response_us.map_or_else(String::new, |us| format!(" (it responds in {:.1} ms)", us / 1e3));
         let follows = match self.cost {
-            None if self.set_aside => "The other servers do not wait for it, but it is up and still votes",
-            None => "It still keeps up with voting",
+            None if self.set_aside => "The server is still up and voting, but the others do not wait for it",
+            None => "The server is still voting on time",
             Some(GivenUp::Speed) => {
-                "It cannot keep up, so the cluster is slowing down to let this server keep voting (see slow.keep)"
+                "The server cannot keep up, so the cluster is slowing down to avoid leaving it behind (see slow.keep)"
             }
             Some(GivenUp::SpareVote) => {
-                "It cannot keep up with voting, so the cluster cannot tolerate another failure: do not stop another \
+                "The server is falling behind, so the cluster cannot tolerate another failure: do not stop another \
                  server (see slow.keep)"
             }
         };
