@@ -610,7 +610,7 @@ fn text(summary: &Summary, campaign: &Campaign) -> String {
          reader calls\n\
          payloads      {entries_with_data:>12}   ordered; {registrations} participant changes, {acks} acks, \
          {backlogged} entries refused by a full backlog\n\
-         long payloads {entries_with_long_data:>12}   in {with_long_data} schedules; {long_data_cut} interrupted partway, \
+         long payloads {entries_with_long_data:>12}   in {with_long_data} schedules; {long_data_cut} interrupted, \
          {snapshots_amid_pieces} snapshots loaded in the middle of a payload\n\
          cursors       {cursors:>12}   added; {cursor_acks} acks, {cursors_dropped} dropped automatically\n\
          archives      {with_archives:>12}   schedules; {archive_faults} faults, {late_retries} late retries answered\n\
