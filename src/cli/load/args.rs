@@ -23,55 +23,66 @@ const EXAMPLES: &str = "Examples:
   ordain load --config d/ordain.toml --workload subscribers --rate max --target-p99 5ms --duration 60s
   ordain load --config d/ordain.toml --service 7 --data-from calls.txt --rate 500 --json
 
-A load test writes real transactions. They consume order numbers and push older records out of retention. Each \
-participant id stays in the servers' table (ledger.participants), and each of the --clients uses a session during the \
-test.
+A load test writes real transactions. They consume order numbers and push older records out of retention. Every \
+participant id that the test uses stays in the servers' participant table, whose size is ledger.participants. Each of \
+the --clients also occupies a session during the test.
 
-Latency is measured from the time a request was scheduled to be sent, so stalls are included. It ends at the first \
-answer, even a provisional one. With subscribers it ends when the last subscriber has read the transaction, and with \
-calls when the result arrives. A refused or unanswered request is `lost`, and counts as slower than any answer. In \
-JSON, offered_latency_us and offered_service_us follow that rule. latency_us, service_us and a step's p99_us cover \
-only the answered requests, so losing requests can make them look better.
+Latency is measured from the time a request was scheduled to be sent, so stalls are included. The measurement ends at \
+the first answer, even a provisional one. With --workload subscribers, it ends when the last subscriber has read the \
+transaction. For a call, it ends when the result arrives.
 
-The report excludes the warm-up. A request's `latency` has two parts: `send lag`, which is how late the load \
-generator sent the request, and `from send to answer`. If the report warns that the generator itself was late, use \
-the second part. Requests that were never sent because of backpressure count as refused, with the reason `held_back`.
+A refused or unanswered request is `lost`, and counts as slower than any answered request. In JSON, \
+offered_latency_us and offered_service_us include the lost requests. The fields latency_us, service_us and a step's \
+p99_us exclude them, so these fields can look better when requests are lost.
+
+The report excludes the warm-up. A request's `latency` has two parts: `send lag` and `from send to answer`. The send \
+lag is how late the load generator sent the request. If the report warns that the generator itself was late, judge \
+the cluster by `from send to answer`. Requests that were never sent because of backpressure count as refused, with \
+the reason `held_back`.
 
 A run misses --target-p99 if its p99 is above the target, or if more than 1 % of the requests are lost. With fewer \
-than 100 requests, the maximum latency is used instead of the p99. The run also misses this target if the last answer \
-arrives more than 5 % of the duration after the planned end, or if any request is unanswered and --target-ordered is \
-not given. `--rate max` estimates the highest rate in short steps (1/40 of the duration each), and then confirms it \
-in long steps (1/5 each). In JSON, the result is best_rate.
+than 100 requests, the maximum latency is used instead of the p99. A run also misses this target if it overruns \
+--duration by more than 5 % while waiting for answers. Unless you also give --target-ordered, a single unanswered \
+request is enough to miss --target-p99.
 
-A run misses all targets if it was interrupted, if the service declined more than half of the calls, or if a server \
-answered no requests or was avoided for 90 % of the time. To test while a server is down, choose another one with \
---server. The report then lists the unused servers next to the targets. In JSON, see workload.declined, servers and \
-warnings.
+`--rate max` estimates the highest rate in short steps (1/40 of the duration each), and then confirms that rate in \
+long steps (1/5 each). In JSON, the result is best_rate.
 
-`host hiccups` shows pauses of the machine that runs the load generator: an idle thread wakes every millisecond and \
-records how late it is. These pauses also add to the latency, and are never subtracted. The interval log stores them \
-under the tag host_hiccups.
+A run misses all targets if you interrupt it, or if the service declines more than half of the calls. It also misses \
+them if a server answers no requests, or if the load generator has to avoid a server for at least 90 % of the run. To \
+test while a server is down, use --server to pick a running server. The report then lists the unused servers next to \
+the targets. In JSON, see workload.declined, servers and warnings.
+
+`host hiccups` shows pauses of the machine that runs the load generator. To measure them, an idle thread wakes every \
+millisecond and records how late it woke. The reported latencies include these pauses. The --hist file stores the \
+pauses under the tag host_hiccups.
 
 The latency breakdown is based on about 1,000 sampled requests per second. The column `median` averages the samples \
-between the 45th and 55th percentiles. `slowest 1 %` averages those above p99, and needs 1,000 samples. `mean` \
-averages all samples, so it reveals a fault that affects only some requests. The report blames a server or link if it \
-accounts for three quarters of the requests that were delayed in a part, so spread the load over all servers. A link \
-that is blamed for `slowest peer` is losing packets. In JSON, breakdown.median, breakdown.slowest_hundredth and \
-breakdown.mean contain total_us, parts_us, largest, servers, other_causes and host_paused_us, or are null if there \
-are too few samples.
+between the 45th and 55th percentiles. `slowest 1 %` averages the samples above p99, and needs at least 1,000 samples \
+in total. `mean` averages all samples, so it reveals a fault that affects only some requests. In JSON, the columns \
+are breakdown.median, breakdown.slowest_hundredth and breakdown.mean. Each contains total_us, parts_us, largest, \
+servers, other_causes and host_paused_us. A column with too few samples is null.
 
-With subscribers or calls, a request counts as `ordered` only once it has been read or has a result. Otherwise it \
-counts as `unanswered`, or as refused with the reason `failed` if the service reported a failure. In JSON, \
-workload.incomplete counts these requests by reason, and workload.answer_us is the latency up to the servers' answer. \
---service needs only write permission, and a running replica for its first id.
+Each row of the breakdown is one part of the latency. The report blames a server or link for a row if three quarters \
+of the requests that were delayed there involve that server or link. This comparison needs the load to be spread over \
+all servers. If a link is blamed for the row `slowest peer`, that link is losing packets.
 
-The built-in participants run inside the load generator and are not registered. Each key has its own ids for them. To \
-include the cost of backlogs, as the published figures do, run `ordain participant add ID --quota 16MiB` for each of \
-the participant_ids in the JSON, and remove those participants after your tests.
+With subscribers, a request counts as `ordered` only once they have read it. A call counts as `ordered` only once its \
+result arrives. A request that times out before then counts as `unanswered`. A call that fails in the service counts \
+as refused, with the reason `failed`. In JSON, workload.incomplete counts both kinds by reason, and \
+workload.answer_us is the latency up to the servers' answer.
 
---trace, --hist and --report overwrite an existing file only if it is of the same kind. If the disk fills up, the \
-file ends with a complete line, and the exit status is 1. The files are written before the results are printed. If \
-standard output is closed, the results go to standard error, and the exit status is 1.
+To use --service, your key needs only write permission. The first id that you list must have a running replica.
+
+The participants of --workload run inside the load generator, and their ids depend on the key that you use. They are \
+not registered, so the servers keep no backlog of unread transactions for them. Our published figures include the \
+cost of those backlogs. To include it too, run `ordain participant add ID --quota 16MiB` for each id in the JSON's \
+participant_ids range. Remove those participants after your tests.
+
+--trace, --hist and --report overwrite only files of their own format; for example, --trace can replace an earlier \
+trace. If the disk fills up, the file ends at its last complete line, and the exit status is 1. The files are written \
+before the results are printed. If standard output is closed, the results go to standard error, and the exit status \
+is 1.
 
 Exit status: 1 if an order number was assigned twice, all requests were refused, a target was missed, or the run was \
 interrupted; 69 if no request was answered; 77 if the key is missing a permission that the workload needs.";
@@ -94,12 +105,12 @@ pub struct Args {
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = span)]
     pub(super) warmup: Span,
     /// Run a production-like workload, with 256-byte payloads and 4 participants that have test ids. With
-    /// `subscribers`, two of them read and acknowledge each transaction; with `calls`, one reads it and returns a
-    /// result; with `sends`, nobody reads it
+    /// `subscribers`, two participants read and acknowledge each transaction. With `calls`, one participant reads the
+    /// transaction and returns a result. With `sends`, the transactions are not read
     #[arg(long, value_name = "subscribers|calls|sends", value_parser = workload)]
     workload: Option<Workload>,
-    /// Call your own service, which really applies every call. With several ids, each call involves all of them, and
-    /// the first returns the result
+    /// Send calls to your own service, which will really apply them. If you list several participant ids, each call
+    /// goes to all of them, and the first participant returns the result
     #[arg(long, value_name = "ID,...", value_parser = service)]
     #[arg(conflicts_with_all = ["participants", "participant_space", "skew", "test_ids"])]
     service: Option<Ids>,
@@ -107,8 +118,8 @@ pub struct Args {
     /// directory: each non-hidden file in it is one payload
     #[arg(long, value_name = "FILE", conflicts_with = "data_bytes")]
     pub(super) data_from: Option<PathBuf>,
-    /// The number of client sessions, each with up to 64 requests in flight. Sessions of earlier runs count against the
-    /// servers' limits until ledger.session_ttl has passed
+    /// The number of client sessions, each with up to 64 requests in flight. Sessions left by earlier runs count
+    /// against the servers' session limits until they expire (ledger.session_ttl)
     #[arg(long, value_name = "C", default_value_t = 64, value_parser = |text: &str| number(text, 1..=1_u32 << 20))]
     pub(super) clients: u32,
     /// How many participants each transaction has [default: 1..3, or the workload's]
@@ -124,28 +135,31 @@ pub struct Args {
     /// How participants are chosen: uniformly, or skewed so that the k-th participant has the weight 1 / k^S
     #[arg(long, value_name = "uniform|zipf:S", default_value = "uniform", value_parser = skew)]
     pub(super) skew: Skew,
-    /// How many earlier transactions each answer lists per participant [default: 4, or 0 with a workload]
+    /// How many of each participant's previous transactions the servers list in an answer [default: 4, or 0 with a
+    /// workload]
     #[arg(long, value_name = "H", value_parser = |text: &str| number(text, 0..=16_u8))]
     history: Option<u8>,
-    /// Payload size in bytes, up to the servers' write.data_max (at most 64,000). Once the cluster has ordered a
-    /// payload, servers whose release does not support payloads can no longer join. The same applies to payloads above
-    /// 1,024 bytes [default: 0, or 256 with a workload]
+    /// Payload size in bytes, up to the servers' write.data_max (at most 64,000). Sending payloads prevents servers
+    /// from joining later if their release is too old to support that payload size. Some old releases support no
+    /// payloads, and others only 1,024 bytes [default: 0, or 256 with a workload]
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 0..=LONG_DATA_MAX))]
     data_bytes: Option<usize>,
     /// Keep the transactions in the order in which they are sent. This uses one session, with as many requests in
-    /// flight as all --clients together. Afterwards, servers from releases without this feature can no longer join
+    /// flight as all --clients together. After such a run, a server cannot join the cluster if its release is too old
+    /// to support in-order sending
     #[arg(long)]
     pub(super) in_order: bool,
-    /// The server to send to, or `spread` for all of them; retries may go to another
+    /// The server to send to, or `spread` to use all servers. Retries may go to a different server
     #[arg(long, value_name = "N|spread", default_value = "spread", value_parser = choice)]
     pub(super) server: Choice,
     /// The maximum number of requests in one datagram, or `auto` for as many as fit
     #[arg(long, value_name = "K|auto", default_value = "auto", value_parser = per_datagram)]
     pub(super) per_datagram: PerDatagram,
-    /// Coalesce datagrams to one server in the network stack (GSO, GRO): both ways, only when sending, or never
+    /// When to let the kernel batch datagrams (GSO, GRO): when sending and receiving, only when sending, or never
     #[arg(long, value_name = "both|send|off", default_value = "both", value_parser = offload)]
     pub(super) offload: Coalesce,
-    /// The load generator's network I/O backend, like engine.path for a server; af_xdp needs root, or capabilities
+    /// The load generator's network I/O backend, like engine.path for a server. To use af_xdp, run as root or with the
+    /// Linux capabilities for AF_XDP
     #[arg(long, value_name = "auto|io_uring|plain|af_xdp", default_value = "auto", value_parser = path)]
     pub(super) path: Path,
     /// Busy-poll instead of sleeping; this uses a full CPU core
@@ -154,7 +168,8 @@ pub struct Args {
     /// The distribution of the requests' start times
     #[arg(long, value_name = "poisson|uniform", default_value = "poisson", value_parser = arrival)]
     pub(super) arrival: Arrival,
-    /// How long to wait for a request's answer, and with a workload also for its subscribers or its result
+    /// How long to wait for a request's answer. With a workload, the timeout also covers the wait for the subscribers
+    /// or the call's result
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = span)]
     pub(super) timeout: Span,
     /// Write latencies second by second, in the HdrHistogram log format
@@ -169,8 +184,8 @@ pub struct Args {
     /// Fail if the p99 latency is above this; lost requests count as the slowest [default with --rate max: 10ms]
     #[arg(long, value_name = "TIME", value_parser = span)]
     target_p99: Option<Span>,
-    /// Fail unless this share of the requests is ordered, such as 99.9% [default with --rate max: 100%; with
-    /// --target-p99 alone: 99%, and no request unanswered]
+    /// Fail unless at least this share of the requests is ordered, such as 99.9%. If you give only --target-p99 at a
+    /// fixed rate, 99% must be ordered and every request must be answered [default with --rate max: 100%]
     #[arg(long, value_name = "PERCENT")]
     target_ordered: Option<Share>,
     /// Repeat the start times and participants of the run with this seed. Sessions and transaction ids are new in every
@@ -219,8 +234,8 @@ impl Args {
         }
         if space > BUILT_IN_MAX && workload.is_some_and(Workload::is_built_in) {
             return Err(Error::usage(format!(
-                "--participant-space {space}: a workload runs at most {BUILT_IN_MAX} participants; for more, run \
-                 several load tests, each with its own key"
+                "--participant-space {space} is too large, because this workload can run at most {BUILT_IN_MAX} \
+                 participants. To test with more, run several load tests, each with its own key"
             )));
         }
         shape.participant_space = space;

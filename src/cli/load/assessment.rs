@@ -24,8 +24,8 @@ const AVOIDED_MIN_S: f64 = 0.25;
 const INTERRUPTED: &str = "interrupted: the results cover only part of the run";
 const ABOUT_DECLINES: &str = "declined calls count as ordered, but may be much cheaper for the service than successful \
      calls. For realistic results, use --data-from with calls that succeed";
-const ABOUT_SERVERS: &str = "run `ordain status` to see whether a server is down or excluded as slow. If a server \
-     is healthy but caused a failover, check the network between that server and this host";
+const ABOUT_SERVERS: &str = "run `ordain status` to see whether a server is down or excluded as slow. If the servers \
+     are healthy, check the network between them and this host";
 
 /// What has happened during a run, apart from its requests.
 #[derive(Debug, Default)]

@@ -75,10 +75,10 @@ fn hint(part: Part, report: &Report) -> Option<&'static str> {
     match part {
         Part::DiskSync => Some("`ordain status` shows each server's sync times"),
         Part::Participant if is_built_in => Some(
-            "the built-in participants run no application code, so this is overhead in their thread or network delay \
-             to the servers",
+            "the built-in participants run no application code, so the time was spent in the load generator or on the \
+             network to the servers",
         ),
-        Part::Participant => Some("this includes the network between the servers and the service's replicas"),
+        Part::Participant => Some("that part includes the network between the servers and the service's replicas"),
         _ => None,
     }
 }

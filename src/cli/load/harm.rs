@@ -62,8 +62,8 @@ pub(super) fn notes(
     }
     let Rate::PerSecond(rate) = args.rate else {
         notes.push(
-            "--rate max overloads the cluster: other clients will see higher latency, and records will leave the \
-             servers' memory quickly"
+            "--rate max overloads the cluster. Other clients will see higher latency, and the test will quickly push \
+             their transactions out of the servers' memory"
                 .to_owned(),
         );
         notes.extend(config.and_then(|config| table(shape, f64::INFINITY, config)));
@@ -80,9 +80,9 @@ pub(super) fn notes(
     // Without one, the load does harm if it fills the retention, and replaces a record before a client gives up.
     if !has_archive && requests > records && records / rate < seconds(timeout) {
         notes.push(format!(
-            "at this rate the servers remember a transaction for only {:.1} s, but clients retry for {}. A late retry \
-             will be refused if the servers have already forgotten its transaction. See ledger.retain_entries, \
-             ledger.retain_parts and archive.size",
+            "a late retry may be refused during this load test. At this rate, the servers remember a transaction for \
+             only {:.1} s, but clients retry for {}. To avoid the refusals, lower --rate, raise ledger.retain_entries \
+             and ledger.retain_parts, or enable the archive (archive.size)",
             records / rate,
             human(timeout)
         ));

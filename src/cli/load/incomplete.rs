@@ -64,8 +64,8 @@ fn explain(reason: &str, summary: &Summary) -> String {
              or check the network from the servers to this host"
             .to_owned(),
         NO_RESULT => {
-            "had no result in time, so they count as unanswered. Check that the participant keeps up, and look for \
-             packet loss at the participant and at this host"
+            "their results did not arrive in time, so they count as unanswered. Check that the participant is keeping \
+             up, and look for packet loss on its host and on this host"
                 .to_owned()
         }
         // The load's own participants cannot be started.
@@ -75,14 +75,14 @@ fn explain(reason: &str, summary: &Summary) -> String {
                 .to_owned()
         }
         NO_REPLICA => {
-            "no replica answered, so they count as unanswered; check that a replica is running and can reach the \
-             servers"
+            "no replica of the service answered, so the requests count as unanswered. Check that a replica is running \
+             and can reach the servers"
                 .to_owned()
         }
         FAILED => {
             // The reason is another program's, and must not steer the terminal.
             let first = summary.first_failure.as_deref().unwrap_or_default().escape_debug();
-            format!("failed in the service, so they count as refused; first reason: {first}")
+            format!("then failed in the service, so they count as refused (first reason: {first})")
         }
         other => other.to_owned(),
     }
