@@ -115,7 +115,8 @@ impl Dir {
         let dir = OpenOptions::new().read(true).custom_flags(flags).open(&self.path)?;
         dir.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => io::Error::other(
-                "another server is using this directory; put `{id}` into archive.dir, so that each server has its own",
+                "another server is using this directory. To give each server its own, include the placeholder `{id}` \
+                 in archive.dir",
             ),
             TryLockError::Error(cause) => cause,
         })?;

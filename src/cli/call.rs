@@ -19,8 +19,8 @@ const EXAMPLES: &str = "Examples:
   ordain call --config d/ordain.toml --participants 4200000001 --data 'add apples 5'
   ordain call --config d/ordain.toml --participants 4200000001,4200000002 --data 'move 5 from a to b' --json
 
-Prints the result of the first participant. If the call times out, or you press Ctrl-C, a command for retrying it is \
-printed. That command returns the same result, and never applies the transaction twice.
+The command prints the first participant's result. If the call times out or you press Ctrl-C, it prints a command that \
+you can run to retry the call. The retry returns the same result, and never applies the transaction twice.
 
 Exit status: 0 the result was printed; 1 the call was refused, was declined by the service, or failed; 69 timed out; \
 77 permission denied for this key.";

@@ -27,10 +27,10 @@ const CHECK_EXAMPLE: &str = "Examples:
   ordain config check d/ordain.toml
   ordain config check --id 2
 
-The command checks this host's addresses, memory, ports, disk space, journal, archive directory and permissions, and \
-the number of servers. It is safe to run while the server is running, and exits with the same status as `serve` would. \
-On a host without a server, it checks only the file, and prints a warning. It cannot see the resource limits of a \
-systemd unit, and does not attach AF_XDP.";
+The command checks this host's addresses, memory, ports, disk space, journal, archive directory and permissions. It \
+also checks the number of servers in the file. It is safe to run while the server is running, and exits with the same \
+status as `serve` would. If no server belongs on this host, the command checks only the file, and prints a warning. It \
+does not check the resource limits of a systemd unit, or whether AF_XDP can be attached.";
 const SHOW_EXAMPLES: &str = "Examples:
   ordain config show d/ordain.toml
   ordain config show d/ordain.toml --set ledger.profile=laptop --json";
@@ -178,8 +178,8 @@ fn servers_to_check(config: &Config, hosts: Hosts) -> Result<ServerSet, Error> {
         return Ok(ServerSet::of(ServerId::default()));
     }
     out::warning(format_args!(
-        "ordain: warning: {path}: the file lists no server with an address of this host, so no server can start here. \
-         Only the file was checked, not the host. {}",
+        "ordain: warning: {path}: no server can start here, because none of the servers' addresses belongs to this \
+         host. Only the file was checked, not the host. {}",
         translation_advice(config)
     ));
     Ok(ServerSet::EMPTY)
@@ -217,8 +217,8 @@ fn check_archive(config: &Config, id: ServerId) -> Result<(), Error> {
         Error::new(
             status,
             format!(
-                "the archive of server {id} would fail here: {}: {cause}. Make the directory writable, or change \
-                 archive.dir",
+                "server {id} would not be able to use its archive directory {}: {cause}. Make the directory writable, \
+                 or change archive.dir",
                 dir.display()
             ),
         )
@@ -260,8 +260,8 @@ fn check_hosts(config: &Config) -> Result<Hosts, Error> {
                 "ordain: warning: {path}: server {id}: cannot resolve the host name {host} ({cause})"
             )),
             Ok(_) if known.iter().filter(|address| !address.ip().is_loopback()).count() > 1 => out::note(format_args!(
-                "ordain: {path}: server {id}: the host name {host} resolves to {}; the server listens on all of these \
-                 addresses, and others may connect to any of them",
+                "ordain: {path}: server {id}: the host name {host} resolves to {}. The server listens on all of these \
+                 addresses, so clients and other servers can use any of them",
                 listed(known)
             )),
             Ok(_) => {}

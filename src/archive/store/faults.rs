@@ -120,7 +120,7 @@ impl<F: Files> Store<F> {
         let text = cause.to_string();
         if self.log.failure.as_ref() != Some(&text) {
             self.log.notes.push(format!(
-                "{text}. This server cannot archive transactions until that is fixed; it retries every second"
+                "{text}. This server cannot archive transactions until the error is fixed, and will retry every second"
             ));
             self.log.failure = Some(text);
         }
@@ -203,10 +203,10 @@ impl<F: Files> Store<F> {
         }
         if let Some(fork) = forks.first() {
             self.log.notes.push(format!(
-                "{} files belong to another history, which a rollback of the cluster discarded. The timestamps differ: \
-                 the files have order {}, but the cluster has order {}. The files were renamed to end in .lost. When \
-                 the archive needs space, it deletes these files first, so copy them elsewhere if you want to keep \
-                 them. To see their contents, run `ordain journal export`",
+                "{} files were renamed to end in .lost, because they belong to another history, which a rollback of \
+                 the cluster discarded. The files have transaction {}, whereas the cluster has {}. If you want to keep \
+                 the files, copy them elsewhere, because the archive deletes them first when it needs space. To see \
+                 their contents, run `ordain journal export`",
                 forks.len(),
                 fork.theirs,
                 fork.ours

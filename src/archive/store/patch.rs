@@ -268,8 +268,8 @@ impl<F: Files> Store<F> {
         let Some(Fetch { question, .. }) = self.history.fetch.take() else { return };
         self.history.peers.note_answer(&question, &question.numbers.clone().into());
         self.log.notes.push(format!(
-            "the archive of server {} has files from another history. The timestamps differ: that archive has order \
-             {}, but this archive has order {}. Those files will not be fetched",
+            "the archive of server {} has files from another history. Those files will not be fetched. They have \
+             transaction {}, whereas this archive has {}",
             question.peer, fork.theirs, fork.ours
         ));
     }

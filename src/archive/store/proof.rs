@@ -137,9 +137,9 @@ impl<F: Files> Store<F> {
         if !newly_marked.is_empty() {
             self.log.notes.push(format!(
                 "the copied files with order numbers {newly_marked} are not used yet. The server must first verify \
-                 that no rollback discarded their transactions, and it needs the archive files that follow them to do \
-                 so. Copy those later files too. If you are sure that no rollback discarded the transactions, you can \
-                 skip the check by deleting the empty files that end in .unproven"
+                 that no rollback discarded their transactions. That check needs the later archive files, so copy \
+                 those too. If you are sure that no rollback discarded the transactions, you can skip the check by \
+                 deleting the empty files that end in .unproven"
             ));
         }
         for (name, marker) in obsolete {

@@ -68,8 +68,8 @@ impl<F: Files> Store<F> {
         self.log.has_checked_disk = true;
         if self.limit_bytes < self.limits.size {
             self.log.notes.push(format!(
-                "archive.size is {} MiB, but the disk has space for only {} MiB of archive, so old transactions will \
-                 be deleted sooner than configured. Free up space, enlarge the disk, or lower archive.size",
+                "archive.size is {} MiB, but the disk has space for only {} MiB of archive files. Old transactions \
+                 will be deleted sooner than configured. Free up space, enlarge the disk, or lower archive.size",
                 self.limits.size >> 20,
                 self.limit_bytes >> 20
             ));

@@ -14,16 +14,20 @@ pub(crate) const HELP: &str = "Examples:
   ordain journal copy d/archive-1 /mnt/copies --size 500GiB
   ordain journal copy d/state-1 /mnt/copies/state-1
 
-From an archive, the command verifies and copies the files that are missing or incomplete in DIR. The server can keep \
-running, and you can repeat the command as often as you like. With --size, DIR ends up with the newest archive files \
-that fit, and older files are deleted, unless they belong to another cluster or are in a server's archive. The command \
-refuses to mix the histories from before and after a rollback, until you move the older files away or give it a new \
-DIR. Each run also checks 256 MiB of DIR's older files at random, and copies damaged ones again. The files of several \
-servers may share one DIR.
+If the source is an archive, the command verifies and copies each file that is missing or incomplete in DIR. The \
+server can keep running, and you can repeat the command as often as you like. Each run also checks a random 256 MiB of \
+the files already in DIR, and copies any damaged files again. You can copy the archives of several servers into one \
+DIR.
 
-From a state directory, the command copies the journal, for use with `ordain restore --lossless`. If the directory \
-contains an archive, the files that cursors need are copied too. The server must be stopped, and DIR must be new. \
-Never give such a copy to a server.
+With --size, the command keeps the newest archive files that fit, and deletes the older ones from DIR. It never \
+deletes another cluster's files, or files in a server's own archive.
+
+The command refuses to mix the histories from before and after a rollback. After a rollback, move the older files out \
+of DIR, or use a new DIR.
+
+If the source is a state directory, the command copies the journal, for use with `ordain restore --lossless`. If the \
+directory contains an archive, the command also copies the files that subscribers still need. The server must be \
+stopped, and DIR must be new. Never start a server directly from the copy.
 
 If the command is interrupted, repeat it.
 
@@ -60,8 +64,8 @@ fn show_archive(Mirrored { copied, deleted, bytes, flaws }: &Mirrored, to: &Path
     let flaws: Vec<String> = flaws.iter().map(ToString::to_string).collect();
     Err(Error::no(format!(
         "{to} is incomplete: {}. A restore cannot go past a gap. To fill the gap, copy another server's archive into \
-         the same directory. If no server has the missing transactions, take a new backup, which lets a restore start \
-         after the gap, and then move the files from before the gap to another directory",
+         the same directory. If no server has the missing transactions, take a new backup, so that a restore can start \
+         after the gap. Then move the files from before the gap to another directory",
         flaws.join("; ")
     )))
 }

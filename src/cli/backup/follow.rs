@@ -136,8 +136,8 @@ impl Follow<'_> {
             by_key.push(Cluster { payload_max, ..Cluster::new(Vec::new(), &Identity::derive(key, LOCAL)?) });
         }
         let status = format!(
-            "{} was restored as instance {successor}. This process has stopped copying transactions from the first \
-             site. It now only watches that site, and reports an error if the old cluster comes back",
+            "{} was restored as instance {successor}. This follower has stopped copying transactions from the old \
+             cluster. It now only watches that cluster, and will report an error if the cluster comes back",
             self.dir.display()
         );
         tracing::info!("{status}");
@@ -215,8 +215,8 @@ impl Host for Process<'_> {
     fn header(&self, instance: Instance) -> Header {
         let revoked = self.site.revoked(&[], &[]).unwrap_or_else(|problem| {
             tracing::warn!(
-                "backups continue, but may miss some key revocations. They record only those in the key file, because \
-                 a server's own list of revoked keys cannot be read: {problem}"
+                "backups continue, but may miss some key revocations. They will include only the revocations in the \
+                 key file, because a server's list of revoked keys cannot be read: {problem}"
             );
             Revoked::of_keys(&self.site.ring)
         });

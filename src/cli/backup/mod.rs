@@ -38,35 +38,36 @@ pub(super) mod inspect;
 const HELP: &str = "Examples:
   ordain backup monday.backup --config d/ordain.toml
   ordain backup last.backup --config d/ordain.toml --server 1      from the last survivor
-  ordain backup /mnt/copies --keep 14      names the file by the time, and deletes old ones
+  ordain backup /mnt/copies --keep 14      a timestamped file; keeps the newest 14 backups
   ordain backup - | gpg --encrypt --recipient ops > monday.backup.gpg
   ordain backup /var/lib/ordain-standby/site-b --follow site-b --size 100GiB --config primary.toml      a standby
 
-The file holds the servers' state at one position in the order: records, payloads, sequences, remembered ids, \
-registrations and backlogs. It includes every transaction that was answered before the command began. Ordering \
-continues during the backup. The state crosses the network encrypted, unless `encryption` is off.
+A backup is a snapshot of the servers' state at one position in the order. It holds the recent transactions with their \
+payloads and ids, and the participants' sequence numbers, registrations and backlogs. The snapshot reflects every \
+transaction that was acknowledged before the command began. Ordering continues during the backup. The state crosses \
+the network encrypted, unless `encryption` is off.
 
-Clusters with different keys may share a directory. A backup there counts as this cluster's if it belongs to the \
-current instance. It also counts if it was written under one of this cluster's keys, and either belongs to an ancestor \
-of the current instance or lists the same server addresses. If the servers have begun a new order, --keep also keeps \
-the last backup of the previous order.
+Clusters with different keys may share a directory, because --keep deletes only this cluster's backups. These include \
+all backups of the current instance. Any other backup counts only if it was written under one of this cluster's keys. \
+It must also come from an ancestor of the current instance, or list the same server addresses. If the servers have \
+begun a new order, --keep also keeps the last backup of the previous order.
 
-The command needs the cluster key. The file is not encrypted, and only its owner may read it. It holds the revocations \
-that this host knows, but no keys and no configuration: back those up too. In a pipe, check the exit status of this \
-command, as with `set -o pipefail`: if it fails, its output is unusable. See `ordain journal export` and `ordain \
-restore`.
+The command needs the cluster key. The file is not encrypted, and only its owner may read it. It includes the key \
+revocations that this host knows about. It does not include the keys or the configuration, so back those up \
+separately. If the command fails, its output is unusable, so use `set -o pipefail` when you run it in a pipeline. See \
+`ordain journal export` and `ordain restore`.
 
-With --follow, the command runs until it is stopped, and keeps the directory ready for `ordain restore` at a second \
-site. It takes a backup and then writes every later transaction to the same directory. It acknowledges the synced \
-transactions on a cursor of the whole order, so `ordain participant list` shows its lag. By default the cluster drops \
-that cursor rather than wait for it. With --quota, the cluster refuses transactions while the standby is that far \
-behind, which limits what a failover can lose. Once the directory has been restored, the command only watches for the \
-first site, and fails if that site answers again. See docs/operate/standby.md.
+With --follow, the command runs as a follower, which keeps a standby directory ready for `ordain restore` at a second \
+site. The follower takes a backup, and then writes every later transaction to the directory until you stop it. The \
+cluster tracks the follower's progress with a cursor, and `ordain participant list` shows the lag. By default, the \
+cluster drops that cursor if the follower falls too far behind. With --quota, the cluster refuses new transactions \
+instead, which limits what a failover can lose. After you restore from the directory, the follower stops copying. It \
+keeps watching the old cluster, and exits with an error if that cluster comes back. See docs/operate/standby.md.
 
 Exit status: 0 written and synced, or the follower was told to stop; 1 the servers' release does not support backups, \
-the follower's directory or cursor is in use, or the first site does not continue the directory's history or has \
-returned after a failover; 2 usage error, FILE exists, or --size is too small; 69 no answer in time, or the follower's \
-disk is full or has failed; 77 permission denied.";
+the follower's directory or cursor is in use, the cluster's history does not match the directory's, or the old cluster \
+came back after a failover; 2 usage error, FILE exists, or --size is too small; 69 no answer in time, or the \
+follower's disk is full or has failed; 77 permission denied.";
 
 /// The size of a standby's directory, unless one is given, and the least.
 const SIZE_DEFAULT: u64 = 10 << 30;
@@ -82,12 +83,12 @@ const SYNC_EVERY: usize = 512 << 10;
 #[derive(Debug, clap::Args)]
 #[command(after_help = HELP)]
 pub(super) struct Args {
-    /// The file to create; or a directory, in which the file is named after the current time; or - for standard output
+    /// The file to create, or - for standard output. If you give a directory, a timestamped file is created in it
     file: PathBuf,
-    /// If FILE is a directory, keep only this many of the cluster's backups there, and delete the oldest afterwards
+    /// After the backup, delete all but the newest N of this cluster's backups. FILE must be a directory
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=100_000_usize))]
     keep: Option<usize>,
-    /// Run as a standby: keep the directory FILE up to date with the order, using a cursor with this name
+    /// Maintain a standby with this name, by continuously copying transactions to FILE, which is then a directory
     #[arg(long, value_name = "NAME", value_parser = cursor, conflicts_with_all = ["keep", "server", "instance"])]
     follow: Option<CursorId>,
     /// With --follow, the most disk space that the directory may use. The oldest files that no restore needs are
@@ -159,8 +160,8 @@ fn back_up(args: &Args) -> Result<(), Error> {
     let site = site::of(config)?;
     let revoked = site.revoked(&[], &[]).unwrap_or_else(|problem| {
         out::warning(format_args!(
-            "ordain: warning: the backup continues, but may miss some key revocations. It records only those in the \
-             key file, because a server's own list of revoked keys cannot be read: {problem}"
+            "ordain: warning: the backup continues, but may miss some key revocations. It will include only the \
+             revocations in the key file, because a server's list of revoked keys cannot be read: {problem}"
         ));
         Revoked::of_keys(&site.ring)
     });
