@@ -132,22 +132,22 @@ pub(crate) fn foreign(server: &Report) -> Option<String> {
     let named = server.stranger.as_ref()?;
     if let (Some(parent), Some(cut)) = (of_order(server, "parent"), of_order(server, "parent_cut")) {
         return Some(format!(
-            "server {id} holds instance {named}, which the other servers do not have. That instance is a restore of \
-             {parent:016x} after number {cut}. Servers from different restores cannot work together. Choose one \
-             restore, and install it on the remaining servers with `ordain install-successor`. If the address of \
-             server {id} points to another cluster, correct the address instead"
+            "server {id} has instance {named}, which the other servers do not have. That instance was restored from \
+             instance {parent:016x}, up to order number {cut}. Servers from different restores cannot work together. \
+             Choose one restore, and install it on the remaining servers with `ordain install-successor`. If the \
+             address of server {id} points to another cluster, correct the address instead"
         ));
     }
     let words = instance::foreign(id, named);
-    let or = ". If the server is part of this cluster, it may have been left out when you ran `ordain new-instance`. \
-        In that case, its log says what to do";
+    let or = ". If the server belongs to this cluster, you may have skipped it when you ran `ordain new-instance` for \
+        the other servers. In that case, its log says what to do";
     Some(words + if server.state == Some("lost") { or } else { "" })
 }
 
 /// What to check on this host when a server does not answer here, and others hear it.
 pub(crate) const CHECK_THIS_HOST: &str = "check that this host has the server's current address and the same cluster \
-     key, and that the network and firewall let it reach the server's client port. The server may also be too \
-     overloaded to answer in time";
+     key. Then check that no firewall or network fault blocks the server's client port. An overloaded server can also \
+     fail to answer in time";
 
 /// The id of a server that hears this one, although this one does not answer here.
 pub(crate) fn heard_by(server: &Report, all: &[Report]) -> Option<u64> {

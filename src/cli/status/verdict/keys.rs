@@ -32,8 +32,8 @@ fn check_divergence(rings: &[(String, RingDigest)]) -> Result<(), String> {
         } else {
             (
                 "keys",
-                "copy the right key file to every host, and reload the servers. When you change keys, reload \
-                 after each step",
+                "copy this cluster's current key file to every host, and reload the servers. During a key rotation, \
+                 reload the servers after each step",
             )
         };
         return Err(format!("the {what} of {name} and of {other_name} have diverged: {fix}"));

@@ -26,8 +26,8 @@ pub(super) fn why_unknown(servers: &[Report]) -> String {
         );
     }
     if servers.iter().filter(|server| is_older(server)).count() >= majority_of(servers.len()) {
-        return "most servers run an older version, which does not report its status; run `ordain status` on \
-             their own hosts"
+        return "most servers run an older version, which does not report its status to other hosts. Run `ordain \
+             status` on each server's host"
             .to_owned();
     }
     let has_no_key = servers.iter().any(|server| server.not_told == Some("no_key"));
@@ -65,15 +65,15 @@ fn of_lost(servers: &[Report]) -> Option<String> {
     };
     Some(if servers.iter().filter(|server| is_lost(server) || is_gone(server)).count() >= majority_of(servers.len()) {
         format!(
-            "the state of instance {instance} is lost. {install}Check on every server that journal.dir is correct \
-             and that its disk is mounted (the logs show the path). If both are fine, you need to recover or start \
-             over. Save each server's data before you stop that server. Then see `ordain restore --help` to \
-             recover, or `ordain new-instance --help` to start over at order number 1"
+            "the state of instance {instance} is lost. {install}Check on every server that journal.dir is correct and \
+             that its disk is mounted (the logs show the path). If both are fine, you need to recover or start over. \
+             Do not stop a server until you have saved its data. See `ordain restore --help` to recover, or `ordain \
+             new-instance --help` to start over at order number 1"
         )
     } else {
         format!(
-            "server {id} has lost its instance, but a majority of the servers may still have it. Do not stop any \
-             server. Read the servers' logs to find the cause"
+            "server {id} has lost its instance, but a majority of the servers may still have that instance's state. \
+             Do not stop any server. Read the servers' logs to find the cause"
         )
     })
 }
@@ -94,8 +94,8 @@ fn too_few_fix(servers: &[Report]) -> &'static str {
     let are_gone = servers.iter().all(is_gone);
     // A stats file may be older than the journal beside it, so only a start shows what the disks hold.
     if are_gone && servers.iter().filter(|server| server.journal.is_some()).count() >= majority_of(servers.len()) {
-        "To resume, start the servers. After a clean stop, or with the journal on, they continue the order. If too \
-         few servers still have their state, the logs will explain how to start a new order"
+        "To resume, start the servers. After a clean stop, or if the journal is on, they will continue where they \
+         left off. If too few servers still have their state, the logs will explain how to start a new order"
     } else if are_gone {
         "If this cluster has run before, its state was lost when the servers stopped. Restore a backup, or run \
          `ordain new-instance` for each server to start over at order number 1. Then start the servers"
@@ -105,8 +105,8 @@ fn too_few_fix(servers: &[Report]) -> &'static str {
         "Do not stop any running server, and start the servers that are down. If too few servers still have their \
          state, the logs will explain how to start a new order"
     } else {
-        "For the other servers, check their hosts and the network. Resume any that are paused, and start any that \
-         have died. Also check the logs of the running servers for datagrams that failed authentication"
+        "Check the hosts of the missing servers, and the network. Resume any paused server, and start any server that \
+         is down. Also check the logs of the running servers for datagrams that failed authentication"
     }
 }
 
@@ -166,7 +166,7 @@ pub(super) fn why_not(servers: &[Report]) -> String {
     if let Some(missing) = missing_at_the_start(servers) {
         let may_run = servers.iter().any(|server| !is_live(server) && !Absence::of(server).has_ended());
         let otherwise = if may_run {
-            ". If all servers are running, check the network between them, and that they have the same cluster key"
+            ". If all servers are already running, check that they can reach each other and have the same cluster key"
         } else {
             ""
         };
@@ -190,8 +190,8 @@ pub(super) fn why_not(servers: &[Report]) -> String {
     if let Some(id) = servers.iter().find(|server| is_copying(server)).and_then(|server| server.id) {
         let others = if absent.is_empty() { String::new() } else { format!("{absent}; ") };
         return format!(
-            "{others}server {id} is still receiving a state transfer. Until it has finished, do not stop any \
-             server. If this persists, check the network between the servers"
+            "{others}server {id} is still receiving a state transfer. Do not stop any server until the transfer has \
+             finished. If this persists, check the network between the servers"
         );
     }
     if servers.iter().any(|server| outage_of(server) == Some(Outage::Unready)) {
@@ -201,12 +201,12 @@ pub(super) fn why_not(servers: &[Report]) -> String {
     }
     if absent.is_empty() {
         return format!(
-            "{live} servers are running, but too few can reach each other: if this persists, check whether UDP gets \
+            "{live} servers are running, but too few can reach each other. If this persists, check whether UDP gets \
              through between the servers"
         );
     }
     format!(
         "{absent}, and the {live} running servers cannot order transactions on their own. To resume, start the \
-         others. If those are already running, check whether UDP gets through between them"
+         missing servers. If they are already running, check whether UDP gets through between the servers"
     )
 }

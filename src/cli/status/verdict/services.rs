@@ -51,9 +51,9 @@ fn stopped_replicas(servers: &[Report]) -> Option<String> {
         return None;
     }
     Some(format!(
-        "{}. Its log says which, and why. If it has stopped, fix the cause and restart it. If its data is wrong, \
-         replace its database with a copy from a healthy replica before the restart. If it was overruled, it accepted \
-         a call that another replica declined, so compare the code of the two replicas. To retire the replica instead, \
+        "{}. The replica's log says what happened. If the replica has stopped, fix the cause and restart it. If its \
+         data is wrong, first replace its database with a copy from a healthy replica. An overruled replica accepted \
+         a call that another replica declined, so check that both run the same code. To retire the replica instead, \
          run `ordain participant remove ID --cursor NAME`",
         stopped.join(", and ")
     ))
