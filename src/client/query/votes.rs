@@ -46,8 +46,8 @@ impl fmt::Display for NoVotes {
             }
             Self::IdInUse | Self::IdWasUsed => write!(
                 f,
-                "the id of the service's vote sequence (its own id plus {FIRST_SEQUENCE}) is already in use as a \
-                 participant or in an access list; give the service another id"
+                "the id for this service's votes (the service id plus {FIRST_SEQUENCE}) is already used by a \
+                 participant or an access list; give the service another id"
             ),
             Self::OldServers => f.write_str("a server runs a release that does not support votes; upgrade all servers"),
         }

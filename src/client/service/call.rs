@@ -32,7 +32,7 @@ impl fmt::Display for VerdictError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Invalid(text) | Self::Failed(text) => f.write_str(text),
-            Self::Pending(participant) => write!(f, "the verdict of participant {participant} has yet to come"),
+            Self::Pending(participant) => write!(f, "participant {participant}'s verdict has not arrived yet"),
         }
     }
 }
@@ -119,8 +119,8 @@ impl Verdicts {
         if self.together.is_empty() {
             if is_later && self.given.is_none() {
                 return Err(format!(
-                    "participant {participant} comes after this shard in the call's list of participants, so this \
-                     shard must give a verdict before it waits for that participant's verdict"
+                    "this shard must give a verdict before it waits for the verdict of participant {participant}, \
+                     because the call lists this shard before that participant"
                 ));
             }
             return Ok(());

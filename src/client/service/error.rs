@@ -117,16 +117,16 @@ fn write_difference(f: &mut fmt::Formatter<'_>, order: OrderNo, how: &Difference
         }
         Difference::OtherVerdicts => write!(
             f,
-            "it has read other verdicts than the replica that voted first, at or before transaction {order}. The fault \
-             is in the shard that gave those verdicts. Either a replica of that shard has diverged, or a call failed \
-             there after giving its verdict. Repair that shard first. Then {REBUILD}. {TRUST}"
+            "this replica and the replica that voted first read different verdicts, at or before transaction {order}. \
+             The fault is in the shard that gave those verdicts. Either a replica of that shard has diverged, or a \
+             call failed there after giving its verdict. Repair that shard first. Then {REBUILD}. {TRUST}"
         ),
         Difference::OtherResultsOrDeclines => write!(
             f,
-            "its results or declines up to transaction {order} differ from those of the replica that voted first. If \
-             the only change is a reworded decline message, the data is intact. In that case, deploy the new text to \
-             all replicas, and start this one with `trust_through` set to {order}, or to the last order number that \
-             used the old text. If you reworded nothing, make the function deterministic, and {REBUILD}. {TRUST}"
+            "its results or decline messages up to transaction {order} differ from those of the replica that voted \
+             first. If the only change is a reworded decline message, the data is intact. In that case, deploy the new \
+             text to all replicas, and start this one with `trust_through` set to {order}, or to the last order number \
+             that used the old text. If you reworded nothing, make the function deterministic, and {REBUILD}. {TRUST}"
         ),
         Difference::OtherResults => write!(
             f,

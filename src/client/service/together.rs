@@ -47,8 +47,8 @@ impl Together {
             return Ok(());
         }
         Err(format!(
-            "this replica's `together` is missing {}, with which its shard has committed calls before. Such a \
-             partnership is permanent, so {ADVICE}",
+            "this replica's `together` is missing {}. This shard has already committed calls together with those \
+             shards. Such a partnership is permanent, so {ADVICE}",
             listed(&missing)
         ))
     }
@@ -65,19 +65,19 @@ impl Together {
         // settings with no partners at all are certainly wrong.
         if self.shards.is_empty() {
             return Err(format!(
-                "this replica has no `together`, but its store has a call that was decided together with other shards. \
-                 That partnership is permanent, so {ADVICE}. There is one exception: the stored call may have failed \
-                 because another shard's `together` was wrong. If so, and this shard has never committed with others, \
-                 start the replica once with `trust_through` set to the last order number"
+                "this replica has no `together` setting, but its store shows that it has decided a call together with \
+                 other shards. That partnership is permanent, so {ADVICE}. There is one exception: the stored call may \
+                 have failed because another shard's `together` was wrong. If so, and this shard has never committed \
+                 with others, start the replica once with `trust_through` set to the last order number"
             ));
         }
         if self.since <= together_at {
             return Ok(());
         }
         Err(format!(
-            "`together` now has a later starting time, which would make this shard commit alone until then. That is \
-             not allowed, because the shard already commits together with others. Even when you add a shard, keep the \
-             starting time as it was. It must be at most {together_at}"
+            "the starting time of `together` is too late; it must be at most {together_at}. This shard already commits \
+             together with other shards, and a later starting time would make it commit alone again. Even when you add \
+             a shard, keep the starting time unchanged"
         ))
     }
 

@@ -591,9 +591,9 @@ impl Turn<'_> {
             return Ok(Repeat::Rejected);
         };
         self.settings.warn(format_args!(
-            "transaction {} repeats the id of transaction {}. The replica with {cursor} does not vote, so it will \
-             apply this duplicate. To stay identical, this replica applies the duplicate too. To prevent duplicates, \
-             upgrade or remove that replica, or use retry tokens",
+            "transaction {} repeats the id of transaction {}. Another replica ({cursor}) does not vote, so it will \
+             apply this duplicate. This replica applies the duplicate too, so that the two do not diverge. To prevent \
+             duplicates, upgrade or remove the other replica, or use retry tokens",
             self.call.order, original.order
         ));
         Ok(Repeat::MustApply)

@@ -129,8 +129,8 @@ impl Turn<'_> {
         let others: Vec<_> = self.call.parts().map(|(id, _)| id).filter(|id| *id != self.settings.service).collect();
         if !others.is_empty() {
             self.settings.warn(format_args!(
-                "transaction {} {what}. The replica that voted first got another outcome. This replica continues only \
-                 because `trust_through` is set. The participants {} keep what they committed after that first vote, \
+                "transaction {} {what}. The replica that voted first got a different outcome. This replica continues \
+                 only because `trust_through` is set. Participants {} acted on the first vote and will not roll back, \
                  so correct their data with a compensating call",
                 self.call.order,
                 listed(&others)
@@ -186,8 +186,8 @@ impl Turn<'_> {
         let caveat = if self.batch.progress.notes.partners.contains(&shard) {
             ""
         } else {
-            ". That participant has never committed with this shard. Check that it runs with `together`, because \
-             otherwise it may have applied those calls on its own"
+            ". That participant has never committed a call together with this shard, so check its `together` setting. \
+             Without that setting, it may have applied calls that this shard rejected"
         };
         self.settings.warn(format_args!(
             "participant {shard} has not voted on transaction {}. The transaction fails regardless of that vote, so \
@@ -237,7 +237,7 @@ impl Turn<'_> {
     pub(super) fn check_declaration(&self, decision: &Decision) -> Result<(), ServeError> {
         let Some(voter) = &self.voter else { return Ok(()) };
         if *decision == Decision::Unvoted && !self.attempt.shards.is_empty() {
-            return Err(self.may_be_split("another replica has applied it without a vote"));
+            return Err(self.may_be_split("another replica has applied the transaction without a vote"));
         }
         self.check_no_shard_finished_alone(&voter.tally, decision)?;
         self.check_peer_voted_to_all_shards(&voter.tally)
@@ -283,7 +283,7 @@ impl Turn<'_> {
             && !shards.iter().all(|shard| first_vote.shards.contains(shard))
         {
             let evidence =
-                format!("another replica of its service commits it {}", describe_commit_mode(&first_vote.shards));
+                format!("another replica of this service commits it {}", describe_commit_mode(&first_vote.shards));
             return Err(self.may_be_split(&evidence));
         }
         Ok(())

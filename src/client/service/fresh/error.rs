@@ -36,8 +36,8 @@ impl fmt::Display for FreshError {
             }
             Self::Forbidden(id) => write!(
                 f,
-                "a fresh read needs the right to read participant {id}; create the key with `--read {id}`, or allow it \
-                 in `read.allowed`"
+                "a fresh read needs permission to read participant {id}; create the key with `--read {id}`, or grant \
+                 access in `read.allowed`"
             ),
             Self::Store(error) => write!(f, "cannot read the replica's position: {error}"),
             Self::Query(error) => write!(f, "{error}"),
@@ -74,7 +74,7 @@ impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::Silence => {
-                f.write_str("no majority of the servers has answered; check `ordain status`, the addresses and the key")
+                f.write_str("too few servers answered; check `ordain status`, the server addresses and the key")
             }
             Self::Refused(server, reason) => {
                 write!(
@@ -85,15 +85,16 @@ impl fmt::Display for Obstacle {
             }
             Self::Version(server, version) => write!(f, "{}", QueryError::Version { server, version }),
             Self::NoSocket => f.write_str(
-                "too many other fresh reads of this client are waiting for the servers; see `ordain status`",
+                "this client already has too many other fresh reads waiting for the servers; see `ordain status`",
             ),
             Self::NeverServed => {
                 f.write_str("no replica has ever run on this database; check the database's name, or start its replica")
             }
-            Self::NoReplica => f.write_str("the servers know of no replica of that participant; start a replica"),
+            Self::NoReplica => f.write_str("no replica of this participant is registered; start a replica"),
             Self::Ahead => f.write_str(
-                "the database has applied more calls than the servers know of. Check whether `ledger.participant_ttl` \
-                 expired and reset the participant's sequence, and see `ordain status`",
+                "the database has applied more calls than the servers have recorded. The servers may have reset the \
+                 participant's sequence because `ledger.participant_ttl` expired. Check that setting and `ordain \
+                 status`",
             ),
             Self::Behind { applied, needed } => write!(
                 f,

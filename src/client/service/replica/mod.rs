@@ -120,8 +120,8 @@ impl Replica {
     pub(super) fn turn(&mut self, program: &mut dyn Program) -> Result<usize, ServeError> {
         if self.has_stopped || self.batch.is_open {
             return Err(ServeError::Store(
-                "an earlier error or interruption ended its run; roll back any open transaction, and open the service \
-                 again"
+                "it was stopped by an earlier error or interruption; roll back any open transaction, and open the \
+                 service again"
                     .into(),
             ));
         }
@@ -265,9 +265,9 @@ impl Replica {
     fn warn_of_excused(&mut self) {
         for calls in self.audit.excused.drain(..) {
             self.settings.warn(format_args!(
-                "some of the transactions {} to {} have different results or verdicts here than at the replica that \
-                 voted first. The mismatch is ignored because of `trust_through`. The other participants of those \
-                 transactions keep what they have committed",
+                "this replica and the replica that voted first got different results or verdicts for at least one \
+                 transaction from {} to {}. This replica continues only because `trust_through` is set. The other \
+                 participants in those transactions will not roll back what they committed",
                 calls.start(),
                 calls.end()
             ));

@@ -121,8 +121,8 @@ impl Standstill {
                 && next < *seq
             {
                 faults.push(format!(
-                    "service {service} has not reached this transaction yet (it is still at its call {next}, and this \
-                     is its call {seq})"
+                    "service {service} has not reached this transaction yet (it is still at call {next}, and this \
+                     transaction is call {seq} in its sequence)"
                 ));
             }
         }
@@ -143,7 +143,7 @@ impl Standstill {
         };
         if faults.is_empty() && matches!(self.awaited, Awaited::OwnVote { .. }) {
             // It may be a later call of the same batch that hangs, which only the replicas know.
-            faults.push("if the service's function is hung, the replicas' logs say which call to fail".to_owned());
+            faults.push("if the service's function is hung, the replicas' logs say how to fail the call".to_owned());
         }
         let faults = if faults.is_empty() { String::new() } else { format!(": {}", faults.join("; ")) };
         let order = self.ticket.order();
