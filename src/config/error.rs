@@ -101,7 +101,7 @@ pub enum ConfigFault {
         mend: String,
     },
     /// An override that cannot be read.
-    #[error("--set {0}: not of the form section.key=value; write e.g. --set wire.payload=1472")]
+    #[error("--set {0}: not of the form section.key=value; for example, write --set wire.payload=1472")]
     Override(String),
     /// A list where there should be one value, or the like.
     #[error("{place}: {key} is of type {found}; write {expected}")]
@@ -163,7 +163,7 @@ pub enum ConfigFault {
     #[error("{0}: encryption needs a secret key; remove auth = \"none\", or set encryption = \"off\"")]
     EncryptionWithoutKey(ValueSource),
     /// A fault-injection setting that is not explicitly enabled.
-    #[error("{place}: {key} = {value} injects a fault for tests; remove it, or set {aloud} = true")]
+    #[error("{place}: {key} = {value} injects a fault; remove this setting, or set {aloud} = true if this is a test")]
     NotAloud {
         /// Where it is, or the file.
         place: ValueSource,
@@ -210,8 +210,8 @@ pub enum ConfigFault {
         servers: usize,
     },
     /// No host in the file is this one.
-    #[error("{}: no [[server]] has an address of this host; select this host's server with --id N, or correct its \
-        `host`. Behind address translation (NAT), you need both --id N and the setting listen = \"all\"", .0.display())]
+    #[error("{}: no [[server]] has an address of this host; correct `host` in this server's entry, or select the \
+        entry with --id N. If this host is behind NAT, pass --id N and also set listen = \"all\"", .0.display())]
     NotHere(PathBuf),
     /// Several servers in the file have an address of this host.
     #[error("{}: servers {ids} all have addresses of this host; select one of them with --id N", .path.display())]

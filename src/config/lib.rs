@@ -143,8 +143,7 @@ impl Config {
         if u64::try_from(bytes.len()).unwrap_or(u64::MAX) > FILE_BYTES_MAX {
             return Err(ConfigFault::TooLong { path: path.to_owned(), limit: FILE_BYTES_MAX }.into());
         }
-        let no_text =
-            || fail(std::io::Error::new(std::io::ErrorKind::InvalidData, "it is not text in UTF-8 or UTF-16"));
+        let no_text = || fail(std::io::Error::new(std::io::ErrorKind::InvalidData, "it is not UTF-8 or UTF-16 text"));
         Ok(ordain_keys::decode(&bytes).ok_or_else(no_text)?)
     }
 

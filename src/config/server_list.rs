@@ -213,8 +213,8 @@ impl ServerRows {
                     place: entry.place.clone(),
                     key: "server.host".to_owned(),
                     value: literal(&server.host),
-                    why: Wrong::Form(format!("IPv4 and IPv6 are mixed, as server {} is at {}", other.id, other.host)),
-                    allowed: "an address of the same family, or a name".to_owned(),
+                    why: Wrong::Form(format!("IPv4 and IPv6 are mixed (server {} is at {})", other.id, other.host)),
+                    allowed: "an address of the same family, or a host name".to_owned(),
                     mend: ONE_FAMILY.to_owned(),
                 });
             }

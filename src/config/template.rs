@@ -116,9 +116,7 @@ fn section_head(out: &mut String, name: &str, help: &[&str], set: &[(&str, &str)
     // Older releases refuse these sections even if they are empty.
     if ["journal", "archive"].contains(&name) && !is_set {
         line(out, format_args!("# [{name}] #{}", help.concat()));
-        out.push_str(
-            "# To use this section, remove the `#` before its name too. Older releases reject this section.\n",
-        );
+        out.push_str("# To use this section, also uncomment its header above. Older releases reject this section.\n");
     } else {
         line(out, format_args!("[{name}] #{}", help.concat()));
     }
@@ -152,7 +150,7 @@ fn servers(out: &mut String, entries: &[Entry]) {
     out.push_str(
         "# Both ports are UDP: peer_port must be open to the other servers, client_port to clients. Allow any source\n",
     );
-    out.push_str("# port: servers send their clock requests from an ephemeral one.\n");
+    out.push_str("# port, because servers send their clock synchronization requests from an ephemeral port.\n");
     for (index, Entry { host, peer_port, client_port }) in entries.iter().enumerate() {
         let id = index + 1;
         let host = quoted(host);

@@ -208,7 +208,7 @@ impl Kind {
                 Some(format!("the unit is missing: write {}", likely.join(" or ")))
             }
             Err(Flaw::Ambiguous(unit, _)) if max >= 30 * DAY => Some(format!(
-                "the unit `{unit}` could be months or minutes: write months as days, like 90d, or minutes as min"
+                "the unit `{unit}` could be months or minutes: for months, use days, like 90d; for minutes, use min"
             )),
             _ => None,
         }
@@ -387,7 +387,7 @@ fn host(text: &str) -> Result<&str, Wrong> {
             return Err(Wrong::Form(format!("a link-local address needs its interface as a zone, like {bare}%eth0")));
         }
         if !is_link_local && zone.is_some() {
-            return Err(Wrong::Form(format!("only a link-local IPv6 address has a zone: write {bare}")));
+            return Err(Wrong::Form(format!("only a link-local IPv6 address takes a %zone: write {bare}")));
         }
         // The resolver turns `::ffff:0.0.0.0` into `0.0.0.0`.
         let address = address.to_canonical();
@@ -604,7 +604,7 @@ mod tests {
         for (key, written, advice) in [
             ("archive.age", "30", "write 30d or 30h;"),
             ("archive.age", "604800", "write 604800min or 604800s;"),
-            ("archive.age", "3m", "months as days"),
+            ("archive.age", "3m", "for months, use days"),
             ("archive.age", "1y", "(s, min, h, d)"),
             ("archive.age", "0", "0 is out of range in every unit"),
             ("ledger.participant_ttl", "30", "write 30d or 30h;"),

@@ -57,7 +57,7 @@ impl fmt::Display for Placement {
             None => write!(f, "any processor")?,
             Some((cpu, true)) => write!(f, "processor {cpu}")?,
             Some((cpu, false)) => {
-                write!(f, "any processor (pinning is not allowed on {cpu}; see `taskset -p` and CPUAffinity=)")?;
+                write!(f, "any processor (cannot pin to processor {cpu}; see `taskset -p` and CPUAffinity=)")?;
             }
         }
         match &self.fifo {
@@ -176,7 +176,7 @@ mod tests {
         let placed = std::thread::scope(|scope| {
             scope.spawn(|| pin_and_prioritize(Some(1000), None)).join().expect("the thread ends").to_string()
         });
-        assert!(placed.contains("not allowed on 1000"), "{placed}");
+        assert!(placed.contains("cannot pin to processor 1000"), "{placed}");
     }
 
     #[test]

@@ -101,7 +101,7 @@ impl fmt::Display for Advised {
             mib(self.large)
         )?;
         if self.large == 0 && self.present > 0 {
-            write!(f, " (to enable them: echo madvise > /sys/kernel/mm/transparent_hugepage/enabled)")?;
+            write!(f, " (to enable huge pages: echo madvise > /sys/kernel/mm/transparent_hugepage/enabled)")?;
         }
         Ok(())
     }

@@ -81,8 +81,8 @@ impl Backends {
         self.refused.as_ref().map(|why| {
             format!(
                 "falling back to plain sockets. They need more system calls, so latency is higher and peak throughput \
-                 is lower. The cause of the fallback: {why}. Or, to keep plain sockets and silence this warning, \
-                 select the `plain` path"
+                 is lower. Cause: {why}. If plain sockets are fast enough for you, select the `plain` path to silence \
+                 this warning"
             )
         })
     }

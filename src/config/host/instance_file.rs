@@ -36,8 +36,8 @@ const LOCK_TIMEOUT: Span = Span::secs(2);
 pub enum InstanceFileError {
     /// The file is damaged.
     #[error("{}: the file is damaged ({what}), so this server's instance is unknown. Restore the file from a copy. \
-        Alternatively, if all servers have lost their state, start a new order with `ordain new-instance --config \
-        FILE --id N --yes ID`, where ID is the instance id that the other servers report", .path.display())]
+        If all servers have lost their state, you can instead start a new order with `ordain new-instance --config \
+        FILE --id N --yes ID`. ID is the instance id that the other servers report", .path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -50,7 +50,7 @@ pub enum InstanceFileError {
     OtherCluster(PathBuf),
     /// Written under another `auth` than this server has now.
     #[error(
-        "{}: the file was written when `auth` was {}, and that setting has changed. Change it back. If the change is \
+        "{}: the `auth` setting has changed since this file was written. Set `auth` back to {}. If the change is \
          intended, stop all servers, give them all the same `auth`, and remove this file on each one. The servers then \
          continue from their saved state", .path.display(), auth(*.had_key))]
     OtherAuth {
@@ -73,7 +73,7 @@ pub enum InstanceFileError {
     /// The file of another instance has appeared while the server runs.
     #[error(
         "{}: the file changed while this server was running, and now names a different instance, {found}. The file \
-         was not overwritten. If the file's disk was mounted late, restart this server",
+         was not overwritten. If the file's disk was mounted after this server started, restart this server",
         .path.display()
     )]
     #[non_exhaustive]
@@ -127,7 +127,7 @@ fn remedy(source: &io::Error) -> &'static str {
         // It names its own fix.
         ""
     } else {
-        "; state_dir must be a directory that this server may write to"
+        "; state_dir must be a directory that this server can write to"
     }
 }
 
@@ -438,7 +438,7 @@ mod tests {
                 .unwrap();
             let error =
                 InstanceFile::open(dir.path(), id(2), &Keyring::new(*now)).unwrap().read().unwrap_err().to_string();
-            assert!(error.contains(&format!("written when `auth` was {was}")), "{error}");
+            assert!(error.contains(&format!("Set `auth` back to {was}")), "{error}");
         }
     }
 

@@ -24,8 +24,8 @@ fn explain(sysctl: &str, status: &str) -> &'static str {
              container's profile (Docker's default does not) or in the unit's SystemCallFilter="
         }
         _ => {
-            "use a kernel that was built with CONFIG_IO_URING, check `sysctl kernel.io_uring_disabled` (0 allows it), and \
-             look in the audit log for a refusal by SELinux or AppArmor"
+            "the reason is unknown. Check that the kernel was built with CONFIG_IO_URING, and that `sysctl \
+             kernel.io_uring_disabled` shows 0. Then look in the audit log for an SELinux or AppArmor denial"
         }
     }
 }

@@ -170,9 +170,9 @@ pub enum UringError {
     },
     /// More buffers than the kernel's rings have entries for.
     #[error(
-        "engine.receive_buffers = {receive}, engine.send_buffers = {send}: that many buffers do not fit the kernel's \
-         rings with {sockets} sockets on one worker; halve the larger setting, or give each role its own worker \
-         (engine.map)"
+        "engine.receive_buffers = {receive}, engine.send_buffers = {send}: too many buffers for the kernel's rings \
+         when one worker has {sockets} sockets; halve the larger setting, or use engine.map to give each role its own \
+         worker"
     )]
     Entries {
         /// As configured.
@@ -189,7 +189,7 @@ pub enum UringError {
         payload_max: usize,
     },
     /// Too many sockets.
-    #[error("{sockets} sockets for one worker, but the maximum is {max}", max = SOCKETS_MAX)]
+    #[error("one worker has {sockets} sockets, but the maximum is {max}", max = SOCKETS_MAX)]
     Sockets {
         /// As asked.
         sockets: usize,

@@ -74,7 +74,7 @@ impl Device {
         let is_in_zone = |name: &str| zone == 0 || zone == index(name);
         let found = all.iter().find(|(name, ip)| *ip == own.ip() && is_in_zone(name));
         let Some((name, _)) = found.filter(|_| !own.ip().is_loopback()) else {
-            let reason = format!("{} is not the address of a network device, or is a loopback address", own.ip());
+            let reason = format!("{} is not the address of a network device (loopback does not count)", own.ip());
             return Err(XdpError::new(reason, format!("use the address of a network device, or {USE_IO_URING}")));
         };
         let link = Netlink::open().and_then(|mut netlink| netlink.link(index(name)));
@@ -207,7 +207,7 @@ impl WorkerSockets {
 /// Returns each worker's share of the device.
 pub(crate) fn attach(workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Result<Vec<Bypass>, XdpError> {
     let first = workers.iter().flatten().next().filter(|_| cfg!(target_endian = "little"));
-    let first = first.ok_or_else(|| XdpError::new("it needs a socket and a little-endian processor", USE_IO_URING))?;
+    let first = first.ok_or_else(|| XdpError::new("this path needs a socket and a little-endian CPU", USE_IO_URING))?;
     let device = Device::of(first.local(), peer)?;
     let served = served_by(&device, workers);
     let all_queues = device::receive_queues(&device.name);
@@ -236,7 +236,7 @@ pub(crate) fn attach(workers: &[Vec<&Socket>], peer: Option<SocketAddr>) -> Resu
         }
     }
     let program = program::load(&redirects.map, device.index, &rules(&device, &served));
-    let program = program.map_err(device.failed("load the XDP program, which needs Linux 6.1, for"))?;
+    let program = program.map_err(device.failed("load the XDP program (needs Linux 6.1 or later) for"))?;
     // The policies are applied before the program runs, so that no datagram passes them by.
     let policies = Policies::read(served.iter().map(|it| it.socket.local()).collect(), &redirects);
     let policies = policies.map_err(device.failed("read the IPsec policies and routing rules for"))?;
