@@ -62,10 +62,9 @@ impl Warnings {
         }
         self.next_gap_at = now.plus(WARN_EVERY);
         self.say(format_args!(
-            "the servers cannot tell yet whether transaction {tx} was ordered. It could be in a gap in the archives: \
-             the available archives are missing some of the transactions since its retry token was issued. Check \
-             `ordain status` for a server that is down or an archive that has failed, and retry with the same id and \
-             token"
+            "the servers cannot tell yet whether transaction {tx} was ordered, because the available archives have a \
+             gap in the period since its retry token was issued. Check `ordain status` for a server that is down or an \
+             archive that has failed, and retry with the same id and token"
         ));
     }
 

@@ -83,7 +83,7 @@ impl Reason {
                 "this host's clock jumped relative to most other servers, or drifts more than clock.drift_ppm allows"
             }
             Self::Backwards => "this host's clock went backwards",
-            Self::Alone => "no server with cluster time is reachable",
+            Self::Alone => "no server with a synchronized clock is reachable",
         }
     }
 

@@ -306,7 +306,10 @@ fn why_no_range(text: &str) -> String {
     match ends[..] {
         [Ok(a), Ok(b)] => format!("write the range `{text}` as `{}..{}`", a.min(b), a.max(b)),
         _ if text.contains('=') => "put a comma between principals".to_owned(),
-        _ => format!("`{text}` is not `all`, an id up to {}, or a range like 7..9; join ids with +", u32::MAX),
+        _ => format!(
+            "`{text}` is not valid; write `all`, an id up to {}, or a range like 7..9, and join ids with +",
+            u32::MAX
+        ),
     }
 }
 

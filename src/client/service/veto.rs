@@ -55,13 +55,12 @@ impl fmt::Display for FailCallError {
             ),
             Self::Awaits(shard) => write!(
                 f,
-                "the call cannot be failed here, because this service has already voted on it and is waiting for \
-                 participant {shard}. Fail the call at participant {shard} instead, using the sequence number that \
-                 the call has there"
+                "this service has already voted on the call and is waiting for participant {shard}. Mark the call as \
+                 failed at participant {shard} instead, using that participant's sequence number for the call"
             ),
             Self::NoVotes => f.write_str(
-                "no replica of that participant votes, so failing the call would have no effect; check the id, and \
-                 upgrade its replicas",
+                "failing the call would have no effect, because that participant's replicas do not send votes. Check \
+                 the participant id. If the id is correct, upgrade the replicas",
             ),
             Self::Timeout => f.write_str("no answer in time, but the call may already be marked as failed; try again"),
             Self::Other(ServeError::Cursor(error)) => write!(f, "{error}"),

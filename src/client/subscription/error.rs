@@ -139,17 +139,19 @@ fn sequence(participant: Option<NodeId>) -> String {
 }
 
 fn write_servers(f: &mut fmt::Formatter<'_>, count: usize) -> fmt::Result {
-    write!(f, "{count} server addresses were given; list each of the cluster's 1 to {SERVERS_MAX} servers once")
+    write!(
+        f,
+        "{count} server addresses were given, but a cluster has 1 to {SERVERS_MAX} servers; list each server once"
+    )
 }
 
 fn write_other_instance(f: &mut fmt::Formatter<'_>, expected: Instance, running: Instance) -> fmt::Result {
     write!(
         f,
-        "the position belongs to instance {expected}, but the cluster runs instance {running}. The position may mean a \
-         different transaction there. First check the addresses, in case this is the wrong cluster. If the cluster was \
-         restored, roll the participant and its effects back to an earlier bookmark that the cluster accepts (`ordain \
-         status --details` shows where the restore cut the order). If the cluster started a new order, the participant \
-         must start again from an empty state"
+        "the subscription cannot continue: its position belongs to instance {expected}, but the cluster runs instance \
+         {running}. First check the addresses, in case this is the wrong cluster. If the cluster was restored, roll \
+         the participant and its effects back to a bookmark from before the restore point, which `ordain status \
+         --details` shows. If the cluster started a new order, the participant must start again from an empty state"
     )
 }
 
@@ -175,9 +177,9 @@ fn write_withheld(f: &mut fmt::Formatter<'_>, name: &str, position: Option<Order
         ),
         None => write!(
             f,
-            "it waits for the standby {name}, but the cluster has no cursor of that name. After a failover, remove the \
-             option. Otherwise check the name in `ordain participant list`, and start the standby's follower, which \
-             adds the cursor"
+            "the option names the standby {name}, but the cluster has no cursor of that name. After a failover, remove \
+             the option. Otherwise check the name in `ordain participant list`, and start the standby's follower, \
+             which adds the cursor"
         ),
     }
 }
@@ -206,9 +208,9 @@ impl fmt::Display for SubscriptionError {
             ),
             Self::PastTheEnd { position, last } => write!(
                 f,
-                "the position is {position}, but the sequence ends at {last}. Either the position belongs to another \
-                 participant, or this participant was idle for longer than `ledger.participant_ttl` and its sequence \
-                 restarted"
+                "the subscription's position {position} is past the end of the sequence, which ends at {last}. Either \
+                 the position belongs to another participant, or this participant was idle for longer than \
+                 `ledger.participant_ttl` and its sequence restarted"
             ),
             Self::Forbidden => write!(
                 f,
@@ -261,8 +263,9 @@ impl fmt::Display for SubscriptionError {
             ),
             Self::Unconfirmed { seq } => write!(
                 f,
-                "the subscription was closed before any server confirmed the acknowledgement of {seq}; the servers may \
-                 keep those transactions until the participant acknowledges again"
+                "the subscription was closed before any server confirmed its acknowledgement of sequence number {seq}. \
+                 Nothing is lost, but the servers may keep the acknowledged transactions until the participant \
+                 acknowledges again"
             ),
         }
     }

@@ -635,7 +635,10 @@ impl Client {
         self.counted_until = now;
         if self.warnings.is_due(self.unserved) {
             let seconds = Duration::from_nanos(self.unserved.get()).as_secs();
-            self.warnings.say(format_args!("the client has had no session for {seconds} s: {}", self.no_session()));
+            self.warnings.say(format_args!(
+                "the client has been unable to open a session for {seconds} s: {}",
+                self.no_session()
+            ));
         }
     }
 

@@ -193,9 +193,9 @@ impl fmt::Display for OrderError {
             ),
             Self::WindowExceeded => write!(
                 f,
-                "the servers can no longer tell whether the transaction was ordered. Either it was first sent too \
-                 long ago (past retention), or this key may not write to its participants. To find out whether it was \
-                 ordered, check whether the participants have received it"
+                "the servers can no longer tell whether the transaction was ordered. Either the first attempt is past \
+                 retention, or this key may not write to the transaction's participants. To find out the outcome, \
+                 check whether the participants have received the transaction"
             ),
             Self::SessionUnknown => {
                 write!(
@@ -206,14 +206,15 @@ impl fmt::Display for OrderError {
             }
             Self::SessionsFull => write!(
                 f,
-                "too many sessions: wait for the sessions of earlier clients to expire (ledger.session_ttl, 60 s by \
-                 default), close other clients, or raise ledger.sessions or ledger.sessions_per_key"
+                "too many sessions are open. Close other clients, or wait for unused sessions to expire \
+                 (ledger.session_ttl, 60 s by default). To allow more sessions, raise ledger.sessions or \
+                 ledger.sessions_per_key"
             ),
             Self::ParticipantsFull => write!(
                 f,
-                "either there are too many participant ids, or a registered participant is backlogged. If `ordain \
-                 participant list` shows a backlogged participant, let it catch up. Otherwise raise \
-                 ledger.participants to allow more ids"
+                "the servers refused the transaction: either there are too many participant ids, or a registered \
+                 participant is backlogged. If `ordain participant list` shows a backlogged participant, let it catch \
+                 up. Otherwise raise ledger.participants to allow more ids"
             ),
             Self::RequestDiffers => {
                 write!(f, "the request number was used for another transaction: create a new client")
@@ -227,8 +228,8 @@ impl fmt::Display for OrderError {
             Self::Malformed(Some(fault)) => write!(f, "not allowed: {}", fault.text()),
             Self::Malformed(None) => write!(
                 f,
-                "not allowed: either write.allowed does not let this key name these participants, or the cluster does \
-                 not support payloads yet. The client's methods `send` and `next_sent` return an error that says which"
+                "not allowed: either write.allowed does not let this key write to these participants, or the cluster \
+                 does not support payloads yet. To get the exact reason, use the client's `send` or `next_sent` method"
             ),
             Self::InstanceChanged(instance) => {
                 write!(f, "{}", OtherOrder(*instance))

@@ -208,8 +208,8 @@ fn explain_small_quota(f: &mut fmt::Formatter<'_>, participant: Option<NodeId>, 
     write!(
         f,
         "the quota of {owner} is too small for a payload of {len} bytes, because a transaction may fill at most half \
-         of the quota. Send a smaller payload, or raise the quota. `ordain participant add {argument} --quota \
-         {quota_kib}KiB` allows payloads of any size (add --cursor NAME if the cursors have names). If you have not \
+         of the quota. Send a smaller payload, or raise the quota. To allow payloads of any size, run `ordain \
+         participant add {argument} --quota {quota_kib}KiB` (add --cursor NAME for a named cursor). If you have not \
          set a quota, raise ledger.backlog on all servers instead"
     )
 }
@@ -224,14 +224,14 @@ impl fmt::Display for SendError {
             ),
             Self::OrderBacklogged => write!(
                 f,
-                "the whole order is backlogged: one of its cursors has fallen behind, and the unacknowledged \
-                 transactions have filled that cursor's quota or the servers' backlog space. Retry once the cursor has \
-                 caught up or has been removed (see `ordain participant list`)"
+                "a subscriber to the whole order is backlogged: its unacknowledged transactions have filled its \
+                 cursor's quota or the servers' backlog space. Retry once the subscriber has caught up or its cursor \
+                 has been removed (see `ordain participant list`)"
             ),
             Self::Forbidden => write!(
                 f,
-                "forbidden: this key may not name these participants; use another key, or add its principal to \
-                 write.allowed on the servers"
+                "forbidden: this key may not write to these participants; use another key, or add this key's principal \
+                 to write.allowed on the servers"
             ),
             Self::DataTooLong { len, max } if *len > LONG_DATA_MAX => write!(
                 f,
@@ -246,16 +246,17 @@ impl fmt::Display for SendError {
             ),
             Self::TooLongButUndecided { len, max } => write!(
                 f,
-                "one server refused the payload of {len} bytes, which is above its write.data_max of {max} bytes. The \
-                 transaction may still have been ordered by a server with a higher limit, because it was also sent to \
-                 a server that is silent or has restarted. For now, neither commit nor abort the transaction. Once all \
-                 servers are up, ask its participants whether they have it"
+                "the transaction may or may not have been ordered, so do not commit or abort it yet. One server \
+                 refused the payload of {len} bytes, which is above its write.data_max of {max} bytes. But the client \
+                 also sent the transaction to a server that has since restarted or stopped answering, and that server \
+                 may have had a higher limit. To find out whether the transaction was ordered, ask its participants \
+                 once all servers are up"
             ),
             Self::QuotaTooSmall { participant, len } => explain_small_quota(f, *participant, *len),
             Self::DataUnsupported => write!(
                 f,
-                "the cluster does not support payloads yet, or not payloads of this size, because a server runs an \
-                 older release; upgrade all servers, or shorten or omit the payload"
+                "a server runs an older release, so the cluster does not support payloads of this size. Upgrade all \
+                 servers, or shorten the payload. Some older releases support no payloads at all"
             ),
             Self::OutOfTurn => write!(
                 f,
@@ -283,7 +284,7 @@ impl fmt::Display for SendError {
             Self::Order(error) => write!(f, "{error}"),
             Self::StillUndecided(latest) => write!(
                 f,
-                "an earlier attempt may have been ordered, so neither commit nor abort the transaction; the latest \
+                "an earlier attempt may have been ordered, so neither commit nor abort the transaction. The latest \
                  attempt failed: {}",
                 latest.to_string().trim_start_matches("not ordered, because ")
             ),

@@ -339,7 +339,7 @@ impl Voter {
                 _ => {
                     let since = *self.refused_since.get_or_insert(now);
                     if self.warnings.is_due(now.since(since)) {
-                        settings.warn(format_args!("this replica is waiting until it can vote: {error}"));
+                        settings.warn(format_args!("this replica cannot vote and is retrying: {error}"));
                     }
                 }
             }
