@@ -49,12 +49,13 @@ pub struct Args {
     /// Compare times only within each trace, because the traces were taken on different hosts
     #[arg(long)]
     clock_per_trace: bool,
-    /// The smallest number of records that the servers retained; a history may omit older transactions. Give
-    /// `ledger.retain_entries`, or fewer if `retain_parts` or `retain_data` ran out first (metric `ordain_records_used`)
+    /// Assume that the servers retained at least N records, so that a participant's history may omit older
+    /// transactions. Use the value of `ledger.retain_entries`. If the servers reached `retain_parts` or `retain_data`
+    /// first, use the lowest value of the metric `ordain_records_used`
     #[arg(long, value_name = "N", value_parser = |text: &str| number(text, 1..=u64::MAX))]
     retained: Option<u64>,
-    /// Also compare the records that a reader received (the output of `ordain query --json`) with the traces. This
-    /// checks order numbers and payloads, and that no record is missing or repeated. Give one file per reader
+    /// Also compare the traces with a reader's records (the output of `ordain query --json`). The order numbers and
+    /// payloads must match, and no record may be missing or repeated. Give one file per reader
     #[arg(long, value_name = "FILE")]
     records: Vec<PathBuf>,
     /// Print one JSON object
@@ -172,8 +173,8 @@ fn text_among(report: &Report, others: Others) -> String {
     }
     for trace in &report.rounded {
         text += &format!(
-            "timestamps    rounded in {trace} by another program (such as JavaScript, or `jq` before 1.7), and \
-             compared at that precision\n"
+            "timestamps    compared at lower precision, because another program (such as JavaScript, or `jq` before \
+             1.7) rounded them in {trace}\n"
         );
     }
     text += &limits(report, others);
@@ -226,10 +227,10 @@ fn limits(report: &Report, others: Others) -> String {
     for (kind, count) in &report.unchecked {
         let what = match kind {
             Kind::NumberHole => {
-                format!("that no number was skipped: the {} missing numbers may belong to other clients", report.holes)
+                format!("gaps in the order: the {} missing numbers may belong to other clients", report.holes)
             }
             Kind::SequenceHole => {
-                format!("that sequences have no gaps: other clients' transactions may fill the gaps ({count})")
+                format!("gaps in participants' sequences ({count}): other clients' transactions may fill them")
             }
             Kind::HistoryLength => {
                 format!("whether the servers' retention limit explains the short histories ({count}); see --retained")
@@ -268,7 +269,7 @@ fn several_orders(report: &Report) -> String {
         .iter()
         .find(|(one, trace)| report.instances.iter().any(|(other, other_trace)| other != one && other_trace == trace));
     if let Some((instance, trace)) = in_one {
-        text += &format!("; `grep {instance} {trace}` prints the lines of one instance");
+        text += &format!(". To extract the lines of one instance, run `grep {instance} {trace}`");
     }
     text + "\n"
 }
@@ -297,7 +298,7 @@ fn verdict(report: &Report, others: Others) -> String {
     if report.verified() && !report.unchecked.is_empty() {
         return match is_proved(report, others) {
             true => "order verified for these requests; requests from other clients are not checked\n".to_owned(),
-            false => "order not verified in full: some checks were not possible; all the others passed\n".to_owned(),
+            false => "order not verified in full: some checks could not be run, but the rest passed\n".to_owned(),
         };
     }
     if report.seems_incomplete

@@ -110,8 +110,8 @@ impl Connector {
             }
         }
         if hosts.len() - missing.len() < majority_of(hosts.len()) {
-            let fix = "the names of a majority of the servers must resolve. Check the names and DNS, and give \
-                       HOST:PORT for each server";
+            let fix = "the client needs the addresses of a majority of the servers. Check the host names and DNS, and \
+                       give HOST:PORT for each server";
             return Err(ConnectorError::Unresolved(format!("{}; {fix}", missing.join(", "))));
         }
         let addresses = first_addresses(&hosts).map_err(ConnectorError::Invalid)?;

@@ -112,17 +112,19 @@ impl fmt::Display for GateError {
             ),
             Self::Malformed { me, seq, what } => write!(
                 f,
-                "participant {me}: invalid response for place {seq}: {what}; get the place from its sender or the servers"
+                "participant {me}: the response for place {seq} is invalid ({what}). Request the place again from its \
+                 sender or from the servers"
             ),
             Self::FarAhead { me, seq, released, window } => write!(
                 f,
-                "participant {me}: place {seq} is more than {window} places ahead of the last released place, \
-                 {released}; fetch the places in between, then pass place {seq} to the gate again"
+                "participant {me}: place {seq} arrived too early. It is more than {window} places ahead of place \
+                 {released}, the last one that the gate released. Fetch the places in between, then pass place {seq} \
+                 to the gate again"
             ),
             Self::PastRetention { me, needed, from } => write!(
                 f,
-                "participant {me}: place {needed} is needed next, but the servers retain only places from {from} on; \
-                 restore the participant from a newer copy"
+                "participant {me}: the servers no longer have place {needed}, which the participant needs next. Their \
+                 oldest place is {from}. Restore the participant from a newer copy"
             ),
         }
     }

@@ -59,20 +59,21 @@ impl fmt::Display for OutcomeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Timeout => f.write_str(
-                "timed out waiting for the outcome, but the transaction keeps its place in the order. If this \
-                 persists, run `ordain participant list` to see what the service is waiting for. Also check the \
-                 servers, and that a replica of the participant still stores this outcome. Request the outcome again, \
-                 or repeat the call with the same id",
+                "timed out waiting for the outcome, but the transaction keeps its place in the order. Request the \
+                 outcome again, or repeat the call with the same id. If the timeouts continue, check that the servers \
+                 are up, and run `ordain participant list` to see what the service is waiting for. Also check that a \
+                 replica still stores this outcome",
             ),
             Self::Unattended(id) => write!(
                 f,
-                "timed out waiting for the outcome, because no responder of participant {id} is listening. The \
-                 transaction keeps its place in the order. `ordain participant list` shows the participant's replicas. \
-                 Start a responder, then request the outcome again or repeat the call with the same id"
+                "timed out waiting for the outcome, because participant {id} has no responder (a process that \
+                 publishes its outcomes). The transaction keeps its place in the order. Start a responder, such as one \
+                 of the replicas in `ordain participant list`. Then request the outcome again, or repeat the call with \
+                 the same id"
             ),
             Self::Forbidden => f.write_str(
-                "a transaction's outcomes can be read only by its sender, and by principals that may read one of its \
-                 participants; an operator can grant that right in `read.allowed`",
+                "this principal may not read the transaction's outcomes. It did not send the transaction, and has no \
+                 read access to any of the participants. An operator can grant access in `read.allowed`",
             ),
             Self::MayNotAct(id) => write!(
                 f,
@@ -80,16 +81,16 @@ impl fmt::Display for OutcomeError {
                  `act.allowed` (`inherit` is not enough)"
             ),
             Self::Lost => f.write_str(
-                "this transaction is not in the order: the cluster was restored or rolled back, or started a new \
-                 order. Check with the transaction's participants whether they applied it",
+                "this transaction is not in the order, because the cluster was restored, rolled back or started \
+                 afresh. Check whether the transaction's participants applied it",
             ),
             Self::Unsupported => f.write_str("the servers run a release that does not support outcomes; upgrade them"),
             Self::NotNamed(id) => {
                 write!(f, "participant {id} is not in this transaction; use one of the transaction's participants")
             }
             Self::NoParticipant => f.write_str(
-                "this object was opened without a participant, so it can only ask for outcomes. To publish outcomes, \
-                 open it with a participant",
+                "this handle can only ask for outcomes, because it was opened without a participant id. To publish \
+                 outcomes, pass the id when you open the handle",
             ),
             Self::TooLong(len) => write!(
                 f,
@@ -106,8 +107,7 @@ impl fmt::Display for OutcomeError {
                  open requests"
             ),
             Self::InvalidTicket => f.write_str(
-                "this is not a ticket, or it is truncated; pass the ticket exactly as you got it from the place or \
-                 the transaction",
+                "this is not a ticket, or it is truncated; pass the ticket exactly as the client library returned it",
             ),
             Self::Servers(count) => {
                 write!(f, "{count} servers were given, but a cluster has 1 to {SERVERS_MAX} servers")
@@ -122,7 +122,7 @@ impl fmt::Display for OutcomeError {
             ),
             Self::Failed(reason) => write!(f, "the participant failed to apply the transaction: {reason}"),
             Self::Expired => f.write_str(
-                "the service has finished this call already, but its result has expired; read the service's data to \
+                "the service has already finished this call, but the result has expired. Read the service's data to \
                  find out what the call did. To keep results for longer, raise `keep_results`",
             ),
             Self::Declined(text) => write!(f, "the call was declined: {text}"),

@@ -30,10 +30,10 @@ impl Sides {
     pub(crate) fn overdue(&mut self, has_heard: bool) -> Option<String> {
         let Overdue { subject, waited, is_unattended } = self.questions.overdue.take()?;
         let why = if is_unattended {
-            "no responder of that participant is listening; start one"
+            "that participant has no responder (a process that publishes its outcomes); start one"
         } else if has_heard {
-            "the participant is behind (see `ordain participant list`), does not produce this outcome, or no longer \
-             stores it. The servers may also be down"
+            "the participant may be lagging (see `ordain participant list`), or the servers may be down. It is also \
+             possible that the participant never produced this outcome, or has deleted it"
         } else {
             "no server has answered; check the servers, their addresses and the key"
         };

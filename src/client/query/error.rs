@@ -56,8 +56,9 @@ impl fmt::Display for QueryError {
             Self::NotMember(server) => {
                 write!(
                     f,
-                    "server {server} is not a member of the cluster at the moment, or does not know yet whether an \
-                     archive has these transactions; try another server, or retry later"
+                    "server {server} cannot answer right now. Either it is not a member of the cluster at the moment, \
+                     or it is still finding out whether these transactions are archived. Try another server, or retry \
+                     later"
                 )
             }
             Self::Overloaded(server) => {
@@ -73,8 +74,8 @@ impl fmt::Display for QueryError {
             Self::InstanceChanged(instance) => {
                 write!(
                     f,
-                    "the cluster began a new order (instance {instance}), or was restored, so earlier reads may no \
-                     longer be valid"
+                    "earlier reads may no longer be valid, because the cluster was restored or began a new order \
+                     (instance {instance})"
                 )
             }
             Self::Version { version: VERSION_OF_LONG_DATA, .. } => f.write_str(NEEDS_LONG_DATA),

@@ -83,23 +83,23 @@ impl fmt::Display for RegistryError {
         match self {
             Self::Forbidden(id) => write!(
                 f,
-                "this principal may not read participant {id} (`read.allowed`), acknowledge for it (`act.allowed`), or \
-                 add or remove it (`admin.allowed`); an operator can grant the missing right"
+                "this principal has no access to participant {id}. An operator can grant access in `read.allowed` (to \
+                 read), `act.allowed` (to acknowledge) or `admin.allowed` (to add or remove the participant)"
             ),
             Self::MayNotAct(id) => write!(
                 f,
-                "this principal may not act for participant {id}, so it cannot acknowledge; an operator can grant \
-                 that right in `act.allowed`"
+                "this principal may not acknowledge transactions for participant {id}; an operator can grant that \
+                 right in `act.allowed`"
             ),
             Self::MayNotAdminister(id) => write!(
                 f,
-                "this principal may not administer participant {id}, so it cannot add or remove the participant, or \
-                 change its quota; an operator can grant that right in `admin.allowed`"
+                "this principal may not add or remove participant {id}, or change its quota; an operator can grant \
+                 that right in `admin.allowed`"
             ),
             Self::Unsupported => write!(
                 f,
-                "a server runs a release that does not support registered participants or named cursors, or a server \
-                 has not been heard from yet; upgrade and start all servers"
+                "registered participants or named cursors are not available yet, because a server runs an older \
+                 release or has not been heard from. Make sure that all servers are upgraded and running"
             ),
             Self::NotRegistered(id) => {
                 write!(
@@ -109,14 +109,14 @@ impl fmt::Display for RegistryError {
             }
             Self::PastTheEnd { last } => write!(
                 f,
-                "the participant's sequence ends at {last}; acknowledge only a number that the participant has applied \
-                 in this instance"
+                "cannot acknowledge that number, because the participant's sequence ends at {last}. Give a number that \
+                 the participant has applied in this instance"
             ),
             Self::TooMany => {
                 write!(
                     f,
-                    "the limit of {REGISTERED_MAX} participants or {CURSORS_MAX} cursors has been reached; remove one \
-                     first"
+                    "the cluster has reached its limit of {REGISTERED_MAX} participants or {CURSORS_MAX} cursors; \
+                     remove a participant or cursor first"
                 )
             }
             Self::NoMemory { most } => write!(
@@ -150,17 +150,18 @@ impl fmt::Display for RegistryError {
             Self::Unnamed => {
                 write!(
                     f,
-                    "give the cursor a name; only a named cursor can follow the whole order, or have a start position \
-                     or a drop rule"
+                    "give the cursor a name. An unnamed cursor must belong to a participant, and cannot have a start \
+                     position or a time limit (--drop-after)"
                 )
             }
             Self::OrderForbidden => write!(
                 f,
-                "this principal does not have the rights for a cursor of the whole order. Adding or removing such a \
-                 cursor needs `all` in `admin.allowed`, and acknowledging needs `all` in `act.allowed`"
+                "this principal may not use a cursor that follows the whole order. To add or remove such a cursor, the \
+                 principal needs `all` in `admin.allowed`. To acknowledge transactions, it needs `all` in \
+                 `act.allowed`"
             ),
             Self::NoArchive => {
-                write!(f, "a quota can be removed only if a majority of the servers has an archive; set archive.size")
+                write!(f, "an unlimited quota needs an archive; set archive.size on a majority of the servers")
             }
             Self::Query(error) => write!(f, "{error}"),
         }
@@ -368,8 +369,8 @@ impl Registry {
             }
         };
         // `show` fetches the cursor's state. It warns only if `id` has no name, and the participant's cursors all do.
-        let advice_if_unnamed = "no cursor name was given, so this adds an unnamed cursor as well. The servers will \
-                                 keep each transaction until the unnamed cursor has acknowledged it too";
+        let advice_if_unnamed = "you gave no name, so this adds an unnamed cursor. The servers will keep each \
+                                 transaction until you acknowledge it on the unnamed cursor too";
         let shown = self.show(id, advice_if_unnamed)?;
         let is_granted = |state: &BacklogState| {
             bytes.is_none_or(|bytes| has_quota(state, bytes))
@@ -392,7 +393,7 @@ impl Registry {
     /// # Errors
     /// As [`Registry::ack`].
     pub fn ack_cursor(&mut self, id: CursorId, seq: ParticipantSeq) -> Result<BacklogState, RegistryError> {
-        let shown = self.show(id, "name the cursor to acknowledge for")?;
+        let shown = self.show(id, "say which cursor this acknowledgement is for")?;
         self.change(id, shown, |_| Change::Ack { seq }, |state| state.filter(|state| state.acked >= seq))
     }
 
