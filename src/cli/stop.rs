@@ -32,16 +32,17 @@ use crate::status::verdict::absence::{Absence, CHECK_THIS_HOST, heard_by};
 const HELP: &str = "Example:
   ordain stop --all --config d/ordain.toml
 
-The order is kept, with the journal on or off: each server writes its state to disk as it exits. This command waits \
-only for the processes on this host, so let the others exit before you power off their hosts. When you start the \
-servers again, they continue with the next order number. To start over at 1 instead, run `ordain new-instance` for \
-each server. Old versions without a journal lose their state when they stop. If a majority runs such a version, the \
-order is lost. To restart a cluster without downtime, restart one server at a time, and wait for `ordain status \
---check --ignore-services` to pass before each restart.
+Each server saves its state to disk as it exits, even with the journal off. When you start the servers again, they \
+continue with the next order number. This command waits only for the processes on this host, so let the other servers \
+exit before you power off their hosts.
 
-Nothing is stopped while a majority of the servers has too little disk space to save its state.
+The command stops nothing if most servers lack the disk space to save their state. It never stops a server that \
+belongs to another instance. Old versions that have no journal cannot save their state, so the order is lost if most \
+servers run such a version.
 
-If a server from another instance answers at one of the addresses, it is left running.
+To avoid downtime, restart one server at a time instead. Before each restart, wait for `ordain status --check \
+--ignore-services` to pass. To start over at order number 1, stop the cluster and run `ordain new-instance` for each \
+server.
 
 Exit status: 0 all servers have stopped; 1 most servers cannot save their state (for example, the disks are full), or \
 they belong to a different instance than --instance or this host expects; 69 a server did not answer, or was still \
@@ -117,7 +118,7 @@ pub fn run(args: &Args) -> Result<ExitCode, Error> {
             return Err(Error::no(problems.join("; ")));
         }
         out::warning(format_args!(
-            "ordain: warning: {what}. The order is kept only if a majority of the servers has it on disk"
+            "ordain: warning: {what}. The order survives only if a majority of the servers have saved their state"
         ));
         fate = Fate::Unknown;
     }
@@ -251,21 +252,22 @@ fn holds_order(server: &Report, own: Option<Instance>) -> bool {
 fn warnings(fate: Fate, seen: &[Report], own: Option<Instance>) -> Vec<String> {
     let older = seen.iter().filter(|server| holds_order(server, own) && server.journal.is_none());
     let older: Vec<u64> = older.filter_map(|server| server.id).collect();
-    let older = (!older.is_empty())
-        .then(|| format!("{}: running an older version, which loses its state when it stops", named(older)));
+    let older = (!older.is_empty()).then(|| {
+        format!("an older version is running on {}. That version loses its state when it stops", named(older))
+    });
     let outlook = match fate {
         Fate::NoOrder => return Vec::new(),
         Fate::Kept => {
             "the order is kept: the servers write their state to disk as they exit, so wait for them to exit before \
-             you power off"
+             you power off their hosts"
         }
         Fate::Unknown | Fate::NoRoom => {
-            "this stop may lose the order: too few servers have confirmed that they will save their state, and the \
-             order is kept only if a majority has it on disk"
+            "this stop may lose the order: a majority of the servers must save their state to disk, and too few have \
+             confirmed that they can"
         }
         Fate::Ends => {
-            "the order ends with this stop: most servers keep their state in memory only. Positions that clients have \
-             already received stay valid. Order numbers restart at 1 after `ordain new-instance`"
+            "this stop will lose the order, because most servers keep their state in memory only. Order numbers that \
+             clients have already received stay valid. After `ordain new-instance`, numbering restarts at 1"
         }
     };
     older.into_iter().chain(no_room(seen)).chain([outlook.to_owned()]).collect()
@@ -343,7 +345,10 @@ fn obstacle(seen: &[Report], own: Option<Instance>, addresses: &[SocketAddr]) ->
     for (id, (server, address)) in (1..).zip(seen.iter().zip(addresses)) {
         let absence = Absence::of(server);
         if absence == Absence::Older {
-            return Some(format!("server {id} runs an older version: stop each server on its own host (SIGTERM)"));
+            return Some(format!(
+                "server {id} runs an older version. Stop the servers by hand instead: send SIGTERM to each server's \
+                 process"
+            ));
         }
         // A server that a peer hears, but that does not answer here, runs and would miss the stop request.
         if let Some(by) = heard_by(server, seen) {
@@ -362,8 +367,8 @@ fn obstacle(seen: &[Report], own: Option<Instance>, addresses: &[SocketAddr]) ->
     // Some server names an instance (`stranger` has it if it counts as foreign), but the cluster's own is unknown.
     if own.is_none() && seen.iter().any(|server| server.stranger.is_some() || server.instance.is_some()) {
         return Some(format!(
-            "no majority of the servers reports the same instance. Use --instance to say which instance to stop. Here \
-             is each server's state: {}",
+            "it is unclear which instance to stop, because no instance is reported by a majority of the servers. \
+             Choose one with --instance. Details: {}",
             describe_all()
         ));
     }
@@ -406,9 +411,9 @@ mod tests {
         for (kinds, fate, start) in [
             (["off", "off", "off"], Fate::Kept, "the order is kept: "),
             (["synced", "off", "down"], Fate::Kept, "the order is kept: "),
-            (["off", "off", "older"], Fate::Kept, "server 3: running an older version"),
-            (["off", "older", "older"], Fate::Ends, "servers 2, 3: running an older version"),
-            (["off", "older", "down"], Fate::Unknown, "server 2: running an older version"),
+            (["off", "off", "older"], Fate::Kept, "an older version is running on server 3."),
+            (["off", "older", "older"], Fate::Ends, "an older version is running on servers 2, 3."),
+            (["off", "older", "down"], Fate::Unknown, "an older version is running on server 2."),
             (["synced", "failed", "learner"], Fate::Unknown, "this stop may lose the order"),
             (["off", "off", "full"], Fate::Kept, "not enough disk space to save the state when stopping server 3"),
             (["off", "full", "down"], Fate::Unknown, "not enough disk space"),
@@ -417,7 +422,7 @@ mod tests {
         ] {
             let (found, text) = fate_of(kinds);
             assert!(found == fate && text.starts_with(start), "{kinds:?}: {found:?}: {text}");
-            assert_eq!(text.contains("the order ends"), fate == Fate::Ends, "{text}");
+            assert_eq!(text.contains("will lose the order"), fate == Fate::Ends, "{text}");
         }
     }
 }

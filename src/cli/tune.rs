@@ -48,7 +48,7 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum What {
-    /// List the host settings that hurt latency, with their effect and their fix, without changing anything
+    /// List the host settings that hurt latency, and how to fix each one. Changes nothing
     #[command(after_help = CHECK_EXAMPLES)]
     Check(Check),
     /// Apply a profile, and save the previous values
@@ -298,7 +298,7 @@ fn set_stages(host: &Host, profile: &Profile, wanted: &BTreeSet<String>, record:
                     Err(cause) if is_managed(subject, &cause) => {
                         record.managed.insert(subject.clone());
                         out::line(format_args!(
-                            "{stage}: {subject} stays {is}, because the kernel manages this interrupt"
+                            "{stage}: {subject} was left at {is}, because the kernel manages this interrupt"
                         ))?;
                     }
                     Err(cause) => {
@@ -342,7 +342,7 @@ fn revert(host: &Host, stages: &Stages) -> Result<ExitCode, Error> {
         out::line(line)?;
     }
     if reverts_boot {
-        out::note("Run update-grub to remove the kernel parameters from the next boot.");
+        out::note("Run update-grub, so that the next boot no longer uses the tuned kernel parameters.");
     }
     Ok(if refused == 0 { Status::Done } else { Status::No }.into())
 }
@@ -366,8 +366,8 @@ fn describe_undo(change: &Change, undone: &Undone) -> String {
         Undone::Foreign(Some(now)) => {
             let now = if now.contains('\n') { "different" } else { now };
             format!(
-                "{stage}: {subject} is now {now}. It was not restored, because something else has modified it \
-                 (originally {was})"
+                "{stage}: {subject} was not restored, because it was changed outside `ordain tune` (now {now}, \
+                 originally {was})"
             )
         }
         Undone::Refused(cause) => {
@@ -391,7 +391,7 @@ fn reloading(host: &Host, work: impl FnOnce() -> Result<ExitCode, Error>) -> Res
             // At a boot, waiting for another unit could block this one.
             let is_restarted = systemctl("try-restart --no-block irqbalance.service");
             if is_restarted {
-                out::note("If irqbalance was running, it is being restarted.");
+                out::note("Asked systemd to restart irqbalance (if it is running), to load its new settings.");
             }
         }
     }

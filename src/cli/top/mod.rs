@@ -40,8 +40,9 @@ const EXAMPLES: &str = "Examples:
   ordain top d/state-1/server-1.stats --every 200ms
   ordain top --config d/ordain.toml --pages 10 > ten-seconds.txt
 
-Keys: up and down, or 1 to 7, choose a server; left and right, or Tab, choose a
-pane; q quits. Without a terminal, each update is printed as a new page.
+Select a server with the up and down arrows, or with the keys 1 to 7. Switch
+panes with the left and right arrows, or with Tab. Press q to quit.
+Without a terminal, each update is printed as a new page.
 `ordain status --help` explains the metrics.";
 
 /// Maximum number of columns, and of lines, that are drawn.
