@@ -160,7 +160,7 @@ impl Gateway {
                 return driver.await?;
             }
             if must_stop() && !connections.is_draining() {
-                tracing::info!("stopping after the requests in flight have finished");
+                tracing::info!("shutting down; waiting for in-flight requests to finish");
                 acceptor.abort();
                 connections.drain();
                 routes.feeds.end_waits();

@@ -173,8 +173,8 @@ fn retry_token(headers: &HeaderMap, seal: &Seal) -> Result<Option<RetryToken>, P
     let Some(text) = header(headers, TOKEN_HEADER)? else { return Ok(None) };
     seal.read_token(text).map(Some).ok_or_else(|| {
         Problem::invalid(format_args!(
-            "the header {TOKEN_HEADER} was changed or truncated, or came from a gateway with a different key name; \
-             send exactly the text that /v1/retry-token returned before the first attempt"
+            "the header {TOKEN_HEADER} is not valid; send exactly the token that you got from /v1/retry-token before \
+             the first attempt. A token works only on gateways that connect to the cluster under the same key name"
         ))
     })
 }

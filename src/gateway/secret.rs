@@ -28,7 +28,7 @@ pub enum SecretError {
     File(KeyError),
     /// The file is missing, or does not hold one or two secrets.
     #[error(
-        "{}: {fault}. To make a secret, run `(umask 077; head -c 24 /dev/urandom | base64 > {})`",
+        "{}: {fault}. To generate a new secret, run `(umask 077; head -c 24 /dev/urandom | base64 > {})`",
         path.display(),
         ordain_types::shell::word(path.as_os_str().as_encoded_bytes())
     )]
@@ -74,7 +74,7 @@ impl Secrets {
     fn parse(text: &str) -> Result<Self, String> {
         // A script that reads the file with `cat` would send the carriage return, and get a 400 without any hint.
         if text.contains('\r') {
-            return Err("the file has Windows line endings (CR LF); to keep its secret, convert them to LF".to_owned());
+            return Err("the file has Windows line endings (CR LF); convert the line endings to LF".to_owned());
         }
         let secrets: Vec<&str> = text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
         if !(1..=SECRETS_MAX).contains(&secrets.len()) {

@@ -210,7 +210,7 @@ impl State {
         }
         Err(Error::new(
             Code::Unavailable,
-            format_args!("only {heard} of {servers} servers answer; see `ordain status`"),
+            format_args!("only {heard} of {servers} servers are responding; see `ordain status`"),
         ))
     }
 
@@ -253,10 +253,10 @@ impl State {
             return;
         }
         if self.logged == Instance::NONE {
-            tracing::info!("connected to instance {running} of the order");
+            tracing::info!("connected to the cluster (instance {running})");
         } else {
             tracing::warn!(
-                "the cluster was restored or started a new order: it runs instance {running} instead of {}",
+                "the cluster was restored or reinitialized: its instance id changed from {} to {running}",
                 self.logged
             );
         }

@@ -162,7 +162,7 @@ pub fn grouped(number: impl fmt::Display) -> String {
 
 /// Explains the cell of [`Percentile::Lost`].
 pub const LOST_NOTE: &str =
-    "lost: this percentile falls among the refused and unanswered requests, which count as the slowest";
+    "`lost` means that the request at that percentile was refused or unanswered (such requests count as the slowest)";
 
 /// The lines under a table with these `rows`, which explain the cells without a number.
 pub fn notes(rows: impl IntoIterator<Item = Percentiles>) -> Vec<String> {

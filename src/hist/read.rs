@@ -64,10 +64,11 @@ const LAST_COLUMN: &str = "Interval_Compressed_Histogram";
 const NO_ROW: &str =
     "this line is neither a comment nor a row: is this an HdrHistogram log? `ordain load --hist` writes one";
 const TABLE: &str = "this is a table of percentiles, without histograms; use the interval log that it was made from";
-const NO_END: &str = "no line break in 64 MiB: is this an HdrHistogram log? `ordain load --hist` writes one";
+const NO_END: &str = "a line is longer than 64 MiB: is this an HdrHistogram log? `ordain load --hist` writes one";
 const ZEROS: &str =
     "found NUL bytes and no line break: is this an HdrHistogram log? If it is, remove the NUL bytes with `tr -d '\\0'`";
-const GZIP: &str = "the gzip data is damaged or truncated: copy the file again, or save what `zcat` can read of it";
+const GZIP: &str =
+    "the gzip data is damaged or truncated: copy the file again, or recover the readable part with `zcat`";
 /// How the files of other compressors begin.
 const COMPRESSED: [(&[u8], &str); 3] = [
     (b"\xfd7zXZ", "compressed with xz, but only gzip is supported: unpack it with `unxz`"),

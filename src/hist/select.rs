@@ -215,7 +215,7 @@ impl Selection {
             return Ok(());
         }
         let of_tags = if self.tags.is_empty() { "" } else { " with these tags" };
-        Err(format!("no row{of_tags} has its midpoint between --from and --to"))
+        Err(format!("no row{of_tags} falls between --from and --to (rows are selected by their midpoint)"))
     }
 
     /// The filter for a log whose times count from `zero`. `dated_extent` spans all logs that have a time of day.

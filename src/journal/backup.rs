@@ -108,7 +108,7 @@ impl<W: Write> Writer<W> {
         let block = header.encode();
         if block.len() > BLOCK_MAX {
             return Err(io::Error::other(
-                "there are too many key revocations for one file; leave out the oldest source",
+                "there are too many key revocations to fit in one backup file; leave out the oldest source",
             ));
         }
         to.write_all(&MAGIC)?;

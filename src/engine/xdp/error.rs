@@ -13,7 +13,7 @@ pub struct XdpError {
     errno: Option<i32>,
 }
 
-pub(super) const USE_IO_URING: &str = "choose the path io_uring";
+pub(super) const USE_IO_URING: &str = "switch to io_uring (with `engine.path`, or `--path` in a load test)";
 
 impl XdpError {
     pub(super) fn new(reason: impl Into<String>, fix: impl Into<String>) -> Self {
@@ -35,7 +35,7 @@ impl XdpError {
                  dedicated --stage af_xdp`",
             ),
             libc::ENOBUFS => Self::new(
-                format!("this user may lock only {} bytes of memory", huge_pages::lock_limit()),
+                format!("the locked-memory limit of {} bytes is too low", huge_pages::lock_limit()),
                 "set `ulimit -l unlimited` or LimitMEMLOCK=infinity, or give the process CAP_IPC_LOCK",
             ),
             libc::ENETDOWN => Self::new(format!("{device} is down"), format!("run `ip link set {device} up`")),
@@ -51,8 +51,8 @@ impl XdpError {
     /// The error for a device of this kind, if it only stands in front of those that receive the frames.
     pub(super) fn stacked(device: &str, kind: &str) -> Option<Self> {
         let what = match kind {
-            "bond" | "team" => "a bond, so AF_XDP cannot see its frames, which arrive at the member devices",
-            "vlan" => "a VLAN, so AF_XDP cannot see its frames, which arrive at the parent device",
+            "bond" | "team" => "a bond, and AF_XDP cannot receive on a bond (frames arrive at the member devices)",
+            "vlan" => "a VLAN, and AF_XDP cannot receive on a VLAN (frames arrive at the parent device)",
             _ => return None,
         };
         let fix = format!("give the server an address on a dedicated device, or {USE_IO_URING}");

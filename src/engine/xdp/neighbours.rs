@@ -179,7 +179,8 @@ impl Watch {
                 shared.changes.fetch_add(1, Ordering::Relaxed);
                 if let Err(cause) = self.policies.apply(&shared.redirects) {
                     tracing::error!(
-                        "af_xdp: cannot track the IPsec policies for incoming traffic: {cause}; restart this server"
+                        "af_xdp: incoming datagrams may bypass the IPsec policies, because a policy change could not \
+                         be applied: {cause}; restart this server"
                     );
                 }
             }
@@ -223,8 +224,8 @@ impl Watch {
         if queues > self.queues {
             self.queues = queues;
             tracing::warn!(
-                "af_xdp: {name} now has {queues} queues; the new ones use the network stack until this server is \
-                 restarted"
+                "af_xdp: {name} now has {queues} queues; traffic on the new queues goes through the network stack \
+                 until this server is restarted"
             );
         }
         let link = link.ok().filter(|link| link.is_up);

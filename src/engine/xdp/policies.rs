@@ -91,21 +91,18 @@ impl Policies {
     /// Logs what is covered, if that has changed. The first `by_ipsec` destinations are those of IPsec policies.
     fn log_coverage(&mut self, by_ipsec: usize) {
         let covered = [
-            (by_ipsec > 0, "sends the datagrams that IPsec policies cover"),
+            (by_ipsec > 0, "outgoing datagrams that match an IPsec policy"),
             (
                 self.destinations.len() > by_ipsec,
-                "sends the datagrams that match routing rules for marks, protocols or ports",
+                "outgoing datagrams that match a routing rule for marks, protocols or ports",
             ),
-            (self.is_passed.contains(&true), "receives on the ports that IPsec policies cover"),
+            (self.is_passed.contains(&true), "incoming datagrams on ports that have an IPsec policy"),
         ];
         let covered: Vec<_> = covered.into_iter().filter_map(|(applies, what)| applies.then_some(what)).collect();
         match &covered[..] {
             same if same == self.logged => {}
-            [] => tracing::info!("af_xdp: no IPsec policy or routing rule covers this server's datagrams any more"),
-            some => tracing::info!(
-                "af_xdp: some traffic cannot bypass the kernel: the network stack {}",
-                some.join(", and ")
-            ),
+            [] => tracing::info!("af_xdp: IPsec policies and routing rules no longer prevent kernel bypass"),
+            some => tracing::info!("af_xdp: some traffic cannot bypass the kernel: {}", some.join(", and ")),
         }
         self.logged = covered;
     }

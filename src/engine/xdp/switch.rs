@@ -156,8 +156,8 @@ fn run(switch: &Weak<Switch>, name: &str) {
         match path {
             Inbound::Stack => {
                 tracing::info!(
-                    "af_xdp: {name} is receiving bulk traffic, so it switches to the network stack, which is faster \
-                     for bulk traffic"
+                    "af_xdp: {name} is receiving bulk traffic, so this server now receives through the network stack, \
+                     which is faster for such traffic"
                 )
             }
             Inbound::Bypass => {
@@ -173,8 +173,8 @@ fn warn_of_failed_attach(name: &str, device: u32, cause: &io::Error) {
     let error = not_attached(name, link.map_or(0, |link| link.mtu), cause);
     let pause = (LOOK_EVERY * LOOKS_TO_ATTACH).as_secs();
     tracing::warn!(
-        "this server cannot reattach its XDP program, so datagrams arrive through the network stack. The server \
-         tries again every {pause} s. The cause: {error}"
+        "datagrams are arriving through the network stack, because this server cannot reattach its XDP program \
+         (retrying every {pause} s): {error}"
     );
 }
 

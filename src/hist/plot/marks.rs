@@ -128,7 +128,8 @@ pub(super) fn list(marks: &[Mark]) -> Vec<String> {
         .zip(marks)
         .map(|(number, Mark { seconds, text })| format!("{number}: {seconds:.decimals$} s, {text}"));
     let more = marks.get(LISTED_MAX).map(|Mark { seconds, .. }| {
-        format!("and {} more from {seconds:.decimals$} s on; zoom in with --from and --to", marks.len() - LISTED_MAX)
+        let count = marks.len() - LISTED_MAX;
+        format!("and {count} more, starting at {seconds:.decimals$} s; zoom in with --from and --to")
     });
     listed.chain(more).collect()
 }
