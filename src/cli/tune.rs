@@ -141,7 +141,7 @@ fn needs_root(what: &str) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::permission(format!(
-        "tune {what} changes host settings, which requires root; run: sudo ordain tune {what}"
+        "tune {what} changes host settings, which requires root; run the same command with sudo"
     )))
 }
 
@@ -168,7 +168,9 @@ fn check(host: &Host, args: &Check) -> Result<ExitCode, Error> {
         if found.iter().any(|finding| matches!(finding.verdict, CheckOutcome::Short(..))) {
             let stages = &args.stages.stages;
             let only = if stages.is_empty() { String::new() } else { format!(" --stage {}", stages.join(",")) };
-            out::note(format_args!("Fix them all with: ordain tune apply {}{only}", profile.name));
+            let needs_hands = found.iter().any(|finding| matches!(finding.verdict, CheckOutcome::ByHand));
+            let fix = if needs_hands { "Some must be fixed by hand. Fix the others" } else { "Fix them all" };
+            out::note(format_args!("{fix} with: ordain tune apply {}{only}", profile.name));
         }
     }
     Ok(if short == 0 { Status::Done } else { Status::No }.into())

@@ -251,7 +251,7 @@ fn two_processes_with_one_id_fail_the_check_while_both_run() {
             second.args(["--set", &setting]);
         }
         let second = Running(second.spawn().unwrap());
-        let named = format!("two processes claim to be server 3: the one at {host}:{port} is kept out");
+        let named = format!("two processes claim to be server 3: the one at {host}:{port} is not allowed to join");
         wait_check(&cluster, true, 1, &[&named]);
         keep_checking(Span::secs(3), || assert!(check(&cluster, false).1.contains(&named)));
         let series = format!("ordain_second_process{{server=\"1\",peer=\"3\",address=\"{host}:{port}\"}}");

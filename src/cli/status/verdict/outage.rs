@@ -14,7 +14,7 @@ use crate::status::report::Report;
 /// It mentions the key because servers ignore a client with the wrong one.
 const CHECK_REACHABILITY: &str = "check that this host can reach their client ports (UDP) and has the same cluster key";
 
-const GONE_FOR_GOOD: &str = "if those disks are permanently lost, see `ordain restore --help` to recover, or `ordain \
+const GONE_FOR_GOOD: &str = "if the servers' disks are permanently lost, see `ordain restore --help` to recover, or `ordain \
                              new-instance --help` to start over at order number 1";
 
 /// Why too little is known of most servers.

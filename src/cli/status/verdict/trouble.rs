@@ -43,9 +43,9 @@ fn second_processes(servers: &[Report]) -> BTreeSet<String> {
     second_processes
         .map(|second| {
             format!(
-                "two processes claim to be server {}: the one at {} is kept out. Give the process at that address its \
-                 own server id or, if it belongs to another cluster, give that cluster its own key. Leave the other \
-                 process running",
+                "two processes claim to be server {}: the one at {} is not allowed to join. Leave the other process \
+                 running, and give the rejected process its own server id. If the rejected process belongs to another \
+                 cluster, give that cluster its own key instead",
                 second.id, second.address
             )
         })
@@ -103,7 +103,7 @@ fn of_server(server: &Report, all: &[Report]) -> Option<String> {
         Some("learner") => Some(format!("server {id} is catching up: it should rejoin shortly; if not, read its log")),
         Some("draining") => Some(format!("server {id} is being stopped")),
         Some("lost") => Some(format!(
-            "server {id} is not taking part, because it believes that a majority of the servers has lost its state. \
+            "server {id} has stopped ordering, because it believes that most servers have lost their state. \
              Its log says what to do"
         )),
         _ if is_copying(server) => Some(format!(
@@ -124,8 +124,8 @@ fn of_older(id: u64, all: &[Report]) -> Option<String> {
         return None;
     }
     Some(format!(
-        "server {id} runs an older version, which does not report its status, so it is not known to be a member of \
-         the cluster. Do not stop another server. If this persists, read the servers' logs"
+        "server {id} runs an older version, which does not report its status. It may not have joined the cluster. \
+         Do not stop another server. If this persists, read the servers' logs"
     ))
 }
 
@@ -148,7 +148,7 @@ fn of_unheard(id: u64, server: &Report, all: &[Report]) -> Option<String> {
     let is_weak = |id| all.iter().any(|other| other.id == Some(id) && of_weak(id, other, all).is_some());
     let deaf = server.peers.iter().find(|peer| peer.one_way_fault == Some(true) && !is_weak(peer.id))?.id;
     Some(format!(
-        "server {deaf} does not hear server {id}, although the other direction works: {}",
+        "server {id} hears server {deaf}, but server {deaf} does not hear server {id}: {}",
         network_or_host(deaf)
     ))
 }
