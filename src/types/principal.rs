@@ -34,7 +34,7 @@ pub enum NameError {
 impl fmt::Display for NameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Length { got } => write!(f, "a principal's name must have 1 to 32 characters, but this has {got}"),
+            Self::Length { got } => write!(f, "a principal's name must have 1 to 32 characters, but it has {got}"),
             Self::Character { at, byte } => {
                 write!(
                     f,

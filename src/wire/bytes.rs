@@ -38,7 +38,7 @@ pub struct Full {
 impl fmt::Display for Full {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { need, room } = self;
-        write!(f, "the message needs {need} bytes including its header, but only {room} are left")
+        write!(f, "the message needs {need} bytes including its header, but the buffer has only {room} bytes free")
     }
 }
 

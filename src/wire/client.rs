@@ -230,13 +230,13 @@ enum_with_text! {
     #[repr(u8)]
     pub enum Fault {
         /// No participants.
-        NoParticipants = 1 => "no participants: 1 to 64 are allowed",
+        NoParticipants = 1 => "no participants: a request must have 1 to 64",
         /// More than 64 participants.
         TooManyParticipants = 2 => "more than 64 participants",
         /// A participant twice.
         DuplicateParticipant = 3 => "a participant is listed twice",
         /// A history deeper than 16.
-        DepthTooLarge = 4 => "history deeper than 16",
+        DepthTooLarge = 4 => "the requested history depth exceeds 16",
         /// Request number 0.
         RequestZero = 5 => "request number 0 is invalid: request numbers start at 1",
         /// The payload is not as long as its fields say.

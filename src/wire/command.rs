@@ -112,10 +112,10 @@ enum_with_text! {
         /// The quota is below the minimum, or below what the backlog holds.
         QuotaTooSmall = 8 => "the quota is below the minimum, or smaller than the participant's unacknowledged backlog",
         /// The principal lacks the right to do this for this participant.
-        Forbidden = 9 => "this principal does not have the required right; see read.allowed, act.allowed and \
-                          admin.allowed",
+        Forbidden = 9 => "this key does not have the required permission; check the settings read.allowed, \
+                          act.allowed and admin.allowed",
         /// What follows the start of a new cursor is past retention, or exceeds the quota.
-        Gone = 10 => "the transactions after the requested starting point are past retention, or exceed the quota",
+        Gone = 10 => "the cursor cannot start that far back: the transactions have expired or would exceed the quota",
     }
     /// A description for error messages.
     pub const fn text;

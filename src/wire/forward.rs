@@ -171,7 +171,7 @@ impl fmt::Display for ForwardError {
                 write!(f, "the forwarded message is for participant {told}, not for {me}")
             }
             Self::Unknown(principal) => {
-                write!(f, "the forwarded message is from principal {principal}, whose key is not known here")
+                write!(f, "cannot verify the forwarded message: this participant has no key for principal {principal}")
             }
             Self::Tag(principal) => write!(
                 f,

@@ -48,8 +48,8 @@ impl Checker<'_> {
             options.push(format!("--set engine.map={}", map.to_string().replace(' ', "")));
         }
         if self.processors.shares_cores {
-            let why = "the profile reserves a hardware thread on every core, so the server has to share its cores \
-                with other work; reserve fewer processors";
+            let why = "the server has to share its cores with other work, because the profile's processors span \
+                every core of this host; reserve fewer processors";
             self.note_impossible(STAGE, "whole cores", why);
         }
         let mut lines = Vec::new();
@@ -63,8 +63,8 @@ impl Checker<'_> {
             lines.extend(["PrivateDevices=no", "DeviceAllow=char-ptp r"].map(str::to_owned));
         }
         if !lines.is_empty() {
-            let effect = "expected without this tuning: servers run with the default resource limits, on any \
-                processor, and at normal priority";
+            let effect = "expected without this tuning: servers have the default resource limits and normal \
+                priority, and are not pinned to processors";
             self.check_drop_in(STAGE, DROP_IN, &lines, effect, "ordain@.service");
         }
     }

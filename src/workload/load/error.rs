@@ -38,8 +38,8 @@ pub enum LoadError {
     File(#[from] OutputError),
     /// No session was opened in time.
     #[error(
-        "no answer from any of {servers} in {}: are the servers running, and is this the right key? If so, check that \
-         UDP traffic gets through to these ports and back",
+        "no answer from any of {servers} in {}. Check that the servers are running, that you are using the right key, \
+         and that UDP traffic to and from these ports is not blocked",
         human(*waited)
     )]
     Unreachable {

@@ -199,8 +199,9 @@ impl Workload {
 pub enum WorkloadError {
     /// The key lacks a right.
     #[error(
-        "`{list}` does not grant this key access to the load test's participants. Create a key with `ordain keygen \
-         --client NAME {grants} FILE`. Then copy the updated configuration to all servers, and reload them"
+        "the setting `{list}` does not grant this key access to the load test's participants. Create a key with \
+         `ordain keygen --client NAME {grants} FILE`. Then copy the updated configuration to every server, and \
+         reload the servers"
     )]
     Forbidden {
         /// The list of rights.
@@ -209,16 +210,16 @@ pub enum WorkloadError {
         grants: String,
     },
     /// The servers lack this feature.
-    #[error("some servers run a release without {0}; upgrade all servers, or run the load test without a workload")]
+    #[error("some servers are too old to support {0}; upgrade all servers, or run the load test without a workload")]
     Unsupported(&'static str),
     /// No replica of the user's service listens.
     #[error(
-        "no replica of service {0} answers. Check the service's id, and start a replica whose key was created with \
-         `--read {0} --act {0}`. If a replica is already running, its log says why it cannot reach the servers"
+        "no replica of service {0} is responding. Check the service's id, and start a replica whose key was created \
+         with `--read {0} --act {0}`. If a replica is already running, its log says why it cannot reach the servers"
     )]
     Absent(NodeId),
     /// A subscriber got other data than the load has sent.
-    #[error("transaction {0} reached a subscriber with a different payload than was sent: the order is broken")]
+    #[error("the order is broken: a subscriber received the wrong payload for order number {0}")]
     WrongData(OrderNo),
     /// Interrupted before anything was measured.
     #[error("interrupted before the load test started")]

@@ -356,7 +356,7 @@ impl Index {
             let is_other = |at: &LineIndex| lines.entry(*at).end == End::Ordered && number(*at) != number(placed);
             for at in lines.of_tx(tx).filter(is_other) {
                 checker.violation(Kind::TxTwice, &[placed, at], || {
-                    format!("transaction {tx} has the order numbers {} and {}", number(placed), number(at))
+                    format!("transaction {tx} has two order numbers, {} and {}", number(placed), number(at))
                 });
             }
         }

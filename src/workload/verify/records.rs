@@ -79,18 +79,14 @@ pub(super) fn check(checker: &mut Checker<'_>, index: &Index, path: &Path) -> Re
             continue;
         }
         let (record, tx, data) = parse(text).map_err(|why| {
-            let why = format!("line {number}: {why}; expected the output of `ordain query --json`");
+            let why = format!("line {number}: {why}; this file must be the output of `ordain query --json`");
             failed(std::io::Error::new(std::io::ErrorKind::InvalidData, why))
         })?;
         let location = || format!("{}:{number}", path.display());
         let follows = sequences.continue_with(&record);
         if !follows {
             let what = || {
-                format!(
-                    "{}: order number {} does not follow the record before it, so records are missing or out of order",
-                    location(),
-                    record.order
-                )
+                format!("{}: records are missing or out of order just before order number {}", location(), record.order)
             };
             checker.violation(Kind::SequenceHole, &[], what);
         }
@@ -121,7 +117,9 @@ fn compare(
     if let Ok(found) = index.order.binary_search_by_key(&order, |line| lines.entry(*line).order) {
         let line = index.order[found];
         if lines.entry(line).tx != tx {
-            checker.violation(Kind::NumberTwice, &[line], || format!("{}: number {order} is {tx}", location()));
+            checker.violation(Kind::NumberTwice, &[line], || {
+                format!("{}: order number {order} is transaction {tx}, but the trace shows a different one", location())
+            });
             return;
         }
     }
@@ -132,7 +130,9 @@ fn compare(
         // The record must agree with what the sender has sent, and was told.
         let answered = lines.ids(line).iter().zip(lines.seqs(line)).map(|(id, seq)| (id.get(), seq.get()));
         if lines.entry(line).order != order {
-            checker.violation(Kind::TxTwice, &[line], || format!("{}: {tx} has the number {order}", location()));
+            checker.violation(Kind::TxTwice, &[line], || {
+                format!("{}: transaction {tx} has order number {order}, which differs from the trace", location())
+            });
         } else if !answered.eq(record.parts.iter().map(|part| (part.id, part.seq))) {
             checker.violation(Kind::AnswerDiffers, &[line], || {
                 format!("{}: the participants or sequence numbers differ from the trace", location())

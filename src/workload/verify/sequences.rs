@@ -167,12 +167,13 @@ fn check_gaps(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partici
         let both = [line_of(pair[0]), line_of(pair[1])];
         if later == earlier {
             checker.violation(Kind::SequenceTwice, &both, || {
-                format!("participant {id}: sequence number {earlier} has two transactions")
+                format!("participant {id}: sequence number {earlier} was assigned to two transactions")
             });
         } else if later < earlier {
             checker.violation(Kind::SequenceFalls, &both, || {
                 format!(
-                    "participant {id}: the sequence goes from {earlier} to {later} while the order number increases"
+                    "participant {id}: the sequence number goes backwards from {earlier} to {later}, although the \
+                     order number increases"
                 )
             });
         } else if later - earlier > 1 {
@@ -181,10 +182,9 @@ fn check_gaps(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partici
             missing_total = missing_total.saturating_add(missing);
             let what = || {
                 format!(
-                    "participant {id}: {missing} missing between sequence numbers {earlier} and {later}. Each would \
-                     need both an unanswered request and a missing order number, and the traces have too few \
-                     (unanswered requests that may involve this participant: {unanswered}; order numbers missing in \
-                     that range: {gaps})"
+                    "participant {id}: the sequence number jumps from {earlier} to {later}, skipping {missing}. \
+                     Unanswered requests cannot account for all of this participant's gaps (unanswered requests \
+                     that may involve it: {unanswered}; order numbers missing in this range: {gaps})"
                 )
             };
             // Each missing transaction needs a missing order number, whoever has sent it.
@@ -216,8 +216,8 @@ fn check_first(checker: &mut Checker<'_>, index: &Index, id: NodeId, own: Partic
     if first_seq.saturating_sub(1) > room_before {
         checker.violation(Kind::SequenceHole, &[line], || {
             format!(
-                "participant {id} starts at sequence number {first_seq}, but only {room_before} transactions \
-                     could have come before"
+                "participant {id} starts at sequence number {first_seq}, but it can have had at most {room_before} \
+                 earlier transactions"
             )
         });
     }
@@ -312,12 +312,12 @@ fn check_entry(checker: &mut Checker<'_>, at: LineIndex, id: NodeId, seq: u64, s
     checker.violation(Kind::HistoryWrong, &[at, truth], || {
         let placed = Known::of(lines, said.tx).and_then(|known| known.placed);
         let own = placed.map_or(String::new(), |at| {
-            format!(". In the traces, the history's transaction has order number {}", lines.entry(at).order)
+            format!(". The traces show transaction {} at order number {}", said.tx, lines.entry(at).order)
         });
         format!(
-            "participant {id} at sequence number {seq}: the history says order number {} and transaction {}, but the \
-             traces show order number {} and transaction {}{own}",
-            said.order, said.tx, line.order, line.tx
+            "participant {id} at sequence number {seq}: the history lists transaction {} at order number {}, but the \
+             traces show transaction {} at order number {}{own}",
+            said.tx, said.order, line.tx, line.order
         )
     });
 }
@@ -344,7 +344,7 @@ impl Unplaced {
         let seq = self.seq;
         let says = || {
             format!(
-                "participant {id} at sequence number {seq}: the history says order number {order} and transaction {tx}"
+                "participant {id} at sequence number {seq}: the history lists transaction {tx} at order number {order}"
             )
         };
         let lines = checker.lines;
@@ -352,8 +352,8 @@ impl Unplaced {
         if order >= self.above || order == 0 {
             checker.violation(Kind::HistoryWrong, &[self.at], || {
                 format!(
-                    "{}, but the order number must be above 0, and must be lower than that of the participant's next \
-                     transaction ({})",
+                    "{}, but that number must be at least 1 and less than {}, the order number of the participant's \
+                     next transaction",
                     says(),
                     self.above
                 )
@@ -361,7 +361,7 @@ impl Unplaced {
         } else if let Some(line) = known.and_then(|known| known.placed) {
             checker.violation(Kind::HistoryWrong, &[self.at, line], || {
                 format!(
-                    "{}, but that transaction's own trace line puts it elsewhere (order number {})",
+                    "{}, but that transaction's own trace line (order number {}) does not match this entry",
                     says(),
                     lines.entry(line).order
                 )
@@ -371,11 +371,13 @@ impl Unplaced {
                 format!("{}, but this order number belongs to another transaction", says())
             });
         } else if let Some(line) = known.filter(|known| known.unanswered.is_none()).map(|known| known.any) {
-            checker.violation(Kind::HistoryUnknown, &[self.at, line], || format!("{}, which was refused", says()));
+            checker.violation(Kind::HistoryUnknown, &[self.at, line], || {
+                format!("{}, but that transaction was refused", says())
+            });
         } else if let Some(before) = self.before.filter(|before| lines.entry(*before).order > order) {
             checker.violation(Kind::HistoryWrong, &[self.at, before], || {
                 format!(
-                    "{}, but an earlier transaction of this participant has the later number {}",
+                    "{}, but an earlier transaction of this participant has the higher order number {}",
                     says(),
                     lines.entry(before).order
                 )
@@ -415,17 +417,17 @@ impl Unplaced {
         if entry_at_seq != self.earlier {
             checker.violation(Kind::HistoryWrong, &[self.at, seq_line], || {
                 format!(
-                    "{says}, but another history says order number {} and transaction {}",
-                    entry_at_seq.order, entry_at_seq.tx
+                    "{says}, but another history lists transaction {} at order number {}",
+                    entry_at_seq.tx, entry_at_seq.order
                 )
             });
         } else if tx_at_order != tx {
             checker.violation(Kind::HistoryWrong, &[self.at, order_line], || {
-                format!("{says}, but another history has transaction {tx_at_order} at this order number")
+                format!("{says}, but another history lists transaction {tx_at_order} at this order number")
             });
         } else if order_of_tx != order.get() {
             checker.violation(Kind::HistoryWrong, &[self.at, tx_line], || {
-                format!("{says}, but another history has this transaction at order number {order_of_tx}")
+                format!("{says}, but another history lists this transaction at order number {order_of_tx}")
             });
         }
     }

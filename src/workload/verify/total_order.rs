@@ -27,7 +27,7 @@ pub(super) fn check_line(
         let (first, instance) = *first.get_or_insert((at, line.instance));
         if instance != line.instance {
             checker.violation(Kind::Instance, &[first, at], || {
-                format!("the traces contain instances {instance} and {}: the numbering restarted", line.instance)
+                format!("the order numbers restarted: the traces span instances {instance} and {}", line.instance)
             });
         }
     }
@@ -37,7 +37,9 @@ fn check_participants(checker: &mut Checker<'_>, at: LineIndex, line: &Line) {
     let ids = || line.parts.iter().map(|part| part.id);
     let count = line.parts.len();
     if count == 0 || count > PARTICIPANTS_MAX {
-        checker.violation(Kind::Participants, &[at], || format!("{count} participants, not 1 to {PARTICIPANTS_MAX}"));
+        checker.violation(Kind::Participants, &[at], || {
+            format!("the answer lists {count} participants, but must list 1 to {PARTICIPANTS_MAX}")
+        });
     }
     if !line.asked.is_empty() && !line.asked.iter().copied().eq(ids()) {
         checker.violation(Kind::Participants, &[at], || {
@@ -60,13 +62,12 @@ pub(super) fn check_requests(checker: &mut Checker<'_>) {
         let session = checker.lines.sessions[one.session as usize];
         if one.tx != two.tx {
             checker.violation(Kind::RequestTwice, &[first, again], || {
-                format!("request {} of session {session} has two transactions", one.req)
+                format!("request {} of session {session} appears with two different transaction ids", one.req)
             });
         } else if one.end == End::Ordered && two.end == End::Ordered && one.order != two.order {
             checker.violation(Kind::RequestTwice, &[first, again], || {
                 format!(
-                    "request {} of session {session} has the order numbers {} and \
-                    {}",
+                    "request {} of session {session} was assigned two order numbers, {} and {}",
                     one.req, one.order, two.order
                 )
             });
@@ -101,7 +102,9 @@ pub(super) fn check_same_number(checker: &mut Checker<'_>, first: LineIndex, aga
     let one = lines.entry(first);
     let two = lines.entry(again);
     if one.tx != two.tx {
-        checker.violation(Kind::NumberTwice, &[first, again], || format!("number {} has two transactions", one.order));
+        checker.violation(Kind::NumberTwice, &[first, again], || {
+            format!("order number {} was assigned to two transactions", one.order)
+        });
     } else if compare_timestamps(one.ts, two.ts).is_ne()
         || lines.ids(first) != lines.ids(again)
         || lines.seqs(first) != lines.seqs(again)
@@ -140,9 +143,11 @@ pub(super) fn check_gaps(checker: &mut Checker<'_>, index: &Index) {
     }
     let describe = |from: u64, to: u64| {
         let unanswered = index.may_be_placed;
+        let subject =
+            if from == to { format!("order number {from} is") } else { format!("order numbers {from} to {to} are") };
         format!(
-            "{from}..{to} missing. Unanswered requests cannot explain this: there are only {unanswered} of them, for \
-             {gaps} missing order numbers in total"
+            "{subject} missing. The traces have more missing order numbers ({gaps}) than unanswered requests that \
+             could account for them ({unanswered})"
         )
     };
     if number(first) > index.from {
@@ -226,11 +231,11 @@ pub(super) fn check_real_time(checker: &mut Checker<'_>, index: &Index, options:
         {
             checker.violation(Kind::RealTime, &[*at, other], || {
                 format!(
-                    "the order contradicts real time. Order number {} had already been answered when, {} ns later, \
-                     another transaction was sent. Yet that transaction got the lower order number {}",
-                    entry.order,
+                    "the order contradicts real time: the request with order number {} was sent {} ns after the \
+                     request with the higher order number {} was answered",
+                    lines.entry(other).order,
                     sent_ns - entry.done_ns,
-                    lines.entry(other).order
+                    entry.order
                 )
             });
         }
