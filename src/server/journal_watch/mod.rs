@@ -130,7 +130,7 @@ impl JournalWatch {
                 ),
             ),
             Change::Over(_) => {
-                info!("the disk of {} has enough space to save this server's state again", self.dir.display())
+                info!("the disk of {} now has enough space to save this server's state", self.dir.display())
             }
         }
     }
@@ -155,14 +155,14 @@ impl JournalWatch {
         let is_stalled = is_slow || (self.stall.is_logged && now.since(self.behind_at) < STALL_OVER);
         // A failed journal has its own log line, and its stall must not be reported as over.
         let condition = if has_health(Health::Failed) { None } else { Some(is_stalled) };
-        let unless = if self.servers == 1 { "" } else { ", unless a majority can be formed from faster servers" };
+        let unless = if self.servers == 1 { "" } else { " unless a majority of the servers have faster disks" };
         match self.stall.update(condition, now, STALL_GRACE) {
             Change::Nothing => {}
             Change::Begun => stats.warn(
                 "journal_stalled",
                 &format!(
-                    "the journal in {} takes more than a second to sync to disk. That delays this server's votes, and \
-                     also delays ordering{unless}. To recover, {FIX_DISK}",
+                    "the journal in {} takes more than a second to sync to disk. This server's votes are delayed, \
+                     which slows down ordering{unless}. To recover, {FIX_DISK}",
                     self.dir.display()
                 ),
             ),
@@ -195,12 +195,11 @@ fn save_bytes(order: &Order, table_bytes: u64) -> u64 {
     SAVE_BASE_BYTES + data + data / 8 + sizes.into_iter().max().unwrap_or(0).min(table_bytes)
 }
 
-const NO_VOTE: &str = "This server does not vote any more, so ordering depends on the other servers forming a \
-     majority. As long as they have a majority, this server still serves clients";
-const NO_VOTE_ALONE: &str = "This server does not vote any more, and it is the only server, so nothing is ordered";
-const NO_HEIR: &str = "The disk still holds the state from this server's last stop, which is now outdated. If the \
-                       cluster restarts, this server cannot help it to resume ordering. Restart this server once the \
-                       disk is fixed";
+const NO_VOTE: &str = "This server does not vote any more, so ordering now depends on the other servers. This server \
+     keeps serving clients as long as the others form a majority";
+const NO_VOTE_ALONE: &str = "This server does not vote any more. It is the only server, so ordering has stopped";
+const NO_HEIR: &str = "The disk still holds outdated state from this server's last stop, so this server could not help \
+                       to resume ordering after a cluster restart. Fix the disk, and then restart this server";
 
 /// The log message of a bare majority of restarted servers (R-ONE-MORE).
 fn one_more_message(missing: ServerSet, waited: Span, patience: Option<Span>) -> String {
@@ -215,9 +214,9 @@ fn one_more_message(missing: ServerSet, waited: Span, patience: Option<Span>) ->
         format!("Otherwise, ordering resumes without that server in {left} s (journal.patience)")
     });
     format!(
-        "only a bare majority of the servers is back. Ordering is waiting for {whom} as a precaution: if a running \
-         server had restarted from an old copy of its journal, the missing server could reveal that. Start the missing \
-         server. {otherwise}"
+        "ordering is waiting for {whom} as a precaution, because only a bare majority of the servers is back. One more \
+         server could reveal whether any of them restarted from an old copy of its journal. Start the missing server. \
+         {otherwise}"
     )
 }
 

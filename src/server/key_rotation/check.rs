@@ -23,9 +23,9 @@ pub(super) enum ReloadError {
     )]
     Ended,
     #[error(
-        "the file would cut this server off from server {0}. That server is more than one key rotation step away, or \
-         has another cluster's key. First reload every server with the previous step's file, which `ordain key` keeps \
-         under a name that ends in .previous. Then reload with the new file"
+        "the file would cut this server off from server {0}. Either that server's keys are more than one rotation step \
+         ahead of or behind the file, or they belong to another cluster. First reload every server with the previous \
+         step's key file (`ordain key` saves it with the suffix .previous). Then reload with the new file"
     )]
     CutsOff(u8),
     #[error(

@@ -568,7 +568,8 @@ fn read_file(path: &Path) -> Result<Keyring, Found> {
         Err(cause) if cause.kind() == ErrorKind::PermissionDenied => match std::env::var_os("CREDENTIALS_DIRECTORY") {
             Some(_) => Err(Found::RootOnly),
             None => Err(bad(&format!(
-                "{cause}; make this server's user the file's owner, or run `ordain key reload` as its owner"
+                "{cause}; chown the file to the user that runs this server, or run `ordain key reload` as the file's \
+                 owner"
             ))),
         },
         _ => Keyring::read(path).map_err(|cause| bad(&cause)),

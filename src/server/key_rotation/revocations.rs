@@ -66,9 +66,9 @@ impl Revocations {
         revocations.follow(ring);
         let warning = (!missing.is_empty()).then(|| {
             format!(
-                "{}: out of date, because it is missing {}. Those keys stay revoked, because this server keeps its own \
-                 record of revocations. Copy the newest key file here, and reload. If you want to accept those keys \
-                 again instead, run `ordain key reload --force`",
+                "{}: this key file is out of date. It is missing {}. The affected keys stay revoked, because this \
+                 server keeps its own record of revocations. Copy the newest key file here, and reload. If you meant \
+                 to accept those keys again, run `ordain key reload --force`",
                 config.key_path().display(),
                 missing.join(", and ")
             )
@@ -274,7 +274,7 @@ fn read(path: &Path) -> io::Result<String> {
 }
 
 fn unusable(path: &Path, cause: &io::Error) -> KeyError {
-    let fix = "This file is the server's record of revoked keys, and it cannot be read. To replace the file, copy it \
+    let fix = "The server cannot read this file, which is its record of revoked keys. To replace the file, copy it \
                from another server. Alternatively, make sure that this host's key file has every revocation, and then \
                remove the unreadable file";
     KeyError::Io { path: path.to_owned(), source: io::Error::new(cause.kind(), format!("{cause}. {fix}")) }

@@ -69,9 +69,9 @@ impl Order {
     pub fn watching(self, device: &Path) -> Self {
         let generation = Generation::open(device).unwrap_or_else(|cause| {
             tracing::info!(
-                "{}: {cause}. Without this device, only the other servers can detect a rollback of this virtual \
-                 machine. Give this server read access to the device, or set `vm_clock` to /dev/null to turn this \
-                 check off",
+                "{}: {cause}. Without this device, this server must rely on the other servers to detect that its \
+                 virtual machine was restored from a snapshot. Give this server read access to the device, or set \
+                 `vm_clock` to /dev/null to turn this check off",
                 device.display()
             );
             None

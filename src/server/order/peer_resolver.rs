@@ -177,8 +177,8 @@ impl PeerResolver {
 fn log_if_unnamed(names: &Resolver, index: usize, heard: SocketAddr) {
     if !names.known(index).contains(&heard) {
         info!(
-            "server {}: its host {} resolves to {} here, but its packets come from {}. If clients cannot reach that \
-             server, make the name resolve to the same addresses on all hosts",
+            "server {}: its configured host {} resolves to {} here, but that server's packets come from {}. If clients \
+             cannot reach that server, make the name resolve to the same addresses on all hosts",
             index + 1,
             names.host(index),
             listed(names.known(index)),

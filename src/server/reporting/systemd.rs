@@ -157,19 +157,20 @@ fn status(metrics: &RoleMetrics, servers: usize, outage: Option<Outage>) -> Stri
         }
         State::Member if order.insurance.get() == InForce::Off as u64 => {
             format!(
-                "ordering: member of instance {instance}, epoch {epoch}; do not stop this server, insurance.mode is off"
+                "ordering: member of instance {instance}, epoch {epoch}; do not stop this server, because \
+                 insurance.mode is off"
             )
         }
         State::Member if order.archive_custody.get() != 0 => {
             format!(
-                "ordering: member of instance {instance}, epoch {epoch}; do not stop this server, cursors may need \
-                 its archive"
+                "ordering: member of instance {instance}, epoch {epoch}; do not stop this server, because cursors may \
+                 need its archive"
             )
         }
         State::Member | State::Fenced => {
             format!(
-                "ordering: member of instance {instance}, epoch {epoch}; do not stop this server, others are missing \
-                 or behind"
+                "ordering: member of instance {instance}, epoch {epoch}; do not stop this server, because others are \
+                 missing or behind"
             )
         }
         State::Draining => "stopping: finishing the requests in flight".to_owned(),
@@ -177,7 +178,7 @@ fn status(metrics: &RoleMetrics, servers: usize, outage: Option<Outage>) -> Stri
             format!("recovered instance {instance} from disk; waiting for the other servers")
         }
         State::Learner => format!("catching up with instance {instance}; not accepting requests yet"),
-        State::Lost => format!("lost: nothing is ordered any more in instance {instance}; see the log for what to do"),
+        State::Lost => format!("lost: instance {instance} can no longer order anything; see the log for what to do"),
         State::NoQuorum if remembered != Instance::NONE => {
             format!("orders nothing: waiting for a member of instance {remembered}")
         }

@@ -236,11 +236,11 @@ fn line(name: &str, address: SocketAddr, why: Why, keys: &Keyring) -> String {
         Why::Key => {
             let is_revoked = keys.revoked().any(|revoked| revoked == name);
             let cause = if is_revoked {
-                "a key of that name was revoked"
+                "A key for that principal was revoked"
             } else {
-                "it may have been derived from another cluster key"
+                "The key may have been derived from a different cluster key"
             };
-            format!("dropped a client that claims to be {who}: its key is not valid here; {cause}")
+            format!("dropped a client that claims to be {who}: its key is not valid here. {cause}")
         }
     }
 }

@@ -116,8 +116,8 @@ fn find(server: &Server, peers: &[Option<SocketAddr>]) -> Result<Vec<OwnAddress>
     let mut found = found.map_err(|cause| StartError::Address { id: *id, host: host.clone(), cause })?;
     if let Some(loopback) = hidden_behind(host, &found, peers) {
         warn!(
-            "server {id}: its host {host} resolves to {loopback} here, which other hosts cannot reach (Debian adds \
-             such an entry to /etc/hosts). The server listens on all addresses of this host instead"
+            "server {id}: listening on all addresses of this host, because {host} resolves to {loopback} here, which \
+             other hosts cannot reach (Debian adds such an entry to /etc/hosts)"
         );
         found = wildcards(*peer_port).collect();
     }
@@ -139,9 +139,8 @@ fn find(server: &Server, peers: &[Option<SocketAddr>]) -> Result<Vec<OwnAddress>
     if own.len() > ADDRESSES_MAX {
         let omitted: Vec<_> = own.drain(ADDRESSES_MAX..).map(|own| own.address).collect();
         warn!(
-            "server {id}: its name {host} resolves to too many addresses. A server listens on at most {ADDRESSES_MAX} \
-             addresses, so this one does not listen on {}. Remove the extra addresses from the name's DNS or \
-             /etc/hosts entry",
+            "server {id}: its name {host} resolves to too many addresses. The limit is {ADDRESSES_MAX}, so the server \
+             does not listen on {}. Remove the extra addresses from the name's DNS or /etc/hosts entry",
             listed(&omitted)
         );
     }

@@ -59,8 +59,7 @@ pub fn check(config: &Config, id: ServerId) -> Result<Vec<String>, StartError> {
     match service.as_its_user(|| files(&plan, &keyring)) {
         Ok(more) => warnings.extend(more?),
         Err(_) => warnings.push(
-            "the server's directories were not checked, because it runs as another user; use sudo to check them"
-                .to_owned(),
+            "the server runs as another user, so its directories were not checked; use sudo to check them".to_owned(),
         ),
     }
     Ok(warnings)
@@ -132,8 +131,7 @@ fn lack_of_room(size: u64, capacity: u64, servers: usize, dir: &Path) -> Option<
     let reason = if capacity < size {
         ""
     } else if servers > 1 && capacity / 2 < size {
-        ". That is not enough, because the archive can grow up to twice its size if another server loses its own \
-         archive"
+        ". If another server loses its archive, this server's archive can grow to twice archive.size"
     } else {
         return None;
     };
@@ -222,8 +220,8 @@ fn check_server_count(plan: &Plan<'_>, instance: Instance) -> Result<(), StartEr
     let configured = plan.config.servers().len();
     let Some(found) = last_run.servers.filter(|found| *found != configured) else { return Ok(()) };
     let text = format!(
-        "it belongs to a cluster of {found} servers, but {configured} are configured. A restart cannot change that \
-         number: revert the list of servers, or resize the cluster with `ordain restore --lossless`"
+        "this server belongs to a cluster of {found} servers, but {configured} are configured. A restart cannot change \
+         the number of servers. Revert the list of servers, or resize the cluster with `ordain restore --lossless`"
     );
     Err(StartError::Journal { text, is_transient: false, is_denied: false })
 }
@@ -237,7 +235,7 @@ mod tests {
         let warning = |mib: u64, servers| lack_of_room(100 << 20, mib << 20, servers, Path::new("archive"));
         assert!(warning(99, 1).unwrap().contains("only 99 MiB of archive. Free up space"));
         assert_eq!(warning(100, 1), None);
-        assert!(warning(199, 3).unwrap().contains("up to twice its size"));
+        assert!(warning(199, 3).unwrap().contains("to twice archive.size"));
         assert_eq!(warning(200, 3), None);
     }
 }
