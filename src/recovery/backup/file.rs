@@ -68,7 +68,7 @@ fn open(path: &Path) -> io::Result<File> {
 /// Verifies and loads a backup, or the file of a successor.
 pub fn read(path: &Path) -> Result<(Header, RecoveredState), Error> {
     if is_standard(path) && io::stdin().is_terminal() {
-        return Err(Error::usage("-: standard input is a terminal; redirect it, as in `< monday.backup`"));
+        return Err(Error::usage("standard input is a terminal; redirect it, as in `< monday.backup`"));
     }
     let read =
         open(path).map_err(BackupError::Io).and_then(|file| backup::read(file, ordain_client::seed(), has_memory));
@@ -105,7 +105,8 @@ pub fn check_is_free(path: &Path, notices: Notices) -> Result<(), Error> {
         let is_closed = is_null && nix::unistd::read(io::stdout(), &mut [0]).is_ok();
         if io::stdout().is_terminal() || is_closed {
             return Err(Error::usage(
-                "-: standard output is a terminal, or closed; redirect it, as in `> monday.backup`",
+                "cannot write to standard output, because it is a terminal or is closed; redirect it, as in \
+                 `> monday.backup`",
             ));
         }
         return Ok(());

@@ -105,8 +105,8 @@ impl Pruning {
                 // The new order may have begun by accident, so one backup of an abandoned order stays beyond `keep`.
                 Kind::Abandoned if !has_kept_abandoned => {
                     notices.note(format_args!(
-                        "{} is also kept, in case the cluster started a new order by accident. It is the last backup \
-                         of an earlier order",
+                        "keeping {} as an extra backup. It is the last one from before the cluster started a new \
+                         transaction order, and you may need it if that was an accident",
                         old.display()
                     ));
                     has_kept_abandoned = true;
@@ -120,8 +120,9 @@ impl Pruning {
         }
         assert!(!plan.deleted.iter().any(|path| plan.kept.contains(path)), "a backup that is kept is not deleted");
         if foreign > 0 {
-            notices
-                .note(format_args!("unreadable backups and backups of other clusters that were left alone: {foreign}"));
+            notices.note(format_args!(
+                "some backups are unreadable or belong to another cluster. Files left alone: {foreign}"
+            ));
         }
         Ok(plan)
     }

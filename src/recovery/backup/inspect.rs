@@ -52,8 +52,8 @@ impl fmt::Display for Flaw {
             }
             Self::Spliced { instance, order } => write!(
                 f,
-                "number {order} of instance {instance} has sequence numbers that do not follow on from the earlier \
-                 files, so those files belong to another history"
+                "the files mix two histories of instance {instance}: at order number {order}, the sequence numbers do \
+                 not continue from the earlier files"
             ),
             Self::Empty => f.write_str("no file contains an intact transaction"),
         }

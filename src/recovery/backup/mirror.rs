@@ -281,8 +281,8 @@ impl Mirror<'_> {
         if held.len() < count && bytes_max < u64::MAX {
             let others = count - held.len();
             self.notices.note(format_args!(
-                "{others} files in the destination seem to come from another cluster (their instances have no known \
-                 link to the source). Those files do not count toward --size, and will not be deleted"
+                "{others} files in the destination seem to come from another cluster. They do not count toward --size, \
+                 and will not be deleted"
             ));
         }
 
@@ -349,7 +349,7 @@ impl Mirror<'_> {
             }
         };
         Err(refused(format!(
-            "after copying, {to} would hold two histories of the order, because {why}. Then take a new backup"
+            "cannot copy the archive: {to} would hold two histories, because {why}. Then take a new backup"
         )))
     }
 

@@ -85,8 +85,8 @@ impl<'a> Install<'a> {
         let site = self.site;
         if self.intent == Intent::Install && file_state.servers() != site.servers() {
             return Err(misused(format!(
-                "the successor's file needs a configuration with {} servers, but this configuration has {}; copy the \
-                 new configuration here first, or add --retire if you are decommissioning this host",
+                "the successor's file is for a cluster of {} servers, but this configuration has {}. Copy the new \
+                 configuration to this host first. If you are decommissioning the host, add --retire instead",
                 file_state.servers(),
                 site.servers()
             )));
@@ -148,7 +148,7 @@ impl<'a> Install<'a> {
         for (server, _) in servers.iter().filter(|(server, step)| *step == Step::Retire && listed.contains(server.id)) {
             let id = server.id;
             self.site.notices.note(format_args!(
-                "the old server in {} is retired, because the successor has a different server {id}, at {}",
+                "the old server in {} is retired, because the successor runs server {id} elsewhere, at {}",
                 server.holding.state_dir.display(),
                 self.site.config.server(id).host
             ));
@@ -200,8 +200,8 @@ impl<'a> Install<'a> {
     fn warn(&self, ledger: &Ledger, gives_first_state: bool) {
         if !self.site.key_ids().contains(&self.header.cluster) {
             self.site.notices.warn(format_args!(
-                "the file was written under another cluster key, not the key in {}. The servers can communicate only \
-                 if they all have the same key",
+                "the successor's file was written with another cluster key, which is not in {}. Make sure that all \
+                 servers have the same key, or they will be unable to communicate",
                 self.site.config.key_path().display()
             ));
         }
@@ -247,8 +247,9 @@ impl<'a> Install<'a> {
             let there = own.journal.path();
             let here = self.site.config.journal_dir(*id);
             return Err(misused(format!(
-                "server {id} has its journal in {}, but journal.dir is {} here. If its systemd unit sets journal.dir, \
-                 pass the same value with --set. To relocate the journal, move its directory `segments` first",
+                "server {id} has its journal in {}, but this command expects it in {}. If the systemd unit sets \
+                 journal.dir, pass the same value with --set. If you want to relocate the journal, move its `segments` \
+                 directory first",
                 there.display(),
                 here.display()
             )));
@@ -265,8 +266,8 @@ impl<'a> Install<'a> {
         let held = Vec::from_iter(server.unconfirmed(&known).iter().map(ToString::to_string)).join(",");
         Err(misused(format!(
             "server {} belongs to instance {held}, but you are restoring a different instance. An earlier restore may \
-             have created {held}. To keep it, do not restore again: install it on the remaining servers, and start \
-             them. To discard that instance and all its transactions, add --yes {held}",
+             have created {held}. To keep that instance, do not restore again: install it on the remaining servers, \
+             and start them. To discard that instance and all its transactions, add --yes {held}",
             server.id
         )))
     }
@@ -365,8 +366,9 @@ pub fn dropped(ledger: &Ledger, config: &Config) -> Option<String> {
     let first = ledger.retained_under(&config.ledger_limits(), config.data_limits());
     (first > from).then(|| {
         format!(
-            "the records from number {from} to {}, except those in backlogs. To keep them, set ledger.profile, \
-             retain_entries, retain_parts and retain_data to the parent's values before the servers start",
+            "the records from number {from} to {}, except those that a cursor still needs. To keep all the records, \
+             set ledger.profile, retain_entries, retain_parts and retain_data to the parent's values before the \
+             servers start",
             first.get() - 1
         )
     })

@@ -265,8 +265,8 @@ impl Restore<'_> {
         let mut beside = None;
         if !needed.is_empty() && file::is_standard(out) {
             notices.warn(format_args!(
-                "cursors need numbers {needed}, but archive files cannot be sent through a pipe. Before the servers \
-                 start, copy the archive files with those numbers into archive.dir of at least one server"
+                "cursors need the archive files with order numbers {needed}, but those files cannot be sent through a \
+                 pipe. Before the servers start, copy the files into archive.dir on at least one server"
             ));
         } else if !needed.is_empty() {
             // These come first: once the file exists, a repeat says that the restore is done.
@@ -322,9 +322,9 @@ pub fn check_is_no_successor(out: &Path, restore: Option<&Restore<'_>>) -> Resul
              same file"
         ),
         _ => format!(
-            "{out} already exists, and is a complete successor's file: {}. If you are repeating the restore that \
-             wrote this file, it is done: continue with `ordain install-successor`. If you want a different restore, \
-             delete the file and its copies first",
+            "{out} already exists, and is a complete successor's file: {}. If you are repeating the same restore, \
+             there is nothing left to write, so continue with `ordain install-successor`. If you want a different \
+             restore, delete the file and its copies first",
             begun(header.instance, file_state.ledger().ancestry().parent().unwrap_or_default())
         ),
     }))

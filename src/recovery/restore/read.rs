@@ -266,8 +266,8 @@ fn report_problems(path: &Path, holding: &Holding, notices: Notices) -> Result<(
         |problem: &JournalError| matches!(problem, JournalError::Io { cause, .. } if is_disk_failure(cause));
     if let Some(problem) = holding.unread.iter().find(|problem| is_of_disk(problem)) {
         return Err(refused(format!(
-            "{shown} may hold a newer journal, but a disk error prevents checking: {problem}. Try again, or omit that \
-             source"
+            "{shown} may hold a newer journal, but could not be read because of a disk error: {problem}. Try again, or \
+             omit that source"
         )));
     }
     for problem in holding.problems() {
@@ -275,9 +275,9 @@ fn report_problems(path: &Path, holding: &Holding, notices: Notices) -> Result<(
     }
     if holding.lacks_journal() {
         let last = holding.lineage.elsewhere(&holding.journals[0].journal.path());
-        let at = last.map(|dir| format!(", nor in {}", dir.display())).unwrap_or_default();
+        let at = last.map(|dir| format!(" or in {}", dir.display())).unwrap_or_default();
         notices.warn(format_args!(
-            "{shown}: the server's latest journal is not here{at}. If the disk with that journal still exists, add \
+            "the server's latest journal was not found in {shown}{at}. If the disk with that journal still exists, add \
              the journal's directory as a source"
         ));
     }

@@ -74,9 +74,9 @@ impl Receipts {
         }
         if failures.len() == elsewhere.len() {
             notices.note(format_args!(
-                "the installation continues, but is recorded only in the state directory ({}). If that directory is \
-                 ever lost, do not install this successor's file on this server again. A second installation is \
-                 unsafe, and without the record Ordain may not detect it",
+                "could not record this installation outside the state directory ({}). Continuing anyway. If you ever \
+                 lose the state directory, do not install the same successor's file on this server again. A second \
+                 installation is unsafe, and Ordain may be unable to detect it",
                 failures.join("; ")
             ));
         }

@@ -111,7 +111,7 @@ impl<'a> Stopped<'a> {
         let missing_journal = holding.lacks_journal().then(|| {
             let dir = config.journal_dir(id);
             let last = holding.lineage.elsewhere(&dir).unwrap_or(&dir).display();
-            format!("its previous journal is not in {last}; if that disk is just not mounted, mount it first")
+            format!("its previous journal is not in {last}; if that disk is unmounted, mount it first")
         });
         for text in wrong_dir_warning.into_iter().chain(missing_journal).chain(holding.problems()) {
             notices.warn(format_args!("server {id}: {text}"));

@@ -118,9 +118,8 @@ pub fn choose<F: Files>(
         notices.note(format_args!("skipping the backups of other clusters or orders: {}", describe(&clusters)));
     }
     if own.iter().all(|backup| !keys.contains(&backup.header.cluster)) {
-        notices.note(
-            "the backups were written under another cluster key; make sure that they come from the right cluster",
-        );
+        notices
+            .note("the backups were written with another cluster key; make sure that they come from the right cluster");
     }
     let newest = newest_of(&own).clone();
     check_branches(&own, &newest, notices)?;
@@ -203,9 +202,9 @@ fn check_branches(cluster: &[Backup], newest: &Backup, notices: Notices) -> Resu
                 .warn(format_args!("the backups come from two different histories: {found}. Using the first backup"));
         } else if is_written_later && other.last.order < newest.last.order {
             notices.warn(format_args!(
-                "{found}. The second backup was written later, but has fewer transactions. The first backup is \
-                 therefore used. If the cluster was rolled back, the second backup is the current one, so name it \
-                 instead"
+                "the cluster may have been rolled back: {found}. Using the first backup, because it has more \
+                 transactions, although the second was written later. If the cluster was rolled back, restore from the \
+                 second backup instead"
             ));
         }
     }

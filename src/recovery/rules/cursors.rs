@@ -22,9 +22,9 @@ pub(super) fn warn_of_cursors(ledger: &Ledger, notices: Notices) {
         ledger.backlogs().partition(|state| state.cursor.participant().is_none());
     for state in of_order.iter().filter(|state| state.drop_after.is_none_or(|time| time > AT_ONCE)) {
         notices.warn(format_args!(
-            "the successor keeps cursor {} of the whole order. If nobody reads from that cursor, its backlog will \
-             fill up, and then the successor will refuse all transactions. If the cursor belongs to a standby or a \
-             reader that will not follow the successor, run `{}` as soon as the servers start",
+            "the successor keeps cursor {}, which covers the whole order. If nobody reads from that cursor, its \
+             backlog will fill up, and the successor will then refuse all transactions. If the cursor's standby or \
+             reader will not use the successor, run `{}` as soon as the servers start",
             state.cursor.name(),
             removal(state.cursor)
         ));
@@ -45,7 +45,7 @@ pub(super) fn warn_of_cursors(ledger: &Ledger, notices: Notices) {
     }
     let more = filling.count();
     if more > 0 {
-        notices.warn(format_args!("the same applies to {more} more cursors; see `ordain participant list`"));
+        notices.warn(format_args!("{more} other cursors are also near their quotas; see `ordain participant list`"));
     }
 }
 

@@ -140,8 +140,8 @@ impl<S: Storage> Evidence<'_, S> {
             }
             if self.answer_of(id).is_some() {
                 return Err(refused(format!(
-                    "server {id} of instance {instance} is already running at its address. The running server uses a \
-                     different state_dir than this command, or is on another host"
+                    "server {id} of instance {instance} is already running, either on another host or with a different \
+                     state_dir. Check that you are using the right host and configuration"
                 )));
             }
             match self.step_alone(target) {
@@ -165,14 +165,15 @@ impl<S: Storage> Evidence<'_, S> {
         if holding.has_vote_in(instance) {
             return Err(refused(format!(
                 "server {id} already has the state of the successor (instance {instance}). --retire is only for \
-                 servers of the old instance. To decommission this host, replace it as the manual describes, and \
-                 erase its disks"
+                 servers of the old instance. To decommission this host, follow 'Replace a host' in the manual, and \
+                 then erase the old disks"
             )));
         }
         // The parent's state may lie in another directory, and would then be taken for retired.
         if holding.instances().is_empty() {
             return Err(refused(format!(
-                "server {id} has nothing to retire in {}; mount its disk, and use the id and the configuration that it ran with",
+                "server {id} has nothing to retire in {}. Check that its disk is mounted, and that you are using the \
+                 server's original id and configuration",
                 holding.state_dir.display()
             )));
         }
@@ -268,7 +269,7 @@ impl<S: Storage> Evidence<'_, S> {
         mutate!(HeedReceipts => let receipt = None);
         if let Some(receipt) = receipt {
             return Some(format!(
-                "server {id} has installed instance {instance} before, as {receipt} shows, but no longer has that state"
+                "server {id} has installed instance {instance} before (see {receipt}), but has since lost its state"
             ));
         }
         let may_have_voted = target.holding.may_have_voted_in(instance);
@@ -331,9 +332,9 @@ impl<S: Storage> Evidence<'_, S> {
         for Running { at, instance, .. } in self.running.iter().filter(|server| server.instance != self.header.instance)
         {
             let runs = if *instance == self.header.parent {
-                "of the parent (the instance that was restored) is running again"
+                "of the parent instance is running again"
             } else if self.confirmed.contains(instance) {
-                "of an instance that you are discarding is running"
+                "of a discarded instance is running"
             } else {
                 continue;
             };

@@ -83,15 +83,15 @@ impl LeftBehind {
             None => return Ok(()),
             Some(LaterJournal::Parent(dir)) => (
                 dir,
-                ". This shows that the parent has run since the sources were written. Restore again, from the current \
-                 journals",
-                "with it as a source",
+                ". The parent instance has run since your sources were written. Restore again, and use the current \
+                 journals as the sources",
+                "with that journal as a source",
             ),
             Some(LaterJournal::OtherRestore(dir)) => (
                 dir,
-                ". The parent was also restored another time, and that successor has already ordered transactions. \
-                 Restore from the journals of that other successor, or restore without --lossless",
-                "from it alone",
+                ". That journal belongs to another restore of the same instance, and the restored cluster has already \
+                 ordered transactions. Restore from the journals of that cluster, or restore without --lossless",
+                "from that journal alone",
             ),
         };
         mutate!(HeedLaterJournal => return Ok(()));
