@@ -64,7 +64,7 @@ pub struct Noted {
 
 /// A slot whose writer died in the middle of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("an error was being written when the server died")]
+#[error("the server died while it was recording an error")]
 pub struct Torn;
 
 impl Slot {

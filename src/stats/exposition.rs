@@ -297,7 +297,8 @@ fn add_derived(snapshot: &Snapshot, page: &mut Page) {
         page.gauge("ordain_state", help, &format!(",state=\"{}\"", known.name()), is_current);
     }
     if let Some(why) = order("clock_distrust") {
-        page.gauge("ordain_clock_trusted", "1 while cluster time is trusted here.", "", f64::from(u8::from(why == 0)));
+        let help = "1 while this server trusts its estimate of cluster time.";
+        page.gauge("ordain_clock_trusted", help, "", f64::from(u8::from(why == 0)));
     }
     for share in snapshot.block("order").into_iter().flat_map(ReadBlock::shares) {
         let label = format!(",principal=\"{}\"", share.principal);
@@ -332,7 +333,7 @@ fn add_backlogs(snapshot: &Snapshot, page: &mut Page) {
             ("bytes", "The size of this participant's backlog.", real(lag.bytes)),
             ("quota_bytes", "The maximum size of this participant's backlog.", real(lag.quota_bytes)),
             ("age_seconds", "The age of the oldest transaction in this backlog.", lag.age_s.unwrap_or(0.0)),
-            ("full", "1 while a transaction that names this participant may be refused.", u8::from(lag.full).into()),
+            ("full", "1 while transactions for this participant may be refused.", u8::from(lag.full).into()),
         ] {
             page.gauge(&format!("ordain_backlog_{name}"), help, &label, value);
         }
@@ -342,8 +343,8 @@ fn add_backlogs(snapshot: &Snapshot, page: &mut Page) {
 /// Adds the series of the services that stand still.
 fn add_standstills(snapshot: &Snapshot, page: &mut Page) {
     for standstill in Standstill::read(|name, at| snapshot.block("order")?.metric(name)?.value(at)) {
-        let help =
-            "How long a call has waited for this service with no replica making progress. Reported only after 10 s.";
+        let help = "How long this service has been stalled: a call is waiting, and no replica is making progress. \
+            Reported only after 10 s.";
         let label = format!(",participant=\"{}\"", standstill.participant);
         page.gauge("ordain_standstill_seconds", help, &label, real(standstill.waited_s));
     }

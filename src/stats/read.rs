@@ -61,8 +61,8 @@ fn fix(what: &FrontError) -> &'static str {
         }
         FrontError::Version { .. } => "read it with the version of `ordain` that wrote it",
         FrontError::Truncated { .. } => {
-            "the missing part cannot be recovered. The server itself may be healthy, so query it with `ordain status \
-             --config FILE`"
+            "the rest of the file cannot be recovered. The server itself may be healthy, so query it with `ordain \
+             status --config FILE`"
         }
         FrontError::Damaged(_) => {
             "something has modified the file. The server itself may be healthy, so query it with `ordain status \

@@ -51,7 +51,7 @@ pub enum ProfileError {
     #[error("no profile '{0}': choose dedicated, shared or laptop, or give the path of a file")]
     Unknown(String),
     /// The file cannot be read.
-    #[error("{}: {cause}; give a file such as those in /usr/share/ordain/tuning", .path.display())]
+    #[error("{}: {cause}; you can find sample profiles in /usr/share/ordain/tuning", .path.display())]
     File {
         /// The file.
         path: PathBuf,
@@ -59,7 +59,7 @@ pub enum ProfileError {
         cause: std::io::Error,
     },
     /// The text is not a valid profile.
-    #[error("profile {name}, line {line}: {what}; compare with /usr/share/ordain/tuning/dedicated.toml")]
+    #[error("profile {name}, line {line}: {what}; see /usr/share/ordain/tuning/dedicated.toml for an example")]
     Text {
         /// Which profile.
         name: String,
@@ -70,8 +70,8 @@ pub enum ProfileError {
     },
     /// A processor that this host does not have.
     #[error(
-        "profile {name}: processors = \"{wanted}\": this host has processors {there}. Choose some of them, and leave \
-         at least one for the system. Alternatively, write \"auto\""
+        "profile {name}: cannot use processors = \"{wanted}\": this host has processors {there}. Choose from that \
+         list, and leave at least one for the system. Alternatively, set processors = \"auto\""
     )]
     Processors {
         /// Which profile.

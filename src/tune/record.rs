@@ -69,8 +69,8 @@ pub enum RecordError {
     System(#[from] io::Error),
     /// The file is damaged, or has another version.
     #[error(
-        "{PATH}: the file is damaged, or was written by a later version ({0}). Restore it from a copy, or undo the \
-         changes that it lists by hand and then remove it"
+        "{PATH}: the file is damaged, or was written by a later version ({0}). Restore it from a copy. If you have no \
+         copy, manually undo the changes listed in the file, and then remove the file"
     )]
     Damaged(String),
 }

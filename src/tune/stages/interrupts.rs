@@ -23,7 +23,7 @@ impl Checker<'_> {
         self.check_irqbalance(&reserved);
         let others: BTreeSet<usize> = self.cpus.difference(&reserved).copied().collect();
         let is_away = |cpus: Option<BTreeSet<usize>>| cpus.is_some_and(|cpus| cpus.is_disjoint(&reserved));
-        let effect = "expected without this tuning: devices that come up later send their interrupts to the server's \
+        let effect = "without this tuning, devices that come up later may send their interrupts to the server's \
             processors";
         self.check_kernel(
             STAGE,
@@ -37,7 +37,7 @@ impl Checker<'_> {
             let dir = format!("/proc/irq/{irq}");
             let Some(handler) = self.interrupt_handler(&dir) else { continue };
             let path = format!("{dir}/smp_affinity_list");
-            let effect = "expected without this tuning: the device's interrupts pause the server while it processes \
+            let effect = "without this tuning, the device's interrupts pause the server while it processes \
                 requests";
             let is_good = |value: &str| is_away(parse_list(value));
             // Older kernels show a managed interrupt only by refusing a write, which the record remembers.
@@ -62,7 +62,7 @@ impl Checker<'_> {
         if !signs.iter().any(|path| self.host.has(path)) {
             return;
         }
-        let effect = "expected without this tuning: irqbalance moves interrupts back to the server's processors every \
+        let effect = "without this tuning, irqbalance moves interrupts back to the server's processors every \
             10 s";
         // For irqbalance, its own file overrides a drop-in.
         for path in ["/etc/default/irqbalance", "/etc/sysconfig/irqbalance"] {

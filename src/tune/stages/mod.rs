@@ -151,12 +151,12 @@ impl Checker<'_> {
     fn check_buffers(&mut self) {
         let Some(want) = self.profile.socket_buffer else { return };
         let enough = |value: &str| value.parse::<u64>().is_ok_and(|value| value >= want);
-        let effect = "expected without this tuning: socket buffers are capped at the current value, so a burst that \
-            arrives while the server is busy is dropped and retransmitted";
+        let effect = "without this tuning, socket buffers are capped at the current value. If a burst overflows them \
+            while the server is busy, packets are dropped and must be retransmitted";
         for path in ["/proc/sys/net/core/rmem_max", "/proc/sys/net/core/wmem_max"] {
             let is_supported = self.check_kernel("buffers", path, &want.to_string(), enough, effect);
             if !is_supported {
-                self.note_impossible("buffers", path, "not visible here; set it on the host that runs this container");
+                self.note_impossible("buffers", path, "not visible in this container; set it on the host");
             }
         }
     }
@@ -164,7 +164,7 @@ impl Checker<'_> {
     fn check_pages(&mut self) {
         let Some(want) = self.profile.large_pages.clone() else { return };
         let path = "/sys/kernel/mm/transparent_hugepage/enabled";
-        let effect = "expected without this tuning: the server's tables use 4 KiB pages, which causes more TLB misses";
+        let effect = "without this tuning, the server's tables use 4 KiB pages, which causes more TLB misses";
         let is_supported = self.check_kernel("pages", path, &want, |value| value == want || value == "always", effect);
         if !is_supported {
             self.note_impossible("pages", path, "this kernel has no transparent huge pages");
@@ -181,7 +181,7 @@ impl Checker<'_> {
         let path = format!("{dir}/current_clocksource");
         match fast.iter().find(|name| offered.split_whitespace().any(|offered| offered == **name)) {
             Some(best) => {
-                let effect = "expected without this tuning: every clock read is a system call, and a server reads the \
+                let effect = "without this tuning, every clock read is a system call, and a server reads the \
                     clock several times per pass of its event loop";
                 self.check_kernel("clock", &path, best, |value| fast.contains(&value), effect);
             }
@@ -203,7 +203,7 @@ impl Checker<'_> {
         if version(&self.kernel_release()) >= (6, 12) && !self.has_realtime_groups() {
             return;
         }
-        let effect = "expected without this tuning: busy real-time threads are paused for 50 ms every second";
+        let effect = "without this tuning, busy real-time threads are paused for 50 ms every second";
         self.check_kernel("realtime", path, "-1", |value| value == "-1", effect);
     }
 
@@ -222,7 +222,7 @@ impl Checker<'_> {
 
     fn check_governor(&mut self) {
         let Some(want) = self.profile.governor.clone() else { return };
-        let effect = "expected without this tuning: an idle processor wakes up at a low clock speed, so requests \
+        let effect = "without this tuning, an idle processor wakes up at a low clock speed, so requests \
             that arrive after a pause are slower";
         let mut is_supported = false;
         for cpu in self.cpus.clone() {
@@ -233,7 +233,7 @@ impl Checker<'_> {
             self.note_impossible(
                 "governor",
                 "processor frequency",
-                "it is set by the firmware or the hypervisor, not by this kernel",
+                "the firmware or the hypervisor controls the frequency, so this kernel cannot set it",
             );
         }
     }
@@ -249,8 +249,7 @@ impl Checker<'_> {
                 is_supported = true;
                 if latency > most {
                     let name = about("name").unwrap_or_default();
-                    let effect =
-                        format!("reported by this kernel: waking from the idle state {name} takes {latency} us");
+                    let effect = format!("the kernel reports that waking from idle state {name} takes {latency} us");
                     self.check_kernel("idle", &format!("{dir}/{state}/disable"), "1", |value| value == "1", &effect);
                 }
             }
@@ -272,8 +271,8 @@ impl Checker<'_> {
             return;
         }
         let path = "/sys/module/haltpoll/parameters/guest_halt_poll_ns";
-        let effect = "measured in a KVM guest: a round trip between two idle processors takes 75 us without halt \
-            polling, and 15 us with it";
+        let effect = "idle processors wake up faster with halt polling. In our test on a KVM guest, it cut the round \
+            trip between two idle processors from 75 us to 15 us";
         let enough = |value: &str| value.parse::<u64>().is_ok_and(|value| value >= want);
         let is_supported = self.check_kernel("haltpoll", path, &want.to_string(), enough, effect);
         if !is_supported {
@@ -299,7 +298,7 @@ impl Checker<'_> {
                 self.note_impossible(
                     stage,
                     "network devices",
-                    "no device is up; apply the profile again when one is up",
+                    "no device is up; bring a device up, and apply the profile again",
                 );
             }
         }
@@ -318,7 +317,7 @@ impl Checker<'_> {
 
     fn check_rings(&mut self, name: &str) {
         let read = device::rings(name).map(|rings| (rings.now, rings.most));
-        let effect = "expected without this tuning: the device drops packets when a burst overflows its ring buffer";
+        let effect = "without this tuning, the device drops packets when a burst overflows its ring buffer";
         let fix = |[receive, send]: [u32; 2]| format!("ethtool -G {name} rx {receive} tx {send}");
         self.check_device("rings", name, Knob::Rings(name.to_owned()), read, effect, fix);
     }
@@ -326,7 +325,7 @@ impl Checker<'_> {
     fn check_coalescing(&mut self, name: &str, us: u32) {
         // The wanted pair is: adaptive coalescing off, and this delay.
         let read = device::coalescing(name).map(|now| (now, [0, us]));
-        let effect = "expected without this tuning: the device delays received packets to coalesce interrupts";
+        let effect = "without this tuning, the device delays received packets to coalesce interrupts";
         let fix = |[_, us]: [u32; 2]| format!("ethtool -C {name} adaptive-rx off rx-usecs {us}");
         self.check_device("coalescing", name, Knob::Coalescing(name.to_owned()), read, effect, fix);
     }
@@ -338,7 +337,7 @@ impl Checker<'_> {
             return;
         }
         let read = device::stamps(name).map(|now| (now, stamping(now)));
-        let effect = "expected without this tuning: receive timestamps include the interrupt latency, which widens \
+        let effect = "without this tuning, receive timestamps include the interrupt latency, which widens \
             the clock error bound";
         let fix = |_| format!("hwstamp_ctl -i {name} -r 1");
         self.check_device("stamps", name, Knob::Stamps(name.to_owned()), read, effect, fix);
@@ -398,25 +397,25 @@ impl Checker<'_> {
         let mut wanted = Vec::new();
         if self.profile.isolate && !self.processors.reserved.is_empty() {
             let list = show_list(&self.processors.reserved);
-            let effect = "expected without this tuning: other threads and the kernel's own work are scheduled on \
+            let effect = "without this tuning, other threads and the kernel's own work are scheduled on \
                 the server's processors";
             wanted.push((format!("isolcpus=managed_irq,domain,{list}"), effect));
             wanted.push((
                 format!("nohz_full={list}"),
-                "expected without this tuning: the timer interrupts the server 100 to 1,000 times per second",
+                "without this tuning, the timer interrupts the server 100 to 1,000 times per second",
             ));
             wanted.push((
                 format!("rcu_nocbs={list}"),
-                "expected without this tuning: the kernel's deferred work runs on the server's processors",
+                "without this tuning, the kernel's deferred work runs on the server's processors",
             ));
         }
         if self.lacks_haltpoll_driver() {
-            let effect = "found on this host: no idle driver is loaded, so guest_halt_poll_ns has no effect, and an \
+            let effect = "this host has no idle driver loaded, so guest_halt_poll_ns has no effect, and an \
                 idle processor halts at once";
             wanted.push(("cpuidle_haltpoll.force=1".to_owned(), effect));
         }
         if self.profile.fifo && self.has_realtime_groups() {
-            let effect = "expected without this tuning: RT_GROUP_SCHED denies real-time priority to a service that \
+            let effect = "without this tuning, RT_GROUP_SCHED denies real-time priority to a service that \
                 has its own control group";
             wanted.push(("rt_group_sched=0".to_owned(), effect));
         }
