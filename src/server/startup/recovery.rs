@@ -123,8 +123,8 @@ fn objection_message(plan: &Plan<'_>, objection: Finding) -> String {
     let what = objection.what();
     let fix = objection.fix();
     let outlook = match plan.config.servers().len() {
-        1 => "It will not start a new order",
-        _ => "It can join the other servers' existing order, but will not start a new one",
+        1 => "The server will not start a new order",
+        _ => "The server can join a running cluster, but will not start a new order",
     };
     format!("{}: this server found {what}. {outlook}. What to do: {fix}", dir.display())
 }
@@ -148,10 +148,11 @@ fn refusal(problem: &JournalError) -> StartError {
         JournalError::Damaged { .. } | JournalError::Outdated { .. } => format!(
             "{problem}. Continuing from this state could assign an order number twice, and no other server has a copy \
              of the order. To fix this, {fix}. If that is not possible, either continue from the surviving data (see \
-             `ordain restore --help`), or start a new order with `ordain new-instance`, which keeps the journal's files"
+             `ordain restore --help`), or start a new order with `ordain new-instance`. That command does not delete \
+             the journal's files"
         ),
         JournalError::OtherInstance { .. } => {
-            format!("{problem}: {fix}. To discard the order in this journal, move its `segments` directory elsewhere")
+            format!("{problem}: {fix}. To discard this journal instead, move its `segments` directory elsewhere")
         }
         JournalError::NoRoom { dir, .. } if space::aside_bytes(dir) > 0 => format!(
             "{problem}. Old journals that were moved aside use {} MiB in {}/aside-*; move them to another disk, or \
@@ -307,7 +308,7 @@ impl<'a> Recovery<'a> {
             let loss = if cut.is_lossless {
                 "nothing was lost"
             } else {
-                "any transactions of the old instance after that number are lost"
+                "any later transactions of the old instance are lost"
             };
             info!("instance {} continues {} after number {}; {loss}", recovered.instance, cut.parent, cut.order);
         }
@@ -364,8 +365,8 @@ impl<'a> Recovery<'a> {
             );
         }
         text += match self.plan.config.servers().len() {
-            1 => ". Without that state, this server cannot continue its order",
-            _ => ". This server starts without that state, and will rejoin if the other servers still have the order",
+            1 => ". This server cannot resume ordering without its saved state",
+            _ => ". This server is starting without its saved state, and will rejoin if its peers still have the order",
         };
         if let Some(finding) = finding(problem) {
             text += &format!(". If this server's latest journal can still be recovered, {}", finding.fix());
@@ -389,7 +390,7 @@ impl<'a> Recovery<'a> {
         if space::is_in_memory(&self.dir) {
             let text = format!(
                 "the journal in {dir} is on an in-memory file system, so it will not survive a power cut; set \
-                 journal.dir to a disk"
+                 journal.dir to a directory on a disk"
             );
             warn("journal_in_memory", text);
         }
@@ -403,8 +404,8 @@ impl<'a> Recovery<'a> {
             return whole;
         }
         let text = format!(
-            "the disk of {dir} needs another {} MiB for checkpoints with payloads. Without that space, the journal can \
-             fail once the server holds a lot of payload data; free some space, or lower ledger.retain_data and \
+            "the journal in {dir} may run out of disk space if the server holds a lot of payload data. The journal \
+             needs another {} MiB for checkpoints with payloads. Free up disk space, or lower ledger.retain_data and \
              ledger.backlog",
             shortfall.div_ceil(1 << 20)
         );
@@ -473,8 +474,8 @@ fn found_message(dir: &Path, found: &Found, recovered: &Recovered, took: Span) -
         bytes => format!("a torn tail of {bytes} bytes (an incomplete write that was never synced) was discarded"),
     };
     format!(
-        "journal in {}: recovered instance {instance} up to number {last_order}, in epoch {epoch}{}, from {records} records \
-         ({} bytes read) in {} ms; {tail}",
+        "journal in {}: recovered instance {instance} up to number {last_order}, in epoch {epoch}{}, from {records} \
+         records ({} bytes read) in {} ms; {tail}",
         dir.display(),
         if *is_heir { "" } else { " (not as a member)" },
         found.bytes,

@@ -99,7 +99,7 @@ fn retry_of(error: &StartError) -> Option<Retry> {
         }
         StartError::Elsewhere { is_name: true, is_anothers, .. } => {
             let timeout = if *is_anothers { ANOTHERS_NAME_TIMEOUT } else { NETWORK_TIMEOUT };
-            Some(network(timeout, format!("a host name may not be up to date yet. Last error: {error}")))
+            Some(network(timeout, format!("DNS changes may still be propagating. Last error: {error}")))
         }
         StartError::Elsewhere { is_anothers, .. } if is_managed() => {
             let timeout = if *is_anothers { ANOTHERS_ADDRESS_TIMEOUT } else { NETWORK_TIMEOUT };
@@ -141,7 +141,7 @@ pub(crate) fn with_retries<T>(
         }
         if waited >= log_after {
             log_after = Span::new(waited.get() + LOG_EVERY.get());
-            tracing::info!("this server cannot start yet, and is waiting and retrying: {}", retry.what);
+            tracing::info!("this server cannot start yet and will retry: {}", retry.what);
         }
         std::thread::park_timeout(retry.interval);
     }

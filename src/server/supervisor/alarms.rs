@@ -177,11 +177,11 @@ impl Alarms {
                 let journal = if metrics.order.journal_state.get() == 0 {
                     ""
                 } else {
-                    ", but does wait for the journal, which may be on the same disk"
+                    ", but it can stall if the journal is on the same disk"
                 };
                 let text = format!(
-                    "the disk of state_dir is not completing writes, so the stats file is out of date. Ordering does \
-                     not wait for the stats file{journal}. Keep this server running, and check the disk"
+                    "the disk that holds state_dir is not completing writes, so the stats file is out of date. \
+                     Ordering does not depend on that file{journal}. Keep this server running, and check the disk"
                 );
                 stats.warn("disk_stall", &text);
             }
@@ -254,7 +254,7 @@ impl Alarms {
         } else if self.hole.is_some() && archive.hole.is_none() && is_storing && archive.missing == 0 {
             // While this archive lacks something, a hole may only be in doubt, as when a peer restarts.
             self.hole = None;
-            info!("the archives no longer have a gap in common");
+            info!("the gap that affected all archives is gone");
         }
     }
 
@@ -268,7 +268,9 @@ impl Alarms {
                      abandoned cursor, run `ordain participant remove`"
                 ),
             ),
-            (Change::Over(after), _) => info!("all backlogs are well below their quotas after {} s", seconds(after)),
+            (Change::Over(after), _) => {
+                info!("all backlogs are well below their quotas again after {} s", seconds(after))
+            }
             _ => {}
         }
     }
@@ -286,11 +288,9 @@ impl Alarms {
             Change::Begun => {
                 stats.error("no_quorum", &alone_message(self.id, self.servers, &silent.unwrap_or_default()))
             }
-            Change::Over(after) => info!(
-                "server {} is in touch with a majority again after {} s, and accepts requests",
-                self.id,
-                seconds(after)
-            ),
+            Change::Over(after) => {
+                info!("server {} can reach a majority again after {} s, and accepts requests", self.id, seconds(after))
+            }
         }
         is_alone
     }
@@ -323,9 +323,9 @@ impl Alarms {
             Change::Begun => info!("server {} {AWAITS_SYNC}", self.id),
             Change::Over(after) if is(SyncWait::EndedUnsynchronised) => {
                 let text = format!(
-                    "cluster time started after a wait of {} s, although this host's clock is not known to be \
-                     synchronised. Check the host's time service. If the host has no time service, set clock.sync_wait \
-                     = 0s to skip the wait",
+                    "this host's clock may not be synchronized, but cluster time started after a wait of {} s. Check \
+                     the host's time service. If the host has no time service, set clock.sync_wait = 0s to skip the \
+                     wait",
                     seconds(after)
                 );
                 stats.warn("clock_not_synchronised", &text);
@@ -344,7 +344,7 @@ impl Alarms {
             Change::Nothing => {}
             Change::Begun => stats.warn("cluster_time_wrong", &warning.unwrap_or_default()),
             Change::Over(after) => {
-                info!("after {} s, cluster time no longer disagrees with most hosts' wall clocks", seconds(after))
+                info!("the mismatch between cluster time and most hosts' wall clocks ended after {} s", seconds(after))
             }
         }
 
@@ -390,15 +390,14 @@ impl Alarms {
         match self.unchecked.update(has_quorum.then_some(checked == 0), now, UNCHECKED_GRACE) {
             Change::Nothing => {}
             Change::Begun => {
-                let text = "retries are not checked against their retry tokens, because one server runs an older \
-                    version or has not been heard from yet. Upgrade or start that server. Until then, a retry is \
-                    ordered a second time if the original transaction is already past retention";
+                let text = "a late retry can create a duplicate if the original transaction is no longer retained. \
+                    Retry tokens would prevent this, but they are not checked while any server runs an older version \
+                    or has not been heard from yet. Upgrade or start that server";
                 stats.warn("retries_unchecked", text);
             }
             Change::Over(after) => {
                 info!(
-                    "retries are checked from now on, because all servers run a version that supports retry tokens. \
-                     They were unchecked for {} s",
+                    "retry tokens are now being checked, because all servers support them. The check was off for {} s",
                     seconds(after)
                 )
             }
@@ -527,9 +526,9 @@ impl Report {
         let limit = metrics.of_ingresses(|ingress| ingress.narrow_client_bytes.get());
         if limit > 0 {
             let text = format!(
-                "a client has asked for datagrams of at most {limit} bytes. Larger datagrams did not reach it. Either \
-                 the path's MTU is too small, or a host or the network was overloaded. If nothing was overloaded, \
-                 raise the MTU of the path to the client, or lower `wire.payload`"
+                "large datagrams did not reach a client, so the client asked for a limit of {limit} bytes. Either the \
+                 path's MTU is too small, or a host or the network was overloaded. If nothing was overloaded, raise \
+                 the MTU of the path to the client, or lower `wire.payload`"
             );
             self.warn_once(stats, "client_path", &text);
         }
@@ -609,9 +608,9 @@ fn awaiting_message(ids: &[String]) -> String {
 /// The periodic log message of a server that hears no member of the instance it belongs to.
 fn remembering_message(instance: Instance) -> String {
     format!(
-        "waiting for a member of instance {instance}, so that this server can rejoin the cluster. Start the other \
-         servers. If a majority of them crashed without a journal, the instance cannot continue. In that case, this \
-         log will explain how to start a new instance once a majority is running"
+        "waiting to rejoin the cluster: no member of instance {instance} is reachable. Start the other servers. If a \
+         majority crashed without a journal, the instance cannot continue. In that case, start a majority of the \
+         servers, and this log will explain how to create a new instance"
     )
 }
 
@@ -633,8 +632,8 @@ fn heir_message(instance: Instance, unheard: &[String]) -> String {
 fn unverified_message(id: ServerId, address: SocketAddr, wrong: &str) -> String {
     format!(
         "server {id} ({address}) is being ignored: its datagrams fail authentication. Either its cluster key or its \
-         `auth` setting differs from this server's. The mistake is {wrong}. Put the same key file on both hosts, and \
-         reload the server whose key you changed"
+         `auth` setting differs from this server's. The misconfiguration is {wrong}. Put the same key file on both \
+         hosts, and reload the server whose key you changed"
     )
 }
 
@@ -692,9 +691,9 @@ fn alone_message(id: ServerId, servers: usize, silent: &[u8]) -> String {
     let (plural, verb) = if silent.len() > 1 { ("s", "are") } else { ("", "is") };
     format!(
         "server {id} orders nothing and refuses all requests: server{plural} {} {verb} unreachable, and {} of \
-         {servers} servers are needed. If the other servers are still running, repair the network, and ordering \
-         resumes automatically. If they have crashed, start them again. If too many crashed and the order is lost, \
-         their logs explain how to recover. Keep this server running in the meantime",
+         {servers} servers are needed for a quorum. If the other servers are still running, repair the network, and \
+         ordering will resume automatically. If they have crashed, start them again. If too many crashed and the order \
+         is lost, their logs explain how to recover. Keep this server running in the meantime",
         names.join(", "),
         majority_of(servers)
     )
@@ -722,7 +721,7 @@ fn retention_message(covers: Span, late_retries: LateRetries, settings: &str) ->
     let verb = if late_retries == LateRetries::Refused { "is" } else { "may be" };
     format!(
         "retention covers only {} s, but should cover at least {} s (twice a client's default timeout). A retry that \
-         arrives after retention has expired {verb} refused with window_exceeded. Worse, a late retry without a retry \
+         arrives after the retention period {verb} refused with window_exceeded. Worse, a late retry without a retry \
          token may cause its transaction to be ordered twice. Raise {settings} on all servers",
         seconds(covers),
         RETENTION_LEAST.get() / Span::secs(1).get(),
@@ -756,24 +755,24 @@ fn refused_message(all: u64, more: &[(Refusal, u64)], shares: &[Share]) -> Strin
 const fn fix(why: Refusal) -> &'static str {
     match why {
         Refusal::Overloaded => {
-            "clients are sending more requests than this server can order; slow them down, or spread them over all \
-             servers if there are several"
+            "clients are sending more requests than this server can order; slow them down, or spread them evenly over \
+             the servers"
         }
         Refusal::NotMember => {
-            "this server is not a member yet, is far behind, or was excluded as slow; clients use the other servers \
-             in the meantime"
+            "this server has not joined the cluster yet, has fallen far behind, or was excluded for being slow. \
+             Clients use the other servers in the meantime"
         }
         Refusal::SessionsFull => {
-            "clients are opening too many sessions. Make them reuse their sessions, or raise the limit that they \
-             reached: ledger.sessions_per_key for one principal, ledger.sessions for all"
+            "clients are opening too many sessions. Make them reuse their sessions, or raise ledger.sessions_per_key \
+             (the limit per principal) or ledger.sessions (the total limit)"
         }
         Refusal::ParticipantsFull => {
             "too many different participant ids are in use. Raise ledger.participants on all servers. If one principal \
              needs nearly all the ids, raise ledger.participants_share"
         }
         Refusal::WrongInstance => {
-            "clients still expect an earlier instance of the cluster; their applications must accept the new instance \
-             before they can send again"
+            "clients still expect an earlier instance of the cluster. Their requests will be refused until the \
+             applications accept the new instance"
         }
         Refusal::Version => "clients use an incompatible version; use the client library from this release",
         Refusal::WindowExceeded => {
@@ -787,8 +786,8 @@ const fn fix(why: Refusal) -> &'static str {
         }
         Refusal::TxDiffers => "a client is reusing a transaction id with different participants or a different payload",
         Refusal::Malformed => {
-            "a client is sending invalid requests, naming participants that write.allowed forbids, or using a feature \
-             that an older server does not support; see the client's log for details"
+            "a client is sending invalid requests; see its log for details. The client may be naming participants that \
+             write.allowed forbids, or using a feature that an older server does not support"
         }
         _ => "a client is violating the rules of its session; see the client's log for the refused request",
     }
@@ -836,7 +835,8 @@ mod tests {
         assert!(text.contains("overloaded 600, malformed 100") && text.contains("spread them"), "{text}");
         assert!(text.ends_with("The busiest principals are billing-7 (90 in flight, share 12)"), "{text}");
         let text = refused_message(700, &[(Refusal::SessionsFull, 700)], &[]);
-        assert!(text.contains("ledger.sessions_per_key for one principal, ledger.sessions for all"), "{text}");
+        let limits = "ledger.sessions_per_key (the limit per principal) or ledger.sessions (the total limit)";
+        assert!(text.contains(limits), "{text}");
         let text = refused_message(700, &[(Refusal::Malformed, 700)], &[]);
         assert!(text.contains("write.allowed") && !text.contains("rules of its session"), "{text}");
         assert_eq!(seconds(Span::millis(12_345)), "12.3");
