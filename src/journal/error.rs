@@ -18,9 +18,9 @@ pub enum Damage {
     Header { file: u64 },
     #[error("file {} belongs to a different journal than the files before it", file_name(*.file))]
     ForeignFile { file: u64 },
-    #[error("file {} has {found} bytes, but was allocated with {allocated}", file_name(*.file))]
+    #[error("file {} has {found} bytes, but should have {allocated}", file_name(*.file))]
     Length { file: u64, found: u64, allocated: u64 },
-    #[error("the block at byte {offset} of file {} was synced, but is no longer valid", file_name(*.file))]
+    #[error("the block at byte {offset} of file {} was corrupted or lost after it was synced", file_name(*.file))]
     LostBlock { file: u64, offset: u32 },
     #[error("the block at byte {offset} of file {} contains an invalid record", file_name(*.file))]
     Record { file: u64, offset: u32 },
@@ -47,8 +47,8 @@ pub enum JournalError {
     )]
     Version { dir: PathBuf, version: u32 },
     #[error(
-        "the journal in {} belongs to server {found}, but this is server {me}. Mount this server's own disk, start it \
-         with the right id, or give each server its own journal.dir",
+        "the journal in {} belongs to server {found}, but this is server {me}. Mount this server's own disk, start \
+         the server with the right id, or give each server its own journal.dir",
         .dir.display()
     )]
     OtherServer { dir: PathBuf, found: u32, me: ServerId },
@@ -61,8 +61,8 @@ pub enum JournalError {
     #[error("the journal in {} is damaged: {damage}", .dir.display())]
     Damaged { dir: PathBuf, damage: Damage },
     #[error(
-        "{} cannot be read: {cause}; {}. The server uses this file to detect an outdated journal. If the file stays \
-         unreadable, and you are sure that the journal was not restored from an old copy, delete this file",
+        "{} cannot be read: {cause}; {}. The server uses this file to detect an outdated journal. If you cannot make \
+         the file readable, delete it, but only if you are sure that the journal was not restored from an old copy",
         .path.display(), fix(.cause)
     )]
     UnreadLineage { path: PathBuf, cause: io::Error },
@@ -77,14 +77,14 @@ pub enum JournalError {
     OtherInstance { dir: PathBuf, found: Instance, named: Instance, is_unused: bool },
     #[error(
         "the journal in {} belongs to a cluster of {found} servers, but {configured} are configured. Revert the list \
-         of servers, or resize the cluster with `ordain restore --lossless`. To start a new order instead, run \
-         `ordain new-instance` for each server",
+         of servers, or resize the cluster with `ordain restore --lossless`. To start over with an empty order \
+         instead, run `ordain new-instance` for each server",
         .dir.display()
     )]
     Servers { dir: PathBuf, found: usize, configured: usize },
     #[error(
-        "the state in {} needs {} MiB more memory than this server has. The state was written when the configured \
-         limits were higher. Free some memory, and start this server again",
+        "the state in {} cannot be loaded, because this server needs another {} MiB of memory. The state was saved \
+         when the configured limits were higher. Free some memory, and start this server again",
         .dir.display(), .bytes.div_ceil(1 << 20)
     )]
     NoMemory { dir: PathBuf, bytes: usize },
@@ -115,11 +115,9 @@ fn fix(cause: &io::Error) -> &'static str {
         io::ErrorKind::ReadOnlyFilesystem => {
             "mount the file system read-write; under systemd, add the directory to the unit's ReadWritePaths="
         }
-        io::ErrorKind::FileTooLarge => "raise `ulimit -f`, or under systemd the unit's LimitFSIZE=",
+        io::ErrorKind::FileTooLarge => "raise the file size limit with `ulimit -f` (under systemd, with LimitFSIZE=)",
         io::ErrorKind::NotADirectory => "the path must be a directory, and must not contain symbolic links",
-        io::ErrorKind::NotFound => {
-            "it may have been deleted, so exclude journal.dir from any job that cleans up old files"
-        }
+        io::ErrorKind::NotFound => "if a cleanup job deletes old files on this host, exclude journal.dir from that job",
         _ => "check the disk and the kernel's log",
     }
 }

@@ -137,7 +137,7 @@ impl Entry {
             Some((name, times @ 1..)) if self.times_revoked(name) == 0 => {
                 self.revoke(name, times).map_err(|error| error.to_string())
             }
-            _ => Err("expected `revoked = NAME TIMES`, where TIMES is 1 or more and NAME is not listed twice; copy \
+            _ => Err("expected `revoked = NAME COUNT`, with a COUNT of at least 1 and only one line per NAME; copy \
                       the file again"
                 .into()),
         }

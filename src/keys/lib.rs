@@ -47,8 +47,8 @@ const ONLY_NEW: &str = "Do not generate a new cluster key for an existing cluste
     clusters and for principals";
 
 /// A mounted secret cannot be changed by the process that reads it.
-const SHARING: &str = "A key owned by root may instead have mode 440 and the group of this process (in Kubernetes: \
-    `defaultMode: 0440` and `fsGroup`)";
+const SHARING: &str = "Mode 440 is also accepted if root owns the file and this process is in the file's group (in \
+    Kubernetes, set `defaultMode: 0440` and `fsGroup`)";
 
 /// What can be wrong with a key file or a principal's name.
 pub enum KeyError {
@@ -165,8 +165,8 @@ impl fmt::Display for KeyError {
             ),
             Self::NotText(path) => write!(
                 f,
-                "{}: not a key file (more than {FILE_BYTES_MAX} bytes, or its encoding is not UTF-8 or UTF-16); copy \
-                 the file again. {ONLY_NEW}",
+                "{}: not a key file (a key file is UTF-8 or UTF-16 text of at most {FILE_BYTES_MAX} bytes); copy the \
+                 file again. {ONLY_NEW}",
                 path.display()
             ),
             Self::OfParticipant(path) => write!(
@@ -177,8 +177,8 @@ impl fmt::Display for KeyError {
             ),
             Self::Line { path, line } => write!(
                 f,
-                "{}: not a principal's key file, because it has no line `{line} = ..`; make one with `ordain keygen \
-                 --client NAME --config FILE OUT`",
+                "{}: not a principal's key file, because the line `{line} = ..` is missing; create a key file with \
+                 `ordain keygen --client NAME --config FILE OUT`",
                 path.display()
             ),
             Self::Surplus { path, line, what } => {
@@ -186,8 +186,8 @@ impl fmt::Display for KeyError {
             }
             Self::Participant { path, value } => write!(
                 f,
-                "{}: `participant = {value}`: the id must be a whole number from 0 to 4294967295; make the file with \
-                 `ordain keygen --client NAME --participant ID --config FILE OUT`",
+                "{}: `participant = {value}` is invalid, because the id must be a whole number from 0 to 4294967295; \
+                 create the file again with `ordain keygen --client NAME --participant ID --config FILE OUT`",
                 path.display()
             ),
             Self::Exists(path) => write!(
@@ -389,7 +389,7 @@ impl Forwarding {
         let name = &self.name;
         let participant = self.participant;
         let key = hex(self.key.expose());
-        let head = "# The key between a principal of an Ordain cluster and a participant: keep it secret.";
+        let head = "# A key shared by one principal and one participant of an Ordain cluster: keep it secret.";
         create_private(path, &format!("{head}\nname = {name}\nparticipant = {participant}\nkey = {key}\n"))
     }
 

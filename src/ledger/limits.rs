@@ -66,7 +66,7 @@ pub enum LimitsError {
         most: usize,
     },
     /// A time to live that no session would survive, or that would never end.
-    #[error("session_ttl = {0} is out of range: 1 s to 30 days")]
+    #[error("session_ttl = {0} is out of range: it must be between 1 s and 30 days")]
     SessionTtl(Span),
 }
 

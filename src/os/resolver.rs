@@ -159,7 +159,7 @@ impl Resolver {
             let Some((at, outcome)) = self.finished(Duration::from_nanos(left.get())) else { break };
             outcomes[at] = Some(outcome);
         }
-        let timed_out = || Err(io::Error::new(ErrorKind::TimedOut, "the name service does not answer"));
+        let timed_out = || Err(io::Error::new(ErrorKind::TimedOut, "the name lookup timed out"));
         self.is_ipv6 = self.common_family();
         self.returned.fill(None);
         let now = clock::monotonic();
@@ -189,7 +189,7 @@ const fn rank(address: &SocketAddr) -> (bool, bool) {
 pub fn resolve_all(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     let none = |why: String| io::Error::new(ErrorKind::AddrNotAvailable, why);
     let resolved = (host, port).to_socket_addrs().map_err(|cause| match host.split_once('%') {
-        Some((_, zone)) => none(format!("the zone {zone} is not an interface of this host; `ip link` lists them")),
+        Some((_, zone)) => none(format!("{zone} is not an interface of this host; `ip link` lists the interfaces")),
         None => cause,
     })?;
     let mut found = Vec::new();
@@ -206,9 +206,7 @@ pub fn resolve_all(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     }
     found.sort_by_key(rank);
     if found.is_empty() {
-        return Err(none(
-            "it has only a link-local address without a zone; add the zone, as in fe80::1%eth0".to_owned(),
-        ));
+        return Err(none("the address is link-local, so it must include an interface, as in fe80::1%eth0".to_owned()));
     }
     Ok(found)
 }

@@ -34,7 +34,7 @@ pub fn call<T>(what: &'static str, result: nix::Result<T>) -> io::Result<Option<
 pub fn note(what: &'static str, cause: &io::Error) {
     let mut refused = REFUSED.lock().unwrap_or_else(PoisonError::into_inner);
     if refused.iter().all(|(known, _)| *known != what) {
-        refused.push((what, Some(format!("this host refuses {what}: {cause}. The server continues without it"))));
+        refused.push((what, Some(format!("this host refuses {what}. The server keeps running. Error: {cause}"))));
     }
 }
 

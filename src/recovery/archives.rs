@@ -161,7 +161,7 @@ impl<F: Files> Archives<F> {
             let left_out = self.read(|copies| copies.end_at_tears(index))?;
             if !left_out.is_empty() {
                 notices.warn(format_args!(
-                    "{}: numbers {left_out} are skipped, because they come after a gap in the file that was being \
+                    "{}: skipping order numbers {left_out}, because they come after a gap in the file that was being \
                      written. Such a gap is normal after a power cut, and only affects transactions that the standby \
                      had not acknowledged. If there was no power cut, the disk is damaged",
                     dir.display()
@@ -230,7 +230,7 @@ fn warn_of_renamed(dir: &Path, notices: Notices) -> Result<(), Error> {
     renamed.retain(is_renamed);
     if let Some(first) = renamed.first() {
         notices.warn(format_args!(
-            "{} files, such as {}, are skipped, because they look like compressed or renamed archive files; decompress \
+            "skipping archive files that appear to be compressed or renamed ({} in total, such as {}); decompress \
              them, or restore their original names",
             renamed.len(),
             first.display()

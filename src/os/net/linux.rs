@@ -23,7 +23,7 @@ use crate::sandbox::tolerate_refusal;
 
 const V6_ONLY: &str = "IPV6_V6ONLY, so the system default decides whether an IPv6 socket also receives IPv4";
 const MTU_DISCOVER: &str = "IP_MTU_DISCOVER, so a datagram that is too long for its path is fragmented";
-const BUFFERS: &str = "SO_RCVBUF or SO_SNDBUF, so bursts may be lost";
+const BUFFERS: &str = "SO_RCVBUF or SO_SNDBUF, so datagrams may be dropped during bursts";
 
 /// The options for a new socket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -84,8 +84,8 @@ impl fmt::Display for Shortage {
         let got = self.granted.got;
         write!(
             f,
-            "udp {}: asked for a buffer of {asked} bytes, got {got}, so bursts may be lost; run sysctl -w {}={asked}, \
-             or give the process CAP_NET_ADMIN",
+            "udp {}: the socket buffer has only {got} of the {asked} bytes requested, so datagrams may be dropped \
+             during bursts; run `sysctl -w {}={asked}`, or give the process CAP_NET_ADMIN",
             self.local, self.sysctl
         )
     }
@@ -134,13 +134,13 @@ impl Socket {
                 SocketAddr::V6(_) => setsockopt(&fd, sockopt::Ipv6RecvPacketInfo, &true),
             };
             tolerate_refusal(
-                "IP_PKTINFO, so on a host with several addresses a reply may come from the wrong one",
+                "IP_PKTINFO, so replies may have the wrong source address if the host has several addresses",
                 set,
             );
         }
         if !must_exist {
             tolerate_refusal(
-                "IP_FREEBIND, so an address must exist before the server starts",
+                "IP_FREEBIND, so the server can bind only to addresses that the host already has",
                 setsockopt(&fd, sockopt::IpFreebind, &true),
             );
         }
@@ -149,7 +149,10 @@ impl Socket {
         }
         let receive = request_buffer(&fd, options.receive_bytes, sockopt::RcvBufForce, sockopt::RcvBuf);
         let send = request_buffer(&fd, options.send_bytes, sockopt::SndBufForce, sockopt::SndBuf);
-        tolerate_refusal("SO_RXQ_OVFL, so the kernel's drops may go uncounted", setsockopt(&fd, sockopt::RxqOvfl, &1));
+        tolerate_refusal(
+            "SO_RXQ_OVFL, so datagrams that the kernel drops may not be counted",
+            setsockopt(&fd, sockopt::RxqOvfl, &1),
+        );
         // A hardware timestamp comes in addition to the kernel's, if it is enabled on the device.
         let timestamping = TimestampingFlag::SOF_TIMESTAMPING_RX_SOFTWARE
             | TimestampingFlag::SOF_TIMESTAMPING_SOFTWARE

@@ -66,8 +66,8 @@ impl fmt::Display for SocketError {
         match self {
             Self::InUse { address } => write!(
                 f,
-                "cannot bind udp {address}: the port is in use, perhaps by another server or an earlier one that is \
-                 still running. Find the process with `ss -ulpn sport = :{port}`, and stop it or choose another port",
+                "cannot bind udp {address}: the port is in use, perhaps by an Ordain server that is still running. \
+                 Stop the process that `ss -ulpn sport = :{port}` shows, or choose another port",
                 port = address.port()
             ),
             Self::NotHere { address } => {

@@ -62,7 +62,7 @@ impl fmt::Display for RefusedSend {
                 write!(f, "it has no route; bring the link up or add a route (see `ip route get {host}`)")
             }
             libc::EAGAIN => f.write_str(
-                "its send buffers are full; reduce the traffic if the link is overloaded, or else raise \
+                "its send buffers are full. If the network link is overloaded, reduce the traffic. Otherwise, raise \
                  net.core.wmem_max and the limit on open files",
             ),
             libc::ENOBUFS | libc::ENOMEM => {

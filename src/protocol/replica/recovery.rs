@@ -59,7 +59,7 @@ pub enum RecoveryError {
         configured: usize,
     },
     /// The host cannot hold the state.
-    #[error("its state needs {bytes} more bytes of memory than are free")]
+    #[error("loading its state needs another {bytes} bytes of free memory")]
     NoMemory {
         /// How much is lacking.
         bytes: usize,

@@ -65,7 +65,8 @@ pub fn run(
     // A journal on another disk would not be in the copy.
     if own.journal.found().files == 0 || !own.journal.path().starts_with(from) {
         return Err(Error::no(format!(
-            "{} has neither archive files nor a journal; give archive.dir, a state directory, or journal.dir",
+            "{} has neither archive files nor a journal; the source must be a server's archive.dir, journal.dir or \
+             state directory",
             from.display()
         )));
     }
@@ -74,9 +75,8 @@ pub fn run(
     }
     if to.symlink_metadata().is_ok() {
         return Err(Error::usage(format!(
-            "{}: already exists, and was not changed. If an earlier run of this command created it, that copy is \
-             complete, but does not include what the server has written since. For a current copy, name a new \
-             directory",
+            "{}: already exists, and was not changed. To make an up-to-date copy, choose a new directory. If an \
+             earlier run of this command made the existing copy, that copy is complete as of that run",
             to.display()
         )));
     }
@@ -109,8 +109,8 @@ fn copy_needed_files(own: Held, state_dir: &Path, to: &Path, notices: Notices) -
         // This host may lack the memory, and the journal is still worth having. A restore judges again.
         Err(error) => {
             notices.warn(format_args!(
-                "{error}. It is therefore unknown whether cursors need archived transactions. To be safe, copy \
-                 archive.dir too"
+                "{error}. As a result, this command cannot tell whether any cursor still needs transactions from the \
+                 archive. To be safe, copy archive.dir too"
             ));
             return Ok(());
         }

@@ -82,8 +82,9 @@ impl Source<'_> {
     fn record_acks(&self, late_acks: &LateAcks, chunks: &mut [Vec<u8>]) -> Result<(), QueryError> {
         let Ok(states) = Registry::from(self.reader()?).cursors_with_votes() else {
             self.notices.warn(format_args!(
-                "server {} does not list its cursors, so this backup may be missing transactions that cursors \
-                 acknowledged while it ran. A restore from this backup will also need the archive",
+                "a restore from this backup will also need the archive. Server {} did not list its cursors, so the \
+                 backup may be missing transactions that were acknowledged through a cursor while the backup was \
+                 running",
                 self.server
             ));
             return Ok(());
@@ -108,13 +109,13 @@ impl Source<'_> {
 #[must_use]
 pub fn explain(problem: &Incomplete) -> String {
     let why = match problem {
-        Incomplete::Unsupported => "runs a release without backups (upgrade it)",
+        Incomplete::Unsupported => "runs a release that does not support backups (upgrade that server)",
         Incomplete::Overtaken => {
-            "abandoned its snapshot, because another server needed a snapshot or because transactions expired before \
-             they could be sent (try again from a closer host, or under less load)"
+            "aborted the backup. Either another server needed a snapshot to catch up, or transactions expired before \
+             they could be sent (try again under less load, or from a host closer to the cluster)"
         }
         Incomplete::Query(QueryError::Overloaded(_)) => {
-            "is busy with another backup, a checkpoint or a peer (try again)"
+            "is busy serving another backup, writing a checkpoint, or helping another server catch up (try again)"
         }
         Incomplete::Query(QueryError::NotMember(_)) => "is not part of a majority",
         Incomplete::Query(QueryError::Unreachable) => "does not answer",
