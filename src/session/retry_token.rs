@@ -107,8 +107,8 @@ pub struct RetryTokenError;
 impl fmt::Display for RetryTokenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(
-            "a retry token consists of an instance (16 hexadecimal digits), `-` and an order number, such as \
-             79a438a57ffd58d2-1500, optionally followed by `-` and 30 more digits",
+            "a retry token looks like 79a438a57ffd58d2-1500: an instance id of 16 hexadecimal digits, a hyphen, and an \
+             order number. Some tokens end with another hyphen and 30 more digits",
         )
     }
 }

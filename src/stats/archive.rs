@@ -57,11 +57,11 @@ impl Stall {
                 format!("no archive is keeping up, so senders get `overloaded` errors for up to {limit_s} s")
             }
             Self::GivenUp => format!(
-                "no archive has kept up for {limit_s} s, so the cluster has stopped waiting for the archives. \
-                 Transactions are accepted again, and the archives will have a gap"
+                "the archives will have a gap. All of them fell behind, and the cluster stopped waiting for them after \
+                 {limit_s} s. Transactions are accepted again"
             ),
         };
-        format!("{what}: check the disks of archive.dir")
+        format!("{what}. Check the disk that holds archive.dir on each server")
     }
 }
 
@@ -194,8 +194,8 @@ impl Archive {
         let limit = size(self.limit_bytes);
         Some(match self.concern()? {
             Concern::LacksNeeded => {
-                "is missing transactions that a cursor needs, and no other archive has them. If the archives are off, \
-                 turn them on again. Otherwise, copy the missing files into archive.dir. If those files are lost, \
+                "is missing transactions that a cursor needs, and no other archive has them. If archiving is turned \
+                 off, turn it on again. Otherwise, copy the missing files into archive.dir. If those files are lost, \
                  remove the cursor, which is named in the server's log"
                     .to_owned()
             }
@@ -203,8 +203,8 @@ impl Archive {
             Concern::DiskFull => "is full, and has stopped storing transactions: free up space on its disk".to_owned(),
             Concern::FullForCursors => {
                 format!(
-                    "is full, and has stopped storing transactions, because cursors still need {needed} of its \
-                     contents: {FIX}"
+                    "is full, and has stopped storing transactions. It cannot delete {needed} of transactions that \
+                     cursors still need: {FIX}"
                 )
             }
             Concern::HalfFullForCursors => {
@@ -216,8 +216,8 @@ impl Archive {
                 self.unreadable
             ),
             Concern::Lost => format!(
-                "has lost {} transactions that it should have kept according to archive.size and archive.age: the \
-                 server's log says why",
+                "has lost {} transactions that were still within its retention limits (archive.size and archive.age): \
+                 see the server's log for the cause",
                 self.lost
             ),
         })

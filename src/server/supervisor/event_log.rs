@@ -234,7 +234,7 @@ impl EventLog {
         if now.since(self.since) >= REPORT_EVERY {
             let suppressed: u32 = self.count.values().map(|count| count.saturating_sub(ALIKE_MAX)).sum();
             if suppressed > 0 {
-                info!(suppressed, "more events like those above occurred, but were not logged");
+                info!(suppressed, "some repeated events were left out of this log");
             }
             self.since = now;
             self.count = BTreeMap::new();
@@ -287,7 +287,7 @@ fn of_wait(waited: Option<Waited>) -> String {
         let what = if silent {
             "nothing was received from it"
         } else {
-            "it was either holding up a transaction or unable to hear any peer,"
+            "it either blocked a transaction or could not hear any peer"
         };
         format!(" ({what} for {} us; the failure timeout is {} us)", us(waited), us(bound))
     })
@@ -312,7 +312,7 @@ fn left_message(server: ServerId, epoch: Epoch) -> String {
 fn set_aside_message(server: ServerId, epoch: Epoch, cause: Slow, responses: Option<[Span; 2]>) -> String {
     let times = responses.map_or_else(String::new, |times| {
         let [its, quickest] = times.map(|time| time.get() / 1_000);
-        format!(" (it responds in {its} us, and the fastest peer in {quickest} us)")
+        format!(" (it responds in {its} us; the fastest peer takes {quickest} us)")
     });
     format!(
         "server {server} is excluded as slow: {}{times}. From epoch {epoch}, ordering does not wait for it, and its \
@@ -324,21 +324,21 @@ fn set_aside_message(server: ServerId, epoch: Epoch, cause: Slow, responses: Opt
 
 fn lost_message(instance: Instance, journal_dir: &Path) -> String {
     format!(
-        "instance {instance} is lost: too many servers have lost their state, so nothing is ordered any more. To \
-         recover: (1) On every server, check that journal.dir is correct and its disk is mounted. This server looked \
-         for its state in {}. (2) If a server's log says that it could not read its journal or saved state, fix the \
-         cause and restart that server. (3) If that does not help, run `ordain backup FILE --server N` for any server \
-         that has kept its state. Then run `ordain restore` to continue the order from that backup or from a journal. \
-         To start again from order number 1 instead, stop all servers, run `ordain new-instance --config FILE --id N \
-         --yes {instance}` for each, and start them",
+        "instance {instance} is lost: too many servers have lost their state, so ordering has stopped. To recover: (1) \
+         On every server, check that journal.dir is correct and its disk is mounted. This server looked for its state \
+         in {}. (2) If a server's log says that it could not read its journal or saved state, fix the cause and \
+         restart that server. (3) If that does not help, run `ordain backup FILE --server N` for any server that has \
+         kept its state. Then run `ordain restore` to continue the order from that backup or from a journal. To start \
+         again from order number 1 instead, stop all servers, run `ordain new-instance --config FILE --id N --yes \
+         {instance}` for each server, and start the servers again",
         journal_dir.display()
     )
 }
 
 fn superseded_message(journal_dir: &Path) -> String {
     format!(
-        "the journal in {} is outdated: the other servers know that this server has run more recently than the journal \
-         shows. This server cannot vote until it has rejoined. If it cannot rejoin, {}",
+        "the journal in {} is outdated: the other servers remember a later run of this server, which the journal does \
+         not record. This server cannot vote until it has rejoined. If it cannot rejoin, {}",
         journal_dir.display(),
         Finding::JournalOutdated.fix()
     )
@@ -346,9 +346,9 @@ fn superseded_message(journal_dir: &Path) -> String {
 
 fn trusts_message(waited: Span) -> String {
     format!(
-        "a bare majority of the servers is resuming ordering, after waiting {} s for one more server. Either \
-         journal.patience has expired, or no other server has saved state. Resuming is safe unless one of the running \
-         servers had its journal restored from a backup",
+        "a bare majority of the servers is resuming ordering, after waiting {} s for one more server. The wait ended \
+         because journal.patience expired, or because no other server has any saved state. Resuming is safe unless one \
+         of the running servers had its journal restored from a backup",
         seconds(waited)
     )
 }
@@ -356,11 +356,11 @@ fn trusts_message(waited: Span) -> String {
 /// The log message for a server whose peers run a different instance.
 fn other_instance_message(remembered: Instance, living: Instance) -> String {
     format!(
-        "this server belongs to instance {remembered}, but the other servers belong to {living}, so it cannot join. If \
-         they are another cluster with the same key, correct the addresses. If they were restored without this server, \
-         stop this server, and run `ordain install-successor` with the file from their restore. Otherwise, discard \
-         this server's instance: stop the server, run `ordain new-instance --config FILE --id N --yes {remembered}`, \
-         and start it again"
+        "this server belongs to instance {remembered}, but the other servers belong to {living}, so this server cannot \
+         join them. If those servers are a different cluster with the same key, correct the addresses in the \
+         configuration. If the cluster was restored without this server, stop this server and run `ordain \
+         install-successor` with the file that `ordain restore` wrote. Otherwise, discard this server's instance: stop \
+         the server, run `ordain new-instance --config FILE --id N --yes {remembered}`, and start it again"
     )
 }
 
@@ -374,8 +374,8 @@ fn not_named_message(server: ServerId, incarnation: Incarnation, is_second: bool
         )
     } else {
         format!(
-            "server {server} was restarted (as {incarnation}). It copies the order from the other servers to catch up, \
-             and will then vote again"
+            "server {server} was restarted (new process: {incarnation}). It copies the order from the other servers to \
+             catch up, and will then vote again"
         )
     }
 }
@@ -402,11 +402,11 @@ fn differ_message(
     let fix = match why {
         Apart::Always => "use the same configuration file on all servers",
         Apart::Forming => {
-            "a new cluster needs the same configuration file on all servers; once it is running, you can change that \
-             setting one server at a time"
+            "use the same configuration file on all servers to form a new cluster. Once the cluster is running, you \
+             can change that setting one server at a time"
         }
         Apart::Older => {
-            "use the same configuration file until every server runs this version; after that, you can change that \
+            "use the same configuration file until every server runs this version. After that, you can change that \
              setting one server at a time"
         }
     };
@@ -468,7 +468,7 @@ fn data_in_force_line(retain_data: usize, backlog: usize) -> LogLine {
 fn kept_out_message(by: ServerId) -> String {
     format!(
         "server {by} does not allow this process to join, because another process with the same server id is running. \
-         Start this server with an id of its own. If it belongs to another cluster, give it that cluster's key and \
+         Start this server with a unique id. If this server belongs to another cluster, give it that cluster's key and \
          configuration"
     )
 }
@@ -489,7 +489,7 @@ fn reason_message(why: SnapshotReason) -> String {
         }
         SnapshotReason::Gone { stream, frame } => {
             format!(
-                "it missed transactions that no other server can resend any more (frame {frame} of stream {stream})"
+                "it missed transactions that the other servers can no longer resend (frame {frame} of stream {stream})"
             )
         }
         SnapshotReason::Outrun { epoch } => {
@@ -532,7 +532,7 @@ fn reason_message(why: SnapshotReason) -> String {
 fn path_message(server: ServerId, bytes: usize, configured: usize) -> (Level, String) {
     if bytes >= configured {
         let text = format!(
-            "the path to server {server} carries datagrams of {configured} bytes again, which is the full `wire.payload`"
+            "the path to server {server} carries datagrams of {configured} bytes again, so the MTU problem is over"
         );
         return (Level::Info, text);
     }
@@ -554,19 +554,19 @@ fn path_message(server: ServerId, bytes: usize, configured: usize) -> (Level, St
 
 fn remembers_message(server: ServerId, instance: Instance) -> String {
     format!(
-        "server {server} belongs to instance {instance}, so it refuses to form a new instance with this server. \
-         If you have just restored the cluster, either one server was left out or the servers have different restores. \
-         Install the same restore on all servers with `ordain install-successor`. If instance {instance} is lost and \
-         you want to start over, stop server {server}, run `ordain new-instance --config FILE --id {server} --yes \
-         {instance}`, and start it"
+        "server {server} belongs to instance {instance}, so it refuses to form a new instance with this server. If you \
+         have just restored the cluster, either you missed a server or you installed files from different restores. \
+         Run `ordain install-successor` with the same file on every server. If instance {instance} is lost and you \
+         want to start over, stop server {server}, run `ordain new-instance --config FILE --id {server} --yes \
+         {instance}`, and start that server again"
     )
 }
 
 fn anew_message(instance: Instance, standing: Incarnation) -> String {
     format!(
-        "this server restarted and remembers nothing of instance {instance}, where its previous process ({standing}) \
-         was a member. To catch up, it copies the order from the other servers. It will answer requests once the copy \
-         is complete"
+        "this server restarted and remembers nothing of instance {instance}, although its previous process \
+         ({standing}) was a member. To catch up, it copies the order from the other servers. It will answer requests \
+         once the copy is complete"
     )
 }
 

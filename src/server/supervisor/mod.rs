@@ -320,17 +320,18 @@ impl Progress {
 
 /// Logged when all servers stop, if this one's state is on disk and if it is not.
 const ORDER_PAUSES: &str =
-    "all servers stop now, so ordering pauses. After the restart, it will continue with the next order number";
-const ALL_STOP_UNSAVED: &str = "all servers stop now, and this server's state is not on disk. After the restart, \
+    "all servers are stopping, so ordering pauses. After the restart, ordering resumes with the next order number";
+const ALL_STOP_UNSAVED: &str = "all servers are stopping, and this server's state is not on disk. After the restart, \
     ordering can resume only if a majority of the servers saved their state. Start all servers again, and check \
     `ordain status`";
 /// Logged when a server ends although the order needs it, if its state is on disk and if it is not.
-const LEFT_WHILE_NEEDED: &str = "this server is stopping although too few other servers are known to be up to date, \
-    so ordering may pause until this server is back. This server's state is on disk. Start the server again, and \
-    check `ordain status`";
-const AT_STAKE: &str = "this server is stopping although too few other servers are known to be up to date. This \
-    server's state is not on disk. Do not kill any server that is still running or paused, because the order is lost \
-    for good once a majority of the servers have lost their state. Start this server again, and check `ordain status`";
+const LEFT_WHILE_NEEDED: &str = "this server is stopping while the cluster may still need it, so ordering may pause \
+    until the server is back. Too few other servers are known to be up to date. This server's state is on disk. Start \
+    this server again, and check `ordain status`";
+const AT_STAKE: &str = "this server is stopping while the cluster may still need it, and the server's state is not on \
+    disk. Too few other servers are known to be up to date. Do not kill any server that is still running or paused, \
+    because the order is lost for good once a majority of the servers have lost their state. Start this server again, \
+    and check `ordain status`";
 /// Logged when the disk has no space for the stats file.
 const NO_STATS_FILE: &str = "the disk is too full for the stats file, so metrics are kept in memory only, and `ordain \
                              status` cannot read them. Free disk space, and restart this server";

@@ -110,8 +110,7 @@ impl Probes {
             (order.catching_up.get() == 1, "this server is catching up"),
             (
                 order.unready.get() == 1,
-                "this server has not written its instance file yet, or is still waiting for \
-                cluster time",
+                "this server has not written its instance file yet, or is still synchronizing its clock",
             ),
             (
                 order.journal_no_vote.get() & (1 << self.id.index()) != 0,

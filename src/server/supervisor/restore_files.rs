@@ -36,9 +36,10 @@ impl FileRestorer {
         let failure = restore(server, &mut restored).err();
         if !restored.is_empty() {
             let text = format!(
-                "{}: these files were removed or damaged, and have been rewritten: {}. If a disk was mounted over \
+                "some files in {} were removed or damaged, and have been rewritten: {}. If a disk was mounted over \
                  this directory, restart this server. If a cleanup job deleted the files, exclude state_dir from that \
-                 job. If all servers restart without the file `instance`, order numbers may start again from 1",
+                 job. The `instance` file matters most: if all servers restart without it, order numbers may start \
+                 again from 1",
                 server.memory.dir().display(),
                 restored.join(", ")
             );

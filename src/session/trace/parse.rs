@@ -40,7 +40,7 @@ pub enum Reason {
     #[error("status {0:?} is not `ordered`, `unanswered` or the name of a refusal")]
     Status(String),
     /// A history is too long.
-    #[error("a history of {0} entries is longer than the maximum that can be requested")]
+    #[error("a participant's history has {0} entries, which is more than a client can request")]
     History(usize),
     /// An ordered line lacks its answer.
     #[error("status is ordered, but the field `order`, `ts` or `parts` is missing")]
@@ -225,7 +225,7 @@ impl<'a> Reader<'a> {
         };
         self.extra = self.line.read(text, self.with_histories).map_err(|reason| {
             if text.contains("}\r{") {
-                Reason::Text("lines end with a carriage return alone; save it with line feeds")
+                Reason::Text("the file has CR line endings; save it with LF line endings")
             } else if text.contains("},{\"session\"") || text.contains("}, {\"session\"") {
                 Reason::Text(ONE_LINE)
             } else {
@@ -261,11 +261,7 @@ impl<'a> Reader<'a> {
         self.number += u64::from(read > 0);
         if self.text.len() as u64 >= LINE_MAX {
             let is_array = self.text.starts_with(b"[");
-            let reason = Reason::Text(if is_array {
-                ONE_LINE
-            } else {
-                "no line ending within 4 MiB, and a trace never has lines that long"
-            });
+            let reason = Reason::Text(if is_array { ONE_LINE } else { "the line is too long (4 MiB or more)" });
             return Err(self.error(reason));
         }
         Ok(read > 0)
@@ -519,7 +515,7 @@ mod tests {
         let good = text(&ordered());
         let cases = [
             ("{]", "key must"),
-            (&format!("{}\r{}", good.trim_end(), good.trim_end()), "save it with line feeds"),
+            (&format!("{}\r{}", good.trim_end(), good.trim_end()), "save it with LF line endings"),
             (&good.replace("abab", "xyxy"), "tx \"xy"),
             (&good.replace("\"status\":\"ordered\"", "\"status\":\"lost\""), "status \"lost\""),
             (&good.replace("\"status\":\"ordered\"", "\"status\":\"\\u001b[31m\""), "status \"\\u{1b}[31m\""),
