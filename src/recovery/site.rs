@@ -154,7 +154,8 @@ impl Site {
         }
         if found.is_empty() {
             return Err(refused(format!(
-                "no server has anything to retire in {}; mount its disk, and use the configuration that it ran with",
+                "found no server state to retire in {}. Check that the disk is mounted, and that you are using the old \
+                 server's configuration",
                 self.config.settings().cluster.state_dir.display()
             )));
         }

@@ -112,9 +112,9 @@ impl<F: Files> Parent<F> {
         for pieces in newer.chunk_by(|one, next| one.name.instance == next.name.instance) {
             let other = pieces[0].name.instance;
             let found = format!(
-                "the archive has newer files of instance {other}. That instance may be a successor of {}, which you \
-                 are restoring. To keep the newer transactions, give a backup of {other} or the successor's file that \
-                 created it",
+                "the archive has newer files of instance {other}. You are restoring instance {}, but an earlier \
+                 restore may already have replaced it with {other}. To keep the newer transactions, restore from a \
+                 backup of {other}, or from the file that the earlier restore wrote",
                 lineage.instance
             );
             let advice = "To discard everything that the newer instance has ordered";
@@ -128,13 +128,13 @@ impl<F: Files> Parent<F> {
             let contradicts_ledger = self.any_contradicts(&lineage, pieces)?;
             if contradicts_ledger && !is_history_chosen {
                 let why = format!(
-                    "{found}. The histories of the two instances already differ before the --to point. {advice}, add \
-                     --yes {other}"
+                    "{found}. The two instances have different histories even before --to. {advice}, add --yes {other}"
                 );
                 return Err(refused(why));
             }
             notices.warn(format_args!(
-                "{found}. Otherwise, this restore discards everything that the newer instance has ordered"
+                "{found}. With the current sources, this restore discards everything that the newer instance has \
+                 ordered"
             ));
         }
         Ok(())

@@ -135,22 +135,22 @@ fn check_parent<S: Storage>(
     let is_done = holdings.iter().filter(is_ready).count() >= majority_of(servers);
     let names_ancestor = confirmed.iter().any(|named| recovered.ledger().ancestry().has(*named));
     let more = if !names_ancestor {
-        &format!(". If these are the right sources, and that instance has ended, add --yes {parent}")
+        &format!(". If these are the right sources, and {parent} has stopped for good, add --yes {parent}")
     } else if is_done {
-        ", which was restored from it. Since that restore is done, you only need to start the servers"
+        ", which an earlier restore created. Since that restore is done, you only need to start the servers"
     } else {
-        ", which was restored from it. To finish the restore, run `ordain install-successor` with the successor's \
-         file for each server, and start the servers"
+        ", which an earlier restore created. To finish that restore, install the file that it wrote on each server \
+         with `ordain install-successor FILE`. Then start the servers"
     };
     Err(misused(format!("--yes names {other}, but the sources belong to instance {parent}{more}")))
 }
 
 fn check_confirmed(parent: Instance, confirmed: &[Instance], serves_all_servers: bool) -> Result<(), Error> {
-    const WITH_OUT: &str = "All servers must start from one restore, so run it only once, with --out FILE and \
-        without --id. Then install that file on each host";
+    const WITH_OUT: &str = "All servers must start from the same restored state, so run this command only once, with \
+        --out FILE and without --id. Then install that file on each host";
     if !confirmed.contains(&parent) {
-        let ask = "you must confirm that the old cluster has stopped. None of its servers answers, but one could be \
-            running and unreachable. Once you are sure that they are all stopped for good, add --yes";
+        let ask = "you must confirm that the old cluster has stopped. None of its servers answers, but an unreachable \
+            server could still be running. Once you are sure that every old server has stopped for good, add --yes";
         let also = if serves_all_servers { String::new() } else { format!(". {WITH_OUT}") };
         return Err(misused(format!("{ask} {parent}{also}")));
     }
@@ -172,8 +172,8 @@ fn check_majority(recovered: &RecoveredState) -> Result<(), Error> {
         found => format!("the sources include only {found}"),
     };
     Err(refused(format!(
-        "--lossless needs the last journals of {} of the {servers} old servers to be intact, but {found}. Give \
-         more state directories, or restore without --lossless",
+        "--lossless needs intact, up-to-date journals from {} of the {servers} old servers, but {found}. Give more \
+         state directories, or restore without --lossless",
         majority_of(servers)
     )))
 }
@@ -204,7 +204,7 @@ fn check_later_archive<F: Files>(
     let Some((dir, last)) = inherited.beyond() else { return Ok(()) };
     mutate!(HeedLaterArchive => return Ok(()));
     let newer = format!(
-        "the archive in {} goes beyond the cut, to number {last}, so it has transactions that this restore would lose",
+        "this restore would lose transactions: the archive in {} continues past the restore point, to number {last}",
         dir.display()
     );
     if is_lossless {
@@ -212,7 +212,7 @@ fn check_later_archive<F: Files>(
             restore without --lossless";
         return Err(refused(format!("{newer}. This shows that the journals are old copies. {fix}")));
     }
-    notices.warn(format_args!("{newer}. A restore with that archive as a source may lose fewer transactions"));
+    notices.warn(format_args!("{newer}. You may lose fewer transactions if you add that archive as a source"));
     Ok(())
 }
 
@@ -223,12 +223,12 @@ fn check_cursor_needs<F: Files>(
     notices: Notices,
 ) -> Result<(), Error> {
     let Some(lack) = inherited.lack() else { return Ok(()) };
-    let fix = "Give a server's archive.dir, or a copy of it, as a source too";
+    let fix = "Add a server's archive.dir (or a copy of it) as a source";
     if is_lossless {
         return Err(refused(format!("{lack}. {fix}, or restore without --lossless")));
     }
     notices.warn(format_args!(
-        "{lack}. {fix}. Otherwise those transactions are lost, unless a server of the successor has them"
+        "{lack}. {fix}. Otherwise those transactions are lost, unless a server in the restored cluster already has them"
     ));
     Ok(())
 }

@@ -104,7 +104,7 @@ pub(super) fn continue_to<F: Files>(
         Outcome::Done => return Ok(stop),
         Outcome::EndsBeforeTime => {
             let end = rfc3339(recovered.ledger().time());
-            notices.warn(format_args!("the sources end before --to: they only reach {end}"));
+            notices.warn(format_args!("the sources end at {end}, which is earlier than --to"));
             return Ok(stop);
         }
         Outcome::EndsBeforeNumber(last) => {
@@ -115,13 +115,13 @@ pub(super) fn continue_to<F: Files>(
              newer backup as a source, or restore with --to {cut}"
         ),
         Outcome::Differs => format!(
-            "the archive and the other sources differ at or before number {next}, so they come from before and after a \
-             rollback of the instance. Give a backup of the history that you want"
+            "the archive and the other sources have different histories: they differ at or before number {next}. This \
+             means that the instance was rolled back. Give a backup of the history that you want"
         ),
         Outcome::Disputed => {
             let Rival { fork, files, undisputed } = history.rival.expect("only a rival disputes");
             format!(
-                "the sources come from two different histories, so the instance was rolled back: {fork}. The second \
+                "the instance was rolled back, and the sources come from two different histories: {fork}. The second \
                  history is in {}. Give only the backups and files of the history that you want, or restore with --to \
                  {undisputed}",
                 list_of(files)
@@ -142,7 +142,7 @@ fn check_start<F: Files>(
         && to.is_some_and(|to| to.is_before(start.order, start.ts))
     {
         let why = format!(
-            "the newest backup or journal is already past --to: it ends with {start}. A restore can only replay \
+            "--to is too early for the newest backup or journal, which ends with {start}. A restore can only replay \
              forward, so give an older backup"
         );
         return Err(refused(why));
@@ -150,8 +150,8 @@ fn check_start<F: Files>(
     let is_related = archives.files().iter().any(|file| lineage.shared_with(file.name.instance).is_some());
     if !archives.is_empty() && !is_related {
         let why = format!(
-            "the archive has no file of instance {} or of its ancestors; check whether the archive belongs to another \
-             cluster or to a successor",
+            "the archive has no files from instance {}, or from any instance that it was restored from. Check whether \
+             the archive belongs to another cluster, or to an instance that a later restore created",
             lineage.instance
         );
         return Err(refused(why));
@@ -264,7 +264,7 @@ fn later_rosters<F: Files>(
     for piece in &history.pieces {
         let Some(bytes) = archives.read(|copies| copies.roster(piece))? else { continue };
         let Some(roster) = Roster::read(&bytes) else {
-            return Err(refused(format!("the registrations in {} are invalid; restore without that file", piece.name)));
+            return Err(refused(format!("{} has an invalid list of cursors; restore without that file", piece.name)));
         };
         let known = rosters.get(&roster.last).map_or(recovered.ledger().time(), |known| known.time);
         if roster.time > known {
@@ -273,7 +273,7 @@ fn later_rosters<F: Files>(
         }
     }
     if !most_quotas.try_into().is_ok_and(has_memory) {
-        let why = format!("the backlogs need {most_quotas} bytes of memory; restore on a larger host");
+        let why = format!("the participants' backlogs need {most_quotas} bytes of memory; restore on a larger host");
         return Err(refused(why));
     }
     Ok(rosters)

@@ -126,15 +126,15 @@ impl<S: Storage> Candidate<S> {
             warn(
                 notices,
                 &path,
-                "this is an old copy of the journal: its server has since written a newer one, according to the \
-                 server's `lineage` file",
+                "this is an old copy of the journal. The server's `lineage` file shows that the server has since \
+                 written a newer journal",
             );
         } else if age == Age::Unknown {
             warn(
                 notices,
                 &path,
-                "this may be an old copy of the journal. The server's `lineage` file would show whether it is, but \
-                 that file cannot be read",
+                "this may be an old copy of the journal. The server's `lineage` file, which identifies the current \
+                 journal, cannot be read",
             );
         }
         if !age.is_trusted() {
@@ -143,7 +143,7 @@ impl<S: Storage> Candidate<S> {
         let server = found.server.unwrap_or(0);
         let servers = recovered.servers();
         let had_no_vote = recovered.voters().is_empty() && age == Age::Current && found.damage.is_none();
-        let copy = if had_no_vote { ", which had only copied the order and was not voting yet" } else { "" };
+        let copy = if had_no_vote { ", which was not a voting member yet" } else { "" };
         notices.note(format_args!(
             "{}: the journal of server {server} of {servers}{copy}; {}",
             path.display(),
@@ -194,8 +194,9 @@ impl Newest {
         }
         let Some(Loaded { path, recovered }) = self.furthest else {
             return Err(Error::no(
-                "there is nothing to read; give a backup, a state directory, a journal.dir, or an aside-TIME directory \
-                 inside one. With the journal off, a server saves its state only when it stops cleanly",
+                "there is nothing to read. Give a backup, a state directory or a journal.dir. You can also give an \
+                 aside-TIME subdirectory of either directory. If the journal is turned off, a server saves its state \
+                 only when it stops cleanly",
             ));
         };
         Ok(Sources { recovered, newest: path, headers: self.headers })
@@ -222,7 +223,10 @@ impl Newest {
             warn(
                 notices,
                 &path,
-                format_args!("this journal holds instance {instance}, and is ignored unless you name it as a source"),
+                format_args!(
+                    "skipping this journal, because it belongs to instance {instance}. To use the journal, give it as \
+                     a source"
+                ),
             );
             return Ok(());
         }
@@ -240,8 +244,8 @@ impl Newest {
             warn(
                 notices,
                 &path,
-                "this journal holds a different history of the same instance, and is ignored unless you name it as \
-                 the only source",
+                "skipping this journal, because it holds a different history of the same instance. To use the journal, \
+                 give it as the only source",
             );
         } else if best.is_none_or(|best| found.recovered.is_ahead_of(best)) {
             self.add(found)?;
@@ -302,7 +306,7 @@ impl<S: Storage> Journals<S> {
                 warn(notices, path, format_args!("{damage}, but a complete checkpoint follows"));
             }
             if let Some(damage) = found.damage {
-                warn(notices, path, format_args!("{damage}, so nothing from there on can be read"));
+                warn(notices, path, format_args!("{damage}, so the rest of the journal cannot be read"));
             }
             if found.checkpoint.is_none() {
                 notices.note(format_args!("{}: found no journal with a complete checkpoint", path.display()));

@@ -95,9 +95,9 @@ impl<F: Folder> Standby<F> {
             return given;
         };
         notices.warn(format_args!(
-            "{}: the restore ends at number {number}, and includes everything that the follower has acknowledged. The \
-             directory also holds later transactions, but the follower had not finished fetching older ones that \
-             participants need. If you restore further with --to, participants will miss those older transactions",
+            "{}: the restore ends at number {number}, and includes everything that the follower has acknowledged. You \
+             can use --to to include the later transactions in this directory. However, participants would then miss \
+             some older transactions, which the follower had not finished fetching",
             self.folder.path().display()
         ));
         Request { to: Some(Point::Number(number)), ..given }
@@ -108,13 +108,13 @@ impl<F: Folder> Standby<F> {
         let dir = self.folder.path().display();
         let headers = headers(&self.folder).map_err(|cause| Error::io(&dir, cause))?;
         if headers.is_empty() {
-            return Err(refused(format!("--drill: {dir} has no intact backup; start its follower, which takes one")));
+            return Err(refused(format!("--drill: {dir} has no intact backup; start its follower to create one")));
         }
         if headers.iter().any(|header| keys.contains(&header.cluster)) {
             return Err(misused(format!(
-                "--drill needs another cluster key. The configured key is the same as the key of the backup in {dir}, \
-                 so clients could mistake the drill for the real cluster. Create a separate configuration with `ordain \
-                 init`"
+                "--drill needs another cluster key. The backup in {dir} was written with the key that you have \
+                 configured, so clients could mistake the drill for the real cluster. Create a separate configuration \
+                 with `ordain init`"
             )));
         }
         Ok(())
@@ -133,8 +133,8 @@ impl<F: Folder> Standby<F> {
         }
         match self.marker.end(&self.folder, successor.configuration().instance) {
             Ok(()) => notices.note(format_args!(
-                "{dir} is marked as ended. Start its follower again. From now on the follower only watches the first \
-                 site, and warns you if that site comes back"
+                "{dir} is marked as ended, so its follower will no longer copy transactions. Start the follower again \
+                 anyway, so that it can warn you if the first site comes back"
             )),
             // A disk that has turned read-only must not prevent the failover.
             Err(cause) if cause.kind() == io::ErrorKind::ReadOnlyFilesystem => notices.warn(format_args!(

@@ -35,7 +35,7 @@ impl fmt::Display for Occasion {
             Self::Successor => "the first site was restored",
             Self::Cursors => "the cursors have changed",
             Self::Key => "the cluster key has changed",
-            Self::Space => "the files after the last backup have grown large",
+            Self::Space => "the files written since the last backup have grown large",
             Self::Age => "the last backup was old",
         })
     }
@@ -95,9 +95,9 @@ impl fmt::Display for Event {
             ),
             Self::QuotaStays(cursor) => write!(
                 f,
-                "an earlier --quota still limits how much the servers keep for the standby. That limit cannot be \
-                 removed, because the servers have no archive. To change it, run \
-                 `ordain participant add all --cursor {} --quota SIZE`",
+                "an earlier --quota still limits how much the servers keep for the standby. The servers have no \
+                 archive, so you cannot remove the limit. To change its size, run `ordain participant add all --cursor \
+                 {} --quota SIZE`",
                 cursor.name()
             ),
             Self::Ready { cursor, acked } => {
@@ -128,8 +128,8 @@ impl fmt::Display for Event {
 }
 
 /// What to do about a first site that does not continue the directory's history.
-const KEEP_THE_COPY: &str = "The directory is left as it is, and can still be restored. To keep a standby of the first \
-                             site, start the follower on an empty directory, and remove the old cursor if it exists";
+const KEEP_THE_COPY: &str = "The directory is left as it is, and can still be restored. To set up a new standby, start \
+                             the follower on an empty directory. If the old standby's cursor still exists, remove it";
 
 /// Why a follower cannot go on. The command puts the directory's path before it.
 #[derive(Debug, thiserror::Error)]
@@ -160,15 +160,15 @@ pub enum Stop {
     )]
     RolledBack(u64),
     #[error(
-        "the cluster already has a cursor {0} of the whole order, and this directory's follower did not add it. \
-         Choose another name. If the existing cursor's reader is gone for good, you can instead remove the cursor \
-         with `ordain participant remove all --cursor {0}`"
+        "the name {0} is taken: the cluster already has a cursor with that name, which this directory's follower did \
+         not add. Give --follow another name. Or, if nothing will use the existing cursor again, remove it with \
+         `ordain participant remove all --cursor {0}`"
     )]
     ForeignCursor(String),
     #[error(
-        "cursor {name} is at number {acked}, but this directory only reaches {newest}. If another follower uses the \
-         same name, rename one of the two. If the directory has lost files, remove the cursor with `ordain participant \
-         remove all --cursor {name}`"
+        "cursor {name} is at number {acked}, but this directory only reaches number {newest}. If another follower uses \
+         the same cursor name, give each follower its own name. If the directory has lost files, remove the cursor \
+         with `ordain participant remove all --cursor {name}`"
     )]
     CursorAhead { name: String, acked: u64, newest: u64 },
     #[error("this directory belongs to the cursor {0}; use --follow {0}, or choose another directory")]
@@ -179,8 +179,8 @@ pub enum Stop {
     )]
     ForeignFile(String),
     #[error(
-        "no server answers, and this directory's backup was written under another cluster key, not the configured \
-         key. Either the key is wrong, or this is another cluster's directory"
+        "no server answers, and this directory's backup was written with a different cluster key. Either the \
+         configured key is wrong, or this is another cluster's directory"
     )]
     OtherKey,
     #[error(
@@ -197,7 +197,7 @@ pub enum Stop {
     Subscription(SubscriptionError),
     #[error(transparent)]
     Query(QueryError),
-    #[error("a server runs a release without backups; upgrade the first site")]
+    #[error("the first site runs a release that does not support backups; upgrade its servers")]
     Unsupported,
     #[error(
         "--size {} is too small for this cluster's backup. The backup exceeds {}, the most that one backup may use \
@@ -213,8 +213,8 @@ pub enum Stop {
     )]
     CursorsNeedMore { size_bytes: u64, needed_from: u64 },
     #[error(
-        "{0} was deleted while the follower was running; put it back, or give the standby an empty directory and \
-         remove its cursor"
+        "the file `{0}` was deleted while the follower was running. Put the file back. If you cannot, remove the \
+         standby's cursor, and start the follower on an empty directory"
     )]
     Vanished(String),
     #[error("the disk is full. The directory can still be restored. Free some space, or lower --size")]
